@@ -32,6 +32,7 @@ fn main() -> io::Result<()> {
             println!("cargo::rustc-link-arg-bins={argument}");
         }
     }
+
     Ok(())
 }
 
@@ -49,9 +50,11 @@ fn links_with(argument: &str, folder: &Path) -> bool {
             .split('\x1f')
             .filter(|flag| !flag.is_empty()),
     );
+
     if let Ok(linker) = env::var("RUSTC_LINKER") {
         trial.arg(format!("-Clinker={linker}"));
     }
+
     succeeds(&mut trial)
 }
 

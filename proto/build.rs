@@ -31,6 +31,7 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
             "#[derive(strum::EnumCount, strum::VariantArray)]",
         )
         .compile_fds(descriptors)?;
+
     Ok(())
 }
 

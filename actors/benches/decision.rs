@@ -45,17 +45,20 @@ const ROUNDS: usize = 41;
 
 fn main() {
     let has_argument = |word: &str| std::env::args().any(|argument| argument == word);
+
     // `cargo test --benches` only checks that the program runs.
     let batches = if has_argument("--bench") {
         BATCHES
     } else {
         100
     };
+
     let scope = if has_argument("together") {
         LimitScope::Cluster
     } else {
         LimitScope::Node
     };
+
     let epoch = Instant::now();
     if has_argument("invented") {
         return invented(
@@ -67,12 +70,14 @@ fn main() {
             },
         );
     }
+
     let limiter = Limiter::new(LimiterOptions {
         capacity: KEYS as usize,
         seed: *b"0123456789abcdef",
         epoch,
     });
     let policy = limiter.policy(&limit(scope));
+
     let mut shards: Vec<ShardSync> = if scope == LimitScope::Cluster {
         (0..SHARDS)
             .map(|shard| shard_of_two_nodes(&limiter, shard, epoch))
@@ -93,6 +98,7 @@ fn main() {
             (0..keys).all(|key| decide(&limiter, &policy, key, epoch)),
             "a new key has a full bucket"
         );
+
         let grown = resident_bytes().saturating_sub(resident) as f64 / f64::from(keys);
         let counted = limiter.memory().bytes as f64 / f64::from(keys);
         println!("{keys:>9} keys: {counted:5.1} bytes a key counted, {grown:5.1} by the kernel");
@@ -106,6 +112,7 @@ fn main() {
     let evenly: Vec<u32> = (0..2 * batches * BATCH)
         .map(|_| (chance.unit() * f64::from(KEYS)) as u32)
         .collect();
+
     // Keys get their cells in the order in which they are first requested; the others follow.
     let now = Instant::now();
     for key in by_zipf.iter().copied().chain(0..KEYS) {
@@ -127,6 +134,7 @@ fn main() {
             .map(|key| hash(&policy, *key))
             .collect::<Vec<_>>()
     };
+
     let zipf_in_hand = in_hand(&by_zipf);
     let evenly_in_hand = in_hand(&evenly);
     let with_hash = |key: &u32, now| decide(&limiter, &policy, *key, now);
@@ -141,6 +149,7 @@ fn main() {
         Case::new("to read a number of each, even"),
     ];
     let lines: Vec<Line> = (0..KEYS).map(|_| Line::default()).collect();
+
     // All values are zero, but the processor only knows that after reading them, so each read waits
     // for the one before.
     let last = Cell::new(0);
@@ -154,6 +163,7 @@ fn main() {
         cases[5].measure(&[zipf_in_hand[0]; 2 * 64 * 1_000], without);
         cases[6].measure(&evenly, read);
     }
+
     println!(
         "{:<30}  median round: mean   p50   p90   p99 | by batch: mean   p50   p90   p99   ns",
         ""
@@ -167,6 +177,7 @@ fn main() {
 fn invented(epoch: Instant, keys: u32) {
     const STEP: Duration = Duration::from_millis(50);
     const CALLERS: u32 = 1_000;
+
     let before = resident_bytes();
     let limiter = Limiter::new(LimiterOptions {
         capacity: KEYS as usize,
@@ -177,6 +188,7 @@ fn invented(epoch: Instant, keys: u32) {
     let mut shards: Vec<ShardSync> = (0..SHARDS)
         .map(|shard| shard_of_two_nodes(&limiter, shard, epoch))
         .collect();
+
     let logins = Rate {
         count: 5,
         per: Duration::from_secs(60),
@@ -185,6 +197,7 @@ fn invented(epoch: Instant, keys: u32) {
         scope: LimitScope::Cluster,
         ..Limit::new("logins".into(), logins, 5)
     });
+
     let mut now = epoch;
     let mut refused = 0;
     let mut newcomers = 0;
@@ -200,10 +213,12 @@ fn invented(epoch: Instant, keys: u32) {
         granted += (first..keys.min(first + 25_000))
             .filter(|key| decide(&limiter, &logins, *key, now))
             .count();
+
         for shard_sync in shards.iter_mut() {
             shard_sync.collect_messages(&limiter, || 0.5, |_| true, now);
         }
     }
+
     let grown = (resident_bytes() - before) >> 20;
     let counted = limiter.memory().bytes >> 20;
     let seconds = (now - epoch).as_secs();
@@ -261,6 +276,7 @@ impl Case {
                 black_box(decide(key, start));
             }
         }
+
         let nanos = keys
             .chunks_exact(BATCH)
             .map(|batch| {
@@ -280,6 +296,7 @@ impl Case {
         let [qm, q50, q90, q99] = summary((0..self.rounds[0].len()).map(of_batch).collect());
         let mut rounds: Vec<[f64; 4]> = self.rounds.drain(..).map(summary).collect();
         rounds.sort_by(|a, b| a[3].total_cmp(&b[3]));
+
         let [m, p50, p90, p99] = rounds[rounds.len() / 2];
         println!(
             "{:<30} {m:18.1} {p50:5.1} {p90:5.1} {p99:5.1} | {qm:14.1} {q50:5.1} {q90:5.1} \
@@ -329,6 +346,7 @@ fn shard_of_two_nodes(limiter: &Limiter, shard: usize, now: Instant) -> ShardSyn
         &ClusterView::of("a", &[("eu", "a"), ("eu", "b")]),
         now,
     );
+
     shard_sync
 }
 

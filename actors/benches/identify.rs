@@ -51,6 +51,7 @@ fn main() {
     keys.set_peppers(&Keyring::new(
         [1, 2, 3].map(|bits| SecretKey::new([bits; 32])),
     ));
+
     let mut secrets: Vec<Secret> = Vec::new();
     let mut records = Vec::new();
     for number in 0..CLIENTS {
@@ -62,6 +63,7 @@ fn main() {
             client_record_id(&profile.name, 0),
             vec![(CLIENT_PROFILE_GROUP, to_json(&profile))],
         );
+
         let edit = RecordEdit {
             id,
             kind: RecordKind::CLIENT,
@@ -75,12 +77,14 @@ fn main() {
                 .expect("it may be written"),
         );
     }
+
     for number in 0..KEYS {
         let mut chance = [0; 32];
         chance[..8].copy_from_slice(&number.to_le_bytes());
         let made = keys
             .generate("live", id_of(number), &chance)
             .expect("there is a pepper");
+
         let client = client(number % CLIENTS);
         let proof = made.to_proof(
             client.as_str().into(),
@@ -92,6 +96,7 @@ fn main() {
             (API_KEY_PROOF_GROUP, to_json(&proof)),
             (API_KEY_TERMS_GROUP, to_json(&ApiKeyTerms::default())),
         ];
+
         let edit = RecordEdit {
             id: made.id.record_id(),
             kind: RecordKind::API_KEY,
@@ -105,6 +110,7 @@ fn main() {
         records.push(replica.merge(record, wall).expect("its own record").record);
         secrets.push(made.secret);
     }
+
     keys.apply_records(records);
     assert_eq!(keys.len(), secrets.len());
 
@@ -120,12 +126,14 @@ fn main() {
                     .map(|byte| u64::from(*byte))
                     .sum::<u64>(),
             );
+
             let begun = Instant::now();
             ask(number);
             begun.elapsed().as_nanos() as f64
         });
         print(name, times.collect());
     };
+
     alone("reading the clock", &|_| ());
     alone("found by its id, alone", &|number| {
         drop(black_box(keys.get(ids[number])))
@@ -145,6 +153,7 @@ fn main() {
         wrong.swap(30, 40);
         String::from_utf8(wrong).expect("it was text")
     };
+
     let cases: [(&str, &dyn Fn(usize) -> String); 5] = [
         ("the right key at first", &text),
         ("the right key again", &text),
@@ -159,6 +168,7 @@ fn main() {
         } else {
             BATCHES
         };
+
         measure(name, count, &shown, String::clone, |shown| {
             _ = black_box(keys.authenticate(shown.as_bytes(), wall))
         });
@@ -182,6 +192,7 @@ fn measure<T, U>(name: &str, count: usize, all: &[T], take: impl Fn(&T) -> U, as
         batch.iter().for_each(&ask);
         batches.push(begun.elapsed().as_nanos() as f64 / BATCH as f64);
     }
+
     print(name, batches);
 }
 

@@ -178,6 +178,7 @@ impl Limiter {
         if policy.is_quota() {
             return self.quota_usage(policy, key);
         }
+
         let cell = self.table.find(key)?;
         Some(KeyUsage {
             admitted: cell.admitted(),

@@ -111,6 +111,7 @@ impl ReapCriteria {
         if age < self.age_max || self.old_max == 0 {
             return false;
         }
+
         self.old_max -= 1;
         true
     }
@@ -185,9 +186,11 @@ impl PoolController {
         if now.saturating_duration_since(self.requested_at) >= OPENING_MAX {
             self.opening = 0;
         }
+
         let is_unused = has_no_requests
             && observation.open + observation.waiting + self.opening + self.target() == 0;
         self.unused_since = is_unused.then(|| self.unused_since.unwrap_or(now));
+
         match self.phase {
             PoolPhase::Serving => {
                 self.reap(lost);
@@ -267,6 +270,7 @@ impl PoolController {
                 until: before.min(until),
             };
         }
+
         if self.phase == PoolPhase::Serving {
             self.phase = PoolPhase::Draining { until };
             self.opening = 0;
@@ -324,6 +328,7 @@ impl PoolController {
         if self.observation.idle == 0 && self.observation.streams <= 1 {
             return;
         }
+
         // The endpoint was restarted, or a device in between has dropped the connections silently.
         // Those that were not used since the last observation may be dead as well, and each would
         // cost a request an attempt.
@@ -333,6 +338,7 @@ impl PoolController {
         } else {
             self.policy.idle
         };
+
         let old_max = (self.observation.open / OLD_DIVISOR).max(1);
         self.effects.push(PoolEffect::Reap(ReapCriteria {
             idle_max,
@@ -349,6 +355,7 @@ impl PoolController {
             .policy
             .max_idle
             .saturating_sub(self.observation.idle + self.opening);
+
         // After failures one attempt is enough to find out whether the endpoint accepts connections
         // again.
         let max = if self.failures == 0 { OPEN_MAX } else { 1 };

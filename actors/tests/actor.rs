@@ -192,6 +192,7 @@ impl TestTree {
         let root = SupervisorHandle::new(ActorPath::root(), SupervisorPolicy::default());
         let mut senders = BTreeMap::new();
         let mut made = Vec::new();
+
         for (name, strategy, children) in supervisors {
             let supervisor = SupervisorHandle::new(
                 root.id().child(name),
@@ -200,6 +201,7 @@ impl TestTree {
                     ..SupervisorPolicy::default()
                 },
             );
+
             for child in *children {
                 let (sender, child_) = test_actor(
                     &supervisor,
@@ -210,10 +212,12 @@ impl TestTree {
                 supervisor.add(child_).expect("the name is free");
                 senders.insert((*child).to_string(), sender);
             }
+
             root.add(Child::supervisor(&supervisor))
                 .expect("the name is free");
             made.push(supervisor);
         }
+
         let watchdog = RootWatchdog::start(environment.clone(), &root);
         (
             Self {
@@ -291,6 +295,7 @@ fn test_actor(
         test_actor.write("+");
         test_actor
     });
+
     (sender, child)
 }
 
@@ -323,16 +328,19 @@ async fn a_panic_loses_one_message_and_is_kept_in_the_history() {
     ] {
         a.send(order).expect("there is room");
     }
+
     a_while().await;
     assert_eq!(
         notes(a).await,
         json!([2, 3]),
         "the next incarnation handles waiting messages"
     );
+
     let incarnations = a.slot().incarnations();
     let [first, second] = &incarnations[..] else {
         panic!("{incarnations:?}")
     };
+
     assert_eq!(
         first.ended.as_ref().map(|(_, exit)| exit),
         Some(&ExitReason::Panicked {
@@ -341,6 +349,7 @@ async fn a_panic_loses_one_message_and_is_kept_in_the_history() {
         })
     );
     assert_eq!((second.number, &second.ended), (2, &None));
+
     let view = view(a);
     assert_eq!(
         (view.state, view.restarts, view.handled, view.depth),
@@ -363,6 +372,7 @@ async fn check(strategy: RestartStrategy, expected: &str) {
     let (tree, actors, _) = TestTree::with(strategy, &["a", "b", "c"]);
     a_while().await;
     assert_eq!(tree.logged(), "+a +b +c");
+
     actors["b"].send(TestMessage::Panic).expect("there is room");
     a_while().await;
     assert_eq!(tree.logged(), expected, "{strategy:?}");
@@ -383,6 +393,7 @@ async fn only_the_child_that_keeps_failing_is_down() {
     for _ in 0..6 {
         actors["a"].send(TestMessage::Panic).expect("there is room");
     }
+
     sleep(Duration::from_secs(2)).await;
     let a = view(&actors["a"]);
     assert_eq!((a.state, a.restarts), (ActorState::Down, 5));
@@ -392,6 +403,7 @@ async fn only_the_child_that_keeps_failing_is_down() {
     );
     assert_eq!(view(&actors["b"]).state, ActorState::Running);
     assert_eq!(supervisor.slot().status().restarts, 0);
+
     actors["a"]
         .send(TestMessage::Note(7))
         .expect("an actor that is down still accepts messages");
@@ -407,17 +419,20 @@ async fn a_supervisor_is_restarted_when_many_children_fail_at_once() {
     for name in names.iter() {
         let _ = actors[*name].send(TestMessage::Panic);
     }
+
     a_while().await;
     let incarnations = supervisor.slot().incarnations();
     let Some((_, ExitReason::Escalated(reason))) = &incarnations[0].ended else {
         panic!("{incarnations:?}")
     };
+
     assert!(
         reason.starts_with("6 of 6 children failed within 10s"),
         "{reason}"
     );
     assert!(tree.all_run());
     assert_eq!(tree.root.slot().status().restarts, 0);
+
     let restarts: Vec<u64> = tree
         .restarts()
         .into_iter()
@@ -440,16 +455,19 @@ async fn kill_every_actor() {
     a_while().await;
     let before = tree.restarts();
     assert_eq!(before.len(), 7);
+
     let mut expected: BTreeMap<String, u64> = before.iter().cloned().collect();
     for (id, _) in &before {
         let id = ActorPath::from_text(id);
         assert_eq!(tree.slot(&id).drill(Drill::Kill), Ok(()));
+
         for (_, restarts) in expected
             .iter_mut()
             .filter(|(other, _)| id.covers(&ActorPath::from_text(other)))
         {
             *restarts += 1;
         }
+
         let expected: Vec<_> = expected.clone().into_iter().collect();
         for _ in 0..100 {
             a_while().await;
@@ -457,8 +475,10 @@ async fn kill_every_actor() {
                 break;
             }
         }
+
         assert_eq!(tree.restarts(), expected, "after {id} was killed");
         assert!(tree.all_run(), "after {id} was killed");
+
         let killed = tree
             .slot(&id)
             .incarnations()
@@ -474,6 +494,7 @@ async fn kill_every_actor() {
             })
         );
     }
+
     tree.watchdog.stop().await;
 }
 
@@ -496,6 +517,7 @@ async fn a_stalled_actor_is_shown_as_busy_while_others_respond() {
         .expect("there is room");
     a_while().await;
     assert_eq!(notes(&actors["a"]).await, json!([1]));
+
     let stalled_at = tree.environment.world.now();
     actors["a"]
         .slot()
@@ -503,6 +525,7 @@ async fn a_stalled_actor_is_shown_as_busy_while_others_respond() {
             until: Some(stalled_at + Duration::from_secs(30)),
         })
         .expect("it lives");
+
     a_while().await;
     actors["a"]
         .send(TestMessage::Note(2))
@@ -514,6 +537,7 @@ async fn a_stalled_actor_is_shown_as_busy_while_others_respond() {
         inspect_actor(actors["b"].slot()),
         inspect_actor(supervisor.slot())
     );
+
     assert_eq!(asked.elapsed(), INSPECTION_TIMEOUT);
     assert!(
         matches!(a, ActorInspection::Stale(Some((_, state))) if state["notes"] == json!([1])),
@@ -523,6 +547,7 @@ async fn a_stalled_actor_is_shown_as_busy_while_others_respond() {
     assert!(
         matches!(above, ActorInspection::Fresh(state) if state["children"][0]["state"] == "running")
     );
+
     let actor_status = view(&actors["a"]);
     let busy = actor_status.busy.expect("it is busy");
     assert_eq!(
@@ -553,6 +578,7 @@ async fn a_stall_can_be_released_and_a_stalled_actor_killed() {
         .slot()
         .drill(Drill::Stall { until: None })
         .expect("it lives");
+
     slot.drill(Drill::Stall { until: None }).expect("it lives");
     a_while().await;
     slot.drill(Drill::Kill).expect("it lives");
@@ -563,6 +589,7 @@ async fn a_stall_can_be_released_and_a_stalled_actor_killed() {
         Err(ActorState::Stopped),
         "the actor is not running"
     );
+
     supervisor.slot().drill(Drill::Release).expect("it lives");
     a_while().await;
     assert!(tree.all_run());
@@ -574,6 +601,7 @@ async fn shutdown_is_ordered_and_takes_a_bounded_time() {
     let (tree, actors, _) = TestTree::with(RestartStrategy::OneForOne, &["a", "b", "c"]);
     a_while().await;
     tree.logged();
+
     let began = tokio::time::Instant::now();
     tree.watchdog.stop().await;
     assert!(began.elapsed() < Duration::from_millis(10));
@@ -581,6 +609,7 @@ async fn shutdown_is_ordered_and_takes_a_bounded_time() {
         std::mem::take(&mut *tree.log.lock().expect("no thread panics while it writes")).join(" "),
         "-c -b -a"
     );
+
     assert!(
         tree.environment
             .tree
@@ -601,6 +630,7 @@ async fn shutdown_is_ordered_and_takes_a_bounded_time() {
     for slot in tree.environment.tree.slots() {
         slot.drill(Drill::Stall { until: None }).expect("it lives");
     }
+
     a_while().await;
     let began = tokio::time::Instant::now();
     tree.watchdog.stop().await;
@@ -609,6 +639,7 @@ async fn shutdown_is_ordered_and_takes_a_bounded_time() {
         "{:?}",
         began.elapsed()
     );
+
     a_while().await;
     for slot in [actors["a"].slot(), supervisor.slot(), tree.root.slot()] {
         let incarnations = slot.incarnations();
@@ -629,6 +660,7 @@ async fn children_can_be_removed_and_added_again_with_their_history() {
 
     let id = actors["a"].id().clone();
     assert!(supervisor.remove(&id) && !supervisor.remove(&id));
+
     a_while().await;
     assert_eq!(tree.logged(), "-a");
     assert!(matches!(
@@ -652,6 +684,7 @@ async fn children_can_be_removed_and_added_again_with_their_history() {
         a_while().await;
         assert_eq!(notes(&sender).await, json!([9]));
     }
+
     assert_eq!(tree.logged(), "+a -a +a");
     assert_eq!(tree.slot(&id).status().incarnation, 4);
     assert!(tree.slot(&id).status().failure.is_some());
@@ -664,6 +697,7 @@ async fn children_can_be_removed_and_added_again_with_their_history() {
     tree.root.remove(supervisor.id());
     a_while().await;
     assert_eq!(tree.restarts(), [("root".to_string(), 0)]);
+
     let (_, late) = test_actor(&supervisor, "late", &tree.log, OverflowPolicy::KeepLatest);
     assert_eq!(supervisor.add(late), Err(AddChildError::SupervisorStopping));
 }
@@ -687,15 +721,18 @@ async fn an_actor_that_finishes_is_restarted_according_to_its_policy() {
             .expect("the name is free");
         sender.send(TestMessage::Finish).expect("there is room");
     }
+
     a_while().await;
     let state = |name: &str| match tree.environment.tree.find(&supervisor.id().child(name)) {
         Some(TreeEntry::Present(slot)) => Some(slot.status().state),
         _ => None,
     };
+
     assert_eq!(
         ["permanent", "transient", "temporary"].map(state),
         [Some(ActorState::Running), Some(ActorState::Stopped), None]
     );
+
     // A restarted supervisor starts all children in its list.
     supervisor.slot().drill(Drill::Kill).expect("it lives");
     a_while().await;
@@ -713,6 +750,7 @@ async fn the_result_of_a_task_arrives_as_a_message() {
     for millis in [300, 200, 100] {
         a.send(TestMessage::Later(millis)).expect("there is room");
     }
+
     sleep(Duration::from_secs(1)).await;
     assert_eq!(
         tree.logged(),
@@ -741,6 +779,7 @@ async fn a_deadline_is_met_and_can_be_changed() {
     let (tree, actors, _) = TestTree::with(RestartStrategy::OneForOne, &["a"]);
     a_while().await;
     tree.logged();
+
     let now = tree.environment.world.now();
     let a = &actors["a"];
     a.send(TestMessage::WakeAt(now + Duration::from_secs(60)))
@@ -750,8 +789,10 @@ async fn a_deadline_is_met_and_can_be_changed() {
         .expect("there is room");
     sleep(Duration::from_millis(9_850)).await;
     assert_eq!(tree.logged(), "");
+
     a_while().await;
     assert_eq!(tree.logged(), "alarm a");
+
     a.send(TestMessage::WakeAt(now + Duration::from_secs(20)))
         .expect("there is room");
     a_while().await;
@@ -759,6 +800,7 @@ async fn a_deadline_is_met_and_can_be_changed() {
         .expect("there is room");
     sleep(Duration::from_secs(29)).await;
     assert_eq!(tree.logged(), "");
+
     sleep(Duration::from_secs(2)).await;
     assert_eq!(tree.logged(), "alarm a");
 }
@@ -772,6 +814,7 @@ async fn a_full_mailbox_refuses_messages() {
         .drill(Drill::Stall { until: None })
         .expect("it lives");
     a_while().await;
+
     let refused = (0..10_000)
         .filter(|number| a.send(TestMessage::Note(*number)).is_err())
         .count();
@@ -785,12 +828,14 @@ async fn a_full_mailbox_refuses_messages() {
         ),
         (9_992, 9_992, 8, 8)
     );
+
     a.slot().drill(Drill::Release).expect("it lives");
     assert_eq!(
         notes(a).await,
         json!([]),
         "inspections come before waiting messages"
     );
+
     a_while().await;
     assert_eq!(notes(a).await, json!([0, 1, 2, 3, 4, 5, 6, 7]));
 }
@@ -809,6 +854,7 @@ async fn no_message_is_lost_when_an_actor_is_killed() {
                     sleep(Duration::from_millis(1)).await;
                     continue;
                 }
+
                 taken += 1;
                 if taken % 500 == 250 {
                     // The actor may be restarting, and is then not killed.
@@ -818,10 +864,12 @@ async fn no_message_is_lost_when_an_actor_is_killed() {
         }
     });
     sender.await.expect("the sender does not panic");
+
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
     while view(&a).handled < 2_000 && tokio::time::Instant::now() < deadline {
         sleep(Duration::from_millis(5)).await;
     }
+
     let view = view(&a);
     assert_eq!(
         (view.handled, view.depth),

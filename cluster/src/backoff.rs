@@ -10,6 +10,7 @@ use std::time::Duration;
 pub fn backoff(attempt: u32, chance: u64, min: Duration, max: Duration) -> Duration {
     let max = max.max(min);
     let ceiling = doubled(min, attempt, max);
+
     // An `f64` holds 53 bits.
     min + (ceiling - min).mul_f64((chance >> 11) as f64 / (1u64 << 53) as f64)
 }
@@ -79,6 +80,7 @@ mod tests {
     #[test]
     fn the_range_doubles_up_to_its_maximum() {
         const HALF: u64 = 1 << 63;
+
         check(0, u64::MAX, 25);
         check(1, 0, 25);
         check(1, HALF, 37);
@@ -100,8 +102,10 @@ mod tests {
             millis,
             [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]
         );
+
         delays.reset();
         assert_eq!(delays.next_delay().as_millis(), 100);
+
         delays.skip_to_max();
         assert_eq!(
             [

@@ -120,6 +120,7 @@ impl BanKeeper {
                 let Some(age) = self.strikes.hear(&batch, now) else {
                     return Received::default();
                 };
+
                 for (key, count) in &batch.strikes {
                     let Some(rule) = rules
                         .iter()
@@ -127,12 +128,14 @@ impl BanKeeper {
                     else {
                         continue;
                     };
+
                     if table.counts_strikes(key, age, now)
                         && self.counts.add(rule, key, *count, age, now)
                     {
                         table.ban_by_rule(key.clone(), rule.duration, time);
                     }
                 }
+
                 let relay = Relay::of(&batch, is_of_other_region);
                 Received {
                     reply: None,
@@ -159,6 +162,7 @@ impl BanKeeper {
                         self.counts.forget(&key);
                     }
                 }
+
                 Received {
                     reply: self.tables.hear(peer, id, after, upto),
                     relay: None,

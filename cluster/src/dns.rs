@@ -62,6 +62,7 @@ impl DnsResponse {
             Self::Records { records, .. } => records.as_slice(),
             Self::NotFound(_) | Self::Failed(_) => &[],
         };
+
         records.iter().filter_map(|record| match record {
             DnsRecord::Address(ip) => Some(*ip),
             DnsRecord::Srv { .. } => None,

@@ -60,6 +60,7 @@ pub struct RefusedNode {
 impl Exclusions {
     pub fn refused(&mut self, refusal: &LinkRefusal, me: &str, now: Instant) {
         self.expire(now);
+
         // Without a name, the peer has not shown a certificate of this cluster.
         let Some(name) = &refusal.node else { return };
         if !(matches!(
@@ -69,10 +70,12 @@ impl Exclusions {
         {
             return;
         }
+
         let first_at = self
             .refusals
             .remove(name)
             .map_or(now, |known| known.first_at);
+
         if self.refusals.len() < PEERS_MAX {
             self.refusals.insert(
                 Arc::clone(name),
@@ -115,6 +118,7 @@ impl Exclusions {
     /// Returns the refusal because of which this node must not be ready, if there is one.
     pub fn of_this_node(&mut self, view: &ClusterView, has_links: bool) -> Option<&LinkRefusal> {
         let own = self.side(view, has_links);
+
         // A peer cannot claim more members than this node has heard of.
         let known = view
             .members
@@ -122,6 +126,7 @@ impl Exclusions {
             .filter_map(Member::gone_since)
             .count()
             .max(self.refusals.len());
+
         let gives_way = |name: &Arc<str>, refusal: &LinkRefusal| {
             let is_apart = !has_links || !view.members.get(name).is_some_and(Member::is_alive);
             let is_outranked = |side: Side| {
@@ -129,6 +134,7 @@ impl Exclusions {
                     && (side.members, Reverse(side.oldest), name)
                         > (own.members, Reverse(own.oldest), &view.me)
             };
+
             match refusal.reason {
                 Reason::Outdated => {
                     refusal.by_us && refusal.side.is_some_and(|side| side.members >= own.members)
@@ -143,12 +149,14 @@ impl Exclusions {
                 _ => false,
             }
         };
+
         let mut counted = self
             .refusals
             .iter()
             .filter(|(_, refusal)| refusal.is_lasting() || !self.was_linked);
         let found = counted.find(|(name, refusal)| gives_way(name, &refusal.latest));
         self.has_given_way |= found.is_some();
+
         found.map(|(_, refusal)| &refusal.latest)
     }
 
@@ -161,6 +169,7 @@ impl Exclusions {
             } else {
                 !view.members.get(name).is_some_and(Member::is_alive)
             };
+
             is_outside.then(|| RefusedNode {
                 name: Arc::clone(name),
                 address: latest.address.ip(),
@@ -168,6 +177,7 @@ impl Exclusions {
                 why: latest.message.clone(),
             })
         };
+
         self.refusals.iter().filter_map(refused).collect()
     }
 }
@@ -184,10 +194,12 @@ fn side_of(view: &ClusterView, has_links: bool) -> Side {
         view.alive()
             .filter(|member| has_links || member.name == view.me)
     };
+
     let oldest = members()
         .map(|member| member.generation)
         .min()
         .unwrap_or(u64::MAX);
+
     Side {
         members: u32::try_from(members().count().max(1)).unwrap_or(u32::MAX),
         oldest,

@@ -42,6 +42,7 @@ pub fn next_step(states: &BTreeMap<Arc<str>, RecordState>) -> FirstSyncStep {
             .filter(move |(_, state)| **state == wanted)
             .map(|(name, _)| Arc::clone(name))
     };
+
     let holders: Vec<_> = in_state(RecordState::Complete).collect();
     if !holders.is_empty() {
         return FirstSyncStep::Fetch(holders);
@@ -49,6 +50,7 @@ pub fn next_step(states: &BTreeMap<Arc<str>, RecordState>) -> FirstSyncStep {
     if let Some(seeking) = in_state(RecordState::Seeking).next() {
         return FirstSyncStep::WaitFor(seeking);
     }
+
     let mut unanswered = BTreeSet::new();
     for state in states.values() {
         if let RecordState::New(named) = state {
@@ -60,6 +62,7 @@ pub fn next_step(states: &BTreeMap<Arc<str>, RecordState>) -> FirstSyncStep {
             );
         }
     }
+
     if unanswered.is_empty() {
         FirstSyncStep::StartEmpty
     } else {

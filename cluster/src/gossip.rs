@@ -224,6 +224,7 @@ impl Gossip {
             Ok(rings) => rings,
             Err(why) => return GossipEndReason::Stopped(why),
         };
+
         loop {
             let now = self.world.now();
             rings.look(self).await;
@@ -231,6 +232,7 @@ impl Gossip {
                 let mut view_builder = lock(&self.view_builder);
                 (view_builder.step(now), view_builder.view().version)
             };
+
             if let Some(conflict) = step.conflict {
                 return match conflict {
                     IdentityConflict::Superseded { generation, alive } => {
@@ -241,6 +243,7 @@ impl Gossip {
                     }
                 };
             }
+
             if step.changed {
                 self.changed.send_replace(version);
             }
@@ -250,6 +253,7 @@ impl Gossip {
             if rings.are_forged() {
                 return GossipEndReason::Forged;
             }
+
             tokio::select! {
                 biased;
                 why = rings.ended() => return GossipEndReason::Stopped(why),
@@ -267,14 +271,17 @@ impl Gossip {
             self.traffic.foreign();
             return;
         }
+
         let channel = match ring {
             RingScope::Region => &self.region_ring,
             RingScope::World => &self.world_ring,
         };
+
         if let Some(channel) = &*lock(channel) {
             channel.put(from.address, bytes);
             return;
         }
+
         self.traffic.idle();
         if ring == RingScope::World
             && from.region != self.region
@@ -332,6 +339,7 @@ impl Gossip {
                 refused += channel.refused();
             }
         }
+
         refused
     }
 
@@ -352,6 +360,7 @@ impl Gossip {
             RingScope::Region => format!("{cluster}/{}", self.region),
             RingScope::World => format!("{cluster}//world"),
         };
+
         let context = ring::RingContext {
             world: Arc::clone(&self.world),
             transport: Arc::clone(&self.transport),
@@ -360,6 +369,7 @@ impl Gossip {
         };
         let opened = OpenRing::open(ring, name, id, context).await?;
         *lock(self.channel(ring)) = Some(Arc::clone(opened.channel()));
+
         Ok(opened)
     }
 
@@ -413,6 +423,7 @@ impl<'a> OpenRings<'a> {
         let mut view_builder = lock(&gossip.view_builder);
         view_builder.leaves_world();
         view_builder.enters_region(id, gossip.world.now());
+
         Ok(Self {
             gossip,
             region,
@@ -432,6 +443,7 @@ impl<'a> OpenRings<'a> {
                 now,
             )
             .await;
+
         if let Some(world) = &self.world {
             world
                 .look(
@@ -449,6 +461,7 @@ impl<'a> OpenRings<'a> {
         step: view_builder::GossipActions,
     ) -> Result<(), String> {
         let leaves = lock(&gossip.view_builder).info().state == MemberState::Left;
+
         // The announcement that this node leaves does not wait for the next interval.
         let hurry = leaves && !std::mem::replace(&mut self.left, leaves);
         self.region.write(&step.region, hurry).await;
@@ -457,12 +470,14 @@ impl<'a> OpenRings<'a> {
             world.set_neighbours(step.neighbours);
             world.contact_one_of(&step.missing_neighbours);
         }
+
         if let Some(view_builder::MutedIncarnations { region, world }) = step.to_mute {
             self.region.channel().mute(region);
             if let Some(ring) = &self.world {
                 ring.channel().mute(world);
             }
         }
+
         match (&self.world, step.in_world) {
             (None, true) => {
                 let id = gossip.id();
@@ -476,6 +491,7 @@ impl<'a> OpenRings<'a> {
             }
             (Some(_), true) | (None, false) => {}
         }
+
         Ok(())
     }
 
@@ -495,6 +511,7 @@ impl<'a> OpenRings<'a> {
                 None => pending().await,
             }
         };
+
         tokio::select! {
             biased;
             why = self.region.ended() => why,

@@ -36,6 +36,7 @@ pub fn region_health<'a>(
     for (service, summary) in members.flatten() {
         reports.entry(service).or_default().push(*summary);
     }
+
     let middle = |(service, mut summaries): (&Arc<str>, Vec<ServiceHealth>)| {
         summaries.sort_by_key(|summary| (summary.permille(), *summary));
         (Arc::clone(service), summaries[(summaries.len() - 1) / 2])
@@ -77,6 +78,7 @@ pub fn unhealthy_regions(
     let reports = others
         .filter_map(|(name, region)| Some((name, *region.health.get(service)?)))
         .filter(|(_, summary)| summary.total > 0);
+
     reports
         .filter(|(name, summary)| {
             summary.permille() < if before.contains(*name) { 750 } else { 500 }
@@ -107,6 +109,7 @@ mod tests {
         let Some((usable, total)) = word.split_once('/') else {
             return BTreeMap::new();
         };
+
         let number = |text: &str| text.parse().expect("the case is written in numbers");
         BTreeMap::from([(
             "shop".into(),
@@ -125,6 +128,7 @@ mod tests {
         check("- 3/4 -", Some((3, 4)));
         check("0/4 3/4 3/4", Some((3, 4)));
         check("4/4 0/4 0/4", Some((0, 4)));
+
         // With an even number of reports the lower one counts.
         check("0/4 4/4", Some((0, 4)));
         check("0/0 0/0", Some((0, 0)));
@@ -149,6 +153,7 @@ mod tests {
                 ("there".into(), region),
             ]
             .into();
+
             let view = ClusterView {
                 version: 1,
                 me: "n".into(),
@@ -164,10 +169,12 @@ mod tests {
                 .map(ToString::to_string)
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(doubts("1/4", true, &[]), ["there"]);
         assert!(doubts("2/4", true, &[]).is_empty());
         assert_eq!(doubts("2/4", true, &["there"]), ["there"]);
         assert!(doubts("3/4", true, &["there"]).is_empty());
+
         for nothing_known in [
             doubts("0/4", false, &["there"]),
             doubts("0/0", true, &["there"]),
@@ -201,6 +208,7 @@ mod tests {
                 )
             })
             .collect();
+
         let view = ClusterView {
             version: 1,
             me: "n".into(),

@@ -77,6 +77,7 @@ mod tests {
     fn a_change_is_later_than_the_one_it_replaces() {
         let first = Hlc::after(None, wall(5_000));
         assert_eq!(format!("{first:?}"), "5000+0");
+
         for (clock, expected) in [(6_000, "6000+0"), (5_000, "5000+1"), (1, "5000+1")] {
             let next = Hlc::after(Some(first), wall(clock));
             assert!(next > first);

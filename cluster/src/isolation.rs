@@ -68,6 +68,7 @@ impl IsolationState {
             {
                 isolation.since = isolation.since.min(before.since);
             }
+
             *self = Self {
                 isolation: Some(isolation),
                 recovery: None,
@@ -114,6 +115,7 @@ impl Isolation {
                 from: Unreached::Region(Arc::clone(region)),
             })
         };
+
         let other_regions = view.regions.keys().filter(|region| **region != view.region);
         if let Some(longest) = other_regions
             .filter_map(lost_region)
@@ -121,6 +123,7 @@ impl Isolation {
         {
             return Some(longest);
         }
+
         let since = before.map_or(now, |before| before.since);
         if missed.regions > 0 {
             return Some(Self {
@@ -128,16 +131,19 @@ impl Isolation {
                 from: Unreached::RememberedRegion,
             });
         }
+
         // Lost neighbours that still run reach no other region either, and so know that they are
         // the side that is cut off.
         if view.alive().any(|member| member.info.region != view.region) {
             return None;
         }
+
         let live = view.live_in_region();
         let lost = view
             .losses
             .reported
             .max(view.lost_neighbours().count() + missed.in_region);
+
         // After a day, a node that is alone remembers only one of its neighbours. Before that, an
         // operator has removed the others.
         if (live, lost) == (1, 1) {
@@ -148,6 +154,7 @@ impl Isolation {
                 })
                 .cloned();
         }
+
         (lost >= live).then_some(Self {
             since,
             from: Unreached::Neighbours {
@@ -190,6 +197,7 @@ mod tests {
                 )
             })
             .collect();
+
         let mut view = ClusterView::of("a", &named);
         for member in view
             .members
@@ -198,6 +206,7 @@ mod tests {
         {
             member.liveness = MemberLiveness::Gone { since: now };
         }
+
         view.losses.presumed_dead.insert("D".into());
         view
     }
@@ -250,6 +259,7 @@ mod tests {
                 is_in_sync,
                 now,
             );
+
             assert_eq!(
                 state.current(now).map(|(_, lasts)| lasts.as_secs()),
                 expected,

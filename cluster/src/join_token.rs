@@ -97,6 +97,7 @@ impl JoinToken {
         signed.extend(unix_seconds(grant.expires).to_be_bytes());
         signed.push(grant.role as u8);
         debug_assert!(is_dns_label(&grant.region), "a region is a label");
+
         signed.push(grant.region.len() as u8);
         signed.extend(grant.region.as_bytes());
         let signature = hmac::sign(
@@ -104,10 +105,12 @@ impl JoinToken {
             &signed,
         );
         signed.extend(signature.as_ref());
+
         let grant = JoinGrant {
             expires: UNIX_EPOCH + Duration::from_secs(unix_seconds(grant.expires)),
             ..grant
         };
+
         Self {
             grant,
             key,
@@ -134,6 +137,7 @@ impl JoinToken {
         if self.grant.authority != authority {
             return Err(JoinTokenRefusal::OtherAuthority);
         }
+
         match now.duration_since(self.grant.expires) {
             Ok(ago) => Err(JoinTokenRefusal::Expired { ago }),
             Err(_) => Ok(&self.grant),
@@ -163,9 +167,11 @@ impl FromStr for JoinToken {
         if encoded.len() > LENGTH_MAX {
             return Err(JoinTokenError::NotAToken);
         }
+
         let signed = BASE64
             .decode(encoded)
             .map_err(|_| JoinTokenError::Incomplete)?;
+
         match signed.first() {
             Some(&VERSION) => read(&signed).ok_or(JoinTokenError::Incomplete),
             Some(&other) => Err(JoinTokenError::OtherVersion(other)),
@@ -186,6 +192,7 @@ fn read(signed: &[u8]) -> Option<JoinToken> {
         1 => JoinRole::Signer,
         _ => return None,
     };
+
     let (region, signature) = rest.split_at_checked(length.into())?;
     let region = std::str::from_utf8(region)
         .ok()
@@ -193,6 +200,7 @@ fn read(signed: &[u8]) -> Option<JoinToken> {
     if signature.len() != SIGNATURE {
         return None;
     }
+
     let grant = JoinGrant {
         number: u64::from_be_bytes(*number),
         authority: AuthorityHash(*authority),
@@ -200,6 +208,7 @@ fn read(signed: &[u8]) -> Option<JoinToken> {
         role,
         expires: UNIX_EPOCH.checked_add(Duration::from_secs(u64::from_be_bytes(*expires)))?,
     };
+
     Some(JoinToken {
         grant,
         key: KeyId::from_bytes(*key),

@@ -99,6 +99,7 @@ impl KeyringFingerprint {
     /// value is of no use to a third node, nor in the other direction.
     pub fn proof(&self, from: &str, to: &str) -> u64 {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.0));
+
         // A line break separates the names, because no name contains one.
         for part in [from, "\n", to] {
             context.update(part.as_bytes());
@@ -167,6 +168,7 @@ impl Keyring {
         if key_set.keys.len() == KEYS_MAX {
             return Err(KeyringError::Full(purpose));
         }
+
         key_set.keys.push(key);
         Ok(id)
     }
@@ -195,6 +197,7 @@ impl Keyring {
         if key_set.used == id {
             return Err(KeyringError::InUse(id));
         }
+
         key_set.keys.retain(|key| key.id() != id);
         self.note_removal(purpose, id);
         Ok(())
@@ -242,6 +245,7 @@ impl Keyring {
         let newer = |purpose| {
             let key_set = self.key_set(purpose);
             let shared = |key: &SecretKey| other.get(purpose, key.id()).is_some();
+
             // Keys are ordered from the oldest to the newest.
             let newest = key_set.keys.iter().rposition(shared);
             key_set
@@ -251,6 +255,7 @@ impl Keyring {
                 .filter(|(_, key)| !shared(key))
                 .all(|(at, _)| Some(at) > newest)
         };
+
         KeyPurpose::VARIANTS.iter().copied().all(newer)
     }
 
@@ -290,12 +295,14 @@ impl FromStr for Keyring {
         if text.len() > LENGTH_MAX {
             return Err(KeyringError::Malformed("it is too long"));
         }
+
         // The error of serde is not passed on, because it may quote the text.
         let written: KeyringJson = serde_json::from_str(text)
             .map_err(|_| KeyringError::Malformed("it is not the JSON of a keyring"))?;
         if written.version != 1 {
             return Err(KeyringError::Malformed("it has an unsupported version"));
         }
+
         Ok(Self {
             hash: KeySet::read(written.hash)?,
             pepper: KeySet::read(written.pepper)?,
@@ -368,11 +375,13 @@ impl KeySet {
                 "there are one to three keys for each purpose",
             ));
         }
+
         let keys = written
             .keys
             .iter()
             .map(|key| key.parse())
             .collect::<Result<Vec<SecretKey>, _>>()?;
+
         let used = written.used.parse()?;
         let key_set = Self { keys, used };
         let twice = key_set
@@ -380,6 +389,7 @@ impl KeySet {
             .iter()
             .enumerate()
             .any(|(index, key)| key_set.keys[..index].contains(key));
+
         match key_set.get(used) {
             Some(_) if !twice => Ok(key_set),
             Some(_) => Err(KeyringError::Malformed("a key occurs twice")),

@@ -140,6 +140,7 @@ pub fn reachable_share(seen: usize, known: usize, lost: Duration) -> f64 {
         Ordering::Equal => 0.7,
         Ordering::Less => seen as f64 / known as f64,
     };
+
     let reserved = (1.0 - part) * account::share_left_after(lost);
     if reserved < RESERVED_MIN {
         1.0
@@ -168,10 +169,12 @@ pub fn next_round(at: Instant, epoch: Instant, calm: bool) -> Instant {
     } else {
         ROUND_INTERVAL
     };
+
     let rounds = at
         .saturating_duration_since(epoch)
         .as_nanos()
         .div_ceil(round.as_nanos());
+
     // The number of intervals overflows only after years.
     u32::try_from(rounds)
         .ok()

@@ -167,6 +167,7 @@ impl ClusterView {
                 forget_after: REMEMBERED_FOR,
                 health: BTreeMap::new(),
             };
+
             let member = Member {
                 name: (*name).into(),
                 generation: 1,
@@ -175,6 +176,7 @@ impl ClusterView {
                 source: MemberSource::Direct,
             };
             known.insert(member.name.clone(), member);
+
             regions.insert(
                 (*region).into(),
                 RegionView {
@@ -183,9 +185,11 @@ impl ClusterView {
                 },
             );
         }
+
         let region = known
             .get(me)
             .map_or_else(|| "".into(), |member: &Member| member.info.region.clone());
+
         Self {
             version: 1,
             me: me.into(),
@@ -233,6 +237,7 @@ impl ClusterView {
                 .or_default()
                 .push(&member.name);
         }
+
         held
     }
 }
@@ -253,6 +258,7 @@ pub fn is_name(text: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
+
     text.len() <= NAME_MAX && text.split('.').all(label)
 }
 

@@ -89,6 +89,7 @@ impl PeerAuthenticator for InsecureAuthenticator {
                 .write_all(identity_line(self.0.as_ref()).as_bytes())
                 .await?;
             stream.flush().await?;
+
             let theirs = read_identity(&mut stream).await?;
             Ok((
                 stream,
@@ -132,10 +133,12 @@ fn parse_line(line: &[u8]) -> Option<Option<PeerIdentity>> {
     if words.next() != Some("shoal") {
         return None;
     }
+
     let (node, region, more) = (words.next(), words.next(), words.next());
     if more.is_some() || node == Some("") || region == Some("") {
         return None;
     }
+
     Some(node.map(|node| PeerIdentity {
         node: node.into(),
         region: region.map(Arc::from),
@@ -158,6 +161,7 @@ mod tests {
                 region: region.map(Arc::from),
             })
         };
+
         for identity in [None, named(None), named(Some("eu"))] {
             let line = identity_line(identity.as_ref());
             assert_eq!(
@@ -166,6 +170,7 @@ mod tests {
                 "{line}"
             );
         }
+
         for line in [
             "",
             "shoal ",
@@ -177,6 +182,7 @@ mod tests {
         ] {
             assert_eq!(parse_line(line.as_bytes()), None, "{line:?}");
         }
+
         assert_eq!(parse_line(b"shoal \xff"), None);
     }
 
@@ -193,6 +199,7 @@ mod tests {
             connected.expect("a line came"),
             accepted.expect("a line came"),
         );
+
         assert_eq!(
             theirs,
             PeerIdentity {
@@ -207,6 +214,7 @@ mod tests {
                 region: Some("eu".into())
             })
         );
+
         near.write_all(b"then").await.expect("the pipe is open");
         let mut then = [0; 4];
         far.read_exact(&mut then).await.expect("the pipe is open");
@@ -219,6 +227,7 @@ mod tests {
         near.write_all(&[b'x'; 1024])
             .await
             .expect("the pipe is open");
+
         let refused = InsecureAuthenticator::anonymous()
             .accept(Box::new(far))
             .await

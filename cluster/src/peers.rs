@@ -372,6 +372,7 @@ impl Peers {
             .filter(|target| target.name != *us)
             .map(|target| (target.name, target.address))
             .collect();
+
         self.0.wanted.send_if_modified(|wanted| {
             let changed = wanted.targets != targets;
             wanted.targets = targets;
@@ -584,11 +585,13 @@ impl PeersInner {
         if to.region == self.me().region {
             return Vec::new();
         }
+
         let mut known: BTreeSet<SocketAddr> = self
             .handler
             .region_addresses(&to.region)
             .into_iter()
             .collect();
+
         let table = self.table();
         let links = table.iter().filter(|link| {
             link.peer.region == to.region && link.peer.node != to.node && !self.silent(link)
@@ -596,6 +599,7 @@ impl PeersInner {
         known.extend(links.map(|link| link.peer.address));
         drop(table);
         known.remove(&to.address);
+
         // Starts at a random member, so that the first ones of a region do not get all connections.
         let first = usize::try_from(self.world.random_u64() % known.len().max(1) as u64)
             .unwrap_or_default();
@@ -633,6 +637,7 @@ impl PeersInner {
             &self.counts.refused_to_us
         };
         counts.add(refused.reason);
+
         // Two links were dialed at the same time, or a node is among its own seeds. Nothing has to
         // be changed.
         if !matches!(refused.reason, Reason::Duplicate | Reason::Itself) {

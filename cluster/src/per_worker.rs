@@ -79,6 +79,7 @@ impl<T: Default> LazyPerWorker<T> {
 #[inline]
 pub fn own_slot() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
+
     thread_local!(static SLOT: Cell<usize> = const { Cell::new(usize::MAX) });
     SLOT.with(|slot| {
         if slot.get() == usize::MAX {

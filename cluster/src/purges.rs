@@ -82,17 +82,20 @@ impl PurgeLogs {
                 .get(id)
                 .is_some_and(|log| log.idle(now) < REMEMBERED_FOR / 2)
         };
+
         let id = *self
             .own
             .insert(self.own.filter(is_current).unwrap_or(random));
         let log = self.logs.entry(id).or_insert_with(|| PurgeLog::new(now));
         log.append(purges, now + REMEMBERED_FOR);
+
         let position = PurgePosition {
             log: id,
             next: log.next,
         };
         self.kept += purges.len();
         self.trim();
+
         position
     }
 
@@ -131,6 +134,7 @@ impl PurgeLogs {
                 self.trim();
             }
         }
+
         received
     }
 
@@ -152,6 +156,7 @@ impl PurgeLogs {
         for log in self.logs.values_mut() {
             log.pushed = log.next;
         }
+
         pushed
     }
 
@@ -167,21 +172,26 @@ impl PurgeLogs {
         if end <= next {
             return;
         }
+
         let new = &batch.purges[next.saturating_sub(batch.first) as usize..];
         received.purges.extend(new);
+
         // These are made at once. They are kept when a peer has sent those before them.
         if batch.first > next && !batch.is_oldest {
             return;
         }
+
         let log = self
             .logs
             .entry(batch.log)
             .or_insert_with(|| PurgeLog::new(now));
+
         if batch.first > next {
             received.has_gap = true;
             self.kept -= std::mem::take(&mut log.recent).len();
             log.next = batch.first;
         }
+
         log.append(
             new,
             now + REMEMBERED_FOR.saturating_sub(Duration::from_secs(batch.idle.into())),
@@ -199,6 +209,7 @@ impl PurgeLogs {
     ) -> Vec<PurgeMessage> {
         let mut messages = Vec::<Vec<PurgeBatch>>::new();
         let mut room = 0;
+
         // A log that is about to be forgotten is not passed on, or two peers would remind each
         // other of it for ever.
         'logs: for (id, log) in self
@@ -209,6 +220,7 @@ impl PurgeLogs {
             let Some(wanted) = from(*id, log).filter(|wanted| *wanted < log.next) else {
                 continue;
             };
+
             let oldest = log.next - log.recent.len() as u64;
             let mut first = wanted.max(oldest);
             while first < log.next {
@@ -219,6 +231,7 @@ impl PurgeLogs {
                     messages.push(Vec::new());
                     room = PURGES_MAX;
                 }
+
                 let purges: Vec<_> = log
                     .recent
                     .range((first - oldest) as usize..)
@@ -226,6 +239,7 @@ impl PurgeLogs {
                     .copied()
                     .collect();
                 let count = purges.len();
+
                 let batch = PurgeBatch {
                     log: *id,
                     first,
@@ -237,6 +251,7 @@ impl PurgeLogs {
                 (first, room) = (first + count as u64, room - BATCH_COST - count);
             }
         }
+
         messages.into_iter().map(PurgeMessage::Batches).collect()
     }
 
@@ -245,6 +260,7 @@ impl PurgeLogs {
             let oldest = self.logs.values().map(|log| log.forgotten_at).min();
             self.forget(|log| Some(log.forgotten_at) == oldest);
         }
+
         while self.kept > KEPT_MAX {
             let Some(longest) = self.logs.values_mut().max_by_key(|log| log.recent.len()) else {
                 return;
@@ -307,12 +323,14 @@ mod tests {
             if replies.is_empty() {
                 return (made, has_gap);
             }
+
             for reply in replies {
                 let received = behind.receive(reply, false, now);
                 made.extend(received.purges);
                 has_gap |= received.has_gap;
             }
         }
+
         panic!("the repair does not end");
     }
 
@@ -347,6 +365,7 @@ mod tests {
         let [mut origin, mut peer] = <[PurgeLogs; 2]>::default();
         origin.add(&purges(0..1), 1, now);
         origin.take_pushed(now);
+
         let position = origin.add(&purges(1..2), 2, now);
         let received = peer.receive(origin.take_pushed(now).to_region.remove(0), false, now);
         assert_eq!(
@@ -370,6 +389,7 @@ mod tests {
                 is_from_other_region,
                 now,
             );
+
             let pushed = peer.take_pushed(now);
             assert_eq!(
                 (
@@ -420,9 +440,11 @@ mod tests {
                         nodes[from].receive(positions, false, now).replies
                     }
                 };
+
                 for message in messages {
                     made[to].extend(nodes[to].receive(message, false, now).purges);
                 }
+
                 for (position, purge) in &all {
                     prop_assert!(!nodes[to].has_reached(*position) || made[to].contains(purge));
                 }

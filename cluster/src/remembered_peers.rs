@@ -31,6 +31,7 @@ impl RememberedPeers {
         stored.retain(|peer| {
             !peer.is_former && u128::from(latest - peer.seen) < REMEMBERED_FOR.as_millis()
         });
+
         Self {
             started,
             missing: stored
@@ -69,12 +70,14 @@ impl RememberedPeers {
                     .members
                     .get(&peer.name)
                     .filter(|member| member.is_alive())?;
+
                 // A generation is about the time of its start, in the unit of `seen`.
                 let is_same_run = if peer.generation == 0 {
                     member.generation <= peer.seen
                 } else {
                     member.generation == peer.generation
                 };
+
                 is_same_run.then_some(member)
             })
     }
@@ -96,6 +99,7 @@ impl RememberedPeers {
                 forget_after: REMEMBERED_FOR,
                 health: BTreeMap::new(),
             };
+
             let name = Arc::clone(&peer.name);
             let liveness = MemberLiveness::Gone {
                 since: self.started,
@@ -107,10 +111,12 @@ impl RememberedPeers {
                 liveness,
                 source: MemberSource::Direct,
             };
+
             let view = Arc::make_mut(&mut view);
             view.members.entry(Arc::clone(&peer.name)).or_insert(member);
             view.regions.entry(Arc::clone(&peer.region)).or_default();
         }
+
         view
     }
 }
@@ -155,9 +161,11 @@ mod tests {
             (shown.regions["eu"].reachable, shown.regions["us"].reachable),
             (true, false)
         );
+
         remembered.update(&ClusterView::of("a", &[("eu", "a"), ("eu", "b")]), start);
         remembered.update(&alone, start);
         assert_eq!(missing(&remembered), ["c"], "b has come back and left");
+
         remembered.update(&alone, start + REMEMBERED_FOR);
         assert_eq!(remembered.missing().count(), 0);
     }
@@ -191,6 +199,7 @@ mod tests {
         ] {
             let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
             view.members.get_mut("b").expect("a member").generation = running;
+
             let remembered = RememberedPeers::new(
                 vec![KnownPeer {
                     generation: stored,

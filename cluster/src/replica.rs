@@ -176,6 +176,7 @@ impl Replica {
             groups: BTreeMap::new(),
             end: None,
         });
+
         for (number, content) in edit.groups {
             let (origin, author) = (origin.clone(), edit.author.clone());
             let next = match record.groups.get(&number) {
@@ -189,8 +190,10 @@ impl Replica {
                     content,
                 },
             };
+
             record.groups.insert(number, next);
         }
+
         if edit.end && record.end.is_none() {
             // A record with a stamp far in the future can still be ended, because an end counts
             // whatever its stamp is.
@@ -201,7 +204,9 @@ impl Replica {
                 author: edit.author,
             });
         }
+
         self.check(&record, self.fill_allowed(&record, wall), wall)?;
+
         // Ending a record is possible without room. Records that other nodes have changed are
         // accepted, too.
         let grows = record.end.is_none()
@@ -209,6 +214,7 @@ impl Replica {
                 .held
                 .get(edit.id)
                 .is_some_and(|before| record.encode().len() > before.len());
+
         if grows && self.bytes >= GROWN_MAX {
             Err(RecordRefusal::Full)
         } else {
@@ -238,6 +244,7 @@ impl Replica {
         if record.end.is_none() && record.stamp().is_ahead(wall) {
             return Err(RecordRefusal::Ahead);
         }
+
         let length = record.encode().len();
         if length > records::BYTES_MAX || record.groups.len() > records::GROUPS_MAX {
             return Err(RecordRefusal::TooLong);
@@ -245,6 +252,7 @@ impl Replica {
         if self.held.get(record.id).is_some() {
             return Ok(());
         }
+
         let audit_is_full = record.kind == RecordKind::AUDIT && self.audit_bytes >= BYTES_MAX / 2;
         let leaf = self.held.length(leaf_of(record.id)) >= LEAF_MAX;
         if self.fill() >= fill_allowed || audit_is_full || leaf {
@@ -271,6 +279,7 @@ impl Replica {
             .is_some();
         self.held.open(leaf_of(theirs.id));
         self.check(&theirs, FILL_MAX, wall)?;
+
         let ours = self.get(theirs.id);
         let (mut record, lost) = match &ours {
             Some(ours) if ours.kind != theirs.kind => return Err(RecordRefusal::Kind),
@@ -286,7 +295,9 @@ impl Replica {
             }
             None => (theirs.clone(), Vec::new()),
         };
+
         let over = record.end.is_some();
+
         // Both records were within the limits, but the merged one may exceed them.
         if ours.is_some()
             && (record.groups.len() > records::GROUPS_MAX
@@ -297,6 +308,7 @@ impl Replica {
             }
             record.groups.clear();
         }
+
         // Nothing but the end matters of an ended record.
         let same = |other: &Record| {
             if over {
@@ -305,6 +317,7 @@ impl Replica {
                 *other == record
             }
         };
+
         let (changed, is_sender_behind) = (
             !ours.as_ref().is_some_and(same),
             is_restamped || !same(&theirs),
@@ -313,10 +326,12 @@ impl Replica {
         if changed {
             self.put(&record);
         }
+
         let forgotten = lost
             .iter()
             .filter_map(|lost| self.keep_lost(lost.clone(), wall))
             .collect();
+
         Ok(MergeResult {
             record,
             changed,
@@ -372,6 +387,7 @@ impl Replica {
         if lost.group.stamp.wall_time() + LOST_KEPT <= wall {
             return Some(lost);
         }
+
         self.lost
             .insert((lost.group.stamp, lost.id, lost.number), lost);
         if self.lost.len() > LOST_MAX {
@@ -418,6 +434,7 @@ impl Replica {
             ours.get(id)
                 .is_some_and(|written| self::version(written) as u64 == version)
         };
+
         theirs
             .iter()
             .filter(|(id, version)| !known(*id, *version))
@@ -467,6 +484,7 @@ fn as_many_as_fit(records: impl Iterator<Item = Bytes>, bytes_max: usize) -> Byt
         room = room.saturating_sub(if fits { size } else { room });
         fits
     };
+
     records::write_batch(&records.take_while(fits).collect::<Vec<_>>())
 }
 
@@ -489,12 +507,15 @@ pub fn batches(sent: &[Record], bytes_max: usize) -> Vec<Bytes> {
             batches.push(records::write_batch(&std::mem::take(&mut batch)));
             size = 0;
         }
+
         size += next;
         batch.push(written);
     }
+
     if !batch.is_empty() {
         batches.push(records::write_batch(&batch));
     }
+
     batches
 }
 

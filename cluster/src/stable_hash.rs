@@ -12,6 +12,7 @@ pub fn stable_hash(parts: &[&[u8]]) -> u64 {
     for part in parts {
         hash.write(part);
     }
+
     let mut mixed = hash.finish();
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

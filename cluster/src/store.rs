@@ -153,6 +153,7 @@ impl NodeStore {
         let Some(directory) = directory else {
             return Ok(Self::without(None, StoreError::NoStateDir));
         };
+
         let lock = match disk.open(&directory.join(LOCK)) {
             Ok(lock) => Some(lock),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -164,18 +165,21 @@ impl NodeStore {
             // reports that.
             Err(_) => None,
         };
+
         let read = || {
             Self::from_store(Box::new(redb::RedbFile::new(
                 disk.clone(),
                 directory.join(NODE_FILE),
             )))
         };
+
         let is_free = |store: &Self| !matches!(store.trouble(), Some(StoreError::InUse { .. }));
         let mut node_store = (0..TRIES)
             .map(|_| read())
             .find(is_free)
             .unwrap_or_else(read);
         node_store._lock = lock;
+
         Ok(node_store)
     }
 
@@ -204,6 +208,7 @@ impl NodeStore {
                         None => inner.damaged.push(name),
                     }
                 }
+
                 Self {
                     store: Some(store),
                     disk_access: Mutex::default(),
@@ -269,6 +274,7 @@ impl NodeStore {
             .read(RUN, |bytes| bytes.try_into().ok().map(u64::from_le_bytes))
             .filter(|seconds| *seconds > 0);
         let seconds = unix_seconds(wall).max(1);
+
         // A failed write is repeated with the next one.
         let _ = self.write(RUN, seconds.to_le_bytes().to_vec());
         UNIX_EPOCH.checked_add(Duration::from_secs(unended?))
@@ -325,6 +331,7 @@ impl NodeStore {
         for peer in &mut peers {
             peer.is_former |= is_former(peer);
         }
+
         self.write(
             PEERS,
             serde_json::to_vec(&peers).expect("names and addresses are JSON"),
@@ -337,6 +344,7 @@ impl NodeStore {
         for peer in &mut peers {
             peer.is_presumed_dead |= names.contains(&peer.name);
         }
+
         self.write(
             PEERS,
             serde_json::to_vec(&peers).expect("names and addresses are JSON"),
@@ -417,6 +425,7 @@ impl NodeStore {
         self.read(SEED, |bytes| bytes.try_into().ok())
             .unwrap_or_else(|| {
                 let seed = fresh();
+
                 // A failed write is repeated with the next one.
                 let _ = self.write(SEED, seed.to_vec());
                 seed
@@ -463,6 +472,7 @@ impl NodeStore {
         let Some(store) = &self.store else {
             return Err(self.trouble().unwrap_or(StoreError::NoStateDir));
         };
+
         let _disk_access = self.disk_access();
         let stored = store.read()?;
         let mut inner = self.inner();
@@ -473,6 +483,7 @@ impl NodeStore {
                 inner.records.insert(name, content.to_vec());
             }
         }
+
         Ok(())
     }
 
@@ -519,6 +530,7 @@ impl NodeStore {
         let Some(store) = &self.store else {
             return Err(self.trouble().unwrap_or(StoreError::NoStateDir));
         };
+
         let _disk_access = self.disk_access();
         let encoded: Vec<(String, Vec<u8>)> = {
             let inner = self.inner();
@@ -528,15 +540,18 @@ impl NodeStore {
                 .map(|name| (name.clone(), add_checksum(name, &inner.records[name])))
                 .collect()
         };
+
         if encoded.is_empty() {
             return Ok(());
         }
+
         let unread = self.inner().unread.clone();
         if let Some(why) = unread
             && !store.read()?.is_empty()
         {
             return Err(why);
         }
+
         self.inner().unread = None;
         let changes: Vec<(&str, Option<&[u8]>)> = encoded
             .iter()
@@ -545,6 +560,7 @@ impl NodeStore {
         let written = store.write(&changes);
         let mut inner = self.inner();
         inner.trouble = written.clone().err();
+
         if written.is_ok() {
             // Records that have changed meanwhile still have to be written.
             let NodeStoreInner {
@@ -558,6 +574,7 @@ impl NodeStore {
                 records.get(name).map(Vec::as_slice) != as_written
             });
         }
+
         written
     }
 

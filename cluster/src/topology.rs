@@ -40,6 +40,7 @@ pub fn link_targets(view: &ClusterView) -> Vec<LinkTarget> {
         name: Arc::clone(&member.name),
         address: member.info.address,
     };
+
     let wanted =
         |member: &&Member| member.name != view.me && member.liveness != MemberLiveness::Left;
     let (alive, gone): (Vec<&Member>, Vec<&Member>) = view
@@ -48,6 +49,7 @@ pub fn link_targets(view: &ClusterView) -> Vec<LinkTarget> {
         .partition(|member| member.is_alive());
     targets.extend(alive.into_iter().map(target));
     targets.extend(recently_lost(&view.me, gone).map(target));
+
     if representatives(view, &view.region).contains(&view.me) {
         for region in view.regions.keys().filter(|region| **region != view.region) {
             let speakers = representatives(view, region);
@@ -60,6 +62,7 @@ pub fn link_targets(view: &ClusterView) -> Vec<LinkTarget> {
             );
         }
     }
+
     targets.into_iter().collect()
 }
 
@@ -86,6 +89,7 @@ pub fn representatives(view: &ClusterView, region: &str) -> Vec<Arc<str>> {
     if !chosen.is_empty() {
         return chosen;
     }
+
     choose_representatives(
         region,
         view.of_region(region)
@@ -106,6 +110,7 @@ pub fn choose_representatives<'a>(
         MemberState::Draining => 2,
         MemberState::Left => 3,
     };
+
     let mut ranked: Vec<(u8, u64, &Member)> = members
         .map(|member| {
             (
@@ -119,6 +124,7 @@ pub fn choose_representatives<'a>(
     ranked.sort_by_key(|(readiness, score, member)| (*readiness, *score, &member.name));
 
     let mut chosen: Vec<&Member> = Vec::with_capacity(REPRESENTATIVES);
+
     // Zones are only spread among equally ready members: an additional zone is not worth a
     // representative that is about to stop.
     let mut rest = ranked;
@@ -130,9 +136,11 @@ pub fn choose_representatives<'a>(
                     .iter()
                     .any(|chosen| chosen.info.zone == member.info.zone)
         };
+
         let next = rest.iter().position(elsewhere).unwrap_or(0);
         chosen.push(rest.remove(next).2);
     }
+
     chosen
         .into_iter()
         .map(|member| Arc::clone(&member.name))

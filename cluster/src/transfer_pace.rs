@@ -93,8 +93,10 @@ mod tests {
                     took < Duration::from_secs(4),
                     "{bytes_per_second}: {took:?}"
                 );
+
                 pace.received(pace.bytes(), took);
             }
+
             assert!(
                 expected.contains(&pace.bytes()),
                 "{bytes_per_second}: {pace:?}"
@@ -115,6 +117,7 @@ mod tests {
             [1, 2].map(|protocol| TransferPace::default().path("page", protocol)),
             ["page", "page/32768"]
         );
+
         let sizes = ["page", "page/32768", "page/0", "page/99999999", "page/x"]
             .map(|path| Some(TransferPace::read_path(path)?.1));
         assert_eq!(

@@ -87,6 +87,7 @@ impl VisibilityMatrix {
             view.of_region(&view.region)
                 .filter(|member| member.liveness != MemberLiveness::Left)
         };
+
         let names: Vec<Arc<str>> = members().map(|member| Arc::clone(&member.name)).collect();
         let published = |name: &Arc<str>| view.rows.get(name).map(|row| row.cells(name, &names));
         let rows = members()
@@ -108,6 +109,7 @@ impl VisibilityMatrix {
         let Some(first) = rows.next() else {
             return true;
         };
+
         rows.all(|row| row == first)
     }
 }
@@ -134,6 +136,7 @@ impl VisibilityRow {
                 MemberLiveness::Left => {}
             }
         }
+
         let count = u32::try_from(alive.len()).unwrap_or(u32::MAX);
         let mut cut = truncate(&mut unlinked);
         let listed = if gone.len() <= alive.len() {
@@ -143,6 +146,7 @@ impl VisibilityRow {
             cut |= truncate(&mut alive);
             ListedHashes::Alive(alive)
         };
+
         Self {
             alive: count,
             digest,
@@ -161,12 +165,14 @@ impl VisibilityRow {
             .zip(names)
             .map(|(hash, name)| self.cell(short(*hash), &**name == whose))
             .collect();
+
         let presumed =
             |cell: &Visibility| matches!(cell, Visibility::Linked | Visibility::AliveWithoutLink);
         let published = || (0..names.len()).filter(|at| presumed(&cells[*at]));
         let difference = published().fold(self.digest, |digest, at| digest ^ hashes[at]);
         let too_many =
             i64::try_from(published().count()).unwrap_or(i64::MAX) - i64::from(self.alive);
+
         // The names that the reader knows but the row does not count, if they are one or two.
         let unknown: Option<Vec<usize>> = match (too_many, difference) {
             (0, 0) => Some(Vec::new()),
@@ -184,6 +190,7 @@ impl VisibilityRow {
             }
             _ => None,
         };
+
         match unknown {
             Some(unknown) if !self.cut => {
                 for at in unknown {
@@ -196,6 +203,7 @@ impl VisibilityRow {
                 }
             }
         }
+
         cells
     }
 
@@ -209,6 +217,7 @@ impl VisibilityRow {
             ListedHashes::Gone(gone) => gone.contains(&name),
             ListedHashes::Alive(alive) => !alive.contains(&name),
         };
+
         match (gone, self.unlinked.contains(&name)) {
             (true, _) => Visibility::Gone,
             (false, true) if !itself => Visibility::AliveWithoutLink,
@@ -223,6 +232,7 @@ impl VisibilityRow {
             ListedHashes::Gone(gone) => ('g', gone),
             ListedHashes::Alive(alive) => ('a', alive),
         };
+
         let cut = if self.cut { "+" } else { "" };
         format!(
             "{} {:x} {kind}{cut} {} {}",
@@ -239,11 +249,13 @@ impl VisibilityRow {
         if text.len() > ROW_MAX {
             return None;
         }
+
         let mut words = text.split(' ');
         let (alive, digest) = (
             words.next()?.parse().ok()?,
             u64::from_str_radix(words.next()?, 16).ok()?,
         );
+
         let kind = words.next()?;
         let (listed, unlinked) = (parse_list(words.next()?)?, parse_list(words.next()?)?);
         let listed = match kind.trim_end_matches('+') {
@@ -251,6 +263,7 @@ impl VisibilityRow {
             "a" => ListedHashes::Alive(listed),
             _ => return None,
         };
+
         words.next().is_none().then_some(Self {
             alive,
             digest,

@@ -290,6 +290,7 @@ async fn run_and_return<'a, T: Send + 'static>(
         let _ = sender.send(work());
     }))
     .await;
+
     result
         .await
         .expect("offload runs its work before it returns")
@@ -306,20 +307,24 @@ pub async fn resolve(
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
+
     let query = |kind| DnsQuery {
         name: host.into(),
         kind,
     };
+
     let v4 = query(DnsRecordType::A);
     let v6 = query(DnsRecordType::Aaaa);
     let mut v4 = pin!(world.lookup(servers, &v4));
     let mut v6 = pin!(world.lookup(servers, &v6));
+
     // Some servers never answer queries for one of the address families.
     let answers = tokio::select! {
         biased;
         first = &mut v4 => with_other_family(first, v6).await,
         first = &mut v6 => with_other_family(first, v4).await,
     };
+
     let mut addresses: Vec<SocketAddr> = answers
         .iter()
         .flat_map(DnsResponse::addresses)
@@ -329,16 +334,19 @@ pub async fn resolve(
     if !addresses.is_empty() {
         return Ok(addresses);
     }
+
     let failed = answers.iter().find_map(|answer| match answer {
         DnsResponse::Failed(why) => Some(io::Error::other(&**why)),
         DnsResponse::Records { .. } | DnsResponse::NotFound(_) => None,
     });
+
     let unknown = answers.contains(&DnsResponse::NotFound(DnsNotFound::NoName));
     let absent = if unknown {
         "the name does not exist"
     } else {
         "the name has no addresses"
     };
+
     Err(failed.unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, absent)))
 }
 
@@ -373,6 +381,7 @@ pub async fn resolve_srv(
         }
         DnsResponse::Failed(why) => return Err(io::Error::other(&*why)),
     };
+
     let mut targets: Vec<(u16, Arc<str>, u16)> = records
         .into_iter()
         .filter_map(|record| match record {
@@ -387,6 +396,7 @@ pub async fn resolve_srv(
         .collect();
     targets.sort();
     targets.truncate(SRV_MAX);
+
     let mut addresses = Vec::new();
     let mut failed = None;
     for (_, target, port) in targets {
@@ -395,6 +405,7 @@ pub async fn resolve_srv(
             Err(error) => failed = Some(error),
         }
     }
+
     match failed {
         Some(error) if addresses.is_empty() => Err(error),
         _ => Ok(addresses),

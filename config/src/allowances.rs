@@ -166,7 +166,9 @@ impl Allowances {
                 &shown,
             )
         };
+
         let private = || self.private_paths();
+
         // Advice to allow a private path would lead only to the next refusal. The document's path
         // counts as written, not by its links.
         let is_named_private = || {
@@ -178,6 +180,7 @@ impl Allowances {
                 .flat_map(|it| real_path(it).into_iter().chain([written(it)]))
                 .any(|it| written(path).starts_with(it))
         };
+
         let missing = || {
             if is_named_private() {
                 never(&shown, "file")
@@ -185,8 +188,10 @@ impl Allowances {
                 missing()
             }
         };
+
         let real = real_path(path).map_err(|_| missing())?;
         let is_within = |outer: &Path| real_path(outer).map(|outer| real.starts_with(outer));
+
         // Outside the allowed folders all refusals are alike, so that they do not show where links
         // lead.
         if !self
@@ -196,9 +201,11 @@ impl Allowances {
         {
             return Err(missing());
         }
+
         if private().any(|private| is_within(private).unwrap_or(true)) {
             return Err(never(&shown, "file"));
         }
+
         Ok(())
     }
 
@@ -211,6 +218,7 @@ impl Allowances {
         {
             return Err(never(name, "variable"));
         }
+
         if !self
             .of(document)
             .flat_map(|allowance| &allowance.env)
@@ -223,6 +231,7 @@ impl Allowances {
                 name,
             ));
         }
+
         Ok(())
     }
 
@@ -235,6 +244,7 @@ impl Allowances {
         {
             return Err(never(secret, "secret"));
         }
+
         if !self
             .of(document)
             .flat_map(|allowance| &allowance.key_vault)
@@ -247,6 +257,7 @@ impl Allowances {
                 secret,
             ));
         }
+
         Ok(())
     }
 
@@ -257,11 +268,13 @@ impl Allowances {
         {
             return Ok(());
         }
+
         let (what, word) = match identity {
             NodeIdentity::Azure => ("identity in Azure", "azure"),
             NodeIdentity::Kubernetes => ("account in Kubernetes", "kubernetes"),
             NodeIdentity::Clients => ("authority over clients", "clients"),
         };
+
         Err(self.missing(
             document,
             format!("use the node's {what}"),
@@ -296,6 +309,7 @@ impl Allowances {
         } else {
             return Ok(());
         };
+
         if self
             .of(document)
             .flat_map(|allowance| &allowance.addresses)
@@ -303,6 +317,7 @@ impl Allowances {
         {
             return Ok(());
         }
+
         Err(self.missing(
             document,
             format!("reach {address}, which is {what}"),
@@ -321,6 +336,7 @@ impl Allowances {
                 .get_or_insert_default()
                 .retain(|pattern| pattern.starts_with("k8s/"));
         }
+
         self
     }
 
@@ -333,11 +349,13 @@ impl Allowances {
         name: &str,
     ) -> Result<(), NotAllowed> {
         type Patterns = fn(&Allowance) -> &Vec<Arc<str>>;
+
         let (key, action, patterns): (_, _, Patterns) = match kind {
             SharedKind::Provider => ("providers", "use the provider", |it| &it.providers),
             SharedKind::Limit => ("limits", "use the limit", |it| &it.limits),
             SharedKind::Host => ("hosts", "reach", |it| &it.hosts),
         };
+
         if self
             .of(document)
             .flat_map(patterns)
@@ -345,6 +363,7 @@ impl Allowances {
         {
             return Ok(());
         }
+
         Err(self.missing(document, format!("{action} `{name}`"), key, name))
     }
 
@@ -355,6 +374,7 @@ impl Allowances {
                 .iter()
                 .any(|pattern| matches_document(pattern, document))
         };
+
         self.granted
             .iter()
             .filter(move |allowance| allowance.documents.as_ref().is_none_or(applies))

@@ -66,6 +66,7 @@ impl Assembler {
         } else {
             &mut self.without_secrets
         };
+
         assemble(
             Sources {
                 documents: Some(documents),
@@ -92,6 +93,7 @@ impl Assembler {
         for (document, why) in fallbacks.unprepared {
             held.lower(document, why.clone(), fallbacks.served);
         }
+
         loop {
             let versions = held.versions(documents, fallbacks.served);
             let sources = Sources {
@@ -100,12 +102,14 @@ impl Assembler {
                 held: (!held.is_empty()).then_some((&held, fallbacks.served)),
                 ..Sources::of(OwnFile::At(own))
             };
+
             // What is built beside a closed document is right for no other configuration.
             let cache = if held.names(HeldState::Closed).is_empty() {
                 &mut self.for_node
             } else {
                 &mut DocumentCache::default()
             };
+
             let (mut loaded, _) = assemble(sources, source, cache);
             if let Some(gateway) = &mut loaded.gateway {
                 // The files that the current versions name are watched, and kept from callers.
@@ -116,6 +120,7 @@ impl Assembler {
                 gateway.files.dedup();
                 return loaded;
             }
+
             if failed.len() == ROUNDS_MAX || !held.lower_causes(&loaded.problems, fallbacks) {
                 // An operator is told of the document that is being changed, and otherwise of the
                 // first cause.
@@ -125,6 +130,7 @@ impl Assembler {
                     loaded
                 };
             }
+
             failed.push(loaded);
         }
     }
@@ -162,6 +168,7 @@ impl Assembler {
             documents: Some(documents),
             ..Sources::of(OwnFile::OfAnyNode)
         };
+
         assemble(
             sources,
             &WithoutExternalValues(None),
@@ -193,11 +200,13 @@ impl Assembler {
                 .into_iter()
                 .filter_map(|(document, is_lacking)| is_lacking.then_some(document))
                 .collect();
+
             Some(Outline {
                 gateway: loaded.gateway?,
                 guessed,
             })
         };
+
         let outlines = current
             .and_then(|current| Some([outline(served.carried.documents())?, outline(current)?]));
         NewerProtection::new(outdated, outlines)
@@ -273,12 +282,14 @@ impl<'s> DocumentSources<'s> {
                 .and_then(|(_, served)| served.inputs.0.get(name).cloned())
                 .unwrap_or_default()
         };
+
         let kept = sources.named(HeldState::Kept).into_iter().map(|name| {
             (
                 Arc::clone(&name),
                 RecordingSource::repeating(earlier(&name), source),
             )
         });
+
         Self {
             live: RecordingSource::new(source),
             kept: kept.collect(),
@@ -332,6 +343,7 @@ fn assemble(
         && sources
             .documents
             .is_some_and(|all| all.len() >= amendment::DOCUMENTS_MIN);
+
     if let Some(mut latest) = cache.latest.take()
         && may_amend
     {
@@ -342,10 +354,12 @@ fn assemble(
             return amended;
         }
     }
+
     let outcome = read_and_check(sources, source, cache);
     if may_amend && outcome.loaded.gateway.is_some() {
         cache.latest = Latest::of(&outcome, cache).map(Box::new);
     }
+
     (outcome.loaded, outcome.with_node_values)
 }
 
@@ -365,6 +379,7 @@ fn read_and_check(
         .collect();
     r.closing.documents = sources.named(HeldState::Closed);
     r.has_only_some = sources.are_only_some;
+
     let mut has_moved_problems = false;
     let built = catch_panic(|| {
         let gateway = build(sources, &source, cache, &mut r);
@@ -373,11 +388,13 @@ fn read_and_check(
                 .document_of(at.file)
                 .is_some_and(|it| is_among(sources.changed, it))
         });
+
         (
             gateway,
             std::mem::take(&mut r.problems).into_problems(&r.texts),
         )
     });
+
     let mut with_node_values = NodeValues::new();
     for (document, is_lacking) in r
         .node_values
@@ -386,6 +403,7 @@ fn read_and_check(
     {
         *with_node_values.entry(document.into()).or_default() |= is_lacking;
     }
+
     let (gateway, problems) = built.unwrap_or_else(|why| {
         cache.reset();
         (
@@ -396,6 +414,7 @@ fn read_and_check(
     let mut files = r.referenced_files;
     files.sort();
     files.dedup();
+
     let gateway = gateway.map(|gateway| GatewayConfig {
         files: files.clone(),
         ..gateway
@@ -406,6 +425,7 @@ fn read_and_check(
         files,
         directories: r.searched_directories.into_iter().collect(),
     };
+
     Outcome {
         loaded,
         with_node_values,
@@ -425,16 +445,19 @@ fn build(
     } else {
         FileRole::Own
     };
+
     let own = match sources.own {
         OwnFile::At(path) => FileLoader::new(r, role).load(path, source.live.read(path)),
         OwnFile::Text(path, text) => FileLoader::new(r, role).load(path, Ok(text.into())),
         OwnFile::OfAnyNode => no_own_file(r),
     };
+
     let own_texts: Vec<(PathBuf, Arc<str>)> = if r.is_for_any_node {
         Vec::new()
     } else {
         r.texts.sources()
     };
+
     let (mut node, own_tables) = NodeSections::new(own, role, r)?;
     let gateway = match own_tables {
         Some(tables) => {
@@ -443,6 +466,7 @@ fn build(
             if r.problems.errors() > 0 {
                 return None;
             }
+
             GatewayConfig {
                 revision: gateway.hash_shared_parts(),
                 ..gateway
@@ -457,11 +481,13 @@ fn build(
                 };
                 node.set_allowances(served, r);
             }
+
             // The allowances follow from these inputs, too.
             cache.begin(sources.own.path().to_path_buf(), source.live.take_inputs());
             build_from_documents(node, sources, source, cache, r)?
         }
     };
+
     Some(GatewayConfig {
         sources: own_texts,
         ..gateway
@@ -503,6 +529,7 @@ fn build_from_documents(
     let documents = sources.documents.unwrap_or_default();
     r.texts
         .begin_documents(std::mem::take(&mut cache.file_numbers));
+
     if let Some([_, document]) = documents
         .windows(2)
         .find(|pair| pair[0].name >= pair[1].name)
@@ -515,9 +542,11 @@ fn build_from_documents(
             ),
             r,
         );
+
         cache.file_numbers = r.texts.end_documents();
         return None;
     }
+
     r.carried = CarriedFiles::new(documents);
     let mut check = |document: &Document, r: &mut ConfigReader<'_>| {
         let has_redis = (&*document.name != MAIN_DOCUMENT).then_some(r.has_redis);
@@ -527,10 +556,12 @@ fn build_from_documents(
                 check_document(document, source, cache, r)
             });
         };
+
         known.findings.add_to(r);
         r.has_redis = known.has_redis;
         known
     };
+
     // The limits of the others need to know whether `main` has `[redis]`.
     let is_main = |document: &Document| &*document.name == MAIN_DOCUMENT;
     let mut main = documents
@@ -553,6 +584,7 @@ fn build_from_documents(
             .collect::<Vec<_>>(),
         r,
     );
+
     let revision = Revision::from_hashes(checked.iter().map(|checked| checked.hash).collect());
     let with_inputs = documents
         .iter()
@@ -563,15 +595,18 @@ fn build_from_documents(
             .map(|(document, checked)| (Arc::clone(&document.name), checked.inputs.clone()))
             .collect(),
     );
+
     let held = sources
         .held
         .map(|(held, served)| finish_closing(held, served, r))
         .unwrap_or_default();
+
     cache.file_numbers = r.texts.end_documents();
     cache.end(documents.iter().zip(checked), !sources.are_only_some);
     if r.problems.errors() > 0 {
         return None;
     }
+
     gateway.map(|gateway| GatewayConfig {
         revision,
         held,
@@ -594,12 +629,14 @@ fn finish_closing(
             .document_of(at.file)
             .is_some_and(|document| closing.documents.contains(document))
     });
+
     // The requests of a document that is new to a running node go where they have always gone.
     let is_new = |name: &Arc<str>| {
         let was_unserved = served.carried.content(name).is_none()
             || served.held.is(name, HeldState::Closed) && !served.held.has_unplaced_route;
         was_unserved && !served.routes.is_empty()
     };
+
     let has_unplaced_route = !closing.unplaced.iter().all(is_new);
     HeldDocuments {
         documents: held.documents.clone(),
@@ -624,18 +661,23 @@ fn check_document(
                 SharedTables::default()
             }
         };
+
         Part::new(tables, Some(document), r)
     });
+
     if r.closing.documents.contains(&document.name) {
         part.close();
     }
+
     let inputs = source.take_inputs();
     if !findings.has_errors() {
         part.identify_defaults(&inputs);
     }
+
     for other in cache.parts(&document.name) {
         part.share_equal_definitions(other);
     }
+
     let content = Arc::clone(&document.content);
     CheckedDocument {
         content,

@@ -107,6 +107,7 @@ pub(crate) fn build_gateway(
         allowed: _,
     } = own;
     let has_documents = matches!(operators, Operators::Own(_));
+
     let defaults = first(
         parts
             .iter()
@@ -115,6 +116,7 @@ pub(crate) fn build_gateway(
         "[defaults]",
         r,
     );
+
     let tokens = tokens::tokens(
         first(
             parts.iter().flat_map(|part| part.tokens.clone()).collect(),
@@ -123,6 +125,7 @@ pub(crate) fn build_gateway(
         ),
         r,
     );
+
     let redis = first(
         parts.iter().flat_map(|part| part.redis.clone()).collect(),
         "[redis]",
@@ -132,6 +135,7 @@ pub(crate) fn build_gateway(
     r.closing.lacks_redis = redis.as_ref().is_some_and(|(at, is_valid, redis)| {
         r.closed_at(*at).is_some() && !(*is_valid && redis.is_some())
     });
+
     let cache = cache::node_cache(&cache, redis.is_some(), r);
     let mut known = ConfigDefinitions {
         listeners,
@@ -173,6 +177,7 @@ pub(crate) fn build_gateway(
         ),
     };
     let kubernetes = kubernetes::kubernetes(kubernetes, &known.services, has_documents, r);
+
     let operator_providers = match operators {
         Operators::Own(providers) => providers,
         Operators::Shared(written) => {
@@ -183,10 +188,12 @@ pub(crate) fn build_gateway(
             Vec::new()
         }
     };
+
     let mut routes = route_list::routes(parts, defaults.as_deref(), &mut known, r);
     if let Some(defaults) = &defaults {
         locks::check_queues(&known, defaults, r);
     }
+
     queue::add_status_routes(&mut routes);
     let holds_queues = queue::use_redis(
         &known,
@@ -194,6 +201,7 @@ pub(crate) fn build_gateway(
         cache.region == RegionTier::Redis,
         r,
     );
+
     let queues = queue::with_routes(&mut known, r);
     let processors = processor::with_routes(&mut known, r);
     let all_routes = (objects.is_none() && r.problems.errors() == 0).then_some(&routes[..]);
@@ -207,6 +215,7 @@ pub(crate) fn build_gateway(
         all_routes,
         r,
     );
+
     envoy::check_limits(&mut known, r);
     let objects = objects.map(|settings| {
         object_settings::objects(settings, defaults.as_ref(), &routes, &mut known, r)
@@ -225,11 +234,13 @@ pub(crate) fn build_gateway(
         oauth::warn_of_unknown_sources(&known, r);
         oauth::warn_of_shared_names(&routes, &known, r);
         auth::check_certificate_listeners(&routes, &known, r);
+
         let mut limits = known
             .limits
             .all
             .iter()
             .filter_map(|limit| limit.value.as_ref());
+
         // A document that is checked alone does not know the `[cache]` of the nodes.
         let may_hold_responses = cache.region == RegionTier::Redis
             || r.is_for_any_node && routes.iter().any(|it| it.has_cache());
@@ -242,6 +253,7 @@ pub(crate) fn build_gateway(
                 .warning(codes::UNUSED, *at, "no limit is counted by this Redis")
                 .help("write `backend = \"redis\"` into a [limit.NAME]");
         }
+
         if known.listeners.all.is_empty() && !r.is_for_any_node && objects.is_none() {
             let problem = r.problems.warning(
                 codes::NOTHING_SERVED,
@@ -267,6 +279,7 @@ pub(crate) fn build_gateway(
             problem.help("add [[route]] with match = \"/**\" and a service");
         }
     }
+
     let routes = RoutingTable::new(routes, route::unrouted_answers(defaults.as_deref(), r));
     tokens::check_use(&tokens, &known.listeners, &known.providers, &node, r);
     tokens::check_routes(&tokens, &known.listeners, &routes, r);
@@ -274,6 +287,7 @@ pub(crate) fn build_gateway(
     if let Some(bind) = admin.as_ref().and_then(|admin| admin.bind) {
         console_route::warn(&routes, bind, &known, r);
     }
+
     node::check_https_reachable(&known.listeners, &routes, &node, r);
     let providers = [known.providers.into_values(), operator_providers].concat();
     let mut telemetry = telemetry?;
@@ -283,12 +297,14 @@ pub(crate) fn build_gateway(
             .filter_map(|provider| provider.query.clone())
             .collect();
     }
+
     for name in providers.iter().flat_map(|provider| provider.headers()) {
         let redact = &mut telemetry.access_log.redact;
         if !redact.contains(name) {
             redact.push(name.clone());
         }
     }
+
     Some(GatewayConfig {
         revision: Revision("".into()),
         node,
@@ -365,6 +381,7 @@ fn first<T>(
         );
         problem.help("keep one of them").also(tables[0].at);
     }
+
     (!tables.is_empty()).then(|| tables.swap_remove(0))
 }
 

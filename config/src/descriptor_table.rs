@@ -116,6 +116,7 @@ impl Values {
                 .find(|(pattern, _)| fits(pattern, value))
                 .map(|(_, level)| level)
         };
+
         self.exact
             .get(value)
             .or_else(by_pattern)
@@ -143,6 +144,7 @@ fn fits(pattern: &str, value: &[u8]) -> bool {
     else {
         return false;
     };
+
     pieces
         .try_fold(between, |rest, piece| {
             Some(&rest[memchr::memmem::find(rest, piece)? + piece.len()..])

@@ -104,17 +104,20 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
             .map(|queue| Arc::clone(&queue.config))
             .collect::<Vec<_>>()
     });
+
     let [old_processors, new_processors] = [old, new].map(|it| {
         it.processors
             .iter()
             .map(|it| Arc::clone(&it.config))
             .collect::<Vec<_>>()
     });
+
     let stays = |old: &QueueConfig| {
         new_queues
             .iter()
             .any(|new| new.name == old.name && discriminant(&new.store) == discriminant(&old.store))
     };
+
     ConfigDiff {
         abandoned_queues: old_queues
             .iter()
@@ -225,6 +228,7 @@ impl StartupSettings {
                 WatchedObjects::of(new).is_some_and(|new| Some(&new) != self.watched.as_ref()),
             ),
         ];
+
         parts
             .into_iter()
             .filter(|(_, changed)| *changed)
@@ -239,6 +243,7 @@ impl StartupSettings {
         if later.is_empty() {
             return;
         }
+
         described["cluster"] = json!(self.cluster);
         described["admin"] = json!(self.admin);
         for (name, value) in [
@@ -248,6 +253,7 @@ impl StartupSettings {
         ] {
             described["node"][name] = value;
         }
+
         described["at_next_start"] = json!(later);
     }
 }
@@ -279,6 +285,7 @@ pub fn without_common_ends<T>(
         .zip(new.iter().rev())
         .take_while(|(a, b)| is_common(a, b))
         .count();
+
     (&old[..old.len() - end], &new[..new.len() - end])
 }
 
@@ -304,12 +311,14 @@ fn changes<T>(
             }
         }
     }
+
     changes.removed = old
         .iter()
         .map(|part| name(part))
         .filter(|name| !kept.contains_key(name))
         .map(Arc::from)
         .collect();
+
     changes
 }
 
@@ -337,6 +346,7 @@ impl ConfigDiff {
     /// every caller, or `None` if there are none.
     pub fn opened_text(&self) -> Option<String> {
         const NAMED: usize = 5;
+
         let named = self
             .opened
             .iter()
@@ -344,11 +354,13 @@ impl ConfigDiff {
             .map(|id| &**id)
             .collect::<Vec<_>>()
             .join(", ");
+
         let more = if self.opened.len() > NAMED {
             format!(" and {} more", self.opened.len() - NAMED)
         } else {
             String::new()
         };
+
         (!named.is_empty()).then(|| {
             format!("routes that were protected are open to every caller now: {named}{more}")
         })
@@ -380,6 +392,7 @@ impl fmt::Display for ConfigDiff {
             .filter(|(_, changes)| !changes.is_empty())
             .map(|(kind, changes)| format!("{kind}{changes}"))
             .collect();
+
         let single = [
             ("node", self.node),
             ("cluster", self.cluster),
@@ -393,6 +406,7 @@ impl fmt::Display for ConfigDiff {
             ("kubernetes", self.kubernetes),
             ("tokens", self.tokens),
         ];
+
         parts.extend(
             single
                 .iter()
@@ -477,6 +491,7 @@ impl Route {
         if !with_policies.all(|(own, other)| own.eq_ignoring_place(other)) {
             return false;
         }
+
         let (described, rest) = self.content();
         let (other_described, other) = other.content();
         let UndescribedKeys {
@@ -488,6 +503,7 @@ impl Route {
             deadlines,
             is_max_body_written,
         } = rest;
+
         described == other_described
             && providers
                 .iter()

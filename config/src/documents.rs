@@ -64,12 +64,14 @@ impl DocumentContent {
     /// a template, line endings count.
     pub fn differs_only_in_line_ends(&self, other: &Self) -> bool {
         const TEXTS: [&str; 8] = ["toml", "json", "yaml", "yml", "proto", "pem", "crt", "jwks"];
+
         let is_same = |path: &str, own: &[u8], other: &[u8]| {
             let is_text = path
                 .rsplit_once('.')
                 .is_some_and(|(_, ending)| TEXTS.iter().any(|it| it.eq_ignore_ascii_case(ending)));
             own == other || is_text && with_plain_line_ends(own) == with_plain_line_ends(other)
         };
+
         self.main == other.main
             && self.files.keys().eq(other.files.keys())
             && self
@@ -87,6 +89,7 @@ impl DocumentContent {
                 self.files.len()
             ));
         }
+
         let size: usize = self.files.values().map(|content| content.len()).sum();
         if size > DOCUMENT_MAX {
             return Err(format!(
@@ -94,18 +97,21 @@ impl DocumentContent {
                 DOCUMENT_MAX >> 20
             ));
         }
+
         if let Some(path) = self.files.keys().find(|path| !is_plain_path(path)) {
             return Err(format!(
                 "{path:?} cannot be a file of a document: write a relative path of up to \
                  {PATH_MAX} bytes with `/`, and without `.` and `..`"
             ));
         }
+
         if !self.files.contains_key(&self.main) {
             return Err(format!(
                 "the main file {:?} is not among the files of the document",
                 self.main
             ));
         }
+
         Ok(())
     }
 }
@@ -124,6 +130,7 @@ pub fn check_document_name(name: &str) -> Result<(), String> {
     if name.len() <= NAME_MAX && name.split('/').all(is_valid_name) && is_plain_path(first_parts) {
         return Ok(());
     }
+
     Err(format!(
         "{name:?} cannot be the name of a document: write up to 128 letters, digits and `-`, `_`, \
          `.`, `~`, as in `orders`; `/` may join such parts to at most {NAME_MAX} characters"
@@ -166,6 +173,7 @@ impl Document {
             .files
             .iter()
             .flat_map(|(path, content)| [path.as_bytes(), content]);
+
         for bytes in [self.name.as_bytes(), self.content.main.as_bytes()]
             .into_iter()
             .chain(files)
@@ -173,6 +181,7 @@ impl Document {
             hash.write(&(bytes.len() as u64).to_be_bytes());
             hash.write(bytes);
         }
+
         hash.finish()
     }
 }
@@ -190,6 +199,7 @@ pub(crate) fn split_document_path(path: &Path) -> Option<(&str, &str)> {
         .to_str()?
         .strip_prefix(PATH_START)?
         .split_once(NAME_END)?;
+
     Some((
         document,
         if rest.is_empty() {
@@ -211,6 +221,7 @@ pub(crate) fn normalize(path: &str) -> Option<String> {
             part => parts.push(part),
         }
     }
+
     (!path.starts_with('/')).then(|| parts.join("/"))
 }
 
@@ -302,6 +313,7 @@ impl CarriedFiles {
                     main: "".into(),
                     files: BTreeMap::new(),
                 };
+
                 documents
                     .entry(document.into())
                     .or_insert_with(empty)
@@ -309,6 +321,7 @@ impl CarriedFiles {
                     .insert(Arc::clone(file), Arc::clone(content));
             }
         }
+
         Self {
             documents: documents
                 .into_iter()

@@ -520,6 +520,7 @@ mod tests {
                 ErrorClass::Caller => "E4",
                 ErrorClass::Server => "E5",
             };
+
             let digits = code.as_str().strip_prefix(prefix).unwrap_or_default();
             assert!(
                 digits.len() == 3 && digits.bytes().all(|byte| byte.is_ascii_digit()),

@@ -112,6 +112,7 @@ impl Expression {
                 spelled.replace_range(at..at + word.len(), word);
             }
         }
+
         spelled
     }
 
@@ -126,6 +127,7 @@ impl Expression {
             .split(|sign: char| !sign.is_ascii_alphabetic())
             .filter(|word| word.len() > 1);
         let mut words: Vec<&str> = words.collect();
+
         // Later ones win: the longer, and those that begin a segment.
         words.sort_by_key(|word| (word.len(), self.text.contains(&format!("/{word}"))));
         for word in words {
@@ -133,11 +135,13 @@ impl Expression {
                 spelled.replace_range(at..at + word.len(), word);
             }
         }
+
         for (at, _) in lower.match_indices('%') {
             if let Some(escape) = spelled.get_mut(at..at + 3) {
                 escape.make_ascii_uppercase();
             }
         }
+
         spelled
     }
 
@@ -149,6 +153,7 @@ impl Expression {
                 .iter()
                 .any(|other| other.input == *input && other.form != InputForm::Value)
         };
+
         self.reads
             .iter()
             .filter(move |read| !is_guarded(&read.input))

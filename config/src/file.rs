@@ -168,6 +168,7 @@ fn tables_with(key: &str) -> Vec<String> {
         if keys.iter().any(|known| known.name == key) {
             found.push(name.to_string());
         }
+
         for inner in keys {
             search(
                 &inner.schema,
@@ -181,10 +182,12 @@ fn tables_with(key: &str) -> Vec<String> {
             );
         }
     }
+
     let mut found = Vec::new();
     let value_schema::ValueSchema::Table(root) = Root::schema() else {
         return found;
     };
+
     for section in (root.keys)() {
         search(
             &section.schema,
@@ -193,6 +196,7 @@ fn tables_with(key: &str) -> Vec<String> {
             &mut found,
         );
     }
+
     found.truncate(3);
     found
 }

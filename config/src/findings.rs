@@ -40,6 +40,7 @@ impl Findings {
             node_values: r.node_values[node_values..].to_vec(),
             has_errors: r.problems.errors() > errors,
         };
+
         (result, findings)
     }
 
@@ -58,9 +59,11 @@ impl Findings {
         for (file, text) in &self.texts {
             r.texts.insert(*file, Arc::clone(text));
         }
+
         for secret in &self.secrets {
             r.texts.add_secret(*secret);
         }
+
         r.problems.extend(&self.problems);
         r.referenced_files.extend_from_slice(&self.referenced_files);
         r.node_values.extend_from_slice(&self.node_values);

@@ -109,6 +109,7 @@ impl GatewayConfig {
             .iter()
             .flat_map(|it| it.credentials.as_deref())
             .chain(self.redis.iter().flat_map(|it| &it.credentials));
+
         let tokens = of_parts
             .chain(of_vault)
             .filter_map(|credentials| match credentials {
@@ -119,6 +120,7 @@ impl GatewayConfig {
                 ),
                 _ => None,
             });
+
         let collectors = self
             .telemetry
             .otlp
@@ -127,6 +129,7 @@ impl GatewayConfig {
         let keys = collectors
             .flat_map(|collector| &collector.tls.identity)
             .map(|identity| &identity.key);
+
         tokens
             .flatten()
             .chain(keys)
@@ -171,6 +174,7 @@ impl GatewayConfig {
     /// made of such documents alone.
     pub fn routes_of<'g>(&'g self, document: &'g str) -> impl Iterator<Item = &'g Arc<Route>> {
         let all = self.routes.as_slice();
+
         // Routes follow each other by the names of their documents, except for those that tell the
         // status of messages, which come last.
         let is_made = |route: &&Arc<Route>| route.is_status_route();

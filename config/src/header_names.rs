@@ -86,6 +86,7 @@ impl HeaderNameLog {
                 help,
             ));
         }
+
         let name = HeaderName::from_bytes(text.as_bytes()).map_err(|_| {
             let help = "the name of a header consists of letters, digits and `-`";
             PatternError::new(
@@ -95,6 +96,7 @@ impl HeaderNameLog {
                 help,
             )
         })?;
+
         Ok(self.implied(name))
     }
 
@@ -160,11 +162,13 @@ impl HeaderNameLog {
                 Named::Claim(claim) => claims.extend([claim.clone()]),
             }
         }
+
         sent.sort_unstable();
         sent.dedup();
         names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
         names.dedup();
         let sent = (!sent.is_empty()).then(|| sent.into());
+
         // Most tables name none.
         let has_any = !names.is_empty() || sent.is_some() || !claims.is_empty();
         NamedHeaders(has_any.then(|| {

@@ -18,6 +18,7 @@ fn name_at(text: &str) -> (String, usize) {
             _ => name.push(c),
         }
     }
+
     (name, text.len())
 }
 
@@ -57,6 +58,7 @@ impl fmt::Display for JsonPath {
             } else {
                 "."
             })?;
+
             match step {
                 JsonStep::Name(name) => {
                     name.chars().try_for_each(|c| {
@@ -68,6 +70,7 @@ impl fmt::Display for JsonPath {
                 JsonStep::AnyDepth => f.write_str("**")?,
             }
         }
+
         Ok(())
     }
 }
@@ -88,9 +91,11 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
             help,
         ))
     };
+
     if text.starts_with("$.") || text.starts_with("$[") {
         return wrong(0, "a path does not begin with `$`", FORM);
     }
+
     if text.starts_with('/') {
         return wrong(
             0,
@@ -98,6 +103,7 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
             "write user.name in place of /user/name, or \\/ for a name that begins with a slash",
         );
     }
+
     let (mut steps, mut at) = (Vec::new(), usize::from(text.starts_with('.')));
     loop {
         let (name, length) = name_at(&text[at..]);
@@ -115,11 +121,13 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
             }
             _ => steps.push(JsonStep::Name(name.into())),
         }
+
         at += length;
         while text[at..].starts_with("[]") {
             steps.push(JsonStep::Each);
             at += 2;
         }
+
         match text.as_bytes().get(at) {
             None => break,
             Some(b'.') => at += 1,
@@ -132,6 +140,7 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
             }
         }
     }
+
     if matches!(steps.last(), Some(JsonStep::Each | JsonStep::AnyDepth)) {
         return wrong(
             text.len() - 2,
@@ -139,6 +148,7 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
             "write `items` for the whole list, or `items[].name` for a field in it",
         );
     }
+
     Ok(JsonPath(steps))
 }
 

@@ -63,6 +63,7 @@ impl<'r, 's> FileLoader<'r, 's> {
                     .error(codes::UNREADABLE_FILE, Span::new(file, 0..0), message);
             }
         }
+
         self.loaded
     }
 
@@ -82,12 +83,14 @@ impl<'r, 's> FileLoader<'r, 's> {
                 _ => "write at least [listen.main] with bind = \"127.0.0.1:8080\", and a [[route]]",
             });
         }
+
         let includes = self
             .loaded
             .roots
             .first()
             .map(|root| root.include.value.clone())
             .unwrap_or_default();
+
         let mut included = BTreeSet::from([path.to_path_buf()]);
         for pattern in includes {
             for path in self.included_files(&pattern) {
@@ -99,6 +102,7 @@ impl<'r, 's> FileLoader<'r, 's> {
                 }
             }
         }
+
         for root in self.loaded.roots.iter().skip(1) {
             if let Some(at) = root.include.first().map(|_| root.include.at) {
                 let problem = self.reader.problems.error(
@@ -123,14 +127,17 @@ impl<'r, 's> FileLoader<'r, 's> {
             problem.help("`*` is allowed only in the file name, as in \"routes.d/*.toml\"");
             return Vec::new();
         }
+
         let path = match self.role {
             FileRole::Document(_) => self.reader.resolve_in_document(pattern, pattern.at),
             _ => Some(self.reader.resolve_from(pattern.at.file, pattern)),
         };
+
         let Some(path) = path else { return Vec::new() };
         if !name.contains('*') {
             return vec![path];
         }
+
         let directory = path.parent().unwrap_or(Path::new("")).to_path_buf();
         let mut found = match self.reader.list(&directory) {
             Ok(listed) => listed,
@@ -147,11 +154,13 @@ impl<'r, 's> FileLoader<'r, 's> {
                 return Vec::new();
             }
         };
+
         found.retain(|path| {
             path.file_name()
                 .and_then(|file| file.to_str())
                 .is_some_and(|file| !file.starts_with('.') && glob(name, file))
         });
+
         found.sort();
         if found.is_empty() {
             self.reader.problems.warning(
@@ -160,6 +169,7 @@ impl<'r, 's> FileLoader<'r, 's> {
                 format!("`{}` matches no file", pattern.value),
             );
         }
+
         found
     }
 
@@ -196,21 +206,25 @@ impl<'r, 's> FileLoader<'r, 's> {
                 return file;
             }
         };
+
         let file = r.texts.add(path, Arc::clone(&text));
         if let Ok(table) = DeTable::parse(&text) {
             self.read_tables(file, table.into_inner());
             return file;
         }
+
         let recovered = RecoveredToml::new(&text);
         for fault in recovered.faults {
             if let Some(secret) = possible_secret(&text, fault.at.start) {
                 r.texts.mark_secret(Span::new(file, secret));
             }
+
             let code = if fault.duplicate {
                 codes::DUPLICATE_KEY
             } else {
                 codes::SYNTAX
             };
+
             let at = Span::new(file, fault.at.clone());
             let problem = match possible_secret(&text, fault.at.start)
                 .filter(|secret| secret.start < fault.at.end)
@@ -223,14 +237,17 @@ impl<'r, 's> FileLoader<'r, 's> {
                     .error(code, at, fault.message)
                     .help_if(fault.help),
             };
+
             if let Some(first) = fault.first_occurrence {
                 problem.also(Span::new(file, first));
             }
         }
+
         r.lost_header |= recovered.lost_header;
         r.texts.mark_damaged(file, recovered.damaged);
         let table = DeTable::parse(&recovered.text).expect("a text without its faults is TOML");
         self.read_tables(file, table.into_inner());
+
         file
     }
 
@@ -244,6 +261,7 @@ impl<'r, 's> FileLoader<'r, 's> {
         if let Some(defaults) = table.get("defaults") {
             self.loaded.up_to_defaults = Some(Span::new(file, 0..end_of(defaults)));
         }
+
         self.loaded
             .roots
             .extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
@@ -273,6 +291,7 @@ fn possible_secret(text: &str, at: usize) -> Option<Range<usize>> {
         "secret",
         "default",
     ];
+
     let begin = text[..at].rfind('\n').map_or(0, |at| at + 1);
     let end = text[at..].find('\n').map_or(text.len(), |end| at + end);
     let line = text[begin..end].to_ascii_lowercase();

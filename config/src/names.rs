@@ -94,6 +94,7 @@ pub fn is_dns_name(text: &str) -> bool {
 /// digits, `-`, `_` and `.` that begin and end with a letter or a digit.
 pub(crate) fn is_label_value(text: &str) -> bool {
     const MARKS: [char; 3] = ['-', '_', '.'];
+
     let plain = |character: char| character.is_ascii_alphanumeric() || MARKS.contains(&character);
     text.len() <= LABEL_MAX
         && text.chars().all(plain)
@@ -116,16 +117,19 @@ pub(crate) fn glob(pattern: &str, name: &str) -> bool {
     let Some(mut left) = name.strip_prefix(first) else {
         return false;
     };
+
     let mut pieces: Vec<&str> = pieces.collect();
     let Some(last) = pieces.pop() else {
         return left.is_empty();
     };
+
     for piece in pieces {
         match left.find(piece) {
             Some(at) => left = &left[at + piece.len()..],
             None => return false,
         }
     }
+
     left.len() >= last.len() && left.ends_with(last)
 }
 
@@ -151,10 +155,12 @@ pub fn route_id_from_match(text: &str) -> String {
             _ if id.ends_with('-') || id.is_empty() => {}
             _ => id.push('-'),
         }
+
         if id.len() >= 100 {
             break;
         }
     }
+
     let id = id.trim_end_matches('-');
     if id.is_empty() {
         "root".to_string()

@@ -20,6 +20,7 @@ pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>>
             .ok()
             .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
     };
+
     Some(IpNet::aggregate(
         &texts
             .into_iter()
@@ -49,11 +50,13 @@ pub fn without_all(mut pieces: Vec<IpNet>, others: &[IpNet]) -> Option<Vec<IpNet
         if pieces.len() > PIECES_MAX {
             return None;
         }
+
         pieces = pieces
             .into_iter()
             .flat_map(|piece| without(piece, *other))
             .collect();
     }
+
     Some(pieces)
 }
 
@@ -76,6 +79,7 @@ fn without(network: IpNet, denied: IpNet) -> Vec<IpNet> {
     if !network.contains(&denied) {
         return vec![network];
     }
+
     network
         .subnets(network.prefix_len() + 1)
         .into_iter()

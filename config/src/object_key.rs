@@ -160,6 +160,7 @@ impl ObjectKey {
         } else {
             ""
         };
+
         Self::new(
             kind,
             namespace,
@@ -254,6 +255,7 @@ impl WatchedObjects {
             ObjectKind::Ingress => settings.ingress.is_some(),
             kind => !kind.is_custom() || settings.gateway.is_some(),
         };
+
         let mut collections = Vec::new();
         for kind in ObjectKind::VARIANTS.iter().copied().filter(is_watched) {
             match &settings.secret_namespaces[..] {
@@ -263,15 +265,18 @@ impl WatchedObjects {
                 _ => collections.push((kind, Arc::default())),
             }
         }
+
         let is_watched = |key: &ObjectKey| {
             settings.secret_namespaces.is_empty()
                 || settings.secret_namespaces.contains(&key.namespace)
         };
+
         collections.extend(
             host_owners_key(settings)
                 .filter(|key| !is_watched(key))
                 .map(|key| (key.kind, key.namespace)),
         );
+
         Some(Self { api, collections })
     }
 }
@@ -284,6 +289,7 @@ pub fn host_owners_key(settings: &ObjectSettings) -> Option<ObjectKey> {
         .as_ref()
         .map(|it| &it.class)
         .or(settings.ingress.as_ref().map(|it| &it.class))?;
+
     let namespace = settings.own_namespace()?;
     (!settings.shared_hosts).then(|| {
         ObjectKey::new(

@@ -56,6 +56,7 @@ pub fn pack_document(
 fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<ConfigProblem>> {
     let without_secrets = WithoutExternalValues(Some(source));
     let mut reader = ConfigReader::new(&without_secrets);
+
     // A pipe can be read only once.
     let main = source.read(path);
     let mut main_content = main.as_ref().ok().cloned();
@@ -68,6 +69,7 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
         files: BTreeMap::new(),
         r: reader,
     };
+
     let mut skipped = BTreeSet::new();
     for (file, (path, text)) in (0..).zip(packer.r.texts.sources()) {
         // The text of a file that is not UTF-8 has replacement characters, which would hide the
@@ -75,6 +77,7 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
         let Some(content) = main_content.take().or_else(|| source.read(&path).ok()) else {
             continue;
         };
+
         let blanked = str::from_utf8(&content)
             .ok()
             .and_then(|_| without_node_sections(&text, &mut skipped));
@@ -84,6 +87,7 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
             Span::new(file, 0..0),
         );
     }
+
     packer.add_public_files(&roots);
 
     let Packer { files, mut r, .. } = packer;
@@ -97,6 +101,7 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
     };
     let mut problems = std::mem::take(&mut r.problems).into_problems(&r.texts);
     problems.retain(|problem| FAILURES.contains(&problem.code));
+
     if let Err(why) = content.validate()
         && problems.is_empty()
     {
@@ -104,11 +109,13 @@ fn pack(path: &Path, source: &dyn ConfigSource) -> Result<PackedDocument, Vec<Co
             .error(codes::BAD_DOCUMENT, Span::new(0, 0..0), why);
         problems = r.problems.into_problems(&r.texts);
     }
+
     let skipped = NODE_SECTIONS
         .iter()
         .filter(|name| skipped.contains(*name))
         .map(|name| format!("[{name}]"))
         .collect();
+
     if problems.is_empty() {
         Ok(PackedDocument { content, skipped })
     } else {
@@ -139,6 +146,7 @@ impl Packer<'_> {
                 at: jwks.at,
             })
             .collect();
+
         let relative = std::mem::take(&mut self.r.relative_public_paths);
         let grpc = || {
             roots
@@ -146,21 +154,25 @@ impl Packer<'_> {
                 .flat_map(|root| &root.service.0)
                 .filter_map(|(_, service)| service.grpc.as_ref())
         };
+
         let directories: Vec<Span> = grpc()
             .flat_map(|grpc| &grpc.include)
             .flat_map(|directories| &directories.0)
             .map(|directory| directory.at)
             .collect();
         named.extend(relative.iter().cloned());
+
         for path in named {
             if self.name(&path, path.at).is_none() || directories.contains(&path.at) {
                 continue;
             }
+
             match self.source.read(&path) {
                 Ok(content) => self.add(&path, content, path.at),
                 Err(error) => self.unreadable(&path, &error, path.at),
             }
         }
+
         let relative: BTreeSet<&Path> = relative.iter().map(|path| path.as_path()).collect();
         for grpc in grpc() {
             self.add_imports(grpc, &relative);
@@ -176,6 +188,7 @@ impl Packer<'_> {
             .flat_map(|files| &files.0)
             .map(|file| &*file.value.0)
             .filter(|file| relative.contains(file));
+
         let include = grpc
             .include
             .iter()
@@ -185,12 +198,14 @@ impl Packer<'_> {
             .filter(|it| relative.contains(it))
             .chain(listed.clone().filter_map(Path::parent))
             .collect();
+
         let mut waiting: Vec<Vec<u8>> = listed
             .filter_map(|file| self.source.read(file).ok())
             .collect();
         let mut seen = BTreeSet::new();
         while let Some(content) = waiting.pop() {
             let names = imports(&String::from_utf8_lossy(&content));
+
             // The compiler refuses other names.
             for name in names
                 .into_iter()
@@ -222,6 +237,7 @@ impl Packer<'_> {
                 Err(error) => self.unreadable(&path, &error, at),
             }
         }
+
         None
     }
 
@@ -229,6 +245,7 @@ impl Packer<'_> {
         let Some(name) = self.name(path, at) else {
             return;
         };
+
         if has_private_key(&content) {
             let message = format!(
                 "`{}` contains a private key, and every node and viewer would get it",
@@ -238,12 +255,14 @@ impl Packer<'_> {
                 .r
                 .problems
                 .error(codes::PRIVATE_KEY_IN_DOCUMENT, at, message);
+
             problem.help(
                 "take the key out of the file, or keep the file on each node and write its \
                  absolute path",
             );
             return;
         }
+
         self.files
             .entry(name.into())
             .or_insert_with(|| content.into());
@@ -260,6 +279,7 @@ impl Packer<'_> {
         if name.is_none() {
             self.r.report_outside_document(path, at);
         }
+
         name
     }
 
@@ -269,6 +289,7 @@ impl Packer<'_> {
             path.display(),
             io_error_text(error)
         );
+
         let help = "a relative path starts at the directory of the file that names it; \
                     for a file on each node, write its absolute path";
         self.r
@@ -287,6 +308,7 @@ fn has_private_key(content: &[u8]) -> bool {
             .next()
             .is_some_and(|it| it.contains("PRIVATE KEY"))
     });
+
     let is_private = |key: &serde_json::Value| key["d"].is_string() || key["k"].is_string();
     let set: serde_json::Value = serde_json::from_str(crate::strip_bom(&text)).unwrap_or_default();
     is_pem
@@ -309,6 +331,7 @@ fn without_node_sections(text: &str, skipped: &mut BTreeSet<&'static str>) -> Op
         ranges.push(key.span());
         statements(text, value, &mut ranges);
     }
+
     let mut start = 0;
     let lines = text.split_inclusive('\n').map(|line| {
         let end = start + line.len();
@@ -316,12 +339,14 @@ fn without_node_sections(text: &str, skipped: &mut BTreeSet<&'static str>) -> Op
             .iter()
             .any(|range| range.start < end && start < range.end);
         start = end;
+
         if is_skipped {
             &line[line.trim_end_matches(['\r', '\n']).len()..]
         } else {
             line
         }
     });
+
     (!ranges.is_empty()).then(|| lines.collect())
 }
 
@@ -334,8 +359,10 @@ fn statements(text: &str, value: &toml::Spanned<DeValue<'_>>, ranges: &mut Vec<R
     {
         return ranges.push(span);
     }
+
     // Other sections may stand between the parts of a table with headers.
     ranges.push(span.start..span.end.min(span.start + 1));
+
     match value.get_ref() {
         DeValue::Table(table) => {
             for (key, value) in table.iter() {

@@ -41,6 +41,7 @@ impl PathPattern {
             }
             left = tail;
         }
+
         if self
             .catch_all
             .as_ref()
@@ -48,6 +49,7 @@ impl PathPattern {
         {
             return self.groups.as_ref()?.capture(path, name);
         }
+
         match &self.rest_begins {
             None => Some(left.unwrap_or_default()),
             Some(begins) => groups::after_matched(left?, begins.len()),
@@ -132,6 +134,7 @@ impl fmt::Display for PathPattern {
                 PathSegment::Capture(name) => write!(f, "/{{{name}}}")?,
             }
         }
+
         if let Some((begins, rest)) = self.rest_begins.as_ref().zip(self.catch_all.as_ref()) {
             return if rest.0.is_empty() {
                 write!(f, "/{begins}*")
@@ -139,6 +142,7 @@ impl fmt::Display for PathPattern {
                 write!(f, "/{begins}{{{}=*}}", rest.0)
             };
         }
+
         match &self.catch_all {
             Some(rest) if rest.0.is_empty() => f.write_str("/**"),
             Some(rest) => write!(f, "/{{{}=**}}", rest.0),

@@ -32,10 +32,12 @@ pub struct ParsedMatch {
 pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
     const FORM: &str = "a match is written [METHOD[,METHOD] ][HOST]/PATH, as in \
                         `GET shop.example.com/v1/orders/{id}`";
+
     let (before, target) = match text.split_once(' ') {
         Some((methods, target)) => (Some(methods), target),
         None => (None, text),
     };
+
     let offset = text.len() - target.len();
     if let Some(space) = target.find(char::is_whitespace) {
         let at = offset + space;
@@ -46,16 +48,19 @@ pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
             FORM,
         ));
     }
+
     let Some(slash) = target.find('/') else {
         let message = if target.is_empty() {
             "a match needs a path"
         } else {
             "there is no path in this match"
         };
+
         let help = match before {
             None if is_method(text) => format!("write `{text} /**` for every path"),
             _ => format!("{FORM}; `{target}/**` is every path"),
         };
+
         return Err(PatternError::new(
             codes::BAD_MATCH,
             offset..text.len(),
@@ -63,6 +68,7 @@ pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
             help,
         ));
     };
+
     Ok(ParsedMatch {
         methods: before.map(parse_methods).transpose()?.unwrap_or_default(),
         host: parse_host(&target[..slash]).map_err(|error| error.shifted(offset))?,
@@ -80,6 +86,7 @@ fn parse_methods(text: &str) -> Result<Vec<Method>, PatternError> {
     for word in text.split(',') {
         let range = at..at + word.len();
         at = range.end + 1;
+
         let wrong = |message: String, help: &str| {
             Err(PatternError::new(
                 codes::BAD_METHOD,
@@ -88,33 +95,39 @@ fn parse_methods(text: &str) -> Result<Vec<Method>, PatternError> {
                 help,
             ))
         };
+
         if word == "*" || word.eq_ignore_ascii_case("any") {
             return wrong(
                 format!("`{word}` is not a method"),
                 "leave it out: a match without methods takes any",
             );
         }
+
         if word.is_empty() {
             return wrong(
                 "a method is missing".to_string(),
                 "separate methods by a single comma, as in `GET,HEAD /`",
             );
         }
+
         if !is_method(word) {
             return wrong(
                 format!("`{word}` is not a method"),
                 "methods are written in capitals, as in `GET,HEAD /`",
             );
         }
+
         if matches!(word, "CONNECT" | "TRACE") {
             return wrong(format!("{word} is never forwarded"), "leave it out");
         }
+
         let method = Method::from_bytes(word.as_bytes()).expect("capitals and dashes are a token");
         if methods.contains(&method) {
             return wrong(format!("{word} is named twice"), "once is enough");
         }
         methods.push(method);
     }
+
     Ok(methods)
 }
 
@@ -122,10 +135,12 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
     let wrong = |range: Range<usize>, message: String, help: &str| {
         Err(PatternError::new(codes::BAD_HOST, range, message, help))
     };
+
     let all = 0..text.len();
     if text.is_empty() {
         return Ok(HostPattern::Any);
     }
+
     if text == "*" {
         return wrong(
             all,
@@ -133,6 +148,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
             "leave it out: a match without a host takes any",
         );
     }
+
     if let Some(scheme) = text
         .strip_suffix(':')
         .filter(|scheme| matches!(*scheme, "http" | "https" | "h2c"))
@@ -143,6 +159,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
             "a match begins with the host, as in `shop.example.com/`",
         );
     }
+
     if let Some(inner) = text.strip_prefix('[') {
         return match inner
             .strip_suffix(']')
@@ -156,6 +173,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
             ),
         };
     }
+
     if let Some(colon) = text.find(':') {
         return wrong(
             colon..text.len(),
@@ -163,6 +181,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
             "leave it out; `listen = [\"NAME\"]` says where a route is served",
         );
     }
+
     let lower = text.to_ascii_lowercase();
     let lower = lower.strip_suffix('.').unwrap_or(&lower);
     let (name, pattern): (_, fn(Arc<str>) -> HostPattern) =
@@ -171,6 +190,7 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
             (None, Some(start)) => (start, HostPattern::Leading),
             (None, None) => (lower, HostPattern::Exact),
         };
+
     if name.contains('*') {
         let help = "a wildcard stands for one or more labels at one end of a name, \
                     as in `*.example.com/` or `auth.*/`";
@@ -180,11 +200,13 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
             help,
         );
     }
+
     if !is_host(name) {
         let help = "a host consists of letters, digits, `-` and dots; other scripts are written in \
                     their xn-- form";
         return wrong(all, format!("`{text}` is not a host"), help);
     }
+
     Ok(pattern(name.into()))
 }
 
@@ -199,6 +221,7 @@ pub fn is_host(name: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
+
     name.len() <= 253 && name.split('.').all(label)
 }
 

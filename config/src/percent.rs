@@ -41,6 +41,7 @@ pub fn encode(text: &str) -> String {
         .remove(b'.')
         .remove(b'_')
         .remove(b'~');
+
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
@@ -51,6 +52,7 @@ pub fn escaped_byte(after_sign: &[u8]) -> Option<u8> {
     let [high, low] = *after_sign.first_chunk()?;
     let escape = [b'%', high, low];
     let mut decoded = percent_decode(&escape);
+
     // What is no escape stays three bytes.
     let byte = decoded.next();
     if decoded.next().is_none() { byte } else { None }

@@ -176,6 +176,7 @@ impl ConfigProblem {
             .map(|place| format!("also {place}"))
             .collect();
         let also = also.join(", ");
+
         if self.line.is_empty() {
             if !also.is_empty() {
                 text += &format!("   {also}\n");
@@ -183,6 +184,7 @@ impl ConfigProblem {
         } else {
             let number = self.place.line.to_string();
             let margin = " ".repeat(number.len());
+
             // Tabs are kept, so that the carets are aligned whatever the width of a tab.
             let indent: String = self
                 .line
@@ -190,6 +192,7 @@ impl ConfigProblem {
                 .take(self.place.column as usize - 1)
                 .map(|c| if c == '\t' { '\t' } else { ' ' })
                 .collect();
+
             let carets = "^".repeat(self.length as usize);
             text += &format!(
                 "   {number} | {}\n   {margin} | {indent}{carets}",
@@ -199,11 +202,13 @@ impl ConfigProblem {
             text += &also;
             text.push('\n');
         }
+
         let help = self
             .help
             .as_deref()
             .map(|help| format!("{help}.  "))
             .unwrap_or_default();
+
         // Writing to a string cannot fail.
         let _ = writeln!(text, "   help: {help}shoal error {}", self.code);
         text
@@ -220,6 +225,7 @@ impl ConfigProblem {
                 .map(char::len_utf16)
                 .sum::<usize>()
         };
+
         // A problem can lie after the end of the line, such as a missing bracket. There are no
         // characters to measure there.
         let beyond =
@@ -227,6 +233,7 @@ impl ConfigProblem {
         let end = wide(start + self.length as usize).max(wide(start))
             + if self.line.is_empty() { 0 } else { beyond };
         let line = self.place.line - 1;
+
         let related: Vec<Value> = self
             .also
             .iter()
@@ -241,6 +248,7 @@ impl ConfigProblem {
                 })
             })
             .collect();
+
         json!({
             "uri": self.place.file.display().to_string(),
             "range": {
@@ -314,17 +322,20 @@ impl SpannedProblem {
         if !places.any(|at| texts.document_of(at.file).is_some() && texts.is_external(*at)) {
             return;
         }
+
         let verdict = if self.severity == Severity::Error {
             "is not accepted"
         } else {
             "may not do what is meant"
         };
+
         self.message = format!("a value from a variable or a file of the node {verdict}");
         self.help = Some(
             "it may be a secret and is not shown; `shoal check FILE` says more where the value is \
              available"
                 .into(),
         );
+
         if let Some(found) = &mut self.in_file {
             found.1.clear();
         }
@@ -372,6 +383,7 @@ impl ProblemList {
     ) {
         // A line of JSON may be the whole file.
         const LINE_MAX: usize = 400;
+
         let line = crate::strip_bom(text)
             .lines()
             .nth(mistake.line - 1)
@@ -382,6 +394,7 @@ impl ProblemList {
             line: mistake.line as u32,
             column: mistake.column as u32,
         };
+
         let line = line.replace(|c: char| c.is_control() && c != '\t', " ");
         self.error(code, at, mistake.message)
             .help(mistake.help)
@@ -405,6 +418,7 @@ impl ProblemList {
             also: Vec::new(),
             in_file: None,
         });
+
         self.all.last_mut().expect("a problem was just pushed")
     }
 
@@ -456,6 +470,7 @@ impl ProblemList {
                 has_moved = true;
             }
         }
+
         has_moved
     }
 
@@ -499,15 +514,18 @@ impl ProblemList {
         for problem in &mut self.all {
             problem.withhold_external_value(texts);
         }
+
         let mut seen = BTreeSet::new();
         self.all
             .retain(|problem| seen.insert((problem.at, problem.code, problem.message.clone())));
+
         let convert = |problem: SpannedProblem| {
             let length = if problem.in_file.is_some() {
                 1
             } else {
                 texts.length(problem.at)
             };
+
             let (place, line) = problem.in_file.map_or_else(
                 || (texts.place(problem.at), texts.masked_line(problem.at)),
                 |found| *found,
@@ -527,6 +545,7 @@ impl ProblemList {
                 line,
             }
         };
+
         self.all.into_iter().map(convert).collect()
     }
 }
@@ -555,6 +574,7 @@ impl FileMistake {
             .chars()
             .count()
             + 1;
+
         Self {
             line: before.matches('\n').count() + 1,
             column,

@@ -131,6 +131,7 @@ impl Route {
             named_headers: _,
             place: _,
         } = self;
+
         let (conditions, of_defaults, processors, is_refused) = match rules.as_deref() {
             Some(RouteRules {
                 require,
@@ -157,6 +158,7 @@ impl Route {
             ),
             None => (&[][..], 0, &[][..], false),
         };
+
         let refuses_all = is_refused
             || self.enqueue.is_none()
                 && matches!(action, RouteAction::Respond(response) if response.status >= 400);
@@ -164,6 +166,7 @@ impl Route {
             && providers
                 .iter()
                 .any(|provider| provider.mode == LimitMode::Enforce);
+
         let operations = match (operations.as_deref(), self.body_operations()) {
             _ if operation.is_some() || self.body_operation().is_some() => OperationList::Chosen,
             (Some(listed), _) if listed.document.used.mode == LimitMode::Enforce => {
@@ -172,6 +175,7 @@ impl Route {
             (_, Some(listed)) if !listed.routes.is_empty() => OperationList::ByValue(listed),
             _ => OperationList::Any,
         };
+
         Protection {
             operations,
             of_route: self.body_operation(),
@@ -266,6 +270,7 @@ impl<'r> Protection<'r> {
             Account, Allow, Claims, Conditions, Credentials, Deny, Operations, OwnPath, Processors,
             Providers, Refusal, Revocations, Roles, Scopes,
         };
+
         let all = [
             Refusal,
             Credentials,
@@ -282,11 +287,13 @@ impl<'r> Protection<'r> {
             Revocations,
             OwnPath,
         ];
+
         let is_kept = move |guard| {
             other
                 .stages()
                 .all(|wanted| self.stages().any(|own| own.keeps(guard, wanted)))
         };
+
         all.into_iter()
             .filter(move |guard| !self.refuses_all && !is_kept(*guard))
     }
@@ -312,16 +319,19 @@ impl<'r> Protection<'r> {
             exempt,
         } = other.access;
         let NetworkRules { allow, deny } = other.networks;
+
         // Nothing is asked of a caller that needs no credential.
         let asks = |own: Option<&RequiredValues>, wanted: &RequiredValues| {
             wanted.values.is_empty()
                 || !other.asks_credentials
                 || self.asks_credentials && own.is_some_and(|own| implies(own, wanted))
         };
+
         let is_within = |own: &[ipnet::IpNet], all: &[ipnet::IpNet]| {
             own.iter()
                 .all(|own| all.iter().any(|network| network.contains(own)))
         };
+
         match guard {
             Guard::Operations => self.operations.is_within(other.operations),
             Guard::Account => self
@@ -334,6 +344,7 @@ impl<'r> Protection<'r> {
                         .revocation_checks()
                         .any(|(own, has_list)| own == name && !has_list)
                 };
+
                 !other.checks_revocations()
                     || self
                         .revocation_checks()
@@ -393,11 +404,13 @@ impl<'r> Protection<'r> {
             all.iter()
                 .any(|own| Arc::ptr_eq(own, wanted) || own.eq_ignoring_place(wanted))
         };
+
         let mut needed = other
             .providers
             .iter()
             .filter(|provider| provider.mode == LimitMode::Enforce);
         let needs_each = self.rule == AuthRule::All || self.providers.len() == 1;
+
         match other.rule {
             AuthRule::All => needs_each && needed.all(|provider| has(self.providers, provider)),
             _ if needs_each => needed.any(|provider| has(self.providers, provider)),
@@ -460,6 +473,7 @@ impl<'r> Protection<'r> {
                     .iter()
                     .all(|read| own().any(|own| own.input == read.input))
         };
+
         let is_kept =
             |condition| self.conditions.contains(condition) || is_same_route && reads(condition);
         !self.needs_credentials()
@@ -479,6 +493,7 @@ impl OperationList<'_> {
                 .filter_map(|route| Some(route.operation.as_ref()?.described()))
                 .map(|it| (&it.method, &*it.path.text))
         }
+
         match (self, other) {
             (Self::Chosen, _) | (_, Self::Any | Self::Chosen) => true,
             (Self::ByValue(own), Self::ByValue(other)) => {
@@ -507,6 +522,7 @@ fn is_as_strict(own: &ProcessorConfig, wanted: &ProcessorConfig) -> bool {
         timeout_max: _,
         place: _,
     } = own;
+
     (service, protocol, mode) == (&wanted.service, &wanted.protocol, &wanted.mode)
         && *request >= wanted.request
         && *response >= wanted.response

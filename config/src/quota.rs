@@ -52,8 +52,10 @@ impl Quota {
                     .into(),
             )
         };
+
         let (count, window) = text.split_once('/').ok_or_else(wrong)?;
         let window: QuotaWindow = window.parse().map_err(|_| wrong())?;
+
         // `u64::from_str` would also accept a plus sign.
         let count = count
             .bytes()
@@ -61,11 +63,13 @@ impl Quota {
             .then(|| count.parse().ok())
             .flatten()
             .ok_or_else(wrong)?;
+
         let max = if window == QuotaWindow::Minute {
             QUOTA_MAX / 100
         } else {
             QUOTA_MAX
         };
+
         match count {
             0 => Err(UnitError(
                 "a quota lets at least one request pass, as in `1/day`".into(),
@@ -99,6 +103,7 @@ impl QuotaWindow {
             Self::Minute | Self::Hour => {
                 let length = self.max_duration();
                 let second = instant.as_second();
+
                 // In some zones an hour begins at half past those of UTC.
                 let past = (second + i64::from(zone.0.to_offset(instant).seconds()))
                     .rem_euclid(length.as_secs() as i64);
@@ -118,6 +123,7 @@ impl QuotaWindow {
                 today.first_of_month().checked_add(1.month()),
             ),
         };
+
         zone.midnight(first)..zone.midnight(next.unwrap_or(Date::MAX))
     }
 }
@@ -195,6 +201,7 @@ mod tests {
                 "{window} of {instant} in {}",
                 zone.name()
             );
+
             assert_eq!(
                 window.range_at(&zone, range.start),
                 range,
@@ -210,6 +217,7 @@ mod tests {
                     <= window.max_duration() + Duration::from_secs(3_600)
             );
         };
+
         check(
             QuotaWindow::Day,
             "UTC",
@@ -224,6 +232,7 @@ mod tests {
             "2026-12-14T00:00:00Z",
             "2026-12-21T00:00:00Z",
         );
+
         check(
             QuotaWindow::Month,
             "UTC",
@@ -238,6 +247,7 @@ mod tests {
             "2028-02-01T00:00:00Z",
             "2028-03-01T00:00:00Z",
         );
+
         check(
             QuotaWindow::Day,
             "Asia/Tokyo",
@@ -252,6 +262,7 @@ mod tests {
             "2026-12-17T11:38:00Z",
             "2026-12-17T11:39:00Z",
         );
+
         check(
             QuotaWindow::Hour,
             "Asia/Kolkata",
@@ -259,6 +270,7 @@ mod tests {
             "2026-12-17T10:30:00Z",
             "2026-12-17T11:30:00Z",
         );
+
         // Days of 23 and 25 hours, and one that begins at 1:00.
         check(
             QuotaWindow::Day,
@@ -267,6 +279,7 @@ mod tests {
             "2026-03-28T23:00:00Z",
             "2026-03-29T22:00:00Z",
         );
+
         check(
             QuotaWindow::Day,
             "Europe/Berlin",
@@ -305,6 +318,7 @@ mod tests {
                 Ok(text)
             );
         }
+
         for text in [
             "",
             "5",
@@ -318,6 +332,7 @@ mod tests {
         ] {
             assert!(Quota::parse(text).is_err(), "{text}");
         }
+
         assert!(TimeZone::parse("Europe/Atlantis").is_err());
     }
 }

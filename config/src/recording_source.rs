@@ -114,6 +114,7 @@ impl<'s> RecordingSource<'s> {
                 .map_or_else(failed, Answer::Path),
             Question::Env(name) => Answer::Value(self.source.env(name)),
         };
+
         self.answers
             .borrow_mut()
             .0

@@ -131,6 +131,7 @@ impl TableIndex {
             ..Self::default()
         };
         index.ids.reserve(routes.len());
+
         for (position, route) in (0..).zip(routes) {
             let trie = match &route.matcher.host {
                 HostPattern::Exact(host) => index.exact.entry(Arc::clone(host)).or_default(),
@@ -140,6 +141,7 @@ impl TableIndex {
                 HostPattern::Leading(start) => index.leading.entry(Arc::clone(start)).or_default(),
                 HostPattern::Any => &mut index.any,
             };
+
             trie.insert(&route.matcher.path, position, index.mixed_case.is_some());
             index
                 .ids
@@ -150,6 +152,7 @@ impl TableIndex {
                 .resize(index.positions.len().max(route.index + 1), 0);
             index.positions[route.index] = position;
         }
+
         let tries = index
             .exact
             .values_mut()
@@ -158,6 +161,7 @@ impl TableIndex {
         for trie in tries.chain([&mut index.any]) {
             trie.sort_routes(routes);
         }
+
         index
     }
 
@@ -189,6 +193,7 @@ impl RoutingTable {
             Arc::ptr_eq(a, b)
                 || (&a.id, a.index) == (&b.id, b.index) && are_alike(&a.matcher, &b.matcher)
         };
+
         if routes.len() == similar.routes.len()
             && routes.iter().zip(&similar.routes).all(is_found_alike)
         {
@@ -198,6 +203,7 @@ impl RoutingTable {
                 unrouted: self.unrouted.clone(),
             };
         }
+
         Self::new(routes, self.unrouted.clone())
     }
 
@@ -244,6 +250,7 @@ impl RoutingTable {
             HostPattern::Leading(start) => self.index.leading.get(start),
             HostPattern::Any => Some(&self.index.any),
         };
+
         let positions = trie
             .and_then(|trie| trie.with_shape_of(&matcher.path, in_lower_case))
             .unwrap_or_default();
@@ -364,6 +371,7 @@ impl RoutingTable {
                 Break(())
             }
         });
+
         found
     }
 
@@ -392,6 +400,7 @@ impl RoutingTable {
             found |= self.index.wildcards.get(suffix).is_some_and(depends);
             host = suffix;
         }
+
         found
     }
 
@@ -411,6 +420,7 @@ impl RoutingTable {
                 Some(mixed) => mixed.mismatch(route, request, &mut search),
                 None => condition::first_mismatch(&route.matcher, request),
             };
+
             match (mismatch, winner) {
                 (Some(mismatch), _) => observer.on_mismatch(route, mismatch),
                 (None, None) => winner = Some(route),
@@ -421,8 +431,10 @@ impl RoutingTable {
                     });
                 }
             }
+
             Continue(())
         });
+
         (winner, others)
     }
 
@@ -441,12 +453,14 @@ impl RoutingTable {
             });
             visited
         };
+
         let seen = visited(request);
         let other_path = if request.path.ends_with('/') {
             request.path.trim_end_matches('/').to_string()
         } else {
             format!("{}/", request.path)
         };
+
         let slash = if other_path.is_empty() {
             Vec::new()
         } else {
@@ -455,9 +469,11 @@ impl RoutingTable {
                 ..*request
             })
         };
+
         for index in slash.into_iter().filter(|index| !seen.contains(index)) {
             observer.on_mismatch(&self.routes[index], RouteMismatch::TrailingSlash);
         }
+
         let mut elsewhere = Vec::new();
         for trie in self
             .index
@@ -471,6 +487,7 @@ impl RoutingTable {
                 Continue(())
             });
         }
+
         elsewhere.sort_unstable();
         for index in elsewhere.into_iter().filter(|index| !seen.contains(index)) {
             observer.on_mismatch(&self.routes[index], RouteMismatch::Host);
@@ -510,6 +527,7 @@ impl RoutingTable {
         if let Some(trie) = self.index.exact.get(host) {
             trie.walk(&self.routes, path, visit)?;
         }
+
         if !self.index.wildcards.is_empty() {
             let mut left = host;
             while let Some((_, suffix)) = left.split_once('.') {
@@ -519,11 +537,13 @@ impl RoutingTable {
                 left = suffix;
             }
         }
+
         if !self.index.leading.is_empty() {
             self.index
                 .leading_of(host)
                 .try_for_each(|trie| trie.walk(&self.routes, path, visit))?;
         }
+
         self.index.any.walk(&self.routes, path, visit)
     }
 }

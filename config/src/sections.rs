@@ -72,11 +72,13 @@ impl FileRole<'_> {
             keep_only::<Root>(table, &["version", "include", "key_vault", "node"]);
             return Vec::new();
         }
+
         if let Self::Identity { with_authority } = self {
             keep_only::<Root>(table, &["version", "include", "node", "cluster"]);
             if let Some(DeValue::Table(node)) = table.get_mut("node").map(toml::Spanned::get_mut) {
                 keep_only::<NodeTable>(node, &["name", "region", "state_dir"]);
             }
+
             if let Some(DeValue::Table(cluster)) =
                 table.get_mut("cluster").map(toml::Spanned::get_mut)
             {
@@ -89,8 +91,10 @@ impl FileRole<'_> {
                     },
                 );
             }
+
             return Vec::new();
         }
+
         let mut find = |name: &str, remove: bool| {
             let at = Span::new(file, table.get_key_value(name)?.0.span());
             if remove {
@@ -98,6 +102,7 @@ impl FileRole<'_> {
             }
             Some(at)
         };
+
         if matches!(self, Self::Own | Self::OwnBesideDocuments) {
             let names = DOCUMENT_SECTIONS
                 .into_iter()
@@ -112,6 +117,7 @@ impl FileRole<'_> {
                 })
                 .collect();
         }
+
         for name in NODE_SECTIONS {
             let Some(at) = find(name, true) else { continue };
             let problem = r.problems.warning(
@@ -121,6 +127,7 @@ impl FileRole<'_> {
             );
             problem.help("write it into the file of each node, and remove it here");
         }
+
         if matches!(self, Self::Document(name) if name != MAIN_DOCUMENT) {
             for name in MAIN_SECTIONS {
                 let Some(at) = find(name, true) else { continue };
@@ -134,6 +141,7 @@ impl FileRole<'_> {
                 ));
             }
         }
+
         Vec::new()
     }
 }
@@ -157,6 +165,7 @@ impl SharedSection {
         } else {
             format!("[{}]", self.name)
         };
+
         let message = format!("{header} cannot be in the file of a node with source = \"cluster\"");
         let help = match self.name {
             "auth" => {
@@ -165,6 +174,7 @@ impl SharedSection {
             }
             _ => "move it to a document, with `shoal apply FILE`, and remove it here",
         };
+
         r.problems
             .error(codes::SHARED_SECTION, self.at, message)
             .help(help);
@@ -182,6 +192,7 @@ mod tests {
             .iter()
             .map(|key| key.name)
             .collect();
+
         let mut known = [
             &NODE_SECTIONS[..],
             &MAIN_SECTIONS,

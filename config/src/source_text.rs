@@ -138,6 +138,7 @@ impl SourceTexts {
                     .map(|(at, _)| at as u32 + 1),
             )
             .collect();
+
         let file = self
             .numbers
             .as_mut()
@@ -150,6 +151,7 @@ impl SourceTexts {
                 lines,
             }),
         );
+
         file
     }
 
@@ -178,11 +180,13 @@ impl SourceTexts {
         for (file, text) in self.all.iter().filter(|(file, _)| is_kept(*file)) {
             kept.insert(*file, Arc::clone(text));
         }
+
         for secret @ (SecretPlace::Written(at) | SecretPlace::External(at)) in &self.secrets {
             if is_kept(at.file) {
                 kept.add_secret(*secret);
             }
         }
+
         kept
     }
 
@@ -320,6 +324,7 @@ impl SourceTexts {
         if !quoted || range.end > value.len() {
             return at;
         }
+
         Span {
             file: at.file,
             start: at.start + 1 + range.start as u32,
@@ -334,6 +339,7 @@ impl SourceTexts {
             .char_indices()
             .take_while(|(offset, _)| begin + offset < at.start as usize)
             .count();
+
         SourceLocation {
             file: Arc::clone(&source.path),
             line: line as u32 + 1,
@@ -364,17 +370,20 @@ impl SourceTexts {
                 None
             }
         });
+
         let is_on_line = |secret: &&Span| {
             secret.file == at.file
                 && secret.end as usize > begin
                 && (secret.start as usize) < begin + text.len()
         };
+
         let secrets: Vec<&Span> = written.filter(is_on_line).collect();
         let hidden = |at: usize| {
             secrets
                 .iter()
                 .any(|secret| (secret.start..secret.end).contains(&(at as u32)))
         };
+
         text.char_indices()
             .map(|(offset, c)| if hidden(begin + offset) { '•' } else { c })
             .collect()

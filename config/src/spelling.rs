@@ -10,6 +10,7 @@ pub fn closest_match<'w>(
     let similar = words
         .into_iter()
         .map(|word| (distance(written, word), word));
+
     // Without a common letter, even short words are not similar.
     similar
         .filter(|(distance, word)| {

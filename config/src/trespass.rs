@@ -54,6 +54,7 @@ pub fn trespasses_of_undo(
             .into_iter()
             .flat_map(|earlier| foreign_parts(earlier, &is_own)),
     );
+
     let named = foreign_parts(new, &is_own)
         .into_iter()
         .filter(|(part, _)| !before.contains_key(part));
@@ -73,10 +74,12 @@ fn taken_domains(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) ->
             .iter()
             .filter_map(|limit| Some((limit, limit.envoy.as_ref()?)))
     };
+
     let foreign: HashMap<_, _> = with_envoy()
         .filter(|(it, _)| !is_own(&it.place))
         .map(|(it, envoy)| (&envoy.domain, &it.place))
         .collect();
+
     let before: HashMap<_, _> = old
         .limits
         .iter()
@@ -90,6 +93,7 @@ fn taken_domains(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) ->
         };
         is_own(&limit.place) && !before.get(&limit.name).is_some_and(is_same)
     });
+
     let taken = changed.filter_map(|(limit, envoy)| {
         Some((
             &limit.name,
@@ -97,6 +101,7 @@ fn taken_domains(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) ->
             owner(foreign.get(&envoy.domain)?),
         ))
     });
+
     taken
         .map(|(name, domain, owner)| {
             format!("limit `{name}` takes descriptors in the domain `{domain}` of {owner}")
@@ -126,6 +131,7 @@ fn taken_requests(
         .map(|route| &**route)
         .partition(|it| is_own(&it.place));
     others_before.retain(|route| !earlier.is_some_and(|earlier| has_same_match(earlier, route)));
+
     let (own, others): (Vec<&Route>, Vec<&Route>) = new
         .routes
         .iter()
@@ -135,6 +141,7 @@ fn taken_requests(
         .into_iter()
         .map(|route| (position(route), route))
         .collect();
+
     let mut search = Search {
         others: RouteIndex::new(&others_before),
         own: RouteIndex::new(&own_before),
@@ -145,6 +152,7 @@ fn taken_requests(
         .iter()
         .filter_map(|before| lost_requests(before, others_now.get(&position(before))?))
         .collect();
+
     // Between equally specific routes the order of their documents decides, so a route that has
     // moved counts as changed.
     for route in own.into_iter().filter(|route| !has_same_match(old, route)) {
@@ -156,6 +164,7 @@ fn taken_requests(
                 owner(&other.place)
             ));
         }
+
         if search.comparisons > COMPARISONS_MAX {
             found.push(
                 "the change has too many routes that overlap with those of other documents; \
@@ -165,6 +174,7 @@ fn taken_requests(
             break;
         }
     }
+
     found
 }
 
@@ -204,6 +214,7 @@ fn lost_requests(before: &Route, now: &Route) -> Option<String> {
     } else {
         return None;
     };
+
     Some(format!(
         "{} of {} would no longer answer {lost}",
         named(before),
@@ -233,10 +244,12 @@ impl<'a> Search<'a> {
             &route.matcher.path,
             &mut self.comparisons,
         );
+
         for other in candidates {
             if self.comparisons > COMPARISONS_MAX {
                 return None;
             }
+
             let now = self.others_now.get(&position(other));
             if now.is_some_and(|now| precedes(now, route)) {
                 continue;
@@ -244,6 +257,7 @@ impl<'a> Search<'a> {
             let Some(common) = CommonRequests::of(&route.matcher, &other.matcher) else {
                 continue;
             };
+
             let mut earlier =
                 self.own
                     .overlapping(&route.matcher.host, &common.path, &mut self.comparisons);
@@ -252,6 +266,7 @@ impl<'a> Search<'a> {
                 return Some(other);
             }
         }
+
         None
     }
 }
@@ -276,6 +291,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
         .services
         .iter()
         .map(|service| (("service", service.name.as_str()), &service.place));
+
     let limits = gateway.limits.iter().filter(|limit| {
         !gateway
             .default_limits
@@ -287,6 +303,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
         .queues
         .iter()
         .map(|queue| (("queue", &*queue.config.name), &queue.config.place));
+
     let processors = gateway
         .processors
         .iter()
@@ -307,6 +324,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
             parts.entry(part).or_insert_with(|| (user(), *place));
         }
     };
+
     for route in gateway.routes.iter().filter(|route| is_own(&route.place)) {
         let services = route
             .destinations()
@@ -320,6 +338,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
             add(part, &|| named(route));
         }
     }
+
     for api in gateway.apis.iter().filter(|api| is_own(&api.place)) {
         for version in &api.versions {
             add(("service", &*version.service), &|| {
@@ -327,6 +346,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
             });
         }
     }
+
     for queue in gateway
         .queues
         .iter()
@@ -339,6 +359,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
             });
         }
     }
+
     for processor in gateway
         .processors
         .iter()
@@ -349,6 +370,7 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
             format!("processor `{}`", processor.name)
         });
     }
+
     parts
 }
 
@@ -357,6 +379,7 @@ fn parts_of(route: &Arc<Route>) -> impl Iterator<Item = (&'static str, &str)> {
         .enqueue
         .as_ref()
         .map(|enqueue| ("queue", &*enqueue.queue.name));
+
     let processors = route.processors().iter().map(|name| ("processor", &**name));
     queue.into_iter().chain(processors).chain(
         route

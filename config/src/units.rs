@@ -24,6 +24,7 @@ impl ByteSize {
                 "a size is a whole number with B, KiB, MiB, GiB, KB, MB or GB, as in `64KiB`",
             )
         };
+
         let (count, unit) = split_unit(text).ok_or_else(wrong)?;
         let factor: u64 = match unit {
             "B" => 1,
@@ -35,6 +36,7 @@ impl ByteSize {
             "GB" => 1_000_000_000,
             _ => return Err(wrong()),
         };
+
         // TOML integers and HTTP libraries both end at 2^63.
         count
             .checked_mul(factor)
@@ -56,6 +58,7 @@ impl Rate {
                  `5/min` or `1/10s`",
             )
         };
+
         let (count, span) = text.split_once('/').ok_or_else(wrong)?;
         let count = digits(count).ok_or_else(wrong)?;
         let per = match span {
@@ -65,6 +68,7 @@ impl Rate {
             "d" | "day" => Duration::from_secs(86_400),
             span => parse_duration(span).map_err(|_| wrong())?,
         };
+
         match (count, per.is_zero()) {
             (0, _) => Err(UnitError::new(
                 "a rate lets at least one request pass, as in `1/min`",
@@ -87,6 +91,7 @@ impl Ratio {
         if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
             return Err(wrong());
         }
+
         let percent: f64 = number.parse().map_err(|_| wrong())?;
         if percent > 100.0 {
             Err(wrong())
@@ -102,6 +107,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     let wrong = || {
         UnitError::new("a duration is a whole number with ms, s, m, h or d, as in `250ms` or `30s`")
     };
+
     let (count, unit) = split_unit(text).ok_or_else(wrong)?;
     let millis: u64 = match unit {
         "ms" => 1,
@@ -111,7 +117,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
         "d" => 86_400_000,
         _ => return Err(wrong()),
     };
+
     const YEAR: u64 = 366 * 86_400_000;
+
     count
         .checked_mul(millis)
         .filter(|millis| *millis <= YEAR)
@@ -158,6 +166,7 @@ impl fmt::Display for UnitError {
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+
         match UNITS
             .iter()
             .find(|(unit, _)| self.0 >= *unit && self.0.is_multiple_of(*unit))

@@ -54,6 +54,7 @@ impl ValueTemplatePart {
     /// operation.
     pub fn is_of_identity(&self) -> bool {
         use RequestVariable::{Client, ClientRef, Plan};
+
         matches!(
             self,
             Self::Claim(_)

@@ -34,6 +34,7 @@ impl VaultSecret {
             .ok()
             .filter(|uri: &Uri| uri.scheme_str() == Some("https"))
             .ok_or("it is not an https:// URL")?;
+
         let authority = uri
             .authority()
             .filter(|authority| !authority.as_str().contains('@'))
@@ -41,16 +42,19 @@ impl VaultSecret {
         if domain(authority.host()).is_none() && !is_loopback(authority.host()) {
             return Err("its host is not a Key Vault, and would get the node's token");
         }
+
         let is_name = |name: &&str| {
             (1..=127).contains(&name.len())
                 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
         };
+
         let segments: Vec<&str> = uri
             .path()
             .trim_end_matches('/')
             .split('/')
             .skip(1)
             .collect();
+
         match &segments[..] {
             _ if uri.query().is_some() || text.contains('#') => {
                 Err("it has something after its path")
@@ -138,6 +142,7 @@ mod tests {
                 "https://shop.vault.azure.net/secrets/db"
             );
         }
+
         let pinned = VaultSecret::parse("https://shop.vault.azure.cn/secrets/db/4387e9f3")
             .expect("a version");
         assert_eq!(

@@ -291,6 +291,7 @@ impl AdminApi {
         self.decide(head, body, backend, now)
             .unwrap_or_else(|refusal| {
                 let mut response = refusal.response(request_id);
+
                 // The page asks for the password itself. By this header, the browser would do it,
                 // too.
                 if head
@@ -300,6 +301,7 @@ impl AdminApi {
                 {
                     response.headers_mut().remove(header::WWW_AUTHENTICATE);
                 }
+
                 response.into()
             })
     }
@@ -320,6 +322,7 @@ impl AdminApi {
             operator,
             now,
         };
+
         let target = AdminTarget::of(head.uri.path());
         if let Ok(target) = &target
             && target.page.scope == PathScope::Health
@@ -332,8 +335,10 @@ impl AdminApi {
             };
             return request(operator).dispatch(target);
         }
+
         self.access.check_host(head)?;
         self.access.check_origin(head)?;
+
         // Browsers send `Origin` with every change. A session proves nothing without it, because
         // other pages can make the browser send one.
         if head.extensions.get::<FromSession>().is_some()
@@ -342,17 +347,20 @@ impl AdminApi {
         {
             return Err(AdminError::Origin);
         }
+
         if let Ok(target) = &target
             && target.page.scope == PathScope::Browser
         {
             return request(Operator::reader()).dispatch(target);
         }
+
         if let Ok(target) = &target
             && target.page.read_roles == [AdminRole::Metrics]
             && self.access.is_metrics_public
         {
             return request(Operator::reader()).dispatch(target);
         }
+
         let operator = self.authenticate(head, backend, now)?;
         let target = target?;
         operator.authorize(target.page, &head.method)?;
@@ -360,12 +368,15 @@ impl AdminApi {
         if changes && let Some(wait) = lock(&self.operator_throttle).take(&operator.name, now) {
             return Err(AdminError::TooFast { wait });
         }
+
         let who = operator.name.clone();
         let answer = request(operator).dispatch(&target)?;
+
         // A change of a document is recorded once its result is known.
         if changes && target.page.changes != PathChanges::Documents {
             backend.record_audit(audit_event(who, head, &answer.first));
         }
+
         Ok(answer)
     }
 
@@ -407,17 +418,20 @@ impl AdminApi {
         if let Some(signed_in) = sign_in::operator(head) {
             return signed_in;
         }
+
         if self.access.has_main_token(headers) {
             return Ok(Operator::root());
         }
         if let Some(token) = self.access.named_token(headers) {
             return Ok(Operator::from_file_token(token));
         }
+
         let given = access::bearer_token(headers).ok_or(AdminError::WrongToken)?;
         let from = head
             .extensions
             .get::<SocketAddr>()
             .map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
+
         let records = backend.records();
         if let Ok(key) = records.keys.authenticate_operator(given, records.wall()) {
             let allowed = key
@@ -425,6 +439,7 @@ impl AdminApi {
                 .map_err(|_| AdminError::WrongToken);
             return allowed.map(|()| Operator::from_identity(key.identity()));
         }
+
         self.access.token_operator(given, backend)
     }
 
@@ -442,9 +457,11 @@ impl AdminApi {
             // name.
             decided => return decided,
         }
+
         if !head.headers.contains_key(header::AUTHORIZATION) {
             return Err(AdminError::MissingToken);
         }
+
         // A panic cannot leave a list of instants in a broken state, so a poisoned lock is usable.
         let mut lockout = lock(&self.lockout);
         match lockout.record_failure(now) {
@@ -503,9 +520,11 @@ fn with_common_headers(
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
+
     if let Ok(request_id) = HeaderValue::from_str(request_id) {
         headers.insert(&X_REQUEST_ID, request_id);
     }
+
     keep_head(&head.method, &mut response);
     response
 }

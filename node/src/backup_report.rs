@@ -53,6 +53,7 @@ impl BackupReport {
         if let Some(loss) = &self.loss {
             return Some((ProblemKind::StateLost, loss.clone()));
         }
+
         Some((
             ProblemKind::BackupFailing,
             self.failure.clone().or_else(|| self.delay(wall))?,
@@ -90,6 +91,7 @@ mod tests {
                 .problem(UNIX_EPOCH + Duration::from_secs(hours * 3_600))
                 .map(|it| it.0)
         };
+
         assert_eq!(
             [after(&daily, 30), after(&daily, 31)],
             [None, Some(ProblemKind::BackupFailing)]

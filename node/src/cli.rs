@@ -289,6 +289,7 @@ pub fn main(
     let program = arguments.first().map_or("shoal".to_string(), |program| {
         program.to_string_lossy().into_owned()
     });
+
     let mut command = without_empty(grouped_command(), &environment);
     let read = command
         .try_get_matches_from_mut(arguments)
@@ -305,8 +306,10 @@ pub fn main(
             };
         }
     };
+
     // It has the help of all commands, which a node would keep for as long as it runs.
     drop(command);
+
     if let Verb::Run(run::Args {
         state_dir: Some(directory),
         ..
@@ -317,6 +320,7 @@ pub fn main(
             directory.to_string_lossy().into(),
         );
     }
+
     let context = CliContext {
         knows_installation: !matches!(cli.verb, Verb::Run(_)),
         ..CliContext::new(environment, program, sockets)
@@ -327,6 +331,7 @@ pub fn main(
         out: &mut out,
         err: &mut err,
     };
+
     match cli.verb.perform(&context, &mut terminal) {
         Ok(exit) => exit,
         Err(failure) => {
@@ -345,6 +350,7 @@ fn without_empty(command: Command, environment: &HashMap<String, String>) -> Com
         name.and_then(|name| environment.get(name))
             .is_some_and(String::is_empty)
     };
+
     let command = command.mut_args(|arg| {
         if is_empty(&arg) {
             arg.env(None::<&'static str>)
@@ -352,6 +358,7 @@ fn without_empty(command: Command, environment: &HashMap<String, String>) -> Com
             arg
         }
     });
+
     command.mut_subcommands(|verb| without_empty(verb, environment))
 }
 
@@ -426,6 +433,7 @@ impl CliContext {
         let sockets = Arc::new(sockets);
         let world =
             Arc::new(RealWorld::with_remote_files(key_vault.clone()).with_sockets(sockets.clone()));
+
         Self {
             world,
             environment,
@@ -440,18 +448,21 @@ impl CliContext {
     /// `SHOAL_CONFIG`, or else the installed one.
     fn file(&self, named: Option<&PathBuf>) -> Result<PathBuf, CliError> {
         let disk = self.world.disk();
+
         // `sudo -u` stays in a directory that the other user may not enter, and none of its files
         // is meant.
         let here = || {
             (!disk.is_absent(Path::new(FILE)) && disk.stamp(Path::new(".")).is_ok())
                 .then(|| FILE.into())
         };
+
         let of_variable = || {
             self.environment
                 .get("SHOAL_CONFIG")
                 .filter(|path| !path.is_empty())
                 .map(PathBuf::from)
         };
+
         let installed =
             || Some(PathBuf::from(installation::FILE)).filter(|file| self.is_installed(file));
         named
@@ -488,6 +499,7 @@ impl CliContext {
                 installation::VARIABLES_FILE
             ));
         }
+
         crate::lifecycle::reload::ConfigFiles {
             path: path.to_path_buf(),
             environment,
@@ -540,6 +552,7 @@ impl fmt::Display for CliError {
         if self.message.is_empty() {
             return Ok(());
         }
+
         writeln!(f, "shoal: {} {}", self.code, self.message)?;
         let help = self
             .help
@@ -561,6 +574,7 @@ impl From<io::Error> for CliError {
         } else {
             format!("the output cannot be written: {error}")
         };
+
         Self {
             exit: Exit::Failed,
             code: error::OUTPUT,
@@ -582,6 +596,7 @@ impl From<StartError> for CliError {
             StartError::Cluster(_) => error::CLUSTER,
             StartError::Memory(_) => error::MEMORY,
         };
+
         Self {
             exit: Exit::Failed,
             code,

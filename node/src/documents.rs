@@ -130,6 +130,7 @@ impl Documents {
             commit_turn: tokio::sync::Mutex::default(),
             host: OnceLock::new(),
         });
+
         documents
             .node
             .snapshot

@@ -9,9 +9,11 @@ fn main() -> ExitCode {
     // With transparent huge pages an idle node takes twice the memory, and requests are no faster.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
+
     // Every connection needs a file descriptor. If the limit cannot be raised, listeners pause
     // whenever none is left.
     let _ = rlimit::increase_nofile_limit(u64::MAX);
+
     // Our own code passes its crypto provider explicitly. Dependencies may need a default.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let sockets = data_plane::world::InheritedSockets::take();

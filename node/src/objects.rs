@@ -100,6 +100,7 @@ impl Objects {
             telemetry,
             cluster_node,
         } = environment;
+
         let watched = WatchedObjects::of(first)?;
         let world = outbound.world.clone();
         let api = Arc::new(KubernetesApi::new(
@@ -108,6 +109,7 @@ impl Objects {
         ));
         let inbox = Arc::new(Inbox::new(watched.collections.len()));
         status.set_awaits_objects(true);
+
         Some(Arc::new(Self {
             fetcher: Fetcher::new(api.clone()),
             writer: Writer::new(api.clone(), inbox.clone(), cluster_node, telemetry.clone()),
@@ -175,10 +177,12 @@ impl Objects {
                 self.inbox.changed().await;
             }
         };
+
         let _ = timeout(FIRST_LISTS, lists).await;
         let Some(mut store) = self.offload(|it| it.copy.read()).await else {
             return;
         };
+
         // The Secrets are always taken, because the copy may have a certificate that was kept in
         // place of a broken renewal.
         let is_complete = !self.inbox.are_all_listed();
@@ -188,12 +192,14 @@ impl Objects {
             };
             (is_complete || key.kind.has_data()) && self.watched.collections.iter().any(has_it)
         });
+
         if is_complete {
             log::write_line(format_args!(
                 "kubernetes: the objects from before the start are served until the API server has \
                  listed them"
             ));
         }
+
         *self.state() = State {
             store,
             is_complete,
@@ -212,10 +218,12 @@ impl Objects {
                 changes: self.fetcher.fetch(unfetched, &self.world).await,
                 are_all_listed: false,
             };
+
             if batch.changes.is_empty() {
                 return;
             }
         }
+
         self.offload(move |it| it.apply(batch, &base)).await;
     }
 
@@ -241,10 +249,12 @@ impl Objects {
                 Change::Written(write, result) => state.plan.finish(&write, result),
             }
         }
+
         state.is_complete |= batch.are_all_listed;
         if !state.is_complete {
             return Vec::new();
         }
+
         self.translate_in(state, base);
         let unfetched = state.translator.unfetched(&mut state.store).into_iter();
         unfetched
@@ -262,6 +272,7 @@ impl Objects {
         if !state.is_complete {
             return base.clone();
         }
+
         state.translator.translate(
             &state.store,
             (base, self.is_configured(base)),
@@ -288,11 +299,14 @@ impl Objects {
             let state = self.state();
             (state.store.clone(), state.translator.clone())
         };
+
         for (kind, object) in applied {
             store.put_draft(*kind, object);
         }
+
         let base = (base, self.is_configured(base));
         translator.translate(&store, base, &self.host, self.world.now());
+
         // A draft must not have the node read a Secret.
         for key in translator
             .unfetched(&mut store)
@@ -306,6 +320,7 @@ impl Objects {
                 }),
             );
         }
+
         (
             translator.translate(&store, base, &self.host, self.world.now()),
             translator,
@@ -323,6 +338,7 @@ impl Objects {
     pub(crate) fn recover(&self, error: &StartError, is_first: bool) -> bool {
         let is_of_object = |part: &str| part.starts_with(&format!("[listen.{OBJECT_PREFIX}"));
         let translator = &mut self.state().translator;
+
         match error {
             StartError::Bind { part, address, .. }
             | StartError::AddressConflict { part, address, .. }
@@ -352,6 +368,7 @@ impl Objects {
         if !state.is_complete {
             return None;
         }
+
         // Without a Secret that exists, a new pod would close routes that the others serve.
         let lacks_data = self
             .fetcher
@@ -361,6 +378,7 @@ impl Objects {
         if !lacks_data {
             self.status.set_awaits_objects(false);
         }
+
         if !state
             .planned
             .as_ref()
@@ -373,10 +391,12 @@ impl Objects {
             *lock(&self.counts) = state.translator.counts();
             *lock(&self.faults) = state.translator.faults();
         }
+
         // What a node with a broken watch knows may be out of date.
         if lacks_data || !self.inbox.are_all_listed() || self.inbox.has_failing_watch() {
             return self.fetcher.next_attempt();
         }
+
         let gateway = served
             .objects
             .as_ref()
@@ -387,6 +407,7 @@ impl Objects {
         let next_write =
             self.writer
                 .plan(&mut state.plan, (&state.store, &controller), &*self.world);
+
         [
             next_write,
             self.copy.save_if_due(&state.store),
@@ -426,6 +447,7 @@ impl Objects {
                 "the API server does not answer, or refuses; what was known is served",
             );
         }
+
         for (kind, namespace) in self
             .inbox
             .watches_in(WatchState::Forbidden)
@@ -443,6 +465,7 @@ impl Objects {
                 why,
             );
         }
+
         for key in self.fetcher.unanswered() {
             found.add(
                 ProblemKind::KubernetesFailing,
@@ -450,6 +473,7 @@ impl Objects {
                 "the API server does not answer for it; what was known is served",
             );
         }
+
         for note in lock(&self.faults).iter() {
             found.add(
                 ProblemKind::ObjectNotServed,
@@ -465,6 +489,7 @@ impl Objects {
         metrics
             .gauge(&KUBERNETES_WATCH_FAILING, &[])
             .set(f64::from(u8::from(self.inbox.has_failing_watch())));
+
         for kind in [
             ObjectKind::HttpRoute,
             ObjectKind::GrpcRoute,

@@ -36,13 +36,16 @@ fn an_address_with_too_many_connections_is_logged_once_with_the_key_that_allows_
             .expect("it is read");
         caller.read_exact(&mut [0]).is_ok().then_some(caller)
     };
+
     let served: Vec<TcpStream> = (0..270).filter_map(call).collect();
     assert_eq!(served.len(), 256);
+
     let line = node.wait_for("max_connections_per_address");
     assert!(
         is_stamped(&line) && line.contains("192.0.2.1 has 256 open"),
         "{line}"
     );
+
     node.process.kill().expect("it runs");
     assert_eq!(
         node.lines
@@ -58,6 +61,7 @@ fn a_shortage_of_file_descriptors_is_logged_once_with_advice() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut few = Command::new("sh");
     few.args(["-c", "ulimit -n 64; exec \"$0\" \"$@\"", SHOAL]);
+
     let text = "[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\nenabled = false\n[[route]]\n\
                 match = \"/\"\nrespond = { body = \"hello\" }\n";
     let mut node = Node::start(few, &folder, "few", text);
@@ -65,12 +69,15 @@ fn a_shortage_of_file_descriptors_is_logged_once_with_advice() {
     let callers: Vec<TcpStream> = (0..100)
         .map(|_| TcpStream::connect(main).expect("the kernel lets callers in"))
         .collect();
+
     let line = node.wait_for("LimitNOFILE");
     assert!(
         is_stamped(&line) && line.contains("all 64 file descriptors") && line.contains("ulimit -n"),
         "{line}"
     );
+
     drop(callers);
+
     // New callers are served once there are descriptors again.
     let mut caller = TcpStream::connect(main).expect("the kernel lets callers in");
     caller
@@ -79,6 +86,7 @@ fn a_shortage_of_file_descriptors_is_logged_once_with_advice() {
     let mut answer = String::new();
     caller.read_to_string(&mut answer).expect("an answer");
     assert!(answer.ends_with("hello"), "{answer}");
+
     node.process.kill().expect("it runs");
     let rest: Vec<String> = node.lines.iter().collect();
     assert!(
@@ -98,10 +106,12 @@ fn a_node_whose_files_cannot_be_prepared_starts_with_the_last_good_ones() {
         "this is not a descriptor set",
     )
     .expect("a file");
+
     let bad = format!(
         "{good}[service.shop]\nendpoints = [\"http://127.0.0.1:1\"]\n\
          grpc = {{ descriptor_set = \"shop.binpb\" }}\n"
     );
+
     let mut command = Command::new("env");
     command
         .arg(format!(
@@ -109,6 +119,7 @@ fn a_node_whose_files_cannot_be_prepared_starts_with_the_last_good_ones() {
             folder.path().join("a").display()
         ))
         .arg(SHOAL);
+
     let log = Node::start(command, &folder, "a", &bad).log.join("\n");
     assert!(
         log.contains("[service.shop] grpc")
@@ -135,8 +146,10 @@ fn a_reload_that_opens_a_route_says_so_in_the_log_and_in_the_events() {
             .replace(provider, ""),
     )
     .expect("a file");
+
     let said = "routes that were protected are open to every caller now: orders";
     node.wait_for(said);
+
     let admin = node.address_after("admin   http://").to_string();
     let events = Command::new(SHOAL)
         .args(["events", "--admin", &admin])

@@ -39,11 +39,13 @@ fn a_failed_member_is_logged_and_waited_for_until_an_operator_removes_it() {
              [cluster]\nname = \"shop\"\nbind = \"127.0.0.1:0\"\njoin = [{join}]\n"
         )
     };
+
     let insecure = || {
         let mut command = Command::new("sh");
         command.args(["-c", "exec \"$0\" \"$@\" --insecure-dev", SHOAL]);
         command
     };
+
     let mut stays = Node::start(insecure(), &folder, "stays", &text(""));
     let (admin, peers) = (
         stays.address_after("admin    http://"),
@@ -52,6 +54,7 @@ fn a_failed_member_is_logged_and_waited_for_until_an_operator_removes_it() {
     let text = text(&format!("\"{peers}\""));
     let dies = Node::start(insecure(), &folder, "dies", &text);
     assert!(is_stamped(&stays.wait_for("sees 1 other member: dies")));
+
     let made = operator(admin, &["keys", "create", "acme"]);
     let shown = String::from_utf8_lossy(&made.stdout).into_owned();
     let id = shown
@@ -69,6 +72,7 @@ fn a_failed_member_is_logged_and_waited_for_until_an_operator_removes_it() {
             && log.contains("shoal force-leave dies"),
         "{log}"
     );
+
     assert_eq!(
         operator(
             admin,
@@ -103,6 +107,7 @@ fn a_token_of_the_demo_is_got_and_used_by_the_commands_that_it_prints() {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn();
+
     let mut demo = demo.expect("the program has been built for this test");
     let mut printed = BufReader::new(demo.stdout.take().expect("it is a pipe"))
         .lines()
@@ -112,6 +117,7 @@ fn a_token_of_the_demo_is_got_and_used_by_the_commands_that_it_prints() {
         .skip_while(|line| !line.starts_with("token "))
         .take_while(|line| !line.is_empty())
         .collect();
+
     let pasted: String = commands
         .iter()
         .map(|line| format!("{}\n", &line[9..]))
@@ -121,6 +127,7 @@ fn a_token_of_the_demo_is_got_and_used_by_the_commands_that_it_prints() {
         .env("no_proxy", "*")
         .output()
         .expect("there is a shell");
+
     demo.kill().expect("it has not been waited for");
     demo.wait().expect("it ends");
     let answer = String::from_utf8_lossy(&done.stdout);

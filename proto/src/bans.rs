@@ -142,6 +142,7 @@ impl SavedBans {
         if crc32fast::hash(content) != u32::from_le_bytes(*checksum) {
             return None;
         }
+
         bincode::decode_from_slice(content, Self::LAYOUT)
             .ok()
             .map(|(saved, _)| saved)
@@ -159,6 +160,7 @@ mod tests {
             subject: BanSubject::Client(text.clone()),
             rule: Some("r".repeat(64).into()),
         };
+
         let version = BanVersion {
             generation: 1,
             is_ban: true,
@@ -171,6 +173,7 @@ mod tests {
             kept_ms: 4,
             reason: Some(text),
         };
+
         for message in [
             BanMessage::Strikes(StrikeBatch {
                 origin: 1,

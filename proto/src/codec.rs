@@ -90,8 +90,10 @@ pub(crate) fn at_most(items_max: usize, list: u32, mut bytes: &[u8]) -> Result<(
                 "a list of more than {items_max} items"
             )));
         }
+
         skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).map_err(malformed)?;
     }
+
     Ok(())
 }
 
@@ -143,6 +145,7 @@ impl<T: WireMessage> Decoder for OneWayCodec<T> {
                 T::BYTES_MAX
             )));
         }
+
         T::take(from.copy_to_bytes(length)).map(Some)
     }
 }

@@ -42,6 +42,7 @@ mod tests {
                 .map(|response| response.status.map_or(0, |status| status.code));
             assert_eq!(read, code, "{body:?}");
         };
+
         check(&[0, 0, 0, 0, 4, 10, 2, 8, 7], Some(7));
         check(&[0, 0, 0, 0, 0], Some(0));
         check(&[], None);

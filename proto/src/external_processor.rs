@@ -34,10 +34,12 @@ pub fn before_body(is_of_response: bool, length: usize, is_last: bool) -> Bytes 
         WireType::LengthDelimited,
         &mut start,
     );
+
     encode_varint(inner as u64, &mut start);
     prost::encoding::bool::encode(2, &is_last, &mut start);
     encode_key(1, WireType::LengthDelimited, &mut start);
     encode_varint(length as u64, &mut start);
+
     start.freeze()
 }
 

@@ -186,9 +186,11 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             length: bytes.len(),
         });
     };
+
     if envelope[0] != LAYOUT {
         return Err(FrameError::Layout(envelope[0]));
     }
+
     let number = u16::from_le_bytes([envelope[2], envelope[3]]);
     let Some(kind) = FrameKind::of(number) else {
         return Ok(Frame::Unknown {
@@ -196,7 +198,9 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             size: body.len(),
         });
     };
+
     at_most(body.len(), kind.body_max())?;
+
     match kind {
         FrameKind::Hello => Hello::decode(body)
             .map(Frame::Hello)
@@ -208,6 +212,7 @@ pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
             let Some((ring, bytes)) = body.split_first() else {
                 return Err(FrameError::TooShort { length: body.len() });
             };
+
             let ring = Ring::of(*ring)
                 .ok_or_else(|| kind.malformed(format_args!("there is no ring {ring}")))?;
             Ok(Frame::Gossip {
@@ -259,6 +264,7 @@ impl Frame {
         let mut into = BytesMut::with_capacity(size);
         into.put_slice(&[LAYOUT, 0]);
         into.put_u16_le(self.number());
+
         match self {
             Self::Hello(hello) => hello.encode_raw(&mut into),
             Self::Refusal(refusal) => refusal.encode_raw(&mut into),
@@ -286,6 +292,7 @@ impl Frame {
             // Only tests send this kind, to check that it is skipped.
             Self::Unknown { size, .. } => into.put_bytes(0, *size),
         }
+
         at_most(into.len() - ENVELOPE, self.kind().body_max())?;
         Ok(into.freeze())
     }

@@ -248,11 +248,13 @@ impl QuotaRow {
                 used
             },
         };
+
         kept.map(moved).collect()
     }
 
     pub fn write_all(rows: &[Self]) -> Vec<u8> {
         let mut bytes = BytesMut::with_capacity(rows.len() * ROW);
+
         // Writing numbers of a fixed width to memory cannot fail.
         for row in rows.iter() {
             let _ = put(row, &mut bytes);
@@ -299,10 +301,12 @@ impl LimitMessage {
             into.put_u8(length.ok_or_else(|| format!("a name of {} bytes", name.len()))?);
             into.put_slice(name.as_bytes());
         }
+
         into.put_u64_le(self.incarnation);
         for item in self.items.iter().filter(|item| item.body.is_sound()) {
             item.write(into)?;
         }
+
         Ok(())
     }
 
@@ -316,11 +320,13 @@ impl LimitMessage {
                 .try_into()
                 .map_err(|_| "eight bytes are eight bytes")?,
         );
+
         let mut items = Vec::new();
         while !rest.is_empty() {
             items.push(LimitItem::read(&mut rest)?);
         }
         items.shrink_to_fit();
+
         Ok(Self {
             hops_left,
             from,
@@ -349,6 +355,7 @@ impl LimitItem {
     fn write(&self, into: &mut BytesMut) -> Result<(), String> {
         into.put_u8(self.body.kind());
         put(&self.header, into)?;
+
         match &self.body {
             ItemBody::UsageReport(terms, report) => {
                 put(terms, into)?;
@@ -383,6 +390,7 @@ impl LimitItem {
             9 => ItemBody::KeyReset(get(rest)?),
             other => return Err(format!("there is no item of kind {other}")),
         };
+
         if body.is_sound() {
             Ok(Self { header, body })
         } else {
@@ -415,6 +423,7 @@ impl ItemBody {
         let terms = |terms: &LimitTerms| {
             amount(terms.rate) && terms.rate > 0.0 && terms.burst.is_finite() && terms.burst >= 1.0
         };
+
         match self {
             Self::UsageReport(agreed, report) => {
                 terms(agreed)
@@ -483,6 +492,7 @@ pub(crate) mod tests {
             rate: a.abs() + 1.0,
             burst: b.abs() + 1.0,
         };
+
         match kind {
             1 => ItemBody::UsageReport(
                 terms,
@@ -554,6 +564,7 @@ pub(crate) mod tests {
             limit: 4,
             number: 5,
         };
+
         let report = UsageReport {
             admitted: 7,
             demand: 1.0,
@@ -578,6 +589,7 @@ pub(crate) mod tests {
                 },
             ],
         };
+
         let header = [
             2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0,
         ];
@@ -604,6 +616,7 @@ pub(crate) mod tests {
             limit: 1,
             number: 1,
         };
+
         for body in [
             ItemBody::LevelHint(f32::NAN),
             ItemBody::RegionReport(
@@ -665,6 +678,7 @@ pub(crate) mod tests {
                 written(&LimitMessage::default()),
                 "{body:?}"
             );
+
             let mut bytes = BytesMut::from(&written(&LimitMessage::default())[..]);
             message.items[0]
                 .write(&mut bytes)
@@ -688,9 +702,11 @@ pub(crate) mod tests {
                 used: 5,
             },
         };
+
         let rows = [row(1), row(2)];
         let mut bytes = QuotaRow::write_all(&rows);
         assert_eq!(QuotaRow::read_all(&bytes).as_deref(), Some(&rows[..]));
+
         bytes.pop();
         assert_eq!(QuotaRow::read_all(&bytes), None);
         assert_eq!(QuotaRow::read_all(&[]), Some(Vec::new()));
@@ -709,6 +725,7 @@ pub(crate) mod tests {
                 body: body(kind, [floats[0], floats[1], floats[2]], ints, flag),
             },
         );
+
         (
             "[a-z]{0,63}",
             "[a-z]{0,63}",

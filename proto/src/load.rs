@@ -139,6 +139,7 @@ impl LoadMessage {
                     .collect()
             }
         };
+
         messages
             .iter()
             .map(|message| {
@@ -161,6 +162,7 @@ fn batches<T>(items: Vec<T>, size: impl Fn(&T) -> usize) -> impl Iterator<Item =
             length += OVERHEAD + size(&item);
             batch.push(item);
         }
+
         Some(batch)
     })
 }
@@ -184,11 +186,13 @@ impl LoadDecision {
                 .iter()
                 .all(|number| number.is_finite() && *number >= 0.0)
         };
+
         let is_limit = |limit: &LoadLimit| {
             are_amounts(&[limit.capacity, limit.in_flight, limit.refused])
                 && usize::from(limit.class) < CLASSES
                 && limit.passing.len() == COHORTS
         };
+
         are_amounts(&[
             self.rate,
             self.usual_rate,
@@ -235,6 +239,7 @@ mod tests {
             routes,
             ..LoadReport::default()
         };
+
         let reports =
             |report: &LoadReport, count| (LoadMessage::Reports(vec![report.clone(); count]), count);
         for (message, count) in [
@@ -244,6 +249,7 @@ mod tests {
         ] {
             let frames = message.encode();
             assert!(frames.iter().all(|frame| frame.len() <= BYTES_MAX));
+
             let items =
                 frames.iter().map(
                     |frame| match LoadMessage::decode(frame).expect("a message") {

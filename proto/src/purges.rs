@@ -90,6 +90,7 @@ mod tests {
             idle: 3,
             purges: vec![Purge::new(9, true); count],
         };
+
         for message in [
             PurgeMessage::Positions(vec![(1, 2); LOGS_MAX]),
             PurgeMessage::Batches(vec![batch(PURGES_MAX - BATCH_COST)]),

@@ -57,6 +57,7 @@ pub fn read_batch(batch: &[u8]) -> impl Iterator<Item = Result<Record, Malformed
         let Some((record, behind)) = parts else {
             return Some(Err(MalformedRecord));
         };
+
         rest = Some(behind);
         Some(read(record))
     })
@@ -75,6 +76,7 @@ mod tests {
             content: Bytes::from_static(b"{}"),
             ..Group::default()
         };
+
         Record {
             id: vec![id; 16].into(),
             kind: 1,
@@ -90,6 +92,7 @@ mod tests {
             .iter()
             .map(|record| record.encode_to_vec().into())
             .collect();
+
         let batch = write_batch(&written);
         assert_eq!(
             batch.len(),
@@ -102,6 +105,7 @@ mod tests {
             read_batch(&batch).collect::<Result<Vec<_>, _>>(),
             Ok(records.to_vec())
         );
+
         let cut: Vec<_> = read_batch(&batch[..batch.len() - 1]).collect();
         assert_eq!(
             cut,

@@ -67,6 +67,7 @@ impl CallRejection<'_> {
             type_url: format!("type.googleapis.com/google.rpc.{name}"),
             value,
         };
+
         let info = ErrorInfo {
             reason: self.code.to_string(),
             domain: "shoal".to_string(),
@@ -86,6 +87,7 @@ impl CallRejection<'_> {
                 .encode_to_vec(),
             ));
         }
+
         Status {
             code: i32::from(self.status),
             message: self.message.to_string(),
@@ -106,6 +108,7 @@ pub fn retry_delay(status: &[u8]) -> Option<Duration> {
         .ok()?
         .retry_delay
         .unwrap_or_default();
+
     Some(
         Duration::from_secs(seconds.try_into().unwrap_or(0))
             + Duration::from_nanos(nanos.try_into().unwrap_or(0)),

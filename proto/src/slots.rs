@@ -106,6 +106,7 @@ impl SlotItem {
                 },
             ),
         };
+
         let SlotReport {
             limit,
             held,
@@ -115,11 +116,13 @@ impl SlotItem {
             refused,
             grant,
         } = report;
+
         [self.from, self.to, self.key.0]
             .into_iter()
             .for_each(|number| into.put_u64_le(number));
         into.put_u32_le(self.key.1);
         into.put_slice(&[kind, self.hops_left, grant.is_divided.into(), 0]);
+
         [
             grant.share,
             grant.number,
@@ -151,6 +154,7 @@ impl SlotItem {
             (rest.get_u64_le(), rest.get_u32_le()),
         );
         let [kind, hops_left, is_divided, _] = rest.get_u32_le().to_le_bytes();
+
         let [
             share,
             number,
@@ -161,6 +165,7 @@ impl SlotItem {
             admitted,
             refused,
         ] = std::array::from_fn(|_| rest.get_u32_le());
+
         let grant = SlotGrant {
             share,
             number,
@@ -180,6 +185,7 @@ impl SlotItem {
             3 => SlotBody::Grant(grant),
             _ => return None,
         };
+
         Some(Self {
             from,
             to,
@@ -220,8 +226,10 @@ mod tests {
                 body: *body,
             })
             .collect();
+
         let mut bytes = BytesMut::new();
         items.iter().for_each(|item| item.write(&mut bytes));
+
         (items, bytes)
     }
 
@@ -245,6 +253,7 @@ mod tests {
         ]);
         assert_eq!(SlotItem::read_all(&bytes).as_ref(), Some(&items));
         assert_eq!(SlotItem::read_all(&bytes[1..]), None);
+
         bytes[28] = 99;
         assert_eq!(SlotItem::read_all(&bytes).as_deref(), Some(&items[1..]));
     }

@@ -69,6 +69,7 @@ impl LinkFaults {
             if !rng.one_in(4) {
                 continue;
             }
+
             for _ in 0..rng.between(1..=2) {
                 let begins = rng.millis(200..=last);
                 faults.push(LinkFault {
@@ -81,6 +82,7 @@ impl LinkFaults {
                 });
             }
         }
+
         // turmoil has one state for each direction of a link, so overlapping faults would end each
         // other.
         faults.sort_by_key(|fault| fault.begins);
@@ -92,6 +94,7 @@ impl LinkFaults {
             }
             free
         });
+
         Self(faults)
     }
 
@@ -117,6 +120,7 @@ impl LinkFaults {
                     LinkFaultKind::OneWayCut => sim.partition_oneway(fault.from, fault.to),
                 }
             }
+
             if fault.state == LinkFaultState::Present && fault.ends <= now {
                 fault.state = LinkFaultState::Over;
                 trace.line("network", format_args!("{fault}: ends"));

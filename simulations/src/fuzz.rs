@@ -76,12 +76,14 @@ pub(crate) fn fuzz(options: &FuzzOptions) -> Result<(), SimError> {
         .iter()
         .filter(|target| options.target.is_none_or(|name| name.is(target)))
         .collect();
+
     let mut broken = Vec::new();
     for target in chosen {
         if !fuzz_target(target, options)? {
             broken.push(target.name);
         }
     }
+
     if broken.is_empty() {
         Ok(())
     } else {
@@ -101,6 +103,7 @@ pub(crate) fn read_one(name: TargetName, hex: &str) -> Result<(), SimError> {
         digits.clear();
         io::stdin().read_to_string(&mut digits)?;
     }
+
     let input = hex::decode(digits.trim()).map_err(|_| {
         SimError::Broken("the input must be pairs of hexadecimal digits".to_owned())
     })?;
@@ -110,6 +113,7 @@ pub(crate) fn read_one(name: TargetName, hex: &str) -> Result<(), SimError> {
         TargetRun::new(target).read(&input)
     });
     let mut out = io::stdout().lock();
+
     match verdict {
         Ok(accepted) => writeln!(
             out,
@@ -142,6 +146,7 @@ fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<boo
     let watcher = thread::Builder::new()
         .name("watch".to_owned())
         .spawn(move || watch(&stopped))?;
+
     let seed = options.seed;
     let runs = options.runs;
     let limit = Duration::from_secs(options.seconds);
@@ -150,6 +155,7 @@ fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<boo
         run(target, seed, runs, limit)
     });
     drop(stop_watcher);
+
     // The watcher has no result: if it finds an endless input, it ends the process.
     let _ = watcher.join();
 
@@ -164,11 +170,13 @@ fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<boo
         most,
         found,
     } = statistics;
+
     let seen = if blocks_reached > 0 {
         format!(", {blocks_reached} places")
     } else {
         String::new()
     };
+
     writeln!(
         out,
         "{:<14} {inputs:>9} inputs in {:>6.1} s, {accepted:>9} taken, {corpus:>4} kept{seen}; \
@@ -178,6 +186,7 @@ fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<boo
         slowest.as_secs_f64() * 1e3,
         most.div_ceil(1_024),
     )?;
+
     match found {
         None => Ok(true),
         Some((why, input)) => {
@@ -208,14 +217,17 @@ fn run(
             Ok(false) => "a valid input is refused".to_owned(),
             Err(why) => why,
         };
+
         statistics.found = Some((why, seed));
         return statistics;
     }
+
     while runs.is_none_or(|runs| statistics.inputs < runs) {
         statistics.lasted = shim::spent().saturating_sub(begun);
         if statistics.lasted >= limit {
             break;
         }
+
         // The inputs that were kept last have been mutated least.
         let newest = rng.one_in(3);
         let from = if newest {
@@ -223,18 +235,21 @@ fn run(
         } else {
             0
         };
+
         let at = rng.between(from as u64..=corpus.len() as u64 - 1) as usize;
         let FuzzTarget {
             structure,
             dictionary,
             ..
         } = *target;
+
         // Long inputs are slow, and short ones reach most of the same code.
         let length_max = if rng.one_in(32) {
             target.length_max
         } else {
             target.length_max.min(SHORT_LENGTH)
         };
+
         let input = Mutator {
             rng: &mut rng,
             structure,
@@ -243,6 +258,7 @@ fn run(
             others: &corpus,
         }
         .of(&corpus[at]);
+
         let verdict = statistics.count(&mut target_run, &input);
         match verdict {
             Ok(accepted) => {
@@ -270,10 +286,12 @@ fn run(
                         None
                     }
                 }));
+
                 break;
             }
         }
     }
+
     (statistics.corpus, statistics.blocks_reached) = (corpus.len(), map.blocks_reached());
     statistics
 }
@@ -305,6 +323,7 @@ impl TargetRun {
             current.input.extend(input);
             current.number += 1;
         }
+
         let first = self.once(input)?;
         if self.took > CPU_TIME_MAX {
             let before = self.took;
@@ -313,6 +332,7 @@ impl TargetRun {
                 return Err(format!("it takes {} ms", self.took.min(before).as_millis()));
             }
         }
+
         Ok(first)
     }
 
@@ -322,6 +342,7 @@ impl TargetRun {
         coverage::reset();
         let before = shim::spent();
         IS_READING.set(true);
+
         let verdict = panic::catch_unwind(AssertUnwindSafe(|| (self.reader.read)(input)));
         IS_READING.set(false);
         self.took = shim::spent().saturating_sub(before);
@@ -331,6 +352,7 @@ impl TargetRun {
             self.reader = (self.target.open)();
             return Err(panic);
         }
+
         let accepted = verdict.unwrap_or_else(|_| Err("it unwinds".to_owned()))?;
         let holds_max = MEMORY_FACTOR * input.len() + MEMORY_EXTRA + self.target.extra_memory;
         if self.held > holds_max {
@@ -339,6 +361,7 @@ impl TargetRun {
                 self.held
             ));
         }
+
         Ok(accepted)
     }
 }
@@ -362,6 +385,7 @@ impl FuzzStatistics {
 )]
 fn watch(stop_watcher: &mpsc::Receiver<()>) {
     const TICK: Duration = Duration::from_millis(20);
+
     let mut last = 0;
     let mut looked = Instant::now();
     let mut stuck = Duration::ZERO;
@@ -373,6 +397,7 @@ fn watch(stop_watcher: &mpsc::Receiver<()>) {
         } else {
             Duration::ZERO
         };
+
         (last, looked) = (number, now);
         if stuck > ENDLESS_AFTER {
             abort_with_finding("it does not end");
@@ -411,6 +436,7 @@ fn catch_panic_messages() {
             let _ = writeln!(io::stderr(), "{info}");
             return;
         }
+
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let text = info.payload().downcast_ref::<&str>().copied();
         let what = text
@@ -430,6 +456,7 @@ fn abort_with_finding(why: &str) -> ! {
         .target
         .map(|target| describe_finding(target, why, &current.input))
         .unwrap_or_default();
+
     // If standard output is closed, the text is lost.
     let _ = io::stdout().write_all(text.as_bytes());
     process::exit(1)
@@ -443,6 +470,7 @@ fn describe_finding(target: &FuzzTarget, why: &str, input: &[u8]) -> String {
         1..=COMMAND_MAX => format!("shoal-sim fuzz {name} --input {hex}"),
         _ => format!("shoal-sim fuzz {name} --input - < FILE-WITH-THE-DIGITS"),
     };
+
     format!(
         "{name}, which reads {}: {why}\ninput of {} bytes: {hex}\nto repeat it: {command}\n",
         target.reads,

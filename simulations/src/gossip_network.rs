@@ -84,6 +84,7 @@ impl GossipNetwork {
             cut: BTreeSet::new(),
             without_link: 0,
         };
+
         Self(Arc::new(NetworkShared {
             state: Mutex::new(state),
             posted: Notify::new(),
@@ -154,6 +155,7 @@ impl GossipNetwork {
                     links.entry(other).or_default().insert(*one);
                 }
             }
+
             for (address, links) in links {
                 let peers = links.iter().filter_map(|other| state.members.get(other));
                 let peers = peers
@@ -167,6 +169,7 @@ impl GossipNetwork {
                 );
             }
         }
+
         announcements
             .into_iter()
             .for_each(|(gossip, peers)| gossip.set_linked_peers(peers));
@@ -256,6 +259,7 @@ impl NetworkState {
         {
             return Vec::new();
         }
+
         let of_region = self
             .members
             .iter()
@@ -270,10 +274,12 @@ impl NetworkState {
                     .map(|member| member.info.address)
             })
             .collect();
+
         let mut known: Vec<SocketAddr> = of_region
             .into_iter()
             .filter(|other| seen.contains(other) || self.linked(seed, *other))
             .collect();
+
         let mut introduced = Vec::new();
         while introduced.len() < INTRODUCED_MAX && !known.is_empty() {
             let place = self
@@ -281,6 +287,7 @@ impl NetworkState {
                 .between(0..=u64::try_from(known.len() - 1).expect("few members"));
             introduced.push(known.swap_remove(usize::try_from(place).expect("few members")));
         }
+
         introduced
     }
 
@@ -297,6 +304,7 @@ impl NetworkState {
         let Some(member) = self.members.get_mut(&one) else {
             return;
         };
+
         let view = member.gossip.view();
         if member.version != view.version {
             member.version = view.version;
@@ -312,6 +320,7 @@ impl NetworkState {
         let fits = |member: &NetworkMember| {
             (member.region == sender.region) == (ring == RingScope::Region)
         };
+
         let others = self
             .members
             .iter()
@@ -321,6 +330,7 @@ impl NetworkState {
             .into_iter()
             .filter(|other| self.linked(sender.address, *other))
             .collect();
+
         let place = self
             .rng
             .between(0..=u64::try_from(others.len().max(1) - 1).expect("few members"));
@@ -353,10 +363,12 @@ impl GossipTransport for MemberTransport {
         if !state.members.contains_key(&self.sender.address) {
             return;
         }
+
         let to = match to {
             GossipDestination::Member(to) => Some(to),
             GossipDestination::Anyone => state.random_recipient(&self.sender, ring),
         };
+
         let Some(to) = to else { return };
         let near = state
             .members
@@ -366,14 +378,17 @@ impl GossipTransport for MemberTransport {
             state.without_link += 1;
             return;
         }
+
         if state.rng.one_in(options.lost_one_in) {
             return;
         }
+
         let range = if near {
             options.near.clone()
         } else {
             options.far.clone()
         };
+
         let arrives = Instant::now() + Duration::from_micros(state.rng.between(range));
         state.number += 1;
         let number = state.number;
@@ -386,6 +401,7 @@ impl GossipTransport for MemberTransport {
                 bytes,
             },
         );
+
         drop(state);
         self.net.0.posted.notify_one();
     }

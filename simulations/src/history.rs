@@ -150,6 +150,7 @@ impl History {
     pub(crate) fn asked(&self, id: Id, method: Method, path: &str, limited: bool, echo: String) {
         self.trace
             .line("caller", format_args!("{id} asks {method} {path}"));
+
         let exchange = Exchange {
             method,
             limited,
@@ -183,6 +184,7 @@ impl History {
                 .trace
                 .line("caller", format_args!("{id} got nothing: {how}")),
         }
+
         let at = shim::elapsed();
         self.update(id, |exchange| exchange.answers.push((at, answer)));
     }
@@ -202,6 +204,7 @@ impl History {
             exchange.reused += u32::from(reused);
             arrivals = exchange.arrivals;
         });
+
         arrivals
     }
 
@@ -213,6 +216,7 @@ impl History {
                 .line("service", format_args!("hangs up after {id}")),
             None => self.trace.line("service", "hangs up"),
         }
+
         self.record().closed_by_service.push(shim::elapsed());
         if let Some(id) = latest {
             self.update(id, |exchange| exchange.cut = true);
@@ -256,6 +260,7 @@ impl History {
             .location()
             .map(|place| format!("{}:{}", place.file(), place.line()))
             .unwrap_or_default();
+
         let payload = panic.payload();
         let message = payload
             .downcast_ref::<&str>()
@@ -266,6 +271,7 @@ impl History {
             message.unwrap_or("something that is not text")
         );
         self.trace.line("panic", &text);
+
         // The panic may have begun while the record was locked.
         if let Ok(mut record) = self.record.try_lock() {
             // redb panics if a file lost synced data. The node catches that and treats it as a
@@ -291,6 +297,7 @@ impl History {
                 self.record().threads.push(name);
             }
         }
+
         Ok(())
     }
 

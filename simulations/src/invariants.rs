@@ -160,6 +160,7 @@ impl FinishedRun<'_> {
             (exchange.asked.saturating_sub(self.promises.latency_max)..=at)
                 .contains(closed_by_service)
         };
+
         exchange.service_misbehaved
             || self.record.closed_by_service.iter().any(known)
             || self.faults.may_delay_service(exchange.asked, at)
@@ -171,6 +172,7 @@ fn one_answer(run: &FinishedRun<'_>) -> Result<(), String> {
         0 => exchange.given_up || exchange.crashed,
         answers => answers == 1 && !exchange.given_up,
     };
+
     match run.exchanges().find(|(_, exchange)| !is_answered(exchange)) {
         Some((id, exchange)) => Err(format!("{id} got {}", exchange.answers.len())),
         None => Ok(()),
@@ -192,6 +194,7 @@ fn right_answer(run: &FinishedRun<'_>) -> Result<(), String> {
                 if *answered_id != Some(id) {
                     return Err(format!("{id} got the answer to {answered_id:?}"));
                 }
+
                 if *echo != exchange.echo {
                     return Err(format!(
                         "{id} got {echo:?} where {:?} is right",
@@ -214,6 +217,7 @@ fn right_answer(run: &FinishedRun<'_>) -> Result<(), String> {
             None => {}
         }
     }
+
     Ok(())
 }
 
@@ -228,6 +232,7 @@ fn excused_errors(run: &FinishedRun<'_>) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -236,6 +241,7 @@ fn deadline(run: &FinishedRun<'_>) -> Result<(), String> {
         let Some((at, _)) = exchange.answer() else {
             continue;
         };
+
         // Latency there and back, and one tick of the simulation at each of the three hosts.
         let network = 2 * run.promises.latency_max + Duration::from_millis(3);
         let bound =
@@ -245,6 +251,7 @@ fn deadline(run: &FinishedRun<'_>) -> Result<(), String> {
             return Err(format!("{id} waited {waited:?} of {bound:?}"));
         }
     }
+
     Ok(())
 }
 
@@ -259,6 +266,7 @@ fn limit_holds(run: &FinishedRun<'_>) -> Result<(), String> {
                 .iter()
                 .filter(|(asked, answered)| asked >= from && answered <= to)
                 .count();
+
             let bound = run.promises.rate_per_second as f64
                 * to.saturating_sub(*from).as_secs_f64()
                 + run.promises.burst as f64;
@@ -270,6 +278,7 @@ fn limit_holds(run: &FinishedRun<'_>) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -291,6 +300,7 @@ fn refusals_are_due(run: &FinishedRun<'_>) -> Result<(), String> {
         let Some((refused_at, _)) = refused.answer() else {
             continue;
         };
+
         let due = admitted
             .iter()
             .filter(|(asked, _)| asked <= refused_at)
@@ -307,6 +317,7 @@ fn refusals_are_due(run: &FinishedRun<'_>) -> Result<(), String> {
             return Err(format!("{id} was refused at {refused_at:?}"));
         }
     }
+
     Ok(())
 }
 
@@ -316,6 +327,7 @@ fn retry_after_is_right(run: &FinishedRun<'_>) -> Result<(), String> {
     let interval = 1.0 / run.promises.rate_per_second as f64;
     let mut admitted: Vec<(Duration, Duration)> = admitted(run).collect();
     admitted.sort();
+
     for (id, refused) in run.exchanges() {
         let Some((
             at,
@@ -328,6 +340,7 @@ fn retry_after_is_right(run: &FinishedRun<'_>) -> Result<(), String> {
         else {
             continue;
         };
+
         // An empty bucket has a token again after one interval. `Retry-After` has whole seconds.
         let Some(again) = again.filter(|again| *again as f64 <= interval.ceil()) else {
             return Err(format!(
@@ -335,6 +348,7 @@ fn retry_after_is_right(run: &FinishedRun<'_>) -> Result<(), String> {
                  every {interval:.3} s"
             ));
         };
+
         let before = admitted
             .iter()
             .filter(|(_, answered)| *answered <= refused.asked)
@@ -349,6 +363,7 @@ fn retry_after_is_right(run: &FinishedRun<'_>) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -369,16 +384,19 @@ fn arrivals(run: &FinishedRun<'_>) -> Result<(), String> {
         } else {
             1
         };
+
         if exchange.arrivals > most {
             return Err(format!(
                 "{id}, a {}, arrived {} times",
                 exchange.method, exchange.arrivals
             ));
         }
+
         if exchange.refused() && exchange.arrivals > 0 {
             return Err(format!("{id} was refused and arrived all the same"));
         }
     }
+
     Ok(())
 }
 
@@ -390,6 +408,7 @@ fn nothing_left(run: &FinishedRun<'_>) -> Result<(), String> {
             run.promises.nodes
         ));
     }
+
     for left in &run.record.left {
         if left.connections + left.listeners + left.tasks > 0 {
             return Err(format!("{left:?}"));
@@ -398,6 +417,7 @@ fn nothing_left(run: &FinishedRun<'_>) -> Result<(), String> {
             return Err(format!("it took {:?}", left.drained_in));
         }
     }
+
     Ok(())
 }
 
@@ -421,6 +441,7 @@ fn access_log(run: &FinishedRun<'_>) -> Result<(), String> {
     for (id, status) in &run.record.logged {
         lines.entry(*id).or_default().push(*status);
     }
+
     for (id, exchange) in run.exchanges() {
         let statuses = lines.remove(&id).unwrap_or_default();
         let is_logged = match exchange.answer() {
@@ -432,6 +453,7 @@ fn access_log(run: &FinishedRun<'_>) -> Result<(), String> {
                 statuses.len() <= 1
             }
         };
+
         if !is_logged {
             return Err(format!(
                 "{id} got {:?} and is logged with {statuses:?}",
@@ -439,6 +461,7 @@ fn access_log(run: &FinishedRun<'_>) -> Result<(), String> {
             ));
         }
     }
+
     match lines.keys().next() {
         Some(id) => Err(format!("{id} is logged and was never asked")),
         None => Ok(()),
@@ -467,6 +490,7 @@ mod tests {
             left: left.into_iter().collect(),
             ..RunRecord::default()
         };
+
         for (number, (asked, answer, answered)) in (0..).zip(exchanges) {
             let id = Id { caller: 0, number };
             let answered_id = if answer.ends_with('!') {
@@ -474,18 +498,21 @@ mod tests {
             } else {
                 id
             };
+
             let again = match answer.strip_prefix("429") {
                 Some("*") => Some(0),
                 Some("+") => Some(2),
                 Some("") => Some(1),
                 _ => None,
             };
+
             let whole = |status| RequestOutcome::Whole {
                 status,
                 id: Some(answered_id),
                 echo: String::new(),
                 again,
             };
+
             let answers = match answer.trim_end_matches(['!', '?', '*', '+', '~']) {
                 "-" => vec![],
                 "broken" => vec![RequestOutcome::Broken("reset".to_owned())],
@@ -494,11 +521,13 @@ mod tests {
                     StatusCode::from_bytes(status.as_bytes()).expect("the case names a status"),
                 )],
             };
+
             if let Ok(status) =
                 StatusCode::from_bytes(answer.trim_end_matches(['!', '*', '+', '~']).as_bytes())
             {
                 record.logged.push((id, status));
             }
+
             let exchange = Exchange {
                 method: Method::GET,
                 limited: true,
@@ -517,6 +546,7 @@ mod tests {
             };
             record.exchanges.insert(id, exchange);
         }
+
         let promises = GatewayPromises {
             rate_per_second: 10,
             burst: 2,
@@ -533,6 +563,7 @@ mod tests {
                 break faults;
             }
         };
+
         let run = FinishedRun {
             record: &record,
             faults: &faults,
@@ -598,6 +629,7 @@ mod tests {
             &[],
         );
         check(&[(0, "200", 5), (500, "429", 505)], Some(SOUND), &[6]);
+
         // Both may have been admitted just before the refusal.
         check(
             &[(0, "200", 500), (1, "200", 500), (450, "429", 505)],

@@ -93,6 +93,7 @@ impl LimitClusterSetup {
         };
         let (strict, backend, quota, refused_elsewhere, retries) =
             (None, LimitBackend::Memory, None, 0, 0);
+
         Self {
             seed,
             nodes,
@@ -183,10 +184,12 @@ fn limit(setup: &LimitClusterSetup) -> Limit {
     } else {
         PartitionPolicy::Share
     };
+
     let quota = setup.quota.map(|count| Quota {
         count,
         window: QuotaWindow::Day,
     });
+
     let burst = setup.quota.unwrap_or(burst);
     Limit {
         scope: LimitScope::Cluster,
@@ -223,10 +226,12 @@ impl LimitCluster {
             log: AdmissionLog::default(),
             setup,
         };
+
         for at in 0..cluster.setup.nodes {
             let node = cluster.node(at, 1);
             cluster.nodes.push(node);
         }
+
         cluster.update_visibility();
         cluster
     }
@@ -245,10 +250,12 @@ impl LimitCluster {
             incarnation.into(),
             self.start + self.now,
         );
+
         let view = Arc::new(ClusterView {
             version: 0,
             ..ClusterView::of(&name(at), &[])
         });
+
         let remote_decisions = RemoteDecisions::new(name(at), region(at % regions));
         let waiting = Vec::new();
         LimitNode {
@@ -275,6 +282,7 @@ impl LimitCluster {
             .enumerate()
             .map(|(at, node)| (region(node.region), name(at)))
             .collect();
+
         ClusterView::of(
             &name(at),
             &members
@@ -295,6 +303,7 @@ impl LimitCluster {
             view.regions
                 .values_mut()
                 .for_each(|region| region.reachable = false);
+
             for (other, member) in self.nodes.iter().enumerate() {
                 let noticed_cuts = self
                     .noticed_cuts
@@ -305,10 +314,12 @@ impl LimitCluster {
                 } else {
                     member.up && noticed_cuts.is_none()
                 };
+
                 view.regions
                     .entry(region(member.region))
                     .or_default()
                     .reachable |= alive;
+
                 let before = node
                     .view
                     .members
@@ -317,6 +328,7 @@ impl LimitCluster {
                 let Some(member) = view.members.get_mut(&name(other)).filter(|_| !alive) else {
                     continue;
                 };
+
                 let gone = MemberLiveness::Gone {
                     since: noticed_cuts.unwrap_or(self.start + self.now),
                 };
@@ -324,6 +336,7 @@ impl LimitCluster {
                     .filter(|seen| *seen != MemberLiveness::Alive)
                     .unwrap_or(gone);
             }
+
             self.nodes[at].view = Arc::new(view);
         }
     }
@@ -337,6 +350,7 @@ impl LimitCluster {
                 .collect();
             self.nodes[at].visible = visible;
         }
+
         self.update_views();
     }
 
@@ -374,6 +388,7 @@ impl LimitCluster {
             .limiter
             .save_quotas(0, usize::MAX, |rows| rows);
         self.restart(node);
+
         let now = self.start + self.now;
         rows.iter().for_each(|(_, rows)| {
             self.nodes[node]
@@ -402,6 +417,7 @@ impl LimitCluster {
                 ![from, to].contains(&region) && open(from, region) && open(region, to)
             })
         };
+
         if open(from, to) {
             Some(1)
         } else {
@@ -458,17 +474,20 @@ impl LimitCluster {
             .flat_map(|node| &node.waiting)
             .map(|waiting| waiting.until)
             .min();
+
         let up = || self.nodes.iter().enumerate().filter(|(_, node)| node.up);
         let synchronisations = up()
             .filter_map(|(_, node)| node.sync.due(&node.limiter))
             .min()
             .map(|due| due.saturating_duration_since(self.start));
+
         let after = self.now.as_millis() as u64 + 1;
         let sweeps = up()
             .map(|(at, _)| {
                 Duration::from_millis(after + (at as u64 + SWEEP - after % SWEEP) % SWEEP)
             })
             .min();
+
         let quota_windows_due = up().map(|(_, node)| node.quota_windows_due).min();
         [
             arrives,
@@ -494,6 +513,7 @@ impl LimitCluster {
             let sent = entry.remove();
             self.deliver(sent);
         }
+
         self.collect_replies();
         if self
             .noticed_at
@@ -501,6 +521,7 @@ impl LimitCluster {
         {
             self.noticed_at = None;
             let since = self.now;
+
             // A region that is not heard counts as gone.
             let lost = self
                 .cut
@@ -512,12 +533,14 @@ impl LimitCluster {
                 .collect();
             self.update_views();
         }
+
         let now = self.start + self.now;
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             if !node.up {
                 continue;
             }
+
             node.sync.update_view(&node.limiter, &node.view, now);
             if node.quota_windows_due <= self.now {
                 node.quota_windows_due = self.now
@@ -525,12 +548,14 @@ impl LimitCluster {
                         .limiter
                         .open_quota_windows(SystemTime::UNIX_EPOCH + self.now, now);
             }
+
             if self.now.as_millis() as u64 % SWEEP == at as u64 % SWEEP {
                 node.limiter.sweep(shard(self.keys[0]), now);
             }
             if node.sync.due(&node.limiter).is_none_or(|due| due > now) {
                 continue;
             }
+
             let rng = &mut self.rng;
             let messages =
                 node.sync
@@ -569,6 +594,7 @@ impl LimitCluster {
                 || fraction(rng.draw()),
                 now,
             );
+
             if !items.is_empty() {
                 self.send(InFlightMessage {
                     from: to,
@@ -588,10 +614,12 @@ impl LimitCluster {
             to,
             ref message,
         } = sent;
+
         self.log.messages += 1;
         self.log.bytes += ENVELOPE + message.size() as u64;
         let (one, other) = (self.nodes[from].region, self.nodes[to].region);
         let copies = 1 + u64::from(self.rng.draw() % 1_000 < self.setup.network.duplicated);
+
         for _ in 0..copies {
             let Some(links) = self.path_length(one, other) else {
                 continue;
@@ -599,16 +627,19 @@ impl LimitCluster {
             if self.rng.draw() % 1_000 < self.setup.network.lost {
                 continue;
             }
+
             let (least, most) = if one == other {
                 self.setup.network.near
             } else {
                 self.setup.network.far
             };
+
             let mut delay = Duration::from_micros(self.rng.between(least..=most)) * links;
             let (often, delayed) = self.setup.network.delayed;
             if self.rng.draw() % 1_000 < often {
                 delay += Duration::from_millis(delayed);
             }
+
             self.sequence += 1;
             self.in_flight.insert(
                 ((self.now + delay).max(self.hangs_until), self.sequence),

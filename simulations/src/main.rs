@@ -390,6 +390,7 @@ fn main() -> ExitCode {
             seed,
         }),
     };
+
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
@@ -419,6 +420,7 @@ fn run_and_print(
         write(&one.trace, &run_result.trace)?;
         return print_result(&mut out, one.seed, &run_result);
     }
+
     out.write_all(run_result.trace.as_bytes())?;
     print_result(&mut out, one.seed, &run_result)
 }
@@ -435,6 +437,7 @@ fn run_trial(TrialCommand { scene, args }: TrialCommand) -> Result<(), SimError>
     let options = options.map_err(SimError::File)?;
     let (run_result, report) =
         run_with_seed(args.seed, move |seed| scenarios::run_trial(seed, options))?;
+
     let mut out = io::stdout().lock();
     if args
         .trace
@@ -444,9 +447,11 @@ fn run_trial(TrialCommand { scene, args }: TrialCommand) -> Result<(), SimError>
         out.write_all(run_result.trace.as_bytes())?;
         return print_result(&mut out, args.seed, &run_result);
     }
+
     if let Some(trace) = &args.trace {
         write(trace, &run_result.trace)?;
     }
+
     let beside = args.trace.map(|trace| trace.with_extension("svg"));
     let picture = args
         .picture
@@ -454,6 +459,7 @@ fn run_trial(TrialCommand { scene, args }: TrialCommand) -> Result<(), SimError>
         .unwrap_or_else(|| format!("{}-{}.svg", scene.name, args.seed).into());
     write!(out, "{}", report.summary)?;
     write(&picture, &report.picture)?;
+
     let events = picture.with_extension("events.txt");
     write(&events, &report.events)?;
     writeln!(
@@ -462,6 +468,7 @@ fn run_trial(TrialCommand { scene, args }: TrialCommand) -> Result<(), SimError>
         picture.display(),
         events.display()
     )?;
+
     let broken = run_result.violations.len();
     if broken == 0 {
         Ok(())
@@ -484,6 +491,7 @@ fn write(path: &Path, text: &str) -> Result<(), SimError> {
             format!("{} cannot be written: {error}", path.display()),
         )
     };
+
     Ok(std::fs::File::create(path)
         .and_then(|mut file| file.write_all(text.as_bytes()))
         .map_err(with_path)?)
@@ -509,12 +517,14 @@ fn print_result(out: &mut impl Write, seed: u64, run_result: &RunResult) -> Resu
     for violation in violations {
         writeln!(out, "{violation}")?;
     }
+
     writeln!(
         out,
         "hash {hash:016x}, {} lines, {:.1} s; answers {summary}",
         trace.lines().count(),
         lasted.as_secs_f64()
     )?;
+
     if violations.is_empty() {
         Ok(())
     } else {

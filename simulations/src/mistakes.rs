@@ -158,6 +158,7 @@ fn find(
             }
         }
     }
+
     Ok((runs, None))
 }
 

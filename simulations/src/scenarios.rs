@@ -106,6 +106,7 @@ impl Scenario {
             Self::Limits,
             Self::Weeks,
         ];
+
         own.into_iter().chain(SCENES.iter().map(Self::Trial))
     }
 
@@ -186,8 +187,10 @@ impl Scenario {
                     unreachable!("it is played by itself")
                 }
             };
+
             (faults, promises, violations, ())
         });
+
         run_result
     }
 }
@@ -224,8 +227,10 @@ fn run_with_history<T>(
     let panic_history = history.clone();
     panic::set_hook(Box::new(move |panic| panic_history.panicked(panic)));
     let (faults, promises, mut violations, report) = run(&trace, &history);
+
     // Restores the default hook: later panics are bugs of the simulator.
     drop(panic::take_hook());
+
     let common_violations = FinishedRun {
         record: &history.record(),
         faults: &faults,
@@ -238,6 +243,7 @@ fn run_with_history<T>(
             .filter(|violation| violation.number != EXCUSED_ERRORS || !scenario.explains_errors()),
     );
     violations.sort_by_key(|violation| violation.number);
+
     (run_result(&trace, &history, violations), report)
 }
 
@@ -249,9 +255,11 @@ pub(crate) fn membership(seed: u64, size: ClusterSize) -> RunResult {
     } else {
         Trace::default()
     };
+
     let history = History::new(trace.clone());
     let panic_history = history.clone();
     panic::set_hook(Box::new(move |panic| panic_history.panicked(panic)));
+
     let (summary, violations) = membership::run(seed, size, &trace, &history);
     drop(panic::take_hook());
     let hash = trace.hash();
@@ -333,6 +341,7 @@ fn run_without_panics(run: impl FnOnce(&Trace, &History) -> (String, Vec<Violati
     run_alone(|trace, history| {
         let panic_history = history.clone();
         panic::set_hook(Box::new(move |panic| panic_history.panicked(panic)));
+
         let (summary, mut violations) = run(trace, history);
         drop(panic::take_hook());
         violations.extend(
@@ -398,10 +407,12 @@ fn run_result(trace: &Trace, history: &History, violations: Vec<Violation>) -> R
         };
         *outcomes.entry(outcome).or_default() += 1;
     }
+
     let outcomes: Vec<String> = outcomes
         .into_iter()
         .map(|(outcome, count)| format!("{outcome}: {count}"))
         .collect();
+
     let hash = trace.hash();
     RunResult {
         trace: trace.take(),

@@ -93,16 +93,20 @@ pub(crate) fn with_standard_error_kept<T>(work: impl FnOnce() -> T) -> (T, Strin
         libc::dup2(kept.as_raw_fd(), libc::STDERR_FILENO);
         (kept, original)
     };
+
     let done = work();
+
     // SAFETY: `original` is the descriptor that was made above.
     unsafe {
         libc::dup2(original, libc::STDERR_FILENO);
         libc::close(original);
     }
+
     let mut text = String::new();
     kept.rewind()
         .and_then(|()| kept.read_to_string(&mut text))
         .expect("nodes log text");
+
     (done, text)
 }
 
@@ -117,6 +121,7 @@ fn virtual_time() -> Option<VirtualTime> {
             if !state.on.get() {
                 return None;
             }
+
             let between_hosts = state.between_hosts.get();
             let outside = VirtualTime {
                 elapsed: between_hosts,
@@ -125,6 +130,7 @@ fn virtual_time() -> Option<VirtualTime> {
             if state.busy.replace(true) {
                 return Some(outside);
             }
+
             // Without a runtime turmoil would read the standard library's clock, which calls this
             // function.
             let host = if Handle::try_current().is_ok() {
@@ -132,6 +138,7 @@ fn virtual_time() -> Option<VirtualTime> {
             } else {
                 None
             };
+
             state.busy.set(false);
             Some(host.map_or(outside, |elapsed| VirtualTime {
                 elapsed,
@@ -149,10 +156,12 @@ fn fill(buffer: &mut [u8]) -> bool {
             if !state.on.get() {
                 return false;
             }
+
             let mut stream = SeededRng::resume(state.entropy.get());
             for piece in buffer.chunks_mut(8) {
                 piece.copy_from_slice(&stream.draw().to_le_bytes()[..piece.len()]);
             }
+
             state.entropy.set(stream.position());
             true
         })
@@ -178,6 +187,7 @@ mod symbols {
         if filled && length != 0 {
             return length.cast_signed();
         }
+
         // SAFETY: the arguments are those of the system call.
         unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as ssize_t }
     }
@@ -202,6 +212,7 @@ mod symbols {
             // allocation, which would fail at that point.
             return None;
         }
+
         let time = virtual_time()?;
         Some(match id {
             libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE | libc::CLOCK_TAI => {
@@ -226,6 +237,7 @@ mod symbols {
                         tv_nsec: now.subsec_nanos().into(),
                     })
                 };
+
                 0
             }
             // SAFETY: the arguments are those of the system call.
@@ -248,6 +260,7 @@ mod symbols {
                         tv_usec: now.subsec_micros().into(),
                     })
                 };
+
                 0
             }
             // SAFETY: the arguments are those of the system call.
@@ -265,12 +278,14 @@ mod symbols {
             tv_sec: 0,
             tv_nsec: 0,
         };
+
         // SAFETY: the pointer is that of a local.
         unsafe { clock_gettime(libc::CLOCK_REALTIME, &raw mut now) };
         if !seconds.is_null() {
             // SAFETY: the caller promises the pointer.
             unsafe { seconds.write(now.tv_sec) };
         }
+
         now.tv_sec
     }
 
@@ -300,18 +315,21 @@ pub(crate) fn prove() -> Result<(), &'static str> {
             "getrandom and clock_gettime are not the simulator's own when looked up by name",
         );
     }
+
     if first.bytes != second.bytes || first.bytes == other.bytes {
         return Err("getrandom does not follow the seed");
     }
     if first.table != second.table || first.table == other.table {
         return Err("the keys of hash tables do not follow the seed");
     }
+
     if first.wall != EPOCH
         || first.monotonic != second.monotonic
         || first.monotonic != other.monotonic
     {
         return Err("the clocks are not the simulation's");
     }
+
     Ok(())
 }
 
@@ -330,6 +348,7 @@ pub(crate) fn spent() -> Duration {
         tv_sec: 0,
         tv_nsec: 0,
     };
+
     // SAFETY: the pointer is that of a local.
     unsafe {
         libc::syscall(
@@ -338,6 +357,7 @@ pub(crate) fn spent() -> Duration {
             &raw mut spent,
         )
     };
+
     let nanos = spent.tv_nsec.cast_unsigned().min(999_999_999);
     Duration::new(spent.tv_sec.cast_unsigned(), nanos as u32)
 }
@@ -367,10 +387,13 @@ impl Sample {
             hash::{BuildHasher, RandomState},
             time::{Instant, SystemTime},
         };
+
         crate::run_on_new_thread(seed, || {
             let mut bytes = [0; 32];
+
             // SAFETY: the pointer and the length are those of the array.
             unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
+
             Self {
                 bytes,
                 table: RandomState::new().hash_one("shoal"),

@@ -32,13 +32,16 @@ impl std::str::FromStr for SeedRange {
             text.parse()
                 .map_err(|_| format!("{text:?} is not a number; write 7, or 1..50 for fifty seeds"))
         };
+
         let (first, last) = match text.split_once("..") {
             Some((first, last)) => (number(first)?, number(last.trim_start_matches('='))?),
             None => (number(text)?, number(text)?),
         };
+
         if first > last {
             return Err(format!("there is no seed between {first} and {last}"));
         }
+
         Ok(Self(first..=last))
     }
 }
@@ -64,6 +67,7 @@ fn run_seeds(
     let found = Mutex::new(Vec::new());
     let coverage = matches!(scenario, Scenario::Mixed).then(Mutex::<Coverage>::default);
     let workers = thread::available_parallelism().map_or(1, NonZero::get);
+
     let work = || -> Result<(), SimError> {
         loop {
             let seed = lock(&next).next();
@@ -79,6 +83,7 @@ fn run_seeds(
             found.push(result);
         }
     };
+
     thread::scope(|scope| {
         let working: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
         working.into_iter().try_for_each(|worker| {
@@ -87,6 +92,7 @@ fn run_seeds(
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     })?;
+
     let mut found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
     found.sort_by_key(|result| result.seed);
     let hours = found.iter().map(SeedResult::simulated).sum::<f64>() / 3_600.0;
@@ -96,9 +102,11 @@ fn run_seeds(
         seeds.count(),
         begun.elapsed().as_secs_f64()
     )?;
+
     let (covered, is_covered) =
         coverage.map_or((String::new(), true), |coverage| lock(&coverage).report());
     write!(io::stdout(), "{covered}")?;
+
     let replays: Vec<String> = found
         .iter()
         .filter(|result| !result.passed())
@@ -111,12 +119,14 @@ fn run_seeds(
                 .into(),
         ));
     }
+
     if replays.is_empty() {
         return Ok(found
             .iter()
             .map(|result| (result.seed, result.hash().to_owned()))
             .collect());
     }
+
     Err(SimError::Broken(format!(
         "{} of {} seeds failed; to replay them:\n{}",
         replays.len(),
@@ -133,6 +143,7 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
                 .into_owned(),
         )
     };
+
     let mut smallest = run_seeds(&[])?;
     let Some(first) = smallest
         .lines()
@@ -143,6 +154,7 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
             "seed {seed} of {scenario} breaks nothing, so there is nothing to make smaller"
         )));
     };
+
     // The promises of `mixed` can be broken in several ways, each of which has its symptom before
     // the evidence.
     let same: String = match first
@@ -152,6 +164,7 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
         Some((with_symptom, _)) => format!("{with_symptom}:"),
         None => first.split_inclusive(' ').take(2).collect(),
     };
+
     let planned = smallest
         .lines()
         .find_map(|line| line.split_once(PLANNED)?.1.parse().ok())
@@ -159,6 +172,7 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
     let mut out = io::stdout().lock();
     let mut without = Vec::new();
     writeln!(out, "{first}")?;
+
     for fault in 0..planned {
         without.push(fault);
         let output = run_seeds(&without)?;
@@ -169,6 +183,7 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
             without.pop();
         }
     }
+
     let numbers: Vec<String> = without.iter().map(usize::to_string).collect();
     writeln!(out, "\nwhat is left of the plan:")?;
     let described = format!(" {PLAN:<8} ");
@@ -181,12 +196,14 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
             None => {}
         }
     }
+
     let rest = if numbers.is_empty() {
         String::new()
     } else {
         format!(" --without {}", numbers.join(","))
     };
     writeln!(out, "\n{}{rest}", replay(scenario, seed))?;
+
     Ok(())
 }
 
@@ -201,11 +218,13 @@ pub(crate) fn meta(scenario: Scenario, seeds: &SeedRange) -> Result<(), SimError
             )));
         }
     }
+
     writeln!(
         io::stdout(),
         "the traces of {} seeds all differ",
         seeds.count()
     )?;
+
     Ok(())
 }
 
@@ -249,6 +268,7 @@ impl std::fmt::Display for SeedResult {
         for line in &self.broken {
             write!(f, "\n  {line}")?;
         }
+
         if let Some(difference) = &self.difference {
             write!(
                 f,
@@ -257,6 +277,7 @@ impl std::fmt::Display for SeedResult {
             )?;
             write!(f, "\n    {}\n    {}", difference.one, difference.other)?;
         }
+
         Ok(())
     }
 }
@@ -278,6 +299,7 @@ pub(crate) fn run_with_mistake(
     command
         .args([scenario, "--seed", &seed.to_string(), "--trace", "-"])
         .env("SHOAL_PLANTED", mistake);
+
     let output = command
         .stdin(Stdio::null())
         .stderr(Stdio::null())
@@ -287,6 +309,7 @@ pub(crate) fn run_with_mistake(
         .lines()
         .find(|line| line.starts_with("invariant "))
         .map(str::to_owned);
+
     // A run that ends without a result counts as a finding, too.
     let line = line
         .or_else(|| (!output.status.success()).then(|| format!("run broken: {}", output.status)));
@@ -311,6 +334,7 @@ fn run_seed(
                 .current_dir(std::env::temp_dir())
                 .output()
         };
+
         let other = (!once).then(|| scope.spawn(elsewhere));
         let one = start(scenario, seed, &[])?.wait_with_output()?;
         let other = other
@@ -326,6 +350,7 @@ fn run_seed(
     if let Some(coverage) = coverage {
         lock(coverage).add(&text);
     }
+
     let mut broken: Vec<String> = text
         .lines()
         .filter(|line| line.starts_with("invariant "))
@@ -338,6 +363,7 @@ fn run_seed(
             String::from_utf8_lossy(&one.stderr).trim()
         ));
     }
+
     Ok(SeedResult {
         scenario,
         seed,
@@ -358,6 +384,7 @@ fn command(scenario: Scenario, seed: u64, without: &[usize]) -> io::Result<Comma
         let numbers: Vec<String> = without.iter().map(usize::to_string).collect();
         command.args(["--without", &numbers.join(",")]);
     }
+
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -383,6 +410,7 @@ impl TraceDifference {
         if one == other {
             return None;
         }
+
         let mut ones = one.split(|byte| *byte == b'\n');
         let mut others = other.split(|byte| *byte == b'\n');
         for line in 1.. {
@@ -393,6 +421,7 @@ impl TraceDifference {
                         String::from_utf8_lossy(line).into_owned()
                     })
                 };
+
                 return Some(Self {
                     line,
                     one: text(pair.0),
@@ -400,6 +429,7 @@ impl TraceDifference {
                 });
             }
         }
+
         None
     }
 }

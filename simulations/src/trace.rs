@@ -50,6 +50,7 @@ impl Trace {
         if self.is_off {
             return;
         }
+
         let micros = shim::elapsed().as_micros();
         let line = format!(
             "{:>7}.{:03} {host:<8} {event}",
@@ -57,6 +58,7 @@ impl Trace {
             micros % 1_000
         );
         writeln!(self.text(), "{line}").expect("writing to a string cannot fail");
+
         if self.with_stderr {
             // The trace is complete without standard error.
             let _ = writeln!(io::stderr(), "{line}");

@@ -225,17 +225,20 @@ impl HostState {
         let Some(addresses) = names.get(name) else {
             return DnsResponse::NotFound(DnsNotFound::NoName);
         };
+
         let asked = |ip: &&IpAddr| match question.kind {
             DnsRecordType::A => ip.is_ipv4(),
             DnsRecordType::Aaaa => ip.is_ipv6(),
             DnsRecordType::Srv => false,
         };
+
         let records: Vec<_> = addresses
             .iter()
             .filter(asked)
             .copied()
             .map(DnsRecord::Address)
             .collect();
+
         if records.is_empty() {
             DnsResponse::NotFound(DnsNotFound::NoRecord)
         } else {
@@ -276,12 +279,14 @@ impl World for SimWorld {
             } else {
                 address
             };
+
             let listener = Arc::new(TcpListener::bind(bound).await?);
             let address = if neighbour {
                 address
             } else {
                 listener.local_addr()?
             };
+
             self.0.trace(format_args!("listens on {address}"));
             self.0.listening.fetch_add(1, Relaxed);
             let accepting = Box::pin(accept(Arc::clone(&listener)));
@@ -303,12 +308,14 @@ impl World for SimWorld {
                 .get(&address.ip())
                 .copied()
                 .unwrap_or(address.ip());
+
             let behind = self
                 .0
                 .replacements
                 .get(&address)
                 .copied()
                 .unwrap_or(SocketAddr::new(host, address.port()));
+
             match connect(behind, &self.0.blocked).await {
                 Ok(stream) => Ok(self.0.wrap_stream(
                     stream,
@@ -401,6 +408,7 @@ async fn connect(address: SocketAddr, blocked: &Mutex<BTreeSet<IpAddr>>) -> io::
         } else {
             TcpStream::connect(address).await
         };
+
         match attempt {
             Err(error)
                 if error.kind() == io::ErrorKind::ConnectionRefused && shim::elapsed() == asked =>
@@ -409,8 +417,10 @@ async fn connect(address: SocketAddr, blocked: &Mutex<BTreeSet<IpAddr>>) -> io::
             }
             answered => return answered,
         }
+
         again *= 2;
     }
+
     Err(io::ErrorKind::TimedOut.into())
 }
 

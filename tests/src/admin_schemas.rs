@@ -32,6 +32,7 @@ pub(crate) fn check(address: SocketAddr, request: &[u8], answer: &Answer) {
     if !LISTENERS.with_borrow(|all| all.contains(&address)) {
         return;
     }
+
     let line = String::from_utf8_lossy(
         request
             .split(|byte| *byte == b'\r')
@@ -41,17 +42,20 @@ pub(crate) fn check(address: SocketAddr, request: &[u8], answer: &Answer) {
     let [method, target, ..] = line.split(' ').collect::<Vec<_>>()[..] else {
         return;
     };
+
     let (Some(operation), Ok(reply)) = (
         operation(method, target),
         serde_json::from_slice::<Value>(&answer.body),
     ) else {
         return;
     };
+
     let response = if answer.status >= 400 {
         &DOCUMENT["components"]["responses"]["problem"]
     } else {
         &operation["responses"][answer.status.to_string()]
     };
+
     let schema =
         &response["content"][answer.fields.get("content-type").unwrap_or_default()]["schema"];
     assert!(
@@ -82,11 +86,13 @@ fn operation(method: &str, target: &str) -> Option<&'static Value> {
                 .zip(&segments)
                 .all(|(part, segment)| part.starts_with('{') || part == *segment)
     };
+
     let pages = DOCUMENT["paths"]
         .as_object()?
         .iter()
         .filter(|(template, _)| matches(template));
     let (template, page) = pages.min_by_key(|(template, _)| template.matches('{').count())?;
+
     // The health pages are text with any status.
     page.get(method.to_lowercase())
         .filter(|_| template.starts_with("/v1/"))
@@ -101,6 +107,7 @@ fn validator(schema: &Value) -> Arc<Validator> {
         });
         Arc::new(jsonschema::draft7::new(&whole).expect("the document has valid schemas"))
     };
+
     all.entry(schema.to_string()).or_insert_with(make).clone()
 }
 
@@ -115,6 +122,7 @@ fn as_json_schema(value: Value) -> Value {
                 .into_iter()
                 .map(|(name, member)| (name, as_json_schema(member)))
                 .collect();
+
             if is_nullable {
                 json!({ "anyOf": [{ "type": "null" }, Value::Object(schema)] })
             } else {

@@ -60,6 +60,7 @@ impl RabbitMq {
             tempfile::tempdir().expect("a folder"),
         );
         take_turn().await;
+
         let port = three_free_ports().await;
         let mut command = Command::new(format!("{PEERS}/rabbitmq.sh"));
         command
@@ -68,6 +69,7 @@ impl RabbitMq {
             .arg(port.to_string())
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
+
         let mut script = command.spawn().expect("the script runs");
         let mut lines = BufReader::new(script.stdout.take().expect("it is piped")).lines();
         let broker = Self {
@@ -75,11 +77,13 @@ impl RabbitMq {
             script,
             folder,
         };
+
         // The script bounds this time.
         assert_eq!(
             lines.next_line().await.ok().flatten().as_deref(),
             Some("ready")
         );
+
         broker
     }
 
@@ -124,6 +128,7 @@ async fn three_free_ports() -> u16 {
             return port;
         }
     }
+
     panic!("loopback has no three free ports in a row");
 }
 
@@ -137,6 +142,7 @@ impl ServiceBus {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
+
         let mut process = command.kill_on_drop(true).spawn().expect("Python runs");
         let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         let line = started("the mock Service Bus", lines.next_line())
@@ -144,6 +150,7 @@ impl ServiceBus {
             .ok()
             .flatten()
             .unwrap_or_default();
+
         Self {
             port: line
                 .strip_prefix("ready ")
@@ -172,6 +179,7 @@ impl ServiceBus {
                 .write_all(b"stats\n")
                 .await
                 .expect("it runs");
+
             let counts: Value =
                 serde_json::from_str(&self.lines.next_line().await.ok().flatten().expect("a line"))
                     .expect("JSON");

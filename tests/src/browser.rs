@@ -80,6 +80,7 @@ pub async fn call_by_connect(arguments: &[&str]) -> String {
     if let Err(error) = std::fs::metadata(beside_build("peers/console/node_modules/@connectrpc")) {
         missing("npm's @connectrpc/connect", &error);
     }
+
     run_page(
         concat!(env!("CARGO_MANIFEST_DIR"), "/console/connect.js"),
         arguments,
@@ -92,12 +93,14 @@ async fn run_page(script: &str, arguments: &[&str]) -> String {
     if let Err(error) = std::fs::metadata(&packages) {
         missing("npm's playwright-core", &error);
     }
+
     take_turn().await;
     let mut command = Command::new(newest("node"));
     command
         .arg(script)
         .args(arguments)
         .env("NODE_PATH", packages);
+
     match output_of(&mut command).await {
         Ok(output) => printed(&output),
         Err(error) => missing("node", &error),
@@ -111,6 +114,7 @@ pub async fn start_demo() -> ((Peer, tempfile::TempDir), String, String) {
     let mut command = Command::new(shoal_program());
     let folder = tempfile::tempdir().expect("a folder");
     command.env("TMPDIR", folder.path());
+
     let mut demo = command
         .arg("demo")
         .stdout(Stdio::piped())
@@ -118,6 +122,7 @@ pub async fn start_demo() -> ((Peer, tempfile::TempDir), String, String) {
         .kill_on_drop(true)
         .spawn()
         .expect("it was built");
+
     let mut lines = BufReader::new(demo.stdout.take().expect("it is piped")).lines();
     let link = within("the link of the demo", async {
         let mut link = String::new();
@@ -135,7 +140,9 @@ pub async fn start_demo() -> ((Peer, tempfile::TempDir), String, String) {
         }
     });
     let (link, url) = link.await;
+
     // Reads what else it prints, so that it does not end for lack of a reader.
     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
+
     ((Peer(demo), folder), link, url)
 }

@@ -37,6 +37,7 @@ impl Answer {
             Some("application/problem+json"),
             "{self:?}"
         );
+
         self.json()["code"]
             .as_str()
             .expect("a problem has a code")
@@ -167,6 +168,7 @@ impl Caller {
     pub async fn ask(&mut self, request: impl AsRef<[u8]>) -> Answer {
         let request = request.as_ref();
         self.send(request).await;
+
         let method = String::from_utf8_lossy(
             request
                 .split(|byte| *byte == b' ')
@@ -210,6 +212,7 @@ pub fn request(line: &str, fields: &[&str], body: &str) -> String {
         request.push_str(field);
         request.push_str("\r\n");
     }
+
     request.push_str("\r\n");
     request.push_str(body);
     request
@@ -222,6 +225,7 @@ pub fn status(head: &Head) -> u16 {
         "{}",
         head.start
     );
+
     words
         .next()
         .and_then(|status| status.parse().ok())

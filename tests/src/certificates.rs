@@ -39,6 +39,7 @@ impl Authority {
     pub fn new() -> Self {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
         // Some verifiers take a certificate for its own issuer if both have the same name.
         params
             .distinguished_name
@@ -123,6 +124,7 @@ impl Authority {
             reason_code: None,
             invalidity_date: None,
         };
+
         let list = rcgen::CertificateRevocationListParams {
             this_update,
             next_update: rcgen::date_time_ymd(due, 1, 1),
@@ -139,6 +141,7 @@ impl Authority {
                 .expect("a list"),
         )
         .expect("a file");
+
         file
     }
 
@@ -158,6 +161,7 @@ impl Authority {
         params
             .distinguished_name
             .push(DnType::CommonName, "tests' intermediate authority");
+
         let between =
             CertifiedIssuer::signed_by(params, KeyPair::generate().expect("a key"), &self.issuer)
                 .expect("a certificate");
@@ -167,6 +171,7 @@ impl Authority {
         );
         let certificate = params.signed_by(&key, &between).expect("a certificate");
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+
         let part = |letter| match letter {
             'k' => key.serialize_pem(),
             'c' => certificate.pem(),
@@ -178,8 +183,10 @@ impl Authority {
             'r' => self.issuer.pem(),
             other => panic!("`{other}` is not part of a chain"),
         };
+
         let file = self.folder.path().join(format!("{name}.pem"));
         std::fs::write(&file, order.chars().map(part).collect::<String>()).expect("a file");
+
         Files {
             cert: file.clone(),
             key: file,
@@ -208,6 +215,7 @@ impl Authority {
             WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()), provider.clone())
                 .build()
                 .expect("an authority");
+
         let builder = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions");
@@ -215,6 +223,7 @@ impl Authority {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain, key)
             .expect("a pair");
+
         TlsAcceptor::from(Arc::new(config))
     }
 
@@ -249,6 +258,7 @@ impl Authority {
                 builder.with_client_auth_cert(chain, key).expect("a pair")
             }
         };
+
         config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         TlsConnector::from(Arc::new(config))
     }

@@ -29,10 +29,12 @@ fn choose_clock() -> Option<(Instant, SystemTime)> {
     if Instant::now() != before {
         return None;
     }
+
     if std::env::var_os("SHOAL_REAL_SOCKETS").is_some_and(|value| value == "1") {
         tokio::time::resume();
         return None;
     }
+
     Some((before, SystemTime::now()))
 }
 
@@ -73,12 +75,14 @@ pub fn takes_ms<T>(expected: u64, work: impl Future<Output = T>) -> impl Future<
     let location = std::panic::Location::caller();
     async move {
         let expected = Duration::from_millis(expected);
+
         // On the real clock, the node may have started its timer some time before `work` begins.
         let allowed = if is_paused() {
             expected..=expected
         } else {
             expected / 2..=expected + LATE_MAX
         };
+
         let begun = Instant::now();
         IS_MEASURING.set(true);
         let result = work.await;
@@ -88,6 +92,7 @@ pub fn takes_ms<T>(expected: u64, work: impl Future<Output = T>) -> impl Future<
             "{location} has taken {:?} instead of {expected:?}",
             begun.elapsed()
         );
+
         result
     }
 }

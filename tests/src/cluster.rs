@@ -131,6 +131,7 @@ impl Cluster {
     pub fn seat(&self, name: &str, region: &str) -> Seat {
         let state_dir = self.folder.path().join(name);
         std::fs::create_dir_all(&state_dir).expect("a folder");
+
         Seat {
             name: name.into(),
             region: region.into(),
@@ -232,6 +233,7 @@ fn memory(folder: &Path) -> NodeStore {
             opened => return opened.expect("the folder can be written"),
         }
     }
+
     panic!("{} is in use for too long", folder.display())
 }
 
@@ -304,16 +306,19 @@ impl Seat {
             cluster,
             ..
         } = self;
+
         let state_dir = self
             .state_dir
             .as_ref()
             .map(|folder| format!("state_dir = {folder:?}\n"))
             .unwrap_or_default();
+
         let bind = if keys.contains("bind = ") {
             ""
         } else {
             "bind = \"127.0.0.1:0\"\n"
         };
+
         format!(
             "[node]\nname = \"{name}\"\nregion = \"{region}\"\nzone = \"{zone}\"\nworkers = 1\n\
              {state_dir}{node_keys}\
@@ -343,6 +348,7 @@ impl Seat {
         let mut gateway = gateway::read(&self.text())
             .unwrap_or_else(|problems| panic!("{problems}\nin\n{}", self.text()));
         gateway.cache.wait += self.given.extra_answer_time;
+
         let mut runner = NodeRunner::new();
         let started = runner.spawn(node::lifecycle::startup::start_with_options(
             world,
@@ -354,6 +360,7 @@ impl Seat {
             .expect("a start does not panic")?;
         runner.find_host(running.admin_address().expect("the text turns [admin] on"));
         crate::admin_schemas::watch(&running);
+
         Ok(Node {
             name: self.name.clone(),
             running: Some(Arc::new(running)),
@@ -386,12 +393,14 @@ impl Node {
             .running()
             .admin_address()
             .expect("the text turns [admin] on");
+
         let token = self.running().admin_token().reveal();
         let length = body.len();
         let head = format!(
             "{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\
              content-length: {length}\r\n"
         );
+
         ask(
             address,
             format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -446,6 +455,7 @@ impl Node {
             .iter()
             .map(|(name, seen)| (name.to_string(), seen.to_string()))
             .collect();
+
         let mut seen = BTreeMap::new();
         let found = look_for(PATIENCE, async || {
             seen = self.sees().await;
@@ -487,6 +497,7 @@ impl Node {
             "{path} of {} says to the end: {page:#}",
             self.name
         );
+
         page
     }
 
@@ -532,12 +543,14 @@ impl Node {
             !clock::is_paused(),
             "only a node on the real clock has a thread to freeze"
         );
+
         // This blocks the runtime's only thread.
         self.runner
             .spawn(async move { stands.send(()).is_ok() && thawed.recv().is_ok() });
         within("a node that stands still", still)
             .await
             .expect("it is told before the thread is kept");
+
         thaw
     }
 }
@@ -556,6 +569,7 @@ pub async fn all_see_all(nodes: &[&Node]) {
         .iter()
         .map(|node| (node.name.as_str(), "alive"))
         .collect();
+
     for node in nodes {
         node.until_sees(&expected).await;
         eventually("a new node has the records", async || {
@@ -581,7 +595,9 @@ pub async fn together<const COUNT: usize>(seats: [Seat; COUNT]) -> ([Seat; COUNT
         nodes.push(seat.start().await);
         placed.push(seat);
     }
+
     all_see_all(&nodes.iter().collect::<Vec<_>>()).await;
+
     (
         placed
             .try_into()

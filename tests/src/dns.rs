@@ -90,6 +90,7 @@ impl NameServer {
             let tcp = TcpListener::bind("127.0.0.1:0")
                 .await
                 .expect("loopback has a free port");
+
             // Another process may use the port for the other transport.
             if let Ok(udp) =
                 UdpSocket::bind(tcp.local_addr().expect("a bound listener has an address")).await
@@ -97,6 +98,7 @@ impl NameServer {
                 break (udp, tcp);
             }
         };
+
         let address = udp.local_addr().expect("a bound socket has an address");
         let table = Arc::new(Mutex::new(Table::default()));
         let serving = tokio::spawn(serve(udp, tcp, table.clone()));
@@ -201,6 +203,7 @@ fn answer(message: &[u8], table: &Mutex<Table>, tcp: bool) -> Option<Vec<u8>> {
             }
             says = Some(rest);
         }
+
         match says {
             None => code = NO_SUCH_NAME,
             Some(Says::ServerFailure) => code = SERVER_FAILURE,
@@ -218,8 +221,10 @@ fn answer(message: &[u8], table: &Mutex<Table>, tcp: bool) -> Option<Vec<u8>> {
                 continue;
             }
         }
+
         break;
     }
+
     let whole = question.reply(code, false, &records);
     if tcp || whole.len() <= DATAGRAM_MAX {
         return Some(whole);
@@ -227,8 +232,10 @@ fn answer(message: &[u8], table: &Mutex<Table>, tcp: bool) -> Option<Vec<u8>> {
     let Some(keeps) = table.keeps else {
         return Some(question.reply(code, true, &[]));
     };
+
     let mut cut = question.reply(code, true, &records);
     cut.truncate(question.reply(code, true, &[]).len() + keeps);
+
     Some(cut)
 }
 
@@ -249,6 +256,7 @@ impl Question {
         if !is_query || header[4..6] != [0, 1] {
             return None;
         }
+
         let mut labels = Vec::new();
         let mut at = header.len();
         loop {
@@ -257,11 +265,13 @@ impl Question {
             if length == 0 {
                 break;
             }
+
             // The first name of a message has nothing to point at.
             let label = message.get(at..at + length).filter(|_| length < 64)?;
             labels.push(String::from_utf8(label.to_ascii_lowercase()).ok()?);
             at += length;
         }
+
         let [kind_high, kind_low, class @ ..] = *message.get(at..)?.first_chunk::<4>()?;
         let section = message[header.len()..at + 4].to_vec();
         let question = Self {
@@ -278,11 +288,13 @@ impl Question {
         const TRUNCATED: u16 = 1 << 9;
         const RECURSION_DESIRED: u16 = 1 << 8;
         const RECURSION_AVAILABLE: u16 = 1 << 7;
+
         let flags = RESPONSE
             | RECURSION_DESIRED
             | RECURSION_AVAILABLE
             | code
             | if cut { TRUNCATED } else { 0 };
+
         let counts = [1, records.len() as u16, 0, 0];
         let mut reply = self.id.to_vec();
         reply.extend(flags.to_be_bytes());
@@ -319,6 +331,7 @@ fn record(owner: &str, ttl: u32, data: &Data) -> Vec<u8> {
             numbers.chain(encoded(target)).collect()
         }
     };
+
     line(owner, data.kind(), ttl, &bytes)
 }
 
@@ -342,6 +355,7 @@ fn encoded(name: &str) -> Vec<u8> {
         bytes.push(label.len() as u8);
         bytes.extend(label.as_bytes());
     }
+
     bytes.push(0);
     bytes
 }

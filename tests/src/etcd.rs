@@ -28,6 +28,7 @@ impl Etcd {
         if !Path::new(PROTO).exists() {
             missing("golang-etcd-server-dev", &ErrorKind::NotFound);
         }
+
         let folder = tempfile::tempdir().expect("a folder");
         let address = unused_address();
         let peers = unused_address();
@@ -42,6 +43,7 @@ impl Etcd {
         ];
         let process = start(&newest("etcd"), &arguments).await;
         until_listening("etcd", address).await;
+
         Self {
             address,
             _process: process,

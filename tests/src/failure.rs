@@ -42,10 +42,12 @@ mod tests {
                     .await;
             panic!("on purpose");
         }
+
         let name = std::thread::current()
             .name()
             .expect("the thread of a test has its name")
             .to_owned();
+
         let program = std::env::current_exe().expect("a test has a file");
         let output = Command::new(program)
             .args(["--exact", &name])
@@ -54,6 +56,7 @@ mod tests {
             .expect("it can be started");
         let printed =
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+
         for expected in [
             "on purpose",
             "the events of member:",

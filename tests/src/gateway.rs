@@ -44,6 +44,7 @@ impl Gateway {
             // This ends when all tasks wait, so all actors have started.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+
         Ok(Self::of(running))
     }
 
@@ -124,6 +125,7 @@ impl Drop for Gateway {
         if let Some(running) = &running {
             crate::failure::print_timeline(running);
         }
+
         if let Some(running) = running.and_then(Arc::into_inner)
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
@@ -145,6 +147,7 @@ pub fn whole(text: &str) -> String {
             whole.push_str(missing);
         }
     }
+
     whole
 }
 
@@ -173,6 +176,7 @@ pub(crate) fn read_as(
     let LoadResult {
         gateway, problems, ..
     } = config::load_text(file, &whole(text), &source);
+
     gateway.ok_or_else(|| {
         problems
             .iter()

@@ -54,6 +54,7 @@ impl GrpcEndpoint {
         let address = listener
             .local_addr()
             .expect("a bound listener has an address");
+
         let counted = calls.clone();
         let accepting = tokio::spawn(async move {
             let mut serving = JoinSet::new();
@@ -64,6 +65,7 @@ impl GrpcEndpoint {
                     let Ok(mut connection) = h2::server::handshake(stream).await else {
                         return;
                     };
+
                     while let Some(Ok((call, respond))) = connection.accept().await {
                         counted.fetch_add(1, SeqCst);
                         tokio::spawn(answer(call, respond, steps.clone()));
@@ -71,6 +73,7 @@ impl GrpcEndpoint {
                 });
             }
         });
+
         Self {
             address,
             calls,
@@ -133,6 +136,7 @@ pub async fn answer(
             (Step::Reset, _) => respond.send_reset(Reason::CANCEL),
         }
     }
+
     poll_fn(|cx| {
         if let Some(body) = &mut body {
             body.poll_reset(cx)
@@ -151,12 +155,14 @@ pub async fn gateway_before(endpoints: &[&GrpcEndpoint], keys: &str) -> (Gateway
     let folder = tempfile::tempdir().expect("a folder");
     let proto = folder.path().join("shop.proto");
     fs::write(&proto, PROTO).expect("a file that can be written");
+
     let urls: Vec<String> = endpoints
         .iter()
         .map(|endpoint| format!("http://{}", endpoint.address))
         .collect();
     let service =
         format!("[service.up]\nendpoints = {urls:?}\ngrpc = {{ proto = {proto:?} }}\n{keys}\n");
+
     (
         Gateway::start(&format!(
             "{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n"
@@ -180,6 +186,7 @@ impl CallForm {
     pub async fn call(self, gateway: &Gateway, timeout: Option<&str>) -> bool {
         let field = timeout.map(|timeout| format!("grpc-timeout: {timeout}"));
         let mut fields: Vec<&str> = field.as_deref().into_iter().collect();
+
         match self {
             Self::Json => {
                 ask(gateway.main(), request("GET /v1/order", &fields, ""))
@@ -193,6 +200,7 @@ impl CallForm {
                 caller
                     .send(request("POST /shop.Orders/Get", &fields, EMPTY_MESSAGE))
                     .await;
+
                 let (_, mut decoder) = caller.begin().await;
                 caller
                     .wire
@@ -213,6 +221,7 @@ impl CallForm {
                 else {
                     return false;
                 };
+
                 http2::whole(response).await.is_ok_and(|reply| {
                     reply
                         .trailers

@@ -64,27 +64,32 @@ impl Head {
             .split("\r\n");
         let start = lines.next().unwrap_or_default().to_string();
         let mut fields = Vec::new();
+
         for line in lines {
             if line.starts_with([' ', '\t']) {
                 return Err(format!("a folded line: {line:?}"));
             }
+
             let (name, value) = line
                 .split_once(':')
                 .ok_or_else(|| format!("a field without a colon: {line:?}"))?;
             if name.is_empty() || !name.bytes().all(strict::is_token) {
                 return Err(format!("a name that is not a token: {name:?}"));
             }
+
             if let Some(control) = value
                 .bytes()
                 .find(|byte| (*byte < b' ' && *byte != b'\t') || *byte == 0x7f)
             {
                 return Err(format!("byte {control} in the value of {name}"));
             }
+
             fields.push((
                 name.to_string(),
                 value.trim_matches([' ', '\t']).to_string(),
             ));
         }
+
         Ok(Self {
             start,
             fields: Fields(fields),
@@ -148,6 +153,7 @@ impl Decoder {
             Framing::Chunked => State::ChunkSize,
             Framing::UntilClose => State::UntilClose,
         };
+
         Self {
             state,
             trailers: Fields::default(),
@@ -165,6 +171,7 @@ impl Decoder {
                 .min(buffer.len());
             buffer.drain(..count).collect::<Vec<u8>>()
         };
+
         match &mut self.state {
             State::Done => Ok(Step::Done),
             _ if buffer.is_empty() => Ok(Step::NeedMore),
@@ -208,6 +215,7 @@ impl Decoder {
                     } else {
                         State::ChunkData(size)
                     };
+
                     Ok(Step::Again)
                 }
             },
@@ -236,6 +244,7 @@ fn line(buffer: &mut Vec<u8>) -> Result<Option<String>, String> {
             Ok(None)
         };
     };
+
     let line: Vec<u8> = buffer.drain(..=end).collect();
     let line = line
         .strip_suffix(b"\r\n")

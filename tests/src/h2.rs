@@ -88,6 +88,7 @@ pub fn block(fields: &[(&str, &str)]) -> Vec<u8> {
         text(&mut block, name);
         text(&mut block, value);
     }
+
     block
 }
 
@@ -103,8 +104,10 @@ fn text(block: &mut Vec<u8>, text: &str) {
             block.push((left % 128) as u8 | 128);
             left /= 128;
         }
+
         block.push(left as u8);
     }
+
     block.extend(text.as_bytes());
 }
 
@@ -137,6 +140,7 @@ impl Framed {
                 [name.to_be_bytes().to_vec(), value.to_be_bytes().to_vec()].concat()
             })
             .collect();
+
         let mut hello = PREFACE.to_vec();
         hello.extend(Frame::new(SETTINGS, 0, 0, payload).bytes());
         framed.send_bytes(hello).await.expect("the gateway reads");
@@ -151,6 +155,7 @@ impl Framed {
         let mut framed = Self {
             wire: Wire::new(Box::new(stream)),
         };
+
         while framed.wire.buffer.len() < PREFACE.len() {
             assert!(
                 within("a preface", framed.wire.fill())
@@ -159,6 +164,7 @@ impl Framed {
                     > 0
             );
         }
+
         assert!(
             framed
                 .wire
@@ -166,12 +172,14 @@ impl Framed {
                 .drain(..PREFACE.len())
                 .eq(PREFACE.iter().copied())
         );
+
         for flags in [0, ACK] {
             framed
                 .send(&Frame::new(SETTINGS, flags, 0, []))
                 .await
                 .expect("the gateway reads");
         }
+
         framed
     }
 
@@ -206,6 +214,7 @@ impl Framed {
         if buffer.len() < 9 + length {
             return None;
         }
+
         let payload = buffer.drain(..9 + length).skip(9).collect();
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & (u32::MAX >> 1);
         Some(Frame {
@@ -238,6 +247,7 @@ impl Framed {
                 reason = Some(frame.reason());
             }
         }
+
         reason
     }
 }

@@ -106,6 +106,7 @@ impl Disk for HangingDisk {
         if is_told_by_the_kernel(path) {
             return self.real.read(path);
         }
+
         let panics = self
             .panics_at
             .lock()
@@ -114,6 +115,7 @@ impl Disk for HangingDisk {
             == Some(path);
         assert!(!panics, "a bug on purpose");
         self.answers.wait();
+
         self.real.read(path)
     }
 

@@ -107,6 +107,7 @@ impl H2Caller {
         let request = request(Method::POST, path)
             .body(full(body))
             .expect("a request");
+
         match within(
             "the head of an answer",
             self.sender.try_send_request(request),
@@ -121,6 +122,7 @@ impl H2Caller {
                     unsent || error.contains("GoAway") && error.contains("NO_ERROR"),
                     "what was taken is answered: {error}"
                 );
+
                 None
             }
         }
@@ -174,6 +176,7 @@ pub fn pushed() -> (mpsc::UnboundedSender<Frame<Bytes>>, AnyBody) {
             self.0.poll_recv(cx).map(|frame| frame.map(Ok))
         }
     }
+
     let (push, pull) = mpsc::unbounded_channel();
     (push, Pushed(pull).boxed_unsync())
 }
@@ -227,6 +230,7 @@ impl H2Origin {
             heads.clone(),
             trailers.clone(),
         ));
+
         Self {
             address,
             heads,
@@ -274,9 +278,11 @@ async fn accept(
                     Err(_) => return,
                 },
             };
+
             let service = service_fn(move |request: Request<Incoming>| {
                 let (parts, incoming) = request.into_parts();
                 heads.lock().expect("no test panics in here").push(parts);
+
                 let echo = Echo {
                     incoming,
                     trailers: trailers.clone(),
@@ -287,6 +293,7 @@ async fn accept(
                     .body(echo);
                 std::future::ready(response)
             });
+
             let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
             let _ = builder
                 .max_concurrent_streams(streams)
@@ -314,6 +321,7 @@ impl Body for Echo {
         if self.ended {
             return Poll::Ready(None);
         }
+
         let mut received = HeaderMap::new();
         match std::task::ready!(Pin::new(&mut self.incoming).poll_frame(cx)) {
             Some(Ok(frame)) => match frame.into_data() {
@@ -323,15 +331,18 @@ impl Body for Echo {
             Some(Err(error)) => return Poll::Ready(Some(Err(error))),
             None => {}
         }
+
         self.ended = true;
         self.trailers
             .lock()
             .expect("no test panics in here")
             .push(received.clone());
+
         // A caller can ask for another status in its own trailers.
         received
             .entry("grpc-status")
             .or_insert(HeaderValue::from_static("0"));
+
         Poll::Ready(Some(Ok(Frame::trailers(received))))
     }
 

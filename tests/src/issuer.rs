@@ -30,6 +30,7 @@ impl<'a> Issuer<'a> {
         if let Err(error) = std::fs::metadata(packages.join("oidc-provider")) {
             missing("npm's oidc-provider", &error);
         }
+
         let files = authority.issue("issuer", &["127.0.0.1"]);
         let mut command = Command::new(newest("node"));
         command
@@ -41,16 +42,19 @@ impl<'a> Issuer<'a> {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
+
         let mut process = match command.spawn() {
             Ok(process) => process,
             Err(error) => missing("node", &error),
         };
+
         let commands = process.stdin.take().expect("it is piped");
         let mut answers = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         let address = started("the issuer", next(&mut answers))
             .await
             .parse()
             .expect("it says where it listens");
+
         Self {
             authority,
             address,

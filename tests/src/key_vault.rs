@@ -33,6 +33,7 @@ impl KeyVault {
         let (process, port) = serve("python3", &[script, &paths[0], &paths[1], &paths[2]]).await;
         let token =
             r#"{"access_token": "vault-token", "expires_in": "86400", "token_type": "Bearer"}"#;
+
         Self {
             authority,
             metadata_service: Origin::saying("200 OK", token).await,

@@ -61,6 +61,7 @@ impl Kubelet {
         run(&newest("bwrap"), &["--version"]).await;
         let folder = TempDir::new().expect("a folder");
         fs::write(folder.path().join("hosts"), "127.0.0.1 localhost\n").expect("a file");
+
         let logs = serve_logs(folder.path().to_path_buf()).await;
         let labels = json!({ "kubernetes.io/hostname": NODE, "kubernetes.io/os": "linux" });
         cluster
@@ -70,6 +71,7 @@ impl Kubelet {
                 &json!({ "metadata": { "name": NODE, "labels": labels } }),
             )
             .await;
+
         let machine = Arc::new(Machine {
             cluster: cluster.clone(),
             folder: folder.path().to_path_buf(),
@@ -97,6 +99,7 @@ impl Kubelet {
         let pods = pods["items"].as_array().expect("a list").iter();
         let ready =
             pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null() && is_ready(pod));
+
         ready
             .map(|pod| {
                 (
@@ -117,6 +120,7 @@ impl Kubelet {
             .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
             .collect();
         files.sort();
+
         let read = |path: &PathBuf| fs::read_to_string(path).unwrap_or_default();
         let lines = |text: String| {
             text.lines()
@@ -124,6 +128,7 @@ impl Kubelet {
                 .map(|line| format!("{line}\n"))
                 .collect::<String>()
         };
+
         files
             .iter()
             .map(|path| format!("== {}\n{}", path.display(), lines(read(path))))
@@ -158,10 +163,12 @@ async fn look(machine: Arc<Machine>, logs: u16) {
         if beat.is_multiple_of(32) {
             machine.report_node(beat / 32, logs).await;
         }
+
         let Some(objects) = Objects::list(&machine.cluster).await else {
             tokio::time::sleep(LOOK).await;
             continue;
         };
+
         let names = objects.headless_names();
         if names != hosts {
             fs::write(
@@ -171,9 +178,11 @@ async fn look(machine: Arc<Machine>, logs: u16) {
             .expect("a file");
             hosts = names;
         }
+
         let objects = Arc::new(objects);
         tell.send_replace(objects.clone());
         runners.retain(|_, runner| !runner.is_finished());
+
         for pod in objects.0["pods"].values() {
             let id = text(&pod["metadata"]["uid"]);
             if pod["spec"]["nodeName"].is_null() {
@@ -186,6 +195,7 @@ async fn look(machine: Arc<Machine>, logs: u16) {
                 );
             }
         }
+
         tokio::time::sleep(LOOK).await;
     }
 }
@@ -198,6 +208,7 @@ impl Machine {
         );
         let binding =
             json!({ "metadata": { "name": name }, "target": { "kind": "Node", "name": NODE } });
+
         // Refused if the pod has gone meanwhile.
         self.cluster
             .try_send(
@@ -226,6 +237,7 @@ impl Machine {
             beat / 60 % 60,
             beat % 60
         );
+
         let status = json!({
             "status": {
                 "conditions": [
@@ -240,6 +252,7 @@ impl Machine {
                 "daemonEndpoints": { "kubeletEndpoint": { "Port": logs } },
             },
         });
+
         self.cluster
             .try_send(
                 "PATCH",
@@ -266,6 +279,7 @@ impl Objects {
                 .await
                 .filter(|answer| answer.status == 200)?;
             let items = listed.json()["items"].as_array().expect("a list").clone();
+
             let key = |item: &Value| {
                 format!(
                     "{}/{}",
@@ -273,11 +287,13 @@ impl Objects {
                     text(&item["metadata"]["name"])
                 )
             };
+
             all.insert(
                 kind,
                 items.into_iter().map(|item| (key(&item), item)).collect(),
             );
         }
+
         Some(Self(all))
     }
 
@@ -293,11 +309,13 @@ impl Objects {
             if metadata["labels"]["service.kubernetes.io/headless"].is_null() {
                 continue;
             }
+
             let name = format!(
                 "{}.{}.svc",
                 text(&metadata["labels"]["kubernetes.io/service-name"]),
                 text(&metadata["namespace"])
             );
+
             let endpoints = slice["endpoints"]
                 .as_array()
                 .into_iter()
@@ -307,6 +325,7 @@ impl Objects {
                 format!("{} {name}\n", reached_at(&text(&endpoint["addresses"][0])))
             }));
         }
+
         lines.sort();
         lines.concat()
     }
@@ -326,6 +345,7 @@ async fn serve_logs(folder: PathBuf) -> Origin {
                 .split('?')
                 .next()
                 .unwrap_or_default();
+
             let file = path
                 .strip_prefix("/containerLogs/")
                 .ok_or_else(|| io::Error::other("only logs are there"))?

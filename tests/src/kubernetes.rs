@@ -59,11 +59,13 @@ impl KubernetesCluster {
             "--unsafe-no-fsync",
         ];
         let processes = vec![start(&newest("etcd"), &arguments).await];
+
         fs::write(
             authority.folder().join("tokens.csv"),
             format!("{ADMIN},admin,admin,system:masters\n"),
         )
         .expect("a file");
+
         let mut cluster = Self {
             address,
             etcd,
@@ -107,6 +109,7 @@ impl KubernetesCluster {
             "--shutdown-delay-duration=0s",
         ];
         self.api = Some(start(&newest("kube-apiserver"), &arguments).await);
+
         let ready = look_for(START_TIMEOUT, async || {
             // A server that begins on a busy machine may take a connection and forget it.
             let answer =
@@ -184,10 +187,12 @@ impl KubernetesCluster {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true);
+
         let mut child = match command.spawn() {
             Ok(child) => child,
             Err(error) => missing(program, &error),
         };
+
         // It may end without reading all of it.
         let _ = child
             .stdin
@@ -195,6 +200,7 @@ impl KubernetesCluster {
             .expect("it is piped")
             .write_all(input.as_bytes())
             .await;
+
         let output = tokio::time::timeout(PATIENCE, child.wait_with_output()).await;
         output
             .unwrap_or_else(|_elapsed| panic!("{program} {arguments:?} does not end"))
@@ -208,6 +214,7 @@ impl KubernetesCluster {
         } else {
             object.to_string()
         };
+
         let answer = self
             .try_send(method, path, &body)
             .await
@@ -217,6 +224,7 @@ impl KubernetesCluster {
             "{method} {path}: {}",
             answer.text()
         );
+
         answer.json()
     }
 
@@ -230,11 +238,13 @@ impl KubernetesCluster {
                 &serde_json::json!({ "spec": { "expirationSeconds": 3600 } }),
             )
             .await;
+
         let file = self
             .authority
             .folder()
             .join(format!("{namespace}.{account}.token"));
         fs::write(&file, answer["status"]["token"].as_str().expect("a token")).expect("a file");
+
         file
     }
 
@@ -245,6 +255,7 @@ impl KubernetesCluster {
         } else {
             "json"
         };
+
         let fields = [
             &format!("authorization: Bearer {ADMIN}"),
             &format!("content-type: application/{kind}"),
@@ -256,6 +267,7 @@ impl KubernetesCluster {
             .try_call(self.address, "127.0.0.1", None)
             .await
             .ok()?;
+
         Some(
             within(
                 "the API server",

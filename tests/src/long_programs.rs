@@ -21,6 +21,7 @@ pub(crate) async fn output_of(command: &mut Command) -> io::Result<Output> {
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
+
     let mut stdout_pipe = child.stdout.take().expect("it is piped");
     let mut stderr_pipe = child.stderr.take().expect("it is piped");
     let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
@@ -31,6 +32,7 @@ pub(crate) async fn output_of(command: &mut Command) -> io::Result<Output> {
             stderr_pipe.read_to_end(&mut stderr)
         )
     };
+
     let Ok(ended) = timeout(TIMEOUT, running).await else {
         let printed = String::from_utf8_lossy(&stdout) + String::from_utf8_lossy(&stderr);
         panic!(
@@ -38,6 +40,7 @@ pub(crate) async fn output_of(command: &mut Command) -> io::Result<Output> {
             command.as_std()
         );
     };
+
     let (status, ..) = ended?;
     Ok(Output {
         status,

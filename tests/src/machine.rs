@@ -35,6 +35,7 @@ impl Machine {
             look: Mutex::default(),
             skipped: Mutex::default(),
         });
+
         let gateway = read(text).unwrap_or_else(|problems| panic!("{problems}"));
         let running = node::start(machine.clone(), gateway)
             .await
@@ -43,6 +44,7 @@ impl Machine {
             lock(&machine.look).is_some()
         })
         .await;
+
         (machine, Gateway::of(running))
     }
 

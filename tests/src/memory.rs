@@ -84,6 +84,7 @@ impl World for MemoryWorld {
             records: vec![DnsRecord::Address(ip)],
             ttl: Duration::from_secs(30),
         };
+
         Box::pin(std::future::ready(
             match (query.name.trim_end_matches('.'), query.kind) {
                 ("localhost", DnsRecordType::A) => found(Ipv4Addr::LOCALHOST.into()),

@@ -56,12 +56,14 @@ async fn run(program: &str, script: &str, arguments: &[&str]) -> Output {
     if let Err(error) = std::fs::metadata(&packages) {
         missing("the clients of models", &error);
     }
+
     let mut command = Command::new(program);
     command
         .arg(script)
         .args(arguments)
         .env("no_proxy", "*")
         .env("NODE_PATH", packages);
+
     match output_of(&mut command).await {
         Ok(output) => output,
         Err(error) => missing(program, &error),

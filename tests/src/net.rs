@@ -65,6 +65,7 @@ impl TcpStream {
             set_up_pipe(&pipe);
             return Ok(Self::of_pipe(pipe));
         }
+
         let socket = socket_for(address)?;
         set_up_socket(&socket)?;
         Self::of_socket(socket.connect(address).await?)
@@ -195,6 +196,7 @@ fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     // The tests that run side by side share one process, and need more files together than the
     // usual 1,024.
     static RAISED: Once = Once::new();
+
     RAISED.call_once(|| _ = rlimit::increase_nofile_limit(u64::MAX));
     if address.is_ipv4() {
         TcpSocket::new_v4()

@@ -40,6 +40,7 @@ impl Oauth2Proxy {
         ];
         let process = start(&newest("oauth2-proxy"), &arguments).await;
         until_listening("oauth2-proxy", address).await;
+
         Self {
             address,
             _process: process,

@@ -31,6 +31,7 @@ pub async fn openid_client(authority: &Authority, arguments: &[&str]) -> String 
     if let Err(error) = std::fs::metadata(&packages) {
         missing("npm's openid-client", &error);
     }
+
     let environment = [
         ("NODE_EXTRA_CA_CERTS", authority.file()),
         ("NODE_PATH", packages),
@@ -41,5 +42,6 @@ pub async fn openid_client(authority: &Authority, arguments: &[&str]) -> String 
         &[&[script!("openid_client.js")], arguments].concat(),
     )
     .await;
+
     printed(&output)
 }

@@ -22,6 +22,7 @@ impl Opa {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("policy.rego");
         std::fs::write(&file, policy).expect("a file");
+
         // Without the third option it asks the internet for its newest version.
         let arguments = [
             "run",
@@ -32,6 +33,7 @@ impl Opa {
         ];
         let process = start(&newest("opa"), &arguments).await;
         until_listening("OPA", address).await;
+
         Self {
             address,
             _process: process,

@@ -123,6 +123,7 @@ impl Origin {
                 exchange.answer("200 OK", "", "ok").await
             })
         });
+
         loop {
             let first = listen();
             let port = first
@@ -130,12 +131,14 @@ impl Origin {
                 .expect("a bound listener has an address")
                 .port();
             let mut listeners = vec![first];
+
             // Another process may use the port at one of the addresses.
             listeners.extend((2..=COUNT as u8).map_while(|host| {
                 keep(([127, 0, 0, host], port).into())
                     .and_then(TcpListener::at)
                     .ok()
             }));
+
             if let Ok(listeners) = <[TcpListener; COUNT]>::try_from(listeners) {
                 return listeners.map(|listener| Self::listening(listener, None, script.clone()));
             }
@@ -277,10 +280,12 @@ async fn accept(
                     .ok()
                     .map(|stream| Box::new(stream) as Box<dyn Io>),
             };
+
             if let Some(io) = io {
                 // The gateway may close the connection in any way.
                 let _ = serve(Wire::new(io), &*script, &log, connection).await;
             }
+
             log.open.fetch_sub(1, SeqCst);
         });
     }
@@ -300,9 +305,11 @@ async fn serve(
                 return Ok(());
             }
         };
+
         for fault in request_faults(&head) {
             log.fault(fault);
         }
+
         let mut words = head.start.split(' ').map(str::to_string);
         let recorded = Recorded {
             method: words.next().unwrap_or_default(),
@@ -312,6 +319,7 @@ async fn serve(
             connection,
             ..Recorded::default()
         };
+
         let decoder = Decoder::new(head.framing().ok().flatten().unwrap_or(Framing::Length(0)));
         let index = {
             let mut requests = log.requests();
@@ -321,6 +329,7 @@ async fn serve(
             });
             requests.len() - 1
         };
+
         let mut exchange = Exchange {
             request: recorded,
             wire,
@@ -334,9 +343,11 @@ async fn serve(
         if !exchange.keep {
             return exchange.wire.finish().await;
         }
+
         exchange.body().await?;
         wire = exchange.wire;
     }
+
     Ok(())
 }
 
@@ -377,6 +388,7 @@ impl Exchange {
             // A truncated body is not a malformed one.
             Err(_) => {}
         }
+
         read
     }
 
@@ -388,6 +400,7 @@ impl Exchange {
                 body.extend(piece);
             }
         }
+
         Ok(body)
     }
 
@@ -413,6 +426,7 @@ impl Exchange {
         if self.request.method != "HEAD" {
             answer.extend(body);
         }
+
         self.say(answer).await
     }
 

@@ -37,6 +37,7 @@ impl Pebble {
         names
             .iter()
             .for_each(|name| server.set(name, Says::addresses(1, &["127.0.0.1"])));
+
         let files = own.issue("pebble", &["127.0.0.1"]);
         let address = unused_address();
         let management = unused_address();
@@ -50,6 +51,7 @@ impl Pebble {
             "externalAccountBindingRequired": wants_external_account,
             "externalAccountMACKeys": { "shop": EXTERNAL_KEY },
         } });
+
         std::fs::write(own.folder().join("pebble.json"), settings.to_string()).expect("a file");
         let mut command = Command::new("pebble");
         command
@@ -60,6 +62,7 @@ impl Pebble {
                 &server.address.to_string(),
             ])
             .current_dir(own.folder());
+
         command
             .env("PEBBLE_VA_NOSLEEP", "1")
             .env("PEBBLE_AUTHZREUSE", "100")
@@ -69,22 +72,27 @@ impl Pebble {
             .stdin(Stdio::null())
             .stdout(File::create(own.folder().join("log")).expect("a file"))
             .stderr(Stdio::null());
+
         let process = match command.spawn() {
             Ok(child) => Peer(child),
             Err(error) => missing("pebble", &error),
         };
+
         for address in [address, management] {
             until_listening("pebble", address).await;
         }
+
         let root = own
             .call(management, "127.0.0.1")
             .await
             .get("/roots/0")
             .await;
+
         let mut roots = RootCertStore::empty();
         roots
             .add(CertificateDer::from_pem_slice(&root.body).expect("a certificate"))
             .expect("a root");
+
         let caller = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
             .with_safe_default_protocol_versions();
         let mut caller = caller
@@ -92,6 +100,7 @@ impl Pebble {
             .with_root_certificates(roots)
             .with_no_client_auth();
         caller.resumption = rustls::client::Resumption::disabled();
+
         Self {
             address,
             own,
@@ -136,6 +145,7 @@ impl Pebble {
                 .await
                 .filter(|shown| Some(&shown[..]) != before)
         };
+
         // A member whose turn it is not begins up to twenty seconds later, and an attempt that
         // fails by chance is repeated after five.
         look_for(Duration::from_secs(60), renewed)

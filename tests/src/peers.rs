@@ -48,6 +48,7 @@ pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str
         .env_clear()
         .envs(environment.iter().copied())
         .kill_on_drop(true);
+
     let mut child = match command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -57,6 +58,7 @@ pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str
         Ok(child) => child,
         Err(error) => missing(&program.display().to_string(), &error),
     };
+
     // It may end without reading all of it.
     let _ = child
         .stdin
@@ -64,6 +66,7 @@ pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str
         .expect("it is piped")
         .write_all(input.as_bytes())
         .await;
+
     within("shoal", child.wait_with_output())
         .await
         .expect("its output can be read")
@@ -126,6 +129,7 @@ pub async fn start(program: &str, arguments: &[&str]) -> Peer {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(true);
+
     match command.spawn() {
         Ok(child) => Peer(child),
         Err(error) => missing(program, &error),
@@ -144,6 +148,7 @@ pub async fn read_lines(
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .env("no_proxy", "*");
+
     match command.spawn() {
         Ok(mut child) => {
             let output = child.stdout.take().expect("its output is piped");
@@ -161,13 +166,16 @@ pub async fn serve(program: &str, arguments: &[&str]) -> (Peer, u16) {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .kill_on_drop(true);
+
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => missing(program, &error),
     };
+
     let mut line = String::new();
     let mut output = BufReader::new(child.stdout.take().expect("its output is piped"));
     let _ = started(program, output.read_line(&mut line)).await;
+
     match line.trim().parse() {
         Ok(port) => (Peer(child), port),
         Err(_) => missing(
@@ -233,5 +241,6 @@ pub fn printed(output: &Output) -> String {
         output.status,
         String::from_utf8_lossy(&output.stderr)
     );
+
     text
 }

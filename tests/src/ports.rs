@@ -53,6 +53,7 @@ pub(crate) fn keep(address: SocketAddr) -> io::Result<SocketAddr> {
     if let Some(network) = Network::of_test() {
         return Ok(network.with_port(address));
     }
+
     let socket = bound_socket(address)?;
     let address = socket.local_addr()?;
     if cfg!(target_os = "linux") {
@@ -74,6 +75,7 @@ mod tests {
             let other = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             assert!(!kept.contains(&other.local_addr().expect("it is bound")));
         }
+
         assert_eq!(
             TcpStream::connect(kept[0])
                 .await
@@ -81,6 +83,7 @@ mod tests {
                 .map(|error| error.kind()),
             Some(io::ErrorKind::ConnectionRefused)
         );
+
         let _server = TcpListener::bind(kept[0])
             .await
             .expect("its own test can listen there");

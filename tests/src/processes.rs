@@ -96,6 +96,7 @@ impl ProcessNode {
         let own = ip(number);
         let first = ip(number / 10 * 10 + 1);
         std::fs::create_dir_all(&folder).expect("a folder");
+
         let text = format!(
             "[node]\nname = \"{name}\"\nregion = \"{region}\"\nstate_dir = {folder:?}\n\
              workers = 3\ndrain = {{ wait = \"1s\", bound = \"10s\" }}\n\
@@ -105,6 +106,7 @@ impl ProcessNode {
              access_log = {{ to = \"off\" }}\n{rest}"
         );
         std::fs::write(folder.join("shoal.toml"), text).expect("a file");
+
         Self {
             name,
             ip: own,
@@ -153,10 +155,12 @@ impl ProcessNode {
         command
             .env("SHOAL_TOKEN", TOKEN)
             .env("SHOAL_ADMIN", format!("{}:9901", self.ip));
+
         let output = tokio::time::timeout(Duration::from_secs(60), command.output())
             .await
             .expect("it ends")
             .expect("it can be started");
+
         (
             output.status.code().unwrap_or(-1),
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
@@ -181,6 +185,7 @@ impl ProcessNode {
             .append(true)
             .open(self.log())
             .expect("a file");
+
         let mut command = self.command(release, &["run"]);
         command
             .envs(join_token.map(|token| ("SHOAL_JOIN_TOKEN", token)))
@@ -260,6 +265,7 @@ pub async fn is_ready(address: SocketAddr) -> bool {
             .ok()?;
         Head::parse(&caller.wire.head().await.ok()??).ok()
     };
+
     within("word of a node", answered)
         .await
         .is_some_and(|head| status(&head) == 200)

@@ -69,11 +69,13 @@ impl World for RegionWorld {
         if address.ip() != self.far {
             return self.real.connect(address);
         }
+
         Box::pin(async move {
             let mut connected = self.link.0.subscribe();
             if !*connected.borrow_and_update() {
                 return Err(io::ErrorKind::HostUnreachable.into());
             }
+
             let stream = self.real.connect(address).await?;
             let cut = Box::pin(async move {
                 // It also ends with the test.
@@ -104,6 +106,7 @@ impl FarStream {
         {
             self.cut = None;
         }
+
         if self.cut.is_some() {
             Ok(Pin::new(&mut self.stream))
         } else {

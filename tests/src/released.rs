@@ -106,6 +106,7 @@ impl ReleasedData {
     /// Like `start_restored`, with the clock set to `seconds` since 1970.
     pub async fn start_restored_at(&self, seconds: u64) -> Gateway {
         fs::write(self.file(), self.configuration()).expect("a file");
+
         let [backup, passphrase, file] = [
             self.source.join("backup"),
             self.source.join("passphrase"),
@@ -127,6 +128,7 @@ impl ReleasedData {
             )
             .await,
         );
+
         self.start(&self.configuration(), seconds).await
     }
 
@@ -155,6 +157,7 @@ impl ReleasedData {
     async fn start_pod_with(&self, seconds: u64, settings: &str) -> Gateway {
         copy_folder(&self.source.join("pod"), &self.state_dir()).expect("a copy");
         fs::write(self.folder.path().join("pod.token"), "unused").expect("a file");
+
         let text = format!(
             "[node]\nstate_dir = {:?}\n[listen.main]\nbind = '127.0.0.1:0'\nserve = ['health']\n\
              [admin]\nbind = '127.0.0.1:0'\ntoken = {{ env = 'TOKEN' }}\n\
@@ -180,6 +183,7 @@ impl ReleasedData {
             "shoal {line}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         String::from_utf8(output.stdout).expect("text")
     }
 
@@ -194,6 +198,7 @@ impl ReleasedData {
         }
 
         let node = self.launch(text, seconds, StartOptions::default()).await;
+
         // It waits some seconds for the peers that it remembers.
         eventually("the node to be ready", async || is_ready(node.main()).await).await;
         node
@@ -233,6 +238,7 @@ impl ReleasedData {
             },
         )
         .await;
+
         Gateway::of(started.unwrap_or_else(|error| panic!("{error}")))
     }
 }

@@ -64,10 +64,12 @@ impl ScriptedIssuer {
                         .lock()
                         .expect("no panic")
                         .answer(&exchange.request, &form, key);
+
                 if field(&form, "refresh_token").is_some() {
                     let takes = script.lock().expect("no panic").refresh_takes;
                     tokio::time::sleep(takes).await;
                 }
+
                 exchange
                     .answer(
                         status,
@@ -79,6 +81,7 @@ impl ScriptedIssuer {
         })
         .await;
         script.lock().expect("no panic").name = origin.url();
+
         Self { origin, script }
     }
 
@@ -117,6 +120,7 @@ impl ScriptedIssuer {
             .unwrap_or_else(|| panic!("no login but {redirect:?} {}", redirect.text()));
         let [callback, nonce, state] = ["redirect_uri", "nonce", "state"]
             .map(|name| field(at_issuer, name).expect("a parameter"));
+
         visitor
             .open_until(
                 &format!("{callback}?code={nonce}&state={state}"),
@@ -135,6 +139,7 @@ impl Script {
             .next()
             .and_then(|path| path.rsplit('/').next())
             .unwrap_or_default();
+
         let body = match (page, field(form, "code"), &self.refusal) {
             ("token", None, Some(refusal)) => return refusal.clone(),
             ("token", code, _) => {
@@ -145,6 +150,7 @@ impl Script {
                     "exp": now() + 600,
                     "nonce": code,
                 });
+
                 let id_token = key.sign(&merged(usual, &self.claims));
                 merged(
                     json!({
@@ -177,6 +183,7 @@ impl Script {
                 "jwks_uri": format!("{url}/keys"),
             }),
         };
+
         ("200 OK", body)
     }
 }

@@ -39,6 +39,7 @@ impl SigningKey {
             "x": base64url(&point[1..33]),
             "y": base64url(&point[33..]),
         });
+
         let signing = EncodingKey::from_ec_der(&pair.serialize_der());
         Self {
             id: id.to_string(),
@@ -77,6 +78,7 @@ impl SigningKey {
 /// Encodes bytes as base64url without padding (RFC 7515, section 2).
 fn base64url(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
     let mut text = String::new();
     for chunk in bytes.chunks(3) {
         let bits = chunk
@@ -86,6 +88,7 @@ fn base64url(bytes: &[u8]) -> String {
         (0..=chunk.len())
             .for_each(|at| text.push(char::from(ALPHABET[(bits >> (18 - 6 * at)) as usize & 63])));
     }
+
     text
 }
 
@@ -116,6 +119,7 @@ impl Issuer {
                 .map(|key| key.published.clone())
                 .collect::<Vec<_>>(),
         ));
+
         let fetches = Arc::new(AtomicUsize::new(0));
         let (published, counted) = (keys.clone(), fetches.clone());
         let serving = tokio::spawn(async move {
@@ -123,10 +127,12 @@ impl Issuer {
                 let Ok((mut stream, _)) = listener.accept().await else {
                     return;
                 };
+
                 let mut head = Vec::new();
                 while !head.ends_with(b"\r\n\r\n")
                     && stream.read_buf(&mut head).await.is_ok_and(|read| read > 0)
                 {}
+
                 let body = if head.starts_with(b"GET /.well-known/openid-configuration ") {
                     json!({
                         "issuer": format!("http://{address}"),
@@ -136,16 +142,19 @@ impl Issuer {
                     counted.fetch_add(1, SeqCst);
                     json!({ "keys": *published.lock().expect("no test panics in here") })
                 };
+
                 let body = body.to_string();
                 let answer = format!(
                     "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n\
                      content-length: {}\r\n\r\n{body}",
                     body.len()
                 );
+
                 // A node that has gone does not read it.
                 let _ = stream.write_all(answer.as_bytes()).await;
             }
         });
+
         Self {
             address,
             keys,

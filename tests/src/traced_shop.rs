@@ -34,10 +34,12 @@ impl TracedShop {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true);
+
         let mut process = match command.spawn() {
             Ok(process) => process,
             Err(error) => missing("OpenTelemetry for Python", &error),
         };
+
         let mut output = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         let ports = started("the shop", output.next_line())
             .await
@@ -48,12 +50,14 @@ impl TracedShop {
             .split(' ')
             .filter_map(|port| port.parse().ok())
             .collect();
+
         let [collector, service @ ..] = &ports[..] else {
             missing(
                 "OpenTelemetry for Python",
                 &io::Error::other("the shop has not started"),
             );
         };
+
         let service = service.try_into().expect("the service has two servers");
         Self {
             collector: *collector,
@@ -76,6 +80,7 @@ impl TracedShop {
             .write_all(format!("{url} {header}\n").as_bytes())
             .await
             .expect("the shop reads");
+
         let line = within("the spans of a request", self.output.next_line())
             .await
             .expect("it is text")

@@ -55,20 +55,24 @@ impl<'a> Visitor<'a> {
         } else {
             address.to_string()
         };
+
         let (host, path) = url
             .split_once("://")
             .and_then(|(_, rest)| rest.split_once('/'))
             .expect("an address with a path");
+
         let is_site = url.starts_with("http:");
         let jar = if is_site {
             &mut self.cookies
         } else {
             &mut self.of_issuer
         };
+
         let cookies: Vec<_> = jar
             .iter()
             .map(|(name, value)| format!("{name}={value}"))
             .collect();
+
         let fields: String = fields.iter().map(|field| format!("{field}\r\n")).collect();
         let form = format!(
             "content-type: application/x-www-form-urlencoded\r\ncontent-length: {}\r\n",
@@ -79,6 +83,7 @@ impl<'a> Visitor<'a> {
         } else {
             String::new()
         };
+
         let request = format!(
             "{method} /{path} HTTP/1.1\r\nhost: {host}\r\ncookie: {}\r\n{fields}{form}\r\n{body}",
             cookies.join("; ")
@@ -93,6 +98,7 @@ impl<'a> Visitor<'a> {
             }
             _ => ask(self.node, request).await,
         };
+
         for (name, value) in answer
             .fields
             .all("set-cookie")
@@ -106,6 +112,7 @@ impl<'a> Visitor<'a> {
                 jar.insert(name.into(), value.into());
             }
         }
+
         self.history.push(url);
         answer
     }
@@ -145,6 +152,7 @@ impl<'a> Visitor<'a> {
                 None => return answer,
             };
         }
+
         panic!("a loop of redirects: {:#?}", self.history)
     }
 }

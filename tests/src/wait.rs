@@ -98,11 +98,13 @@ async fn timed<T>(what: &str, limit: Duration, work: impl Future<Output = T>) ->
             "SLOW {} waited {waited:.0?} of {limit:?} for {what}\n",
             thread::current().name().unwrap_or("a test")
         );
+
         // The harness hides what `eprintln!` writes in a test that passes.
         io::stderr()
             .write_all(line.as_bytes())
             .expect("standard error is open");
     }
+
     Some(result)
 }
 

@@ -38,6 +38,7 @@ pub async fn send(wire: &mut Wire, text: &str, masked: bool) -> io::Result<()> {
     } else {
         frame.extend(text.as_bytes());
     }
+
     wire.send(frame).await
 }
 
@@ -55,6 +56,7 @@ pub async fn receive(wire: &mut Wire) -> io::Result<Option<String>> {
                 } else {
                     [0; 4]
                 };
+
                 let text = frame[head..]
                     .iter()
                     .zip(mask.iter().cycle())
@@ -63,6 +65,7 @@ pub async fn receive(wire: &mut Wire) -> io::Result<Option<String>> {
                 return String::from_utf8(text).map(Some).map_err(io::Error::other);
             }
         }
+
         if wire.fill().await? == 0 {
             return Ok(None);
         }
@@ -76,6 +79,7 @@ pub async fn echoing() -> Origin {
             if !exchange.request.fields.has("upgrade") {
                 return exchange.answer("200 OK", "", "ok").await;
             }
+
             exchange.hang_up();
             exchange.say(welcome()).await?;
             while let Some(text) = receive(&mut exchange.wire).await? {

@@ -82,6 +82,7 @@ pub(super) fn find_id(text: &[u8]) -> Option<&[u8; ID_LENGTH]> {
     if text.len() > LENGTH_MAX {
         return None;
     }
+
     let end = text
         .len()
         .checked_sub(1 + SECRET_LENGTH + CHECKSUM_LENGTH)?;
@@ -102,6 +103,7 @@ impl<'a> ParsedApiKey<'a> {
         if text.len() > LENGTH_MAX {
             return None;
         }
+
         let (signed, checksum) = text.split_at_checked(text.len().checked_sub(CHECKSUM_LENGTH)?)?;
         let env = signed
             .strip_prefix(PREFIX)?
@@ -114,6 +116,7 @@ impl<'a> ParsedApiKey<'a> {
         if !plain {
             return None;
         }
+
         let id = ApiKeyId::read(id)?;
         (checksum_of(signed) == checksum).then_some(Self { id, signed })
     }
@@ -150,8 +153,10 @@ fn digits<const N: usize>(number: &[u8]) -> [u8; N] {
             *byte = (part / 62) as u8;
             rest = part % 62;
         }
+
         *digit = DIGITS[rest as usize];
     }
+
     written
 }
 
@@ -218,6 +223,7 @@ mod tests {
                 })
             );
             prop_assert_eq!(find_id(text), Some(id.bytes()));
+
             let mut wrong = text.to_vec();
             let at = at % wrong.len();
             wrong[at] = with.as_bytes()[0];

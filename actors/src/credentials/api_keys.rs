@@ -244,6 +244,7 @@ impl ApiKeyRegistry {
             reason: KeyRefusal::Unknown,
             key: None,
         })?;
+
         match key.check_valid_at(now) {
             Ok(()) => Ok(key),
             Err(why) => Err(RefusedApiKey {
@@ -265,12 +266,15 @@ impl ApiKeyRegistry {
             let matches = |pepper: &Pepper| {
                 pepper.id == key.pepper && hmac::verify(&pepper.key, signed, &key.hash).is_ok()
             };
+
             if !self.peppers.load().iter().any(matches) {
                 return None;
             }
+
             self.note_move(&key, signed);
             return self.remember_proof(&key, short).then_some(key);
         }
+
         Some(key)
     }
 
@@ -285,6 +289,7 @@ impl ApiKeyRegistry {
             // already.
             key.remember_proof(0);
         }
+
         can_verify
     }
 
@@ -322,6 +327,7 @@ impl ApiKeyRegistry {
             };
             found.extend(shard.iter().map(|(_, key)| key).filter(is_theirs).cloned());
         }
+
         found
     }
 
@@ -375,6 +381,7 @@ impl ApiKeyRegistry {
         let secret = api_key_format::format_key(env, id, bits.as_ref().first_chunk()?);
         let signed = ParsedApiKey::parse(secret.reveal().as_bytes())?.signed;
         let hash = hmac::sign(&key, signed).as_ref().try_into().ok()?;
+
         Some(GeneratedApiKey {
             id,
             secret,
@@ -403,6 +410,7 @@ impl ApiKeyRegistry {
                 _ => self.issued.apply_record(record),
             }
         }
+
         for (shard, keys) in changed {
             let shard = self
                 .shards
@@ -415,6 +423,7 @@ impl ApiKeyRegistry {
                     .position(|(_, known)| known.id == id)
                     .map(|at| next.swap_remove(at).1);
                 self.update_alias(before.as_deref(), key.as_deref());
+
                 if let Some(key) = key {
                     if let Some(before) = before {
                         key.used.store(before.used.load(Relaxed), Relaxed);
@@ -424,6 +433,7 @@ impl ApiKeyRegistry {
                     next.push((shard_and_tag(id.bytes()).1, key));
                 }
             }
+
             next.shrink_to_fit();
             shard.store(Arc::new(next));
         }
@@ -431,6 +441,7 @@ impl ApiKeyRegistry {
 
     fn apply_client(&self, record: &Record) {
         let ended = record.end.is_some();
+
         // The profile of a deleted client is removed after a while, and its keys still have to be
         // refused.
         let profile = from_json::<ClientProfile>(record.content(CLIENT_PROFILE_GROUP))
@@ -438,6 +449,7 @@ impl ApiKeyRegistry {
         let Some(profile) = profile else { return };
         let client = self.client(record.id, &profile.name);
         client.update(profile, ended);
+
         let password: Option<UserPassword> = from_json(record.content(USER_PASSWORD_GROUP));
         let user = password
             .filter(|password| !password.hash.is_empty() && !ended)
@@ -446,11 +458,13 @@ impl ApiKeyRegistry {
                 terms: from_json(record.content(USER_TERMS_GROUP)).unwrap_or_default(),
             });
         client.set_user(user);
+
         let keys: Option<ClientKeys> = if ended {
             None
         } else {
             from_json(record.content(CLIENT_KEYS_GROUP))
         };
+
         let keys = keys.and_then(|content| {
             Some((
                 KeySet::parse_any(content.public.as_bytes()).ok()?,
@@ -508,6 +522,7 @@ impl ApiKeyRegistry {
         if is_imported {
             self.has_imported.store(true, Relaxed);
         }
+
         Some(ApiKey {
             id,
             identity: OnceLock::new(),
@@ -540,6 +555,7 @@ fn shard_and_tag(id: &[u8; ID_LENGTH]) -> (usize, u32) {
     let [a, b, c, d, e, f, g, h, i, j, k, l] = *id;
     let one = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
     let two = u64::from(u32::from_le_bytes([i, j, k, l]));
+
     // Fibonacci hashing spreads similar ids (Knuth, The Art of Computer Programming 3, section
     // 6.4).
     let hash = (one ^ two << 17).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -569,6 +585,7 @@ impl ApiKey {
     /// Refuses a key that is not valid at `now`, in milliseconds since 1970.
     fn check_valid_at(&self, now: u64) -> Result<(), KeyRefusal> {
         let client = &*self.client;
+
         // Operators have no client record.
         if self.purpose != ApiKeyPurpose::Operator && !client.is_known() {
             return Err(KeyRefusal::Unknown);
@@ -579,6 +596,7 @@ impl ApiKey {
         if self.terms.valid_until().is_some_and(|ends| ends <= now) {
             return Err(KeyRefusal::Expired);
         }
+
         if self.terms.disabled || client.is_disabled() {
             Err(KeyRefusal::Disabled)
         } else {
@@ -594,6 +612,7 @@ impl ApiKey {
         if !networks.is_empty() && !networks.iter().any(|network| network.contains(&from)) {
             return Err(AccessDenial::Network);
         }
+
         // `GET` includes `HEAD`.
         let allowed = |name: &str| methods.iter().any(|allowed| **allowed == *name);
         let head = method == http::Method::HEAD && allowed("GET");

@@ -48,6 +48,7 @@ impl ShownCertificate {
         let is_plain = |name: &str| {
             !name.is_empty() && name.trim() == name && !name.contains(char::is_control)
         };
+
         let names: Vec<_> = names
             .into_iter()
             .filter(|(_, name)| is_plain(name))
@@ -61,6 +62,7 @@ impl ShownCertificate {
                 .collect::<Vec<_>>()
                 .join(",")
         };
+
         let texts = std::array::from_fn(|at| match CertificateField::VARIANTS[at] {
             CertificateField::CommonName => list(CertificateNameKind::CommonName),
             CertificateField::Dns => list(CertificateNameKind::Dns),
@@ -68,6 +70,7 @@ impl ShownCertificate {
             CertificateField::Email => list(CertificateNameKind::Email),
             field => text_of(field),
         });
+
         Self {
             texts: Arc::new(CertificateTexts(texts)),
             names,
@@ -83,11 +86,13 @@ impl ShownCertificate {
         if wall > self.not_after {
             return Err(CertificateRefusal::Expired);
         }
+
         let of_kind = || {
             self.names
                 .iter()
                 .filter(|(kind, ..)| *kind == policy.client_name)
         };
+
         let Some((_, name, identity)) = of_kind().find(|(_, name, _)| policy.allows(name)) else {
             let names = of_kind()
                 .take(SHOWN_NAMES_MAX)
@@ -97,12 +102,14 @@ impl ShownCertificate {
                 names.collect(),
             ));
         };
+
         let make = || {
             let credential = Credential::Certificate(
                 self.texts.0[CertificateField::Fingerprint as usize]
                     .as_str()
                     .into(),
             );
+
             let identity = Identity::new(
                 Arc::new(Client::external(name.clone())),
                 credential,
@@ -111,6 +118,7 @@ impl ShownCertificate {
             );
             Arc::new(identity.with_certificate(Some(self.texts.clone())))
         };
+
         Ok(identity.get_or_init(make).clone())
     }
 }
@@ -135,12 +143,14 @@ impl fmt::Display for CertificateRefusal {
         let Self::Name(kind, names) = self else {
             return f.write_str(self.caller_text());
         };
+
         let kind = match kind {
             CertificateNameKind::CommonName => "common name",
             CertificateNameKind::Dns => "DNS name",
             CertificateNameKind::Uri => "URI",
             CertificateNameKind::Email => "e-mail address",
         };
+
         if names.is_empty() {
             write!(
                 f,
@@ -176,6 +186,7 @@ mod tests {
             |field| field.as_str().into(),
             end,
         );
+
         for (client_name, names, second, expected) in [
             (Dns, &[][..], 10, "a.test"),
             (Dns, &["*.shop.test"], 0, "b.shop.test"),

@@ -22,16 +22,19 @@ pub fn link(
     if names == ClientNames::Records && records.is_none() {
         return caller;
     }
+
     let version = records.map_or(0, ApiKeyRegistry::clients_version);
     let mut kept = lock(&caller.linked);
     kept.take_if(|kept| {
         (kept.version, kept.names, &kept.provider) != (version, names, &provider.name)
     });
+
     let kept = kept.get_or_insert_with(|| {
         let identity = match names {
             ClientNames::Records => records.and_then(|records| with_record(&caller, records)),
             ClientNames::Separate => Some(with_prefix(&caller, provider.name.as_str())),
         };
+
         LinkedIdentity {
             version,
             names,
@@ -39,6 +42,7 @@ pub fn link(
             identity: identity.map(Arc::new),
         }
     });
+
     kept.identity.clone().unwrap_or_else(|| caller.clone())
 }
 
@@ -58,6 +62,7 @@ fn with_record(caller: &Identity, records: &ApiKeyRegistry) -> Option<Identity> 
             .client_of_record(client_record_id(name, 0))
             .filter(|client| client.is_ended())
     };
+
     let client = records
         .client_named(name)
         .map(|(_, client)| client)

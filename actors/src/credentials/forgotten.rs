@@ -57,6 +57,7 @@ impl ForgottenAnswers {
                 .get(name)
                 .is_some_and(|order| *order > count)
         };
+
         self.count() > count
             && (names.is_empty()
                 || is_named(EVERYBODY)

@@ -176,6 +176,7 @@ impl Identity {
             plan,
             linked: Mutex::default(),
         };
+
         let lines = identity.header_fields().map(|(name, value)| {
             [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat()
         });
@@ -236,6 +237,7 @@ impl Identity {
         .into_iter()
         .filter_map(|name| self.claims.text(name))
         .map(Arc::from);
+
         [self.client.name.clone(), self.credential.id().into()]
             .into_iter()
             .chain(claimed)
@@ -265,12 +267,14 @@ impl Identity {
         {
             return self;
         }
+
         let both = |own: &[Arc<str>], others: &[Arc<str>]| {
             own.iter()
                 .chain(others.iter().filter(|it| !own.contains(it)))
                 .cloned()
                 .collect()
         };
+
         let joined = Self::new(
             self.client.clone(),
             self.credential.clone(),
@@ -282,6 +286,7 @@ impl Identity {
                 .clone()
                 .or_else(|| other.certificate.clone()),
         );
+
         let joined = Self {
             session: self.session.clone().or_else(|| other.session.clone()),
             ..joined
@@ -304,12 +309,14 @@ impl Identity {
         if rules.is_empty() {
             return Ok(());
         }
+
         if !rules
             .scopes
             .is_met(|scope| self.scopes.iter().any(|known| **known == *scope))
         {
             return Err(AccessDenial::Scope);
         }
+
         if !rules
             .roles
             .is_met(|role| self.roles.iter().any(|known| **known == *role))
@@ -322,6 +329,7 @@ impl Identity {
                 AccessDenial::Role
             });
         }
+
         for (name, values) in &rules.claims {
             if self.claims.is_left_out(name) {
                 return Err(AccessDenial::ClaimTooLong);
@@ -330,6 +338,7 @@ impl Identity {
                 return Err(AccessDenial::Claim);
             }
         }
+
         Ok(())
     }
 }

@@ -87,6 +87,7 @@ impl ApiKeyRegistry {
             "exp": now + content.lifetime.as_secs(),
             "jti": BASE64URL.encode([content.owner.0, random].concat()),
         });
+
         if !content.scopes.is_empty() {
             claims["scope"] = json!(content.scopes.join(" "));
         }
@@ -96,6 +97,7 @@ impl ApiKeyRegistry {
         if let Some(plan) = content.plan {
             claims["plan"] = json!(plan);
         }
+
         let header = json!({ "typ": "at+jwt", "alg": "RS256", "kid": key.id.to_string() });
         let signed = [header, claims]
             .map(|part| BASE64URL.encode(part.to_string()))
@@ -116,11 +118,13 @@ impl ApiKeyRegistry {
         if !candidates.any(|key| key.verify(parsed.signed, parsed.signature, parsed.algorithm)) {
             return Err(TokenRefusal::Signature);
         }
+
         let expires = parsed
             .claims
             .get("exp")
             .and_then(Value::as_u64)
             .ok_or(TokenRefusal::Missing("exp"))?;
+
         let (id, client) = self.token_owner(&parsed.claims)?;
         Ok(SignedToken {
             claims: parsed.claims,

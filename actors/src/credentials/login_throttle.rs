@@ -117,6 +117,7 @@ impl LoginThrottle {
             known: KnownNetworks::default(),
             last_wrong: None,
         };
+
         Self {
             hasher: RandomState::new(),
             has_wrong: AtomicBool::new(false),
@@ -157,6 +158,7 @@ impl LoginThrottle {
             self.has_wrong.store(false, Relaxed);
             return Ok(());
         }
+
         let wrong = state.check_caller(key, now)?;
         state.turns(key, now).map_or(Ok(()), |turns| {
             turns.ask(key.caller, wrong, &self.hasher, now)
@@ -168,6 +170,7 @@ impl LoginThrottle {
         let key = self.key(name, from);
         self.lock().record_wrong(key, now);
         self.has_wrong.store(true, Relaxed);
+
         // The next success forgives, so it must not be skipped.
         self.success_slot(key).store(0, Relaxed);
     }
@@ -216,6 +219,7 @@ impl ThrottleState {
         let Some(caller) = self.callers.get(key.caller, now) else {
             return Ok(0);
         };
+
         let left = (caller.last + wait_after(caller.count)).saturating_duration_since(now);
         if left.is_zero() {
             Ok(caller.count)
@@ -238,6 +242,7 @@ impl ThrottleState {
         if self.known.contains(key, now) {
             return;
         }
+
         let name = self.names.count(key.name, now);
         if name.count >= FREE_TRIES_OF_NAME {
             name.more

@@ -19,6 +19,7 @@ pub fn keep_digits(mut members: Map<String, Value>, json: &[u8]) -> Map<String, 
                 .filter(|(name, _)| !DATES.contains(&name.as_str())),
         );
     }
+
     members
 }
 
@@ -34,6 +35,7 @@ fn quote_long_integers(json: &[u8]) -> Vec<u8> {
     let is_of_number = |byte: &u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
     let mut quoted = Vec::with_capacity(json.len());
     let (mut is_in_string, mut is_escaped) = (false, false);
+
     // A piece is a whole number, or any other single byte.
     for piece in json.chunk_by(|one, next| is_of_number(one) && is_of_number(next)) {
         if !is_in_string && str::from_utf8(piece).is_ok_and(is_long_integer) {
@@ -41,11 +43,13 @@ fn quote_long_integers(json: &[u8]) -> Vec<u8> {
         } else {
             quoted.extend(piece);
         }
+
         if piece == b"\"" && !is_escaped {
             is_in_string = !is_in_string;
         }
         is_escaped = piece == b"\\" && !is_escaped;
     }
+
     quoted
 }
 
@@ -85,6 +89,7 @@ mod tests {
                 "-9223372036854775809"
             ])
         );
+
         let others = read(
             r#"{"a":[1e30,0.500000000000000000000000,true,false],"exp":100000000000000000000}"#,
         );

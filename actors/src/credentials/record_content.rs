@@ -222,11 +222,13 @@ mod tests {
             |client: &ClientProfile| &client.rest,
         );
         assert!(client.disabled);
+
         let terms = check(
             r#"{"name":"ci","scopes":["read"],"plan":"gold","networks":["10.0.0.0/8"],"methods":["GET"],"expires":7,"retires":5,"disabled":true,"missing":true}"#,
             |terms: &ApiKeyTerms| &terms.rest,
         );
         assert!(terms.disabled && terms.valid_until() == Some(5));
+
         check(
             r#"{"client":"acme","owner":"c1","env":"live","pepper":"p1","hash":"aGFzaA","made":3,"wish":"w1","source":"kong"}"#,
             |proof: &ApiKeyProof| &proof.rest,

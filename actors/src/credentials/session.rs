@@ -201,6 +201,7 @@ impl Session {
             .into_iter()
             .chain(policy.tokens.claims.client.as_deref())
             .filter_map(|name| claims.text(name));
+
         let of_issuer = claims
             .text("sid")
             .map(|sid| SessionMark::OfIssuer(&sid).number());
@@ -210,12 +211,14 @@ impl Session {
             .collect();
         marks.sort_unstable();
         marks.dedup();
+
         // A revocation by a clock that is ahead must not end the login that follows it.
         let after = marks
             .iter()
             .filter_map(|mark| revoked.revoked_at(record_of(*mark, provider)))
             .max()
             .map_or(0, |at| at + CLOCKS_APART_MAX + 1);
+
         let began = grant.issued.max(after);
         let mut session = Self {
             id,
@@ -245,6 +248,7 @@ impl Session {
             self.kept = kept;
             is_unconfirmed &= has_earlier_claims;
         }
+
         self.confirmed_until = is_unconfirmed.then(|| self.confirmed_until.unwrap_or(self.expires));
 
         self.round += 1;
@@ -253,6 +257,7 @@ impl Session {
         if is_unconfirmed {
             self.renews = self.renews.min(grant.issued + USER_INFO_RETRY);
         }
+
         self.refresh = grant.refresh_token.or(self.refresh.take());
         self.access = policy.tokens.forward.then_some(grant.access_token);
         self.id_token = if policy.logout.sends_id_token {
@@ -303,6 +308,7 @@ impl Session {
         let confirmed_until = self.confirmed_until.unwrap_or(self.expires);
         let is_stale = stale_ok
             .is_some_and(|stale_ok| now >= confirmed_until.saturating_add(stale_ok.as_secs()));
+
         let tenant = || {
             self.kept
                 .claims
@@ -310,8 +316,10 @@ impl Session {
                 .and_then(Value::as_str)
                 .unwrap_or_default()
         };
+
         let is_of_other_tenant =
             matches!(&policy.tokens.issuer, TokenIssuer::Entra(entra) if !entra.accepts(tenant()));
+
         match self.refresh {
             _ if now >= self.ends(policy) => Standing::Over(SessionFault::Expired),
             _ if is_of_other_tenant => Standing::Over(SessionFault::OtherTenant),
@@ -335,6 +343,7 @@ impl Session {
         claims
             .entry("iss")
             .or_insert_with(|| (*policy.issuer).into());
+
         let handle = SessionHandle {
             provider: provider.into(),
             ids,
@@ -359,6 +368,7 @@ impl Session {
             .claims
             .iter()
             .map(|(name, value)| (value.to_string().len(), format!("the claim `{name}`")));
+
         claims.chain(tokens).max().unwrap_or_default().1
     }
 }

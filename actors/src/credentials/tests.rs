@@ -34,6 +34,7 @@ fn node(key: &SigningKeyContent) -> ApiKeyFixture {
         vec![(SIGNING_KEY_GROUP, to_json(key))],
         false,
     );
+
     node
 }
 
@@ -50,6 +51,7 @@ fn issue(node: &ApiKeyFixture, at: u64) -> String {
         plan: Some("gold"),
         lifetime: Duration::from_secs(900),
     };
+
     node.keys
         .issue_token(&content, [7; 16], wall(at))
         .expect("there is a key")
@@ -69,6 +71,7 @@ fn verifier(node: ApiKeyFixture) -> (TokenVerifier, Arc<ApiKeyRegistry>) {
         claims: ClaimNames::default(),
         ca: None,
     };
+
     (
         TokenVerifier::of_cluster(Arc::new(policy), registry.clone()),
         registry,
@@ -90,6 +93,7 @@ fn every_node_accepts_what_one_has_issued_until_it_is_revoked() {
         .read_issued_token(token.as_bytes(), wall(1))
         .expect("it is signed")
         .id;
+
     let (verifier, registry) = verifier(other);
     let identity = verifier
         .verify(token.as_bytes(), wall(1))
@@ -99,6 +103,7 @@ fn every_node_accepts_what_one_has_issued_until_it_is_revoked() {
         ("acme", Some("gold"))
     );
     assert_eq!(identity.scopes, [Arc::from("orders")]);
+
     assert!(
         Arc::ptr_eq(
             &identity.client,
@@ -138,6 +143,7 @@ fn tokens_of_a_disabled_or_deleted_client_are_refused_at_once() {
         };
         let id = client_record_id("acme", 0);
         node.write(id, RecordKind::CLIENT, vec![(1, to_json(&profile))], ended);
+
         let record = node.replica.get(id).expect("it was written");
         let undone = Record {
             end: None,
@@ -149,6 +155,7 @@ fn tokens_of_a_disabled_or_deleted_client_are_refused_at_once() {
             verifier.verify(token.as_bytes(), wall(1)).err(),
             Some(TokenRefusal::Revoked)
         );
+
         // A later client of the same name is another one.
         registry.apply_records([&Record {
             id: client_record_id("acme", 1),
@@ -173,10 +180,12 @@ fn a_new_key_signs_after_it_was_published_and_before_the_old_one_is_refused() {
             content,
         ))
     };
+
     let keys = [with_age(b"new", 30 * DAY), with_age(b"old", 0)];
     let signs_with = |at: u64| {
         choose_key(&keys, wall(at), |_| true).map(|key| key.content.made == keys[0].content.made)
     };
+
     assert_eq!(
         signs_with(30 * DAY + 60),
         Some(false),
@@ -218,6 +227,7 @@ fn a_private_key_is_not_readable_in_its_record() {
         )
         .expect("the same pepper");
     assert!(private.len() > 1_000 && !contains(&sealed, &private[100..132]));
+
     let other = ApiKeyRegistry::default();
     assert_eq!(
         other.unseal(

@@ -58,6 +58,7 @@ impl IssuedTokens {
                 } else {
                     None
                 };
+
                 let key = key.map(|content| Arc::new(SigningKey::new(record.id, content)));
                 self.keys.rcu(|keys| {
                     let others = keys.iter().filter(|known| known.id != record.id);
@@ -76,6 +77,7 @@ impl IssuedTokens {
             }
             _ => return,
         }
+
         self.version.fetch_add(1, SeqCst);
     }
 

@@ -161,9 +161,11 @@ impl TokenVerifier {
         let now = unix_seconds(wall);
         let leeway = self.policy.leeway.as_secs();
         self.follow_records(wall);
+
         let keys = self.keys.load();
         if let Some(verified) = keys.as_ref().and_then(|keys| keys.verified.get(token)) {
             verified.lifetime.check(now, leeway)?;
+
             // Its client may have been disabled since.
             let is_active = self.records.is_none() || verified.identity.client.is_active();
             return if is_active {
@@ -172,6 +174,7 @@ impl TokenVerifier {
                 Err(TokenRefusal::Revoked)
             };
         }
+
         let parsed = if self.policy.is_of_login {
             CompactToken::parse_of_any_length(token)
         } else {
@@ -183,6 +186,7 @@ impl TokenVerifier {
         })?;
         let lifetime = check_claims(&self.policy, key, &parsed.claims)?;
         lifetime.check(now, leeway)?;
+
         let client = self
             .records
             .as_ref()
@@ -192,6 +196,7 @@ impl TokenVerifier {
         if !self.policy.is_of_login {
             keys.verified.insert(token, lifetime, identity.clone(), now);
         }
+
         Ok(identity)
     }
 
@@ -209,18 +214,21 @@ impl TokenVerifier {
                 format!("{algorithm:?}").to_uppercase(),
             ));
         }
+
         let keys = keys.ok_or(TokenRefusal::NoKeys)?;
         let mut candidates = keys
             .set
             .candidates(id, algorithm)
             .take(TRIES_MAX)
             .peekable();
+
         if candidates.peek().is_none() {
             return Err(keys.set.unused_key(id).cloned().map_or_else(
                 || TokenRefusal::UnknownKey(token.key_id.clone()),
                 TokenRefusal::UnusedKey,
             ));
         }
+
         let key = candidates.find(|key| key.verify(token.signed, token.signature, algorithm));
         Ok((keys, key.ok_or(TokenRefusal::Signature)?))
     }
@@ -240,6 +248,7 @@ pub(super) fn identity_of(
         };
         found.map(|text| Arc::<str>::from(&*text))
     };
+
     let words = |named: &Option<Arc<str>>, usual: &[&str]| -> Vec<Arc<str>> {
         let found = match named {
             Some(name) => claims.words(name),
@@ -249,12 +258,15 @@ pub(super) fn identity_of(
                 .find(|words| !words.is_empty())
                 .unwrap_or_default(),
         };
+
         found.into_iter().map(|word| Arc::from(&*word)).collect()
     };
+
     // Version 1 of Entra ID's tokens has `appid`, version 2 and OpenID Connect have `azp`, and RFC
     // 9068 has `client_id`. Kong identifies a consumer by `iss`.
     let client = first(&names.client, &["client_id", "azp", "appid", "sub", "iss"])
         .unwrap_or_else(|| super::identity::UNNAMED_CLIENT.into());
+
     // `sub` differs between applications of Entra ID, `oid` does not.
     let subject = first(&None, &["oid", "sub", "jti"]).unwrap_or_else(|| client.clone());
     let scopes = words(&names.scopes, &["scope", "scp"]);
@@ -263,11 +275,13 @@ pub(super) fn identity_of(
         .into_iter()
         .map(|role| Arc::from(&*role))
         .collect();
+
     let plan = if names.plan.is_some() || known.is_some() {
         first(&names.plan, &["plan"])
     } else {
         None
     };
+
     Identity::new(
         known.unwrap_or_else(|| Arc::new(Client::external(client))),
         Credential::Token(subject),

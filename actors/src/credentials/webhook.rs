@@ -81,18 +81,21 @@ impl WebhookVerifier {
                 .ok(),
             text => Some(text.as_bytes().to_vec()),
         };
+
         let keys = policy
             .secrets
             .iter()
             .filter_map(bytes)
             .map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
             .collect();
+
         let identity = Identity::new(
             Arc::new(Client::external(name.into())),
             Credential::Webhook(name.into()),
             Vec::new(),
             None,
         );
+
         Self {
             sender: policy.sender,
             header,
@@ -120,6 +123,7 @@ impl WebhookVerifier {
             WebhookSender::Stripe => stripe(value)?,
             WebhookSender::Standard => standard(value, headers)?,
         };
+
         let now = unix_seconds(now);
         match now.abs_diff(time) {
             apart if apart <= self.tolerance.as_secs() => Ok(head),
@@ -144,6 +148,7 @@ impl WebhookVerifier {
                 constant_time::verify_slices_are_equal(expected.as_ref(), shown).is_ok()
             })
         };
+
         if self.keys.iter().any(has_signed) {
             Ok(self.identity.clone())
         } else {
@@ -224,6 +229,7 @@ fn slack(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), Signatu
     let signature = signature.ok_or(SignatureRefusal::Malformed(
         "the signature is not `v0=` and 64 hexadecimal digits",
     ))?;
+
     Ok((
         SignedHead {
             prefix: [b"v0:", time, b":"].concat(),
@@ -241,18 +247,21 @@ fn stripe(value: &[u8]) -> Result<(SignedHead, u64), SignatureRefusal> {
             .split(|byte| *byte == b',')
             .filter_map(move |entry| entry.trim_ascii().strip_prefix(key))
     };
+
     let mut times = entries(b"t=");
     let (Some(time), None) = (times.next(), times.next()) else {
         return Err(SignatureRefusal::Malformed(
             "the signature does not have exactly one time, as in `t=1700000000,v1=...`",
         ));
     };
+
     let signatures: Vec<_> = entries(b"v1=").filter_map(from_hex).collect();
     if signatures.is_empty() {
         return Err(SignatureRefusal::Malformed(
             "the signature has no `v1=` with 64 hexadecimal digits",
         ));
     }
+
     Ok((
         SignedHead {
             prefix: [time, b"."].concat(),
@@ -273,22 +282,26 @@ fn standard(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), Sign
         "svix-id",
         "the header `webhook-id` is missing",
     )?;
+
     let time = required(
         "webhook-timestamp",
         "svix-timestamp",
         "the header `webhook-timestamp` is missing",
     )?;
+
     let signature =
         |entry: &[u8]| Signature::try_from(BASE64.decode(entry.strip_prefix(b"v1,")?).ok()?).ok();
     let signatures: Vec<_> = value
         .split(|byte| *byte == b' ')
         .filter_map(signature)
         .collect();
+
     if signatures.is_empty() {
         return Err(SignatureRefusal::Malformed(
             "the signature has no `v1,` with 32 bytes in base64",
         ));
     }
+
     Ok((
         SignedHead {
             prefix: [id, b".", time, b"."].concat(),
@@ -320,6 +333,7 @@ fn field<'a>(
             }
         }
     }
+
     Ok(found.filter(|value| !value.is_empty()))
 }
 

@@ -105,6 +105,7 @@ pub fn child(
     });
     let queries = mailbox.open_queue(OverflowPolicy::Refuse { bound: QUERIES_MAX });
     limiter.report_queues.set_actor(shard, mailbox.slot());
+
     let limiter = Arc::clone(limiter);
     let starts = AtomicU64::new(0);
     let child = Child::actor(&mailbox, move |context| {
@@ -114,6 +115,7 @@ pub fn child(
         });
         ShardActor::new(Arc::clone(&limiter), shard, cluster_sync, context.now())
     });
+
     (child, ShardHandle { messages, queries })
 }
 
@@ -158,6 +160,7 @@ impl ShardHandles {
             incarnation,
             items,
         } = message;
+
         let mut parts: BTreeMap<usize, LimitMessage> = BTreeMap::new();
         for item in items {
             let key = KeyHash::from_limit_key(LimitKey {
@@ -165,6 +168,7 @@ impl ShardHandles {
                 check: item.header.check,
                 limit: item.header.limit,
             });
+
             let part = parts
                 .entry(key.upper_bits(SHARD_BITS))
                 .or_insert_with(|| LimitMessage {
@@ -176,6 +180,7 @@ impl ShardHandles {
                 });
             part.items.push(item);
         }
+
         for (shard, message) in parts {
             if let Some(shard) = self.0.get(shard) {
                 // Fails only while the node shuts down.
@@ -245,6 +250,7 @@ impl ClusterSync {
             cluster.generation() << INCARNATION_BITS | start,
             now,
         );
+
         Self {
             cluster,
             shard_sync,
@@ -264,6 +270,7 @@ impl ShardActor {
             freed: 0,
             wrapped: false,
         };
+
         Self {
             limiter,
             shard,
@@ -283,6 +290,7 @@ impl ShardActor {
             self.limiter
                 .set_shared_key_counts(self.shard, shard_sync.shared_key_counts(now));
         }
+
         self.sweeps_at = now + ROUND;
     }
 
@@ -294,9 +302,11 @@ impl ShardActor {
         else {
             return;
         };
+
         shard_sync.update_view(&self.limiter, &cluster.view(), context.now());
         shard_sync.set_linked(cluster.is_linked());
         shard_sync.set_missed(cluster.missed_nodes());
+
         let has_link = |member: &str| cluster.has_link_to(member);
         for (to, message) in shard_sync.collect_messages(
             &self.limiter,
@@ -325,6 +335,7 @@ impl ActorLogic for ShardActor {
         else {
             return;
         };
+
         match message {
             ShardMessage::Receive {
                 from,
@@ -375,6 +386,7 @@ impl ActorLogic for ShardActor {
                     "turned_away": shard_sync.ledger().rejected(),
                 })
             });
+
         json!({
             "shard": self.shard,
             "keys": keys,
@@ -408,6 +420,7 @@ mod tests {
         let mut shards: Vec<ShardActor> = (0..SHARDS)
             .map(|shard| ShardActor::new(Arc::clone(&limiter), shard, None, epoch))
             .collect();
+
         let mut swept = Vec::new();
         for _ in 0..2 * SHARDS {
             let first = shards
@@ -418,6 +431,7 @@ mod tests {
             first.expire(&mut ActorContext::new(now, &|| 0, 0));
             swept.push((now - epoch, first.shard));
         }
+
         let expected: Vec<_> = (0..2 * SHARDS)
             .map(|context| (STEP * (context as u32 + 1), context % SHARDS))
             .collect();

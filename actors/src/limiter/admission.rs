@@ -46,6 +46,7 @@ impl Limiter {
         for check in checks {
             verdicts.push(self.peek_one(check, now));
         }
+
         let granted = verdicts.iter().all(LimitVerdict::can_pass);
         Decision::new(granted, verdicts)
     }
@@ -59,6 +60,7 @@ impl Limiter {
             self.count_refused(check, receipt.cell);
             check.count_refused();
         }
+
         Decision::new(verdict.can_pass(), smallvec![verdict])
     }
 
@@ -103,9 +105,11 @@ impl Limiter {
         for check in checks {
             verdicts.push(self.peek_one(check, now));
         }
+
         let mut taken = PerLimit::new();
         let granted = verdicts.iter().all(LimitVerdict::can_pass)
             && self.take_each(checks, &mut verdicts, &mut taken, now);
+
         for (check, _) in checks
             .iter()
             .zip(verdicts.iter())
@@ -122,6 +126,7 @@ impl Limiter {
                 }
             }
         }
+
         (taken, Decision::new(granted, verdicts))
     }
 
@@ -146,6 +151,7 @@ impl Limiter {
                 taken.push((*check, receipt));
                 continue;
             }
+
             *verdict = verdict_now;
             if !verdict_now.can_pass() {
                 for (check, receipt) in std::mem::take(taken).iter().rev() {
@@ -154,10 +160,12 @@ impl Limiter {
                 return false;
             }
         }
+
         let granted = verdicts.iter_mut().filter(|verdict| verdict.granted());
         for ((check, receipt), verdict) in taken.iter().zip(granted) {
             *verdict = receipt.verdict(check, now);
         }
+
         true
     }
 
@@ -172,6 +180,7 @@ impl Limiter {
         } else {
             table.visit(key, |cell| Some((cell, cell.take(key, rule, time, cost)?)))
         };
+
         if let Some((cell, outcome)) = own {
             if policy.is_leased() {
                 self.request_report(check, cell, outcome, now);
@@ -179,6 +188,7 @@ impl Limiter {
                 // The window changed between reading the time and taking.
                 return self.take(check, now);
             }
+
             return Receipt {
                 outcome,
                 cell,
@@ -186,20 +196,24 @@ impl Limiter {
                 overflowed: false,
             };
         }
+
         table.with_assigned_cell(key, policy.state(), now, |assigned| {
             let (cell, key, overflowed) = match assigned {
                 AssignedCell::Own(cell) => (cell, key, false),
                 AssignedCell::Overflow(cell) => (cell, KeyHash::OVERFLOW, true),
             };
+
             if overflowed {
                 check.stripe().overflowed.fetch_add(1, Relaxed);
             }
+
             let outcome = cell
                 .take(key, rule, time, cost)
                 .expect("a cell stays with its key while its shard is locked");
             if policy.is_leased() && !overflowed {
                 self.request_report(check, cell, outcome, now);
             }
+
             Receipt {
                 outcome,
                 cell,
@@ -224,10 +238,12 @@ impl Limiter {
         if let Some((debt, granted)) = own {
             return LimitVerdict::new(policy, cost, debt, granted, now);
         }
+
         let debt = policy
             .state()
             .existing_overflow_cell(key)
             .map_or(0, |cell| cell.bucket().debt(time));
+
         LimitVerdict::new(policy, cost, debt, policy.rule().grants(debt, cost), now)
     }
 }
@@ -279,6 +295,7 @@ impl Receipt<'_> {
             Ok(state) => (true, state.debt(check.policy.bucket_time(now))),
             Err(debt) => (false, debt),
         };
+
         let verdict = LimitVerdict::new(check.policy, check.cost, debt, granted, now);
         if self.overflowed {
             verdict.overflowed()

@@ -119,6 +119,7 @@ impl BucketRule {
             .unwrap_or(DEBT_MAX)
             .clamp(1, DEBT_MAX);
         let burst = burst.clamp(1, DEBT_MAX / interval);
+
         Self {
             interval,
             tolerance: burst * interval,
@@ -156,6 +157,7 @@ impl BucketRule {
         } else {
             -burst.max(rate / 2.0)
         });
+
         // A float beyond the range becomes the largest integer.
         ((burst - left).max(0.0) * self.interval as f64) as u64
     }
@@ -178,11 +180,13 @@ impl BucketRule {
         if !self.grants(debt, cost) {
             return Err(debt);
         }
+
         let (since, generation) = if state.full_at() < now {
             (now, state.generation().wrapping_add(1))
         } else {
             (state.full_at(), state.generation())
         };
+
         let time = since + cost * self.interval;
         if time > LAST_TICK {
             Err(debt)
@@ -212,6 +216,7 @@ impl BucketRule {
     /// this rule, so that it stays equally full.
     pub(crate) fn rescale_debt(self, debt: u64, before: Self) -> u64 {
         let debt = u128::from(debt) * u128::from(self.tolerance) / u128::from(before.tolerance);
+
         // A debt beyond an empty bucket is cut to that, so that the key waits no longer than a
         // refill takes.
         u64::try_from(debt).unwrap_or(u64::MAX).min(self.tolerance)
@@ -249,6 +254,7 @@ mod tests {
             tolerance: 30,
             burst: 3,
         };
+
         let mut state = BucketState::new(0, 0);
         let answers: Vec<String> = takes
             .split(", ")
@@ -304,6 +310,7 @@ mod tests {
                 "{count} per {per:?}, burst {burst}"
             );
         };
+
         check(1, Duration::from_secs(1), 1, (250_000_000, 1));
         check(100, Duration::from_secs(1), 20, (2_500_000, 20));
         check(3, Duration::from_secs(1), 3, (83_333_334, 3));
@@ -344,6 +351,7 @@ mod tests {
             .give_back(second, first.generation(), 1)
             .expect("it still lies under the second");
         assert_eq!(returned.debt(105), 5 + 10 - 10);
+
         let later = rule.take(second, 200, 2).expect("the bucket is full");
         assert_eq!(rule.give_back(later, first.generation(), 1), None);
     }
@@ -400,11 +408,13 @@ mod tests {
                 level: rule.tolerance,
                 refilled: 0,
             };
+
             let mut now = 0;
             for (steps, eighths, cost) in steps {
                 now += steps * rule.interval / 8 * eighths + eighths;
                 let granted = rule.take(state, now, cost);
                 prop_assert_eq!(granted.is_ok(), reference.take(rule, now, cost));
+
                 state = granted.unwrap_or(state);
                 prop_assert_eq!(rule.tolerance - state.debt(now), reference.level);
                 prop_assert_eq!(
@@ -444,12 +454,14 @@ mod tests {
                     granted.push((now, cost));
                 }
             }
+
             for from in 0..granted.len() {
                 let mut sum = 0u128;
                 for to in from..granted.len() {
                     sum += u128::from(granted[to].1);
                     let nanos =
                         u128::from(granted[to].0 - granted[from].0) * u128::from(TICK_NANOS);
+
                     // sum <= rate × window + burst, without a division.
                     let per_nanos = u128::from(per) * 1_000_000_000;
                     prop_assert!(

@@ -112,6 +112,7 @@ impl BucketCell {
             if !self.belongs_to(key) {
                 return None;
             }
+
             match rule.take(state, now, cost) {
                 Err(debt) => return Some(Err(debt)),
                 Ok(next) if self.swap(state, next) => return Some(Ok(next)),
@@ -137,6 +138,7 @@ impl BucketCell {
         if !packed.is_binding(now) {
             return self.take(key, rule, now, cost);
         }
+
         let lease = packed.lease();
         let refusal = |balance: LeaseBalance| {
             Err(rule
@@ -144,6 +146,7 @@ impl BucketCell {
                 .saturating_sub(cost.saturating_mul(rule.interval))
                 + balance.wait(lease, cost))
         };
+
         let balance = self.lease_balance();
         let earned = balance.accrued(lease, now, cost);
         if !earned.can_afford(lease, cost) {
@@ -155,10 +158,12 @@ impl BucketCell {
             }
             return Some(refusal(earned));
         }
+
         let state = match self.take(key, rule, now, cost)? {
             Ok(state) => state,
             Err(debt) => return Some(Err(debt)),
         };
+
         match self.spend(lease, now, cost) {
             Ok(()) => Some(Ok(state)),
             Err(balance) => {
@@ -182,10 +187,12 @@ impl BucketCell {
             if !self.belongs_to(key) {
                 return None;
             }
+
             let debt = state
                 .debt(now)
                 .saturating_add(ticks)
                 .min(debt_max.max(state.debt(now)));
+
             let generation = if state.full_at() < now {
                 state.next_generation()
             } else {
@@ -212,6 +219,7 @@ impl BucketCell {
                         .0,
                 )
             };
+
             let _ = self.lease_balance.fetch_update(Relaxed, Relaxed, charged);
         }
     }
@@ -271,11 +279,13 @@ impl BucketCell {
         if !granted || !packed.is_binding(now) {
             return Some((debt, granted));
         }
+
         let lease = packed.lease();
         let balance = self.lease_balance().accrued(lease, now, cost);
         if balance.can_afford(lease, cost) {
             return Some((debt, true));
         }
+
         Some((
             rule.tolerance.saturating_sub(cost * rule.interval) + balance.wait(lease, cost),
             false,
@@ -357,8 +367,10 @@ impl BucketCell {
         if price > ahead_max || ahead_max > UNREPORTED_TIME / 4 {
             return false;
         }
+
         let taken = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
             let ahead = (watch >> UNREPORTED_SHIFT).wrapping_sub(now) & UNREPORTED_TIME;
+
             // A time further ahead than possible lies in the past.
             let next = if ahead > ahead_max + REPORT_ALL_TIME {
                 price
@@ -367,6 +379,7 @@ impl BucketCell {
             };
             (next <= ahead_max).then(|| with_unreported_until(watch, now + next))
         });
+
         taken.is_ok()
     }
 
@@ -409,6 +422,7 @@ impl BucketCell {
     pub(crate) fn raise_full_at(&self, floor: u64) {
         loop {
             let state = self.bucket();
+
             // The next generation, because `floor` covers earlier takes: they must not be given
             // back on top of it.
             if state.full_at() >= floor
@@ -436,6 +450,7 @@ impl BucketCell {
             {
                 return;
             }
+
             // The next generation, because earlier takes were counted by the old rule and must not
             // be given back.
             if self.swap(
@@ -592,6 +607,7 @@ impl BucketCell {
         ] {
             field.store(0, Relaxed);
         }
+
         self.misc
             .store(u64::from(key.check) << 32 | u64::from(limit), Relaxed);
         self.tat.store(

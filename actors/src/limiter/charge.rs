@@ -20,10 +20,12 @@ impl Limiter {
         } else {
             rule.tolerance + ticks(CARRIED_DEBT_MAX)
         };
+
         let price = cost.saturating_mul(rule.interval);
         let own = table.visit(key, |cell| {
             Some((cell, cell.charge(key, time, price, debt_max)?))
         });
+
         // The bucket may have been full, and its cell reclaimed, while the response went on.
         let own = own.or_else(|| {
             table.with_assigned_cell(key, policy.state(), now, |assigned| match assigned {
@@ -37,6 +39,7 @@ impl Limiter {
         });
         let Some((cell, state)) = own else { return };
         cell.count_admitted(cost);
+
         if policy.is_quota() {
             cell.update_own_usage(time, |used| used.saturating_add(cost).min(debt_max));
             self.mark_quota_used(check, cell);

@@ -78,6 +78,7 @@ impl Decision {
         if let [only] = self.verdicts.as_slice() {
             return (!only.is_shadow).then_some(0);
         }
+
         let enforced = self
             .verdicts
             .iter()

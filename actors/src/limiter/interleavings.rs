@@ -65,6 +65,7 @@ fn take(cell: &Arc<BucketCell>, key: KeyHash, now: u64) -> thread::JoinHandle<u6
 /// reassigned, and in how many it was not.
 fn race_with_reclaiming(time: u64, requests: [(KeyHash, u64); 2]) -> (usize, usize) {
     const NOW: u64 = 100;
+
     let ends = Shared::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
     let counted = Shared::clone(&ends);
     explore(move || {
@@ -75,6 +76,7 @@ fn race_with_reclaiming(time: u64, requests: [(KeyHash, u64); 2]) -> (usize, usi
         if moved {
             cell.assign(NEW, 2, bucket.full_at());
         }
+
         let granted =
             tasks.map(|(key, request)| (key, request.join().expect("it has not panicked")));
         let of = |tasks: KeyHash| {
@@ -84,6 +86,7 @@ fn race_with_reclaiming(time: u64, requests: [(KeyHash, u64); 2]) -> (usize, usi
                 .map(|(_, granted)| granted)
                 .sum::<u64>()
         };
+
         let (old, new, bucket) = (of(OLD), of(NEW), cell.bucket());
         if moved {
             assert_eq!(cell.hash(), NEW.hash);
@@ -103,8 +106,10 @@ fn race_with_reclaiming(time: u64, requests: [(KeyHash, u64); 2]) -> (usize, usi
                 "a take was lost"
             );
         }
+
         counted[usize::from(moved)].fetch_add(1, Relaxed);
     });
+
     let [stayed, moved] = [&ends[0], &ends[1]].map(|ends| ends.load(Relaxed));
     (moved, stayed)
 }
@@ -141,12 +146,14 @@ fn tokens_go_back_only_to_the_bucket_that_they_were_taken_from() {
                 Some(cell.give_back(RULE, bucket.generation(), 1))
             }
         });
+
         // The bucket is full again by now, whether or not a token was taken.
         let bucket = cell.bucket();
         let moved = cell.vacate(bucket);
         if moved {
             cell.assign(NEW, 2, 120);
         }
+
         let given = taken.join().expect("it has not panicked");
         if moved {
             assert_eq!(
@@ -169,12 +176,14 @@ fn an_earned_token_is_spent_once_while_the_lease_changes() {
             portion: 0.0,
         };
         cell.set_lease(PackedLease::new(lease, 0), 1.0, 0);
+
         let spend = || {
             let cell = Arc::clone(&cell);
             thread::spawn(move || {
                 u64::from(matches!(cell.take_leased(OLD, RULE, 10, 1), Some(Ok(_))))
             })
         };
+
         let requests = [spend(), spend()];
         cell.set_lease(
             PackedLease::new(
@@ -187,6 +196,7 @@ fn an_earned_token_is_spent_once_while_the_lease_changes() {
             1.0,
             10,
         );
+
         let granted: u64 = requests
             .into_iter()
             .map(|request| request.join().expect("it has not panicked"))
@@ -206,6 +216,7 @@ fn a_bucket_that_is_lowered_during_a_take_keeps_the_larger_debt() {
         let cell = assigned_cell(0);
         let request = take(&cell, OLD, 100);
         cell.raise_full_at(110);
+
         let granted = request.join().expect("it has not panicked");
         let bucket: BucketState = cell.bucket();
         assert!(

@@ -94,6 +94,7 @@ impl KeyHasher {
                 self.0.write(&[LONG]);
             }
         }
+
         self
     }
 
@@ -133,6 +134,7 @@ mod tests {
                 None => hasher.absent(),
             };
         }
+
         hasher.finish()
     }
 

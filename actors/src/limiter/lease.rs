@@ -91,6 +91,7 @@ impl LeaseBalance {
     pub(crate) fn accrued(self, lease: Lease, now: u64, asked: u64) -> Self {
         let time = now >> BALANCE_TIME_UNIT;
         let passed = time.wrapping_sub(self.0) & BALANCE_TIME;
+
         // A request with an older time than the balance earns nothing.
         let passed = if passed > BALANCE_TIME / 2 { 0 } else { passed };
         let balance_max = (balance_max(lease) * TOKEN) as i64;
@@ -109,8 +110,10 @@ impl LeaseBalance {
                 let used = (gained as f32 * UNITS_PER_SECOND / (lease.rate * TOKEN)).ceil() as u64;
                 since = self.0.wrapping_add(used.min(passed));
             }
+
             parts += gained;
         }
+
         Self::from_parts(parts.min(balance_max.max(self.parts())), since)
     }
 
@@ -172,6 +175,7 @@ mod tests {
             }
             affords
         };
+
         (1..=asked).map(grants).filter(|granted| *granted).count() as u64
     }
 
@@ -185,6 +189,7 @@ mod tests {
                 burst: 2,
             },
         );
+
         let cell = BucketCell::default();
         cell.assign(key, 1, 0);
         cell.set_lease(
@@ -198,6 +203,7 @@ mod tests {
             1.0,
             0,
         );
+
         assert!(matches!(
             cell.take_leased(key, rule, 10, u64::MAX),
             Some(Err(_))
@@ -214,6 +220,7 @@ mod tests {
                 "{granted} of {asked}, {expected} expected"
             );
         };
+
         check(10.0, 1, 100, 10, 100);
         check(10.0, 1, 1_000, 10, 100);
         check(10.0, 1, 1_000_000, 10, 100);
@@ -253,11 +260,13 @@ mod tests {
         let from = 7 * SECOND;
         let packed = PackedLease::new(lease, from);
         assert_eq!(packed.lease(), lease);
+
         let is_binding = |now| packed.is_binding(now);
         assert_eq!(
             [from - SECOND, from, from + SECOND, from + 200 * SECOND].map(is_binding),
             [false, true, true, true]
         );
+
         // A lease keeps binding for long, because the owner that would renew it may be gone.
         assert!((1..120).all(|minutes| is_binding(from + minutes * 60 * SECOND)));
         assert!(!PackedLease::NONE.is_binding(from));

@@ -69,6 +69,7 @@ impl LimitPolicy {
         } else {
             BucketRule::new(limit.rate, limit.burst)
         };
+
         let prefix_version = state.prefix_version.load(Acquire);
         Self {
             name: limit.name.clone(),
@@ -352,6 +353,7 @@ impl LimitState {
                 .map(|stripe| counter(stripe).load(Relaxed))
                 .sum::<u64>()
         };
+
         LimitCounts {
             granted: before.granted + sum(|stripe| &stripe.granted),
             refused: before.refused + sum(|stripe| &stripe.refused),

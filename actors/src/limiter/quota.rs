@@ -136,8 +136,10 @@ impl CurrentWindow {
         if begins < current.begins && unix_seconds(wall + correction_max) >= current.begins {
             (begins, until) = (current.begins, current.until);
         }
+
         let left = Duration::from_secs(until).saturating_sub(unix_time(wall));
         let ends = now.saturating_add(ticks(left));
+
         // A cell is reclaimed once its clock has passed, so the window has to end before that.
         let next = if begins == current.begins && ends <= current.frozen_tick {
             WindowClock { ends, ..current }
@@ -152,6 +154,7 @@ impl CurrentWindow {
                 .saturating_add(ticks(correction_max))
                 .max(current.frozen_tick.saturating_add(distance))
                 .min(LAST_TICK - distance);
+
             WindowClock {
                 frozen_tick: time,
                 ends,
@@ -159,9 +162,11 @@ impl CurrentWindow {
                 until,
             }
         };
+
         if next != current {
             self.0.store(Arc::new(next));
         }
+
         next
     }
 }
@@ -198,6 +203,7 @@ impl WindowClock {
         if cell.bucket().debt(self.frozen_tick) >= self.distance() {
             return None;
         }
+
         let (window_start, others) = if cell.others_window() == self.number() {
             (
                 WindowStart(cell.quota_window_start()),
@@ -206,6 +212,7 @@ impl WindowClock {
         } else {
             (WindowStart::new(self.begins), 0)
         };
+
         Some(QuotaCounts {
             window_start,
             own: cell.own_usage(self.frozen_tick),
@@ -220,11 +227,13 @@ impl WindowClock {
         let Some(current) = self.counts_of(cell) else {
             return false;
         };
+
         if reported.window_start < current.window_start
             || reported.window_start.window_begin() != self.begins
         {
             return false;
         }
+
         let time = self.frozen_tick;
         let most = self.frozen_tick + self.distance() - 1;
         let own = reported.own.min(self.distance() - 1);
@@ -237,11 +246,13 @@ impl WindowClock {
             cell.update_full_at(|_| (time + own + others).min(most));
             return true;
         }
+
         let others = others.max(current.others);
         let own_before = cell.update_own_usage(time, |used| used.max(own));
         let more = others - current.others + own.saturating_sub(own_before);
         cell.set_used_by_others(self.number(), reported.window_start.0, others);
         cell.update_full_at(|before| (before.max(time) + more).min(most));
+
         more > 0
     }
 }
@@ -279,6 +290,7 @@ impl QuotaCounters {
     #[inline]
     pub(super) fn mark_unsaved(&self, shard: usize) {
         let bit = 1 << shard;
+
         // Load first: the bit is nearly always set.
         if self.unsaved_shards.load(Relaxed) & bit == 0 {
             self.unsaved_shards.fetch_or(bit, Relaxed);
@@ -302,12 +314,14 @@ impl Limiter {
                     .saturating_add(WINDOW_DISTANCE)
                     > now
         });
+
         let quotas = registry
             .limits
             .values()
             .filter_map(|registered| Some((registered.limit.quota?, &registered.limit)));
         let opened = quotas.filter_map(|(quota, limit)| {
             let state = registry.states.get(&state_name(limit))?.upgrade()?;
+
             // Two references are held by the registry and by this closure. Without a third the
             // limit was removed, and no further window begins.
             let used = Arc::strong_count(&state) > 2;
@@ -318,6 +332,7 @@ impl Limiter {
                     .ticks_left(now)
             })
         });
+
         opened
             .min()
             .map_or(RECHECK_AFTER, super::bucket::duration)
@@ -349,12 +364,14 @@ impl Limiter {
         if nodes == 0 || !check.policy.is_cluster_wide() {
             return;
         }
+
         let is_urgent = || {
             let counts = check.policy.state().current_window.load().counts_of(cell);
             counts.is_some_and(|counts| {
                 counts.is_report_due(check.policy.rule().burst, cell.confirmed(), nodes as usize)
             })
         };
+
         if (!cell.is_watched() || is_urgent())
             && cell.set_flags(WATCHED | REPORT_DUE)
             && !self.report_queues.push(check.report_request(), true)
@@ -380,15 +397,18 @@ impl Limiter {
             .recent_resets
             .latest_stamp(&limit_key)
             .map_or(0, |latest| latest + 1);
+
         if !policy.is_quota() {
             self.refill_bucket(key, now);
             return WindowStart(unix_millis(wall).max(latest).max(1));
         }
+
         let window = policy.state().current_window.load();
         let mut window_start = WindowStart::after_reset(
             window.begins,
             since_1970.saturating_sub(Duration::from_secs(window.begins)),
         );
+
         // Two resets within a moment, or a reset by a node whose clock is ahead, must not get the
         // same or an older stamp.
         let cell = self.quotas.table.find(key);
@@ -400,6 +420,7 @@ impl Limiter {
             .ledger(key.upper_bits(SHARD_BITS))
             .get(&limit_key)
             .map(QuotaAccount::window_start);
+
         for current in current
             .into_iter()
             .chain(in_account)
@@ -407,6 +428,7 @@ impl Limiter {
         {
             window_start = window_start.max(WindowStart(current.0 + 1));
         }
+
         if let Some(cell) = cell
             && (!policy.is_cluster_wide() || self.counting_nodes.load(Relaxed) == 0)
         {
@@ -421,6 +443,7 @@ impl Limiter {
             );
             self.quotas.mark_unsaved(key.upper_bits(SHARD_BITS));
         }
+
         window_start
     }
 
@@ -458,6 +481,7 @@ impl Limiter {
     ) {
         // The lock keeps two threads from adding the same news twice.
         let _ledger = self.quotas.ledger(key.upper_bits(SHARD_BITS));
+
         if let Some(cell) = self.quotas.table.find(key) {
             if quota.window.merge(cell, reported) {
                 self.quotas.mark_unsaved(key.upper_bits(SHARD_BITS));
@@ -513,10 +537,12 @@ impl Limiter {
             .iter()
             .filter_map(|(number, registered)| Some((*number, registry.active_quota(registered)?)))
             .collect();
+
         drop(registry);
         if quotas.is_empty() {
             return;
         }
+
         self.quotas.table.for_each_cell(shard, |cell| {
             let Some((key, number)) = cell.key_and_limit() else {
                 return;
@@ -524,10 +550,12 @@ impl Limiter {
             let Some(quota) = quotas.get(&number) else {
                 return;
             };
+
             let counts = quota
                 .window
                 .counts_of(cell)
                 .filter(|counts| counts.own + counts.others > 0);
+
             // The cell may have gone to another key meanwhile.
             if let Some(counts) = counts
                 && cell.key_and_limit() == Some((key, number))

@@ -65,6 +65,7 @@ impl Limiter {
                 rows += written.last().map_or(0, |(_, rows)| rows.len());
             }
         }
+
         written
     }
 
@@ -83,6 +84,7 @@ impl Limiter {
                 if own > 0 {
                     rows.push(row(&limit_key, window_start.0, QuotaRow::THIS_NODE, own));
                 }
+
                 // The account of a node that is no holder any more falls behind.
                 if others > 0
                     && totals
@@ -98,6 +100,7 @@ impl Limiter {
                 }
             },
         );
+
         rows
     }
 
@@ -118,6 +121,7 @@ impl Limiter {
                 }
             },
         );
+
         rows
     }
 
@@ -135,6 +139,7 @@ impl Limiter {
                 })
                 .collect::<Vec<_>>()
         };
+
         (
             accounts.iter().flat_map(rows).collect(),
             accounts
@@ -163,6 +168,7 @@ impl Limiter {
             let Some((limit_key, quota)) = self.open_quota(header, window_start) else {
                 continue;
             };
+
             if *member == QuotaRow::THIS_NODE {
                 let (own, others) = if of_others { (0, *used) } else { (*used, 0) };
                 self.merge_quota_counts(
@@ -191,6 +197,7 @@ impl Limiter {
                 changed_accounts.insert(limit_key, quota);
             }
         }
+
         for (limit_key, quota) in changed_accounts {
             let account = self
                 .quotas
@@ -227,6 +234,7 @@ impl Limiter {
             else {
                 continue;
             };
+
             let (_, account) = accounts
                 .entry(limit_key)
                 .or_insert_with(|| (quota, QuotaAccount::default()));
@@ -235,6 +243,7 @@ impl Limiter {
                 used: (*used).min(QUOTA_USED_MAX),
             };
             account.record(WindowStart(*window_start), usage);
+
             let shard = KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS);
             if owners.has_other_nodes()
                 && owners
@@ -247,6 +256,7 @@ impl Limiter {
                 self.quotas.mark_unsaved(shard);
             }
         }
+
         for (limit_key, (quota, account)) in &accounts {
             self.merge_account(&me, *limit_key, quota, account, now);
         }

@@ -115,6 +115,7 @@ impl QuotaSync {
             .quotas
             .table
             .for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
+
         let keys = BTreeMap::new();
         let due = BTreeSet::new();
         let holder_updates = BTreeMap::new();
@@ -152,31 +153,37 @@ impl QuotaSync {
         if !limiter.has_quotas() {
             return self.holders.clear();
         }
+
         let slot_key = |at: usize| {
             ((self.shard * SLOTS_PER_SHARD + at) as u64) << (u64::BITS - HASH_SLOT_BITS)
         };
+
         let holders: Vec<Vec<LimitNode>> = (0..SLOTS_PER_SHARD)
             .map(|at| owners.quota_holders(slot_key(at)))
             .collect();
         if self.holders == holders {
             return;
         }
+
         let moved = |key: u64| {
             let at = placement::hash_slot(key) % SLOTS_PER_SHARD;
             self.holders.get(at) != holders.get(at)
         };
+
         let mut keys = Vec::new();
         limiter.for_each_quota_key(self.shard, |key, quota, counts| {
             if quota.cluster_wide && counts.own > 0 && moved(key.bits()) {
                 keys.push((key, quota.state.number()));
             }
         });
+
         let ledger = limiter.quotas.ledger(self.shard);
         let held: Vec<LimitKey> = ledger
             .iter()
             .map(|(limit_key, _)| *limit_key)
             .filter(|limit_key| moved(limit_key.key))
             .collect();
+
         drop(ledger);
         self.holders = holders;
         for (key, limit) in keys {
@@ -186,6 +193,7 @@ impl QuotaSync {
             }
             self.watch(key, limit, now);
         }
+
         for limit_key in held {
             self.schedule_update(
                 limit_key,
@@ -208,6 +216,7 @@ impl QuotaSync {
         for ReportRequest { key, limit, .. } in requests {
             self.watch(key, limit, now);
         }
+
         if self.cleans_up_at.is_some_and(|due| due <= now) {
             let mut ledger = limiter.quotas.ledger(self.shard);
             ledger.retain(|limit_key, account| {
@@ -215,8 +224,10 @@ impl QuotaSync {
                     .quota_by_id(limit_key.limit)
                     .is_some_and(|quota| quota.window.contains(account.window_start()))
             });
+
             self.cleans_up_at = (!ledger.is_empty()).then_some(now + CLEAN_UP_INTERVAL);
         }
+
         let mut items = Vec::new();
         while let Some((due, key)) = self
             .due
@@ -234,6 +245,7 @@ impl QuotaSync {
                 _ => _ = self.keys.remove(&key),
             }
         }
+
         let due_updates: Vec<LimitKey> = self
             .updates_due
             .iter()
@@ -244,6 +256,7 @@ impl QuotaSync {
         for limit_key in due_updates {
             self.update_other_holders(limiter, owners, limit_key, now, &mut items);
         }
+
         items
     }
 
@@ -263,6 +276,7 @@ impl QuotaSync {
             member: used.member,
             used: used.used,
         };
+
         // Without the quota or without room, the reply repeats the report, so that the sender does
         // not repeat it again and again.
         let mut total = QuotaTotal {
@@ -271,6 +285,7 @@ impl QuotaSync {
             used: usage.used,
             others: 0,
         };
+
         let Some(quota) = limiter.quota_by_id(limit_key.limit) else {
             return vec![OutgoingItem {
                 to: from.clone(),
@@ -278,10 +293,12 @@ impl QuotaSync {
                 body: ItemBody::QuotaTotal(total),
             }];
         };
+
         if !quota.window.contains(WindowStart(used.window_start)) {
             // Each node follows its own clock. A sender that is ahead repeats its report.
             return items;
         }
+
         self.record_usage(
             limiter,
             owners,
@@ -293,6 +310,7 @@ impl QuotaSync {
             now,
             &mut items,
         );
+
         if let Some(account) = limiter.quotas.ledger(self.shard).get(&limit_key) {
             total = QuotaTotal {
                 window_start: account.window_start().0,
@@ -301,11 +319,13 @@ impl QuotaSync {
                 others: account.used_by_others(usage.member),
             };
         }
+
         items.push(OutgoingItem {
             to: from.clone(),
             key: limit_key,
             body: ItemBody::QuotaTotal(total),
         });
+
         items
     }
 
@@ -325,11 +345,13 @@ impl QuotaSync {
         else {
             return;
         };
+
         let window_start = WindowStart(total.window_start);
         let usage = MemberUsage {
             member: total.member,
             used: total.used,
         };
+
         if let Some(account) = limiter.quotas.ledger(self.shard).get_mut(&limit_key) {
             if window_start > account.window_start() {
                 // The key was reset while this node was away.
@@ -337,6 +359,7 @@ impl QuotaSync {
             }
             account.confirm(from.run_id, window_start, usage);
         }
+
         if total.member == self.own_id {
             let key = KeyHash::from_limit_key(limit_key);
             let counts = QuotaCounts {
@@ -365,6 +388,7 @@ impl QuotaSync {
         else {
             return;
         };
+
         limiter.merge_quota_counts(
             &quota,
             KeyHash::from_limit_key(limit_key),
@@ -376,16 +400,19 @@ impl QuotaSync {
             false,
             now,
         );
+
         let is_holder = owners
             .quota_holders(limit_key.key)
             .iter()
             .any(|holder| holder.name == *owners.own_name());
+
         let mut ledger = limiter.quotas.ledger(self.shard);
         let account = if is_holder {
             ledger.get_or_open(limit_key)
         } else {
             ledger.get_mut(&limit_key)
         };
+
         if let Some(account) = account {
             account.record(
                 window_start,
@@ -396,6 +423,7 @@ impl QuotaSync {
             );
             self.cleans_up_at = self.cleans_up_at.or(Some(now + CLEAN_UP_INTERVAL));
         }
+
         drop(ledger);
         limiter.quotas.mark_unsaved(self.shard);
     }
@@ -430,12 +458,14 @@ impl QuotaSync {
             cell.clear_flags(WATCHED | REPORT_DUE);
             return None;
         };
+
         // Clear the flag before the counts are read, so that a request that comes in between sets
         // it again.
         cell.clear_flags(REPORT_DUE);
         let Some(counts) = quota.window.counts_of(cell) else {
             return Some(now + INTERVAL_MIN);
         };
+
         let QuotaCounts {
             window_start,
             own,
@@ -444,6 +474,7 @@ impl QuotaSync {
         } = counts;
         let confirmed = cell.confirmed();
         let left = quota.count.saturating_sub(own + others);
+
         // Confirmed counts wrap around at 2³².
         let unanswered = watch
             .last_report
@@ -456,6 +487,7 @@ impl QuotaSync {
                     || now >= reported_at + KNOWN_WITHIN && counts.unconfirmed(confirmed) > 0
             }
         };
+
         if !tell
             && unanswered.is_none()
             && watch
@@ -463,6 +495,7 @@ impl QuotaSync {
                 .is_some_and(|(reported_at, _)| now >= reported_at + KNOWN_WITHIN)
         {
             cell.clear_flags(WATCHED);
+
             // A request may have used tokens before the flag was cleared, and so not have reported
             // them.
             return quota
@@ -471,11 +504,13 @@ impl QuotaSync {
                 .is_some_and(|counts| counts.own != own)
                 .then_some(now + INTERVAL_MIN);
         }
+
         let mut next = WatchedQuotaKey {
             last_total: Some((now, own + others)),
             checked_at: now,
             ..watch
         };
+
         if tell {
             next.last_report = Some((now, own));
             next.patience = if unanswered.is_some() {
@@ -483,11 +518,13 @@ impl QuotaSync {
             } else {
                 INTERVAL_MAX
             };
+
             let limit_key = key.limit_key(quota.id);
             let usage = MemberUsage {
                 member: self.own_id,
                 used: own,
             };
+
             let holders = owners.quota_holders(key.bits());
             if let Some(own_node) = holders
                 .iter()
@@ -511,6 +548,7 @@ impl QuotaSync {
                     member: self.own_id,
                     used: own,
                 };
+
                 // If the first holder does not answer, try the next.
                 let to = holders
                     .get(usize::from(unanswered.is_some()))
@@ -523,6 +561,7 @@ impl QuotaSync {
                 }));
             }
         }
+
         *self.keys.get_mut(&key)? = next;
         Some(now + next_interval(left, own + others, watch.last_total, now))
     }
@@ -553,6 +592,7 @@ impl QuotaSync {
         let Some(account) = ledger.get_or_open(limit_key) else {
             return;
         };
+
         self.cleans_up_at = self.cleans_up_at.or(Some(now + CLEAN_UP_INTERVAL));
         account.set_holders(&others);
         let before = account.total();
@@ -561,6 +601,7 @@ impl QuotaSync {
         if !news {
             return;
         }
+
         let own_id = self.own_id;
         let window_start = account.window_start();
         let is_used_up = account.becomes_exhausted(quota.count);
@@ -570,6 +611,7 @@ impl QuotaSync {
             used: account.used_by(member),
             others: account.used_by_others(member),
         };
+
         if is_used_up {
             let others = owners
                 .reachable_nodes()
@@ -581,10 +623,12 @@ impl QuotaSync {
                 to,
             }));
         }
+
         let mine = total_for(own_id);
         let total = account.total();
         let left = quota.count.saturating_sub(total);
         drop(ledger);
+
         if !others.is_empty() {
             let known = self
                 .holder_updates
@@ -595,6 +639,7 @@ impl QuotaSync {
                     patience: INTERVAL_MAX,
                     more: 0,
                 });
+
             let more = known.more + total.saturating_sub(before);
             let is_urgent =
                 more.saturating_mul(UNREPORTED_QUOTA_DIVISOR * owners.node_count() as u64) >= left;
@@ -607,6 +652,7 @@ impl QuotaSync {
             );
             self.schedule_update(limit_key, Some(HolderUpdate { due, more, ..known }));
         }
+
         limiter.quotas.mark_unsaved(self.shard);
         let counts = QuotaCounts {
             window_start,
@@ -635,6 +681,7 @@ impl QuotaSync {
             .quota_holders(limit_key.key)
             .iter()
             .any(|holder| holder.name == *owners.own_name());
+
         let mut ledger = limiter.quotas.ledger(self.shard);
         let current = limiter
             .quota_by_id(limit_key.limit)
@@ -643,12 +690,14 @@ impl QuotaSync {
             drop(ledger);
             return self.schedule_update(limit_key, None);
         };
+
         account.set_holders(
             &others
                 .iter()
                 .map(|holder| holder.run_id)
                 .collect::<Vec<_>>(),
         );
+
         let window_start = account.window_start();
         let is_past = current.is_none_or(|window| !window.contains(window_start));
         let body = |usage: MemberUsage| {
@@ -658,6 +707,7 @@ impl QuotaSync {
                 used: usage.used,
             })
         };
+
         let before = items.len();
         if !is_past {
             for holder in &others {
@@ -669,6 +719,7 @@ impl QuotaSync {
                 }));
             }
         }
+
         if items.len() > before {
             drop(ledger);
             let patience = self
@@ -684,6 +735,7 @@ impl QuotaSync {
                 }),
             );
         }
+
         // A node that drains keeps its accounts for its disk: after its restart, the members that
         // they name may be down.
         let stays = owners
@@ -692,6 +744,7 @@ impl QuotaSync {
         if !is_holder && stays && !others.is_empty() || is_past {
             ledger.close(&limit_key);
         }
+
         drop(ledger);
         self.schedule_update(limit_key, None);
     }
@@ -701,6 +754,7 @@ impl QuotaSync {
             Some(update) => self.holder_updates.insert(limit_key, update),
             None => self.holder_updates.remove(&limit_key),
         };
+
         if let Some(before) = before {
             self.updates_due.remove(&(before.due, limit_key));
         }
@@ -752,11 +806,13 @@ fn next_interval(
             INTERVAL_MAX
         };
     };
+
     let grows = used.saturating_sub(before) as f64
         / now.saturating_duration_since(at).as_secs_f64().max(0.001);
     if left == 0 || grows == 0.0 {
         return INTERVAL_MAX;
     }
+
     Duration::try_from_secs_f64(left as f64 / UNREPORTED_QUOTA_DIVISOR as f64 / grows)
         .map_or(INTERVAL_MAX, |rest| rest.clamp(INTERVAL_MIN, INTERVAL_MAX))
 }

@@ -82,6 +82,7 @@ impl RecentResets {
         {
             return false;
         }
+
         resets.retain(|_, resets| now < resets.until);
         if resets.len() >= RESETS_MAX
             && let Some(first) = resets
@@ -91,6 +92,7 @@ impl RecentResets {
         {
             resets.remove(&first);
         }
+
         let until = now.checked_add(kept_for).unwrap_or(now);
         resets.insert(
             limit_key,
@@ -102,6 +104,7 @@ impl RecentResets {
             },
         );
         self.has_any.store(true, Relaxed);
+
         true
     }
 
@@ -146,6 +149,7 @@ impl RecentResets {
         if !self.has_any.load(Relaxed) {
             return ReportValidity::Current;
         }
+
         let mut resets = self.resets();
         if resets
             .get(limit_key)
@@ -154,9 +158,11 @@ impl RecentResets {
             resets.remove(limit_key);
             self.has_any.store(!resets.is_empty(), Relaxed);
         }
+
         let Some(RecentReset { stamp, members, .. }) = resets.get_mut(limit_key) else {
             return ReportValidity::Current;
         };
+
         let times = match members.get(member) {
             Some(ResetDelivery::Confirmed) => return ReportValidity::Current,
             Some(ResetDelivery::Sent { at, .. }) if now < *at + SEND_INTERVAL => {
@@ -174,6 +180,7 @@ impl RecentResets {
             Some(ResetDelivery::Sent { times, .. }) => *times,
             None => 0,
         };
+
         members.insert(
             member.into(),
             ResetDelivery::Sent {
@@ -181,6 +188,7 @@ impl RecentResets {
                 at: now,
             },
         );
+
         ReportValidity::Outdated {
             stamp: *stamp,
             tell: true,
@@ -225,6 +233,7 @@ mod tests {
                 && !resets.record(KEY, 5, HOUR, now)
                 && !resets.record(KEY, 4, HOUR, now)
         );
+
         assert_eq!(
             resets.check_report(&KEY, "a", now),
             ReportValidity::Outdated {
@@ -240,11 +249,13 @@ mod tests {
             },
             "it was told just now"
         );
+
         resets.confirm(&KEY, 4, &a);
         assert!(
             !resets.is_confirmed(&KEY, 5, "a"),
             "that was an earlier one"
         );
+
         resets.confirm(&KEY, 5, &a);
         assert!(resets.is_confirmed(&KEY, 5, "a") && !resets.is_confirmed(&KEY, 6, "a"));
         assert_eq!(resets.check_report(&KEY, "a", now), ReportValidity::Current);
@@ -266,6 +277,7 @@ mod tests {
         let resets = RecentResets::default();
         let now = Instant::now();
         resets.record(KEY, 5, HOUR, now);
+
         let check = |times: u32| resets.check_report(&KEY, "a", now + SEND_INTERVAL * times);
         assert!((0..3).all(|times| check(times)
             == ReportValidity::Outdated {
@@ -287,6 +299,7 @@ mod tests {
                 now,
             );
         }
+
         assert_eq!(resets.resets().len(), RESETS_MAX);
         assert!(resets.latest_stamp(&LimitKey { key: 0, ..KEY }).is_none());
     }

@@ -100,6 +100,7 @@ impl LimitRegistry {
             };
             let prefix = KeyHasher::new(&seed, name.as_str());
             state.set_shared_prefix(prefix);
+
             let id = prefix.finish().hash;
             self.limits
                 .entry(state.number())
@@ -123,6 +124,7 @@ impl LimitRegistry {
             policy.state().number(),
         );
         self.ids.insert(id, number);
+
         let carries_debt = Arc::clone(&policy.state().carries_debt);
         let before = self.limits.insert(
             number,
@@ -133,6 +135,7 @@ impl LimitRegistry {
                 carries_debt,
             },
         );
+
         // The debt of a quota is the number of tokens used, so it stays right when the quota
         // changes.
         if let Some(before) = before
@@ -144,6 +147,7 @@ impl LimitRegistry {
                 before,
                 rule,
             };
+
             self.changed_rules
                 .entry(number)
                 .and_modify(|changed| changed.rule = rule)
@@ -180,6 +184,7 @@ impl LimitRegistry {
         if let Some(state) = self.states.get(&name).and_then(Weak::upgrade) {
             return state;
         }
+
         // A limit that was removed and comes back gets its old number, because cells of its keys
         // may still refer to it.
         let is_same_limit = |registered: &RegisteredLimit| {
@@ -187,11 +192,13 @@ impl LimitRegistry {
                 && registered.limit.quota.is_none()
                 && registered.limit.name == limit.name
         };
+
         let number = self
             .limits
             .iter()
             .find(|(_, registered)| is_same_limit(registered))
             .map(|(number, _)| *number);
+
         if self.states.len() >= self.purge_len {
             self.states.retain(|_, state| state.strong_count() > 0);
             let numbers: BTreeSet<u32> = self
@@ -200,11 +207,13 @@ impl LimitRegistry {
                 .filter_map(Weak::upgrade)
                 .map(|state| state.number())
                 .collect();
+
             // The rules of removed limits are kept longer: their keys may still owe tokens when the
             // limit comes back.
             let is_removed = |number: &u32, registered: &RegisteredLimit| {
                 !numbers.contains(number) && registered.limit.quota.is_none()
             };
+
             let mut surplus = self
                 .limits
                 .iter()
@@ -216,15 +225,18 @@ impl LimitRegistry {
                 surplus -= usize::from(forgotten);
                 numbers.contains(number) || registered.limit.quota.is_none() && !forgotten
             });
+
             self.ids.retain(|_, number| numbers.contains(number));
             self.purge_len = self.states.len() * 2 + 16;
         }
+
         let prefix = KeyHasher::new(
             self.seed(limit.quota.is_some())
                 .as_ref()
                 .unwrap_or(own_seed),
             name.as_str(),
         );
+
         // Counters belong to the limit's name. A quota that gets another window goes on from them.
         let others = self
             .limits
@@ -236,6 +248,7 @@ impl LimitRegistry {
         let before = before
             .max_by_key(|counts| counts.granted + counts.refused)
             .unwrap_or_default();
+
         let number = number.unwrap_or_else(|| {
             self.last_number = self.last_number.wrapping_add(1);
             self.last_number
@@ -245,6 +258,7 @@ impl LimitRegistry {
         if limit.quota.is_some() {
             self.quota_states.insert(name, Arc::clone(&state));
         }
+
         state
     }
 }

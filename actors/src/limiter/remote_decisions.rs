@@ -99,13 +99,16 @@ impl RemoteDecisions {
                 .missed_replies
                 .retain(|name, _| view.members.contains_key(name));
         }
+
         let (name, in_other_region) = match strict.within {
             StrictScope::Region => (pending.owners.owner_in_region(limit_key.key), false),
             StrictScope::Cluster => pending.owners.owner_in_cluster(limit_key.key),
         };
+
         if name == *pending.owners.own_name() {
             return DecidedBy::ThisNode;
         }
+
         if let Some(missed) = pending.missed_replies.get_mut(&name)
             && missed.misses >= MISSES_MAX
         {
@@ -114,6 +117,7 @@ impl RemoteDecisions {
             }
             missed.asked = now;
         }
+
         if pending.waiting.len() >= WAITING_MAX {
             // Requests whose callers have gone are still in the list.
             pending.waiting.retain(|_, waiting| now < waiting.until);
@@ -121,6 +125,7 @@ impl RemoteDecisions {
                 return DecidedBy::Unavailable;
             }
         }
+
         pending.number = pending.number.wrapping_add(1);
         let number = pending.number;
         pending.waiting.insert(
@@ -131,6 +136,7 @@ impl RemoteDecisions {
                 then: Box::new(then),
             },
         );
+
         let LimitKey { key, check, limit } = limit_key;
         DecidedBy::Owner {
             name,
@@ -192,6 +198,7 @@ impl RemoteDecisions {
                     {
                         // The sender has not applied a recent reset, so its value is outdated.
                         time_to_full = Duration::ZERO;
+
                         if tell {
                             replies.push(LimitItem {
                                 header: ItemHeader {
@@ -202,6 +209,7 @@ impl RemoteDecisions {
                             });
                         }
                     }
+
                     let decided =
                         limiter.decide_for_peer(limit_key, u64::from(*cost), time_to_full, now);
                     let RemoteVerdict {
@@ -211,6 +219,7 @@ impl RemoteDecisions {
                         granted: false,
                         time_to_full: Duration::ZERO,
                     });
+
                     let time_to_full = u64::try_from(time_to_full.as_micros()).unwrap_or(u64::MAX);
                     let reply = DecisionReply {
                         request_number: header.number,
@@ -226,8 +235,10 @@ impl RemoteDecisions {
                 ItemBody::DecisionReply(reply) => self.apply_reply(from, *reply),
                 _ => return true,
             }
+
             false
         });
+
         replies
     }
 

@@ -97,11 +97,13 @@ impl ReportQueues {
         {
             return false;
         }
+
         let is_new = !queue.has_keys.swap(true, Relaxed)
             | (is_urgent && !queue.is_urgent.swap(true, Relaxed));
         if is_new && let Some(actor) = queue.actor.get() {
             actor.waker.wake();
         }
+
         true
     }
 
@@ -110,6 +112,7 @@ impl ReportQueues {
         let Some(channel) = queue.channel.get() else {
             return Vec::new();
         };
+
         // Clear the flags before reading the queue, so that a key that is added meanwhile wakes the
         // actor again.
         queue.has_keys.store(false, Relaxed);

@@ -41,6 +41,7 @@ impl Limiter {
         let is_due = |(_, changed): &(u32, RuleChange)| {
             (changed.rule.tolerance > changed.before.tolerance) == slower
         };
+
         let changed: BTreeMap<u32, RuleChange> = {
             let mut registry = self.registry();
             let (due, later) = std::mem::take(&mut registry.changed_rules)
@@ -49,9 +50,11 @@ impl Limiter {
             registry.changed_rules = later;
             due
         };
+
         if changed.is_empty() {
             return;
         }
+
         let rescale = |cell: &BucketCell, now| {
             let Some((_, number)) = cell.key_and_limit() else {
                 return;
@@ -60,7 +63,9 @@ impl Limiter {
                 cell.rescale(number, *before, *rule, now);
             }
         };
+
         let now = || self.clock.ticks(now());
+
         // Overflow cells come first: a key that gets its own cell meanwhile copies the debt from
         // there.
         for cell in changed
@@ -69,6 +74,7 @@ impl Limiter {
         {
             rescale(cell, now());
         }
+
         for shard in 0..SHARDS {
             let now = now();
             self.table.for_each_cell(shard, |cell| rescale(cell, now));
@@ -89,6 +95,7 @@ impl Limiter {
     /// The policy of a limit in its newest revision.
     pub(super) fn current_policy(&self, id: u64) -> Option<LimitPolicy> {
         let registry = self.registry();
+
         // Quotas are never leased or decided remotely; nodes only add up what was used.
         let limit = &registry
             .limit_by_id(id)

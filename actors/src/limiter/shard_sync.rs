@@ -168,6 +168,7 @@ impl ShardSync {
             self.ledger
                 .update_ownership(|key| owners.owner_in_region(key) == own_name);
         }
+
         limiter.set_counting_nodes(&self.owners);
     }
 
@@ -190,6 +191,7 @@ impl ShardSync {
                     LATE
                 }
         });
+
         let replies =
             (!self.replies.is_empty() || !self.resets.is_empty()).then_some(self.last_run + SOON);
         [
@@ -230,6 +232,7 @@ impl ShardSync {
                 check: header.check,
                 limit: header.limit,
             };
+
             let is_rate_item = matches!(
                 body,
                 ItemBody::UsageReport(..)
@@ -237,6 +240,7 @@ impl ShardSync {
                     | ItemBody::LevelHint(_)
                     | ItemBody::RegionReport(..)
             );
+
             if is_rate_item
                 && let ReportValidity::Outdated { stamp, tell } =
                     limiter.recent_resets.check_report(&limit_key, from, now)
@@ -246,12 +250,14 @@ impl ShardSync {
                 }
                 continue;
             }
+
             // The owner's own configuration takes precedence over the terms in the message.
             let terms = |sent: &_| {
                 limiter
                     .configured_terms(limit_key.limit)
                     .unwrap_or_else(|| RateTerms::from_message(*sent))
             };
+
             match body {
                 ItemBody::UsageReport(agreed, report) if in_own_region => {
                     let terms = terms(agreed);
@@ -304,6 +310,7 @@ impl ShardSync {
                         *used,
                         now,
                     );
+
                     if self.replies.len() < REPLIES_MAX {
                         self.replies.extend(replies);
                     }
@@ -345,6 +352,7 @@ impl ShardSync {
         if self.number > u32::MAX / 2 {
             (self.incarnation, self.number) = (self.incarnation + 1, 0);
         }
+
         self.last_run = now;
         let mut messages = OutgoingMessages::new();
         let own_name = Arc::clone(self.owners.own_name());
@@ -355,6 +363,7 @@ impl ShardSync {
             .drain(self.shard)
             .into_iter()
             .partition(|request| request.quota);
+
         for (to, LimitKey { key, check, limit }, stamp) in std::mem::take(&mut self.resets) {
             let item = LimitItem {
                 header: ItemHeader {
@@ -370,11 +379,13 @@ impl ShardSync {
                 self.add_route(&mut messages, &to.name);
             }
         }
+
         let mut items = std::mem::take(&mut self.replies);
         items.extend(
             self.quota_sync
                 .collect_items(limiter, &mut self.owners, quotas, now),
         );
+
         for OutgoingItem {
             to,
             key: limit_key,
@@ -387,20 +398,24 @@ impl ShardSync {
                 self.add_route(&mut messages, &to.name);
             }
         }
+
         let reports = self
             .reporter
             .collect_reports(limiter, rates, alone_share, now);
         self.is_crowded = reports.len() > REPORTS_MANY;
+
         for report in reports {
             let mut owner = self.owners.owner_in_region(report.key.key);
             if owner != own_name && self.reporter.is_orphaned(report.key, now) && !has_link(&owner)
             {
                 owner = self.owners.successor_in_region(report.key.key);
             }
+
             let item = self.new_item(
                 report.key,
                 ItemBody::UsageReport(report.terms.to_message(), report.report),
             );
+
             if owner == own_name {
                 let stamp = ItemStamp {
                     sender: number,
@@ -424,9 +439,11 @@ impl ShardSync {
                 self.add_item(&mut messages, &owner, item);
             }
         }
+
         if self.ledger.next_step_at().is_none_or(|due| due > now) {
             return messages;
         }
+
         let context = self.owners.account_context(now);
         for (limit_key, outcome) in self.ledger.step(&context, now) {
             let AccountOutput {
@@ -435,10 +452,12 @@ impl ShardSync {
                 level_hint,
                 ..
             } = outcome;
+
             for (node, grant) in grants {
                 let Some(node) = self.owners.node_name(node).cloned() else {
                     continue;
                 };
+
                 let item = self.new_item(limit_key, ItemBody::LeaseGrant(grant));
                 if node == own_name {
                     let stamp = ItemStamp {
@@ -452,9 +471,11 @@ impl ShardSync {
                     self.add_item(&mut messages, &node, item);
                 }
             }
+
             if let Some(level) = level_hint {
                 self.send_level_hint(limiter, &mut messages, limit_key, level, now);
             }
+
             if let Some(region_report) = region_report {
                 let terms = limiter
                     .configured_terms(limit_key.limit)
@@ -464,12 +485,14 @@ impl ShardSync {
                     limit_key,
                     ItemBody::RegionReport(terms.to_message(), region_report),
                 );
+
                 for owner in self.owners.owners_in_other_regions(limit_key.key) {
                     self.add_item(&mut messages, &owner, item);
                     self.add_route(&mut messages, &owner);
                 }
             }
         }
+
         messages
     }
 
@@ -480,12 +503,14 @@ impl ShardSync {
             .accounts()
             .filter(|account| account.is_partitioned())
             .count();
+
         // A float beyond the range becomes the largest integer.
         let owed = self
             .ledger
             .accounts()
             .map(|account| -account.level().min(0.0))
             .sum::<f64>() as u64;
+
         SharedKeyCounts {
             with_owner: self.reporter.watched_keys() - unanswered,
             without_owner: unanswered,
@@ -519,6 +544,7 @@ impl ShardSync {
                 .cloned()
                 .unwrap_or_else(|| "".into())
         };
+
         let names = shown.regions.keys().copied().map(name).collect();
         Some((shown, names))
     }
@@ -537,11 +563,13 @@ impl ShardSync {
             // Releases up to 0.1.0 reset a rate without a stamp and expect no confirmation.
             return self.reset(limiter, limit_key, WindowStart(stamp), now);
         }
+
         let rate = limiter.current_policy(limit_key.limit);
         let kept_for = rate
             .as_ref()
             .map_or(Duration::ZERO, |policy| policy.refill().saturating_mul(2))
             + RESET_KEPT_FOR;
+
         if limiter
             .recent_resets
             .record(limit_key, stamp, kept_for, now)
@@ -559,6 +587,7 @@ impl ShardSync {
                     }));
             }
         }
+
         limiter.recent_resets.confirm(&limit_key, stamp, &from.name);
         if wants_reply && from.name != *self.owners.own_name() {
             let latest = limiter
@@ -590,12 +619,14 @@ impl ShardSync {
         if owner != own_name {
             return vec![self.owners.limit_node(&owner, false)];
         }
+
         let owners_elsewhere = self.owners.owners_in_other_regions(key);
         let neighbours = self
             .owners
             .nodes_in_region()
             .filter(|name| **name != own_name)
             .map(|name| self.owners.limit_node(name, false));
+
         neighbours
             .chain(
                 owners_elsewhere
@@ -623,6 +654,7 @@ impl ShardSync {
             {
                 continue;
             }
+
             if node == *self.owners.own_name() {
                 limiter.apply_level_hint(limit_key, f64::from(level), now);
             } else {

@@ -50,6 +50,7 @@ impl Limiter {
             if nodes == 0 || !cell.is_watched() && self.report_queues.is_full(check.key) {
                 return;
             }
+
             // All nodes together may admit half of a limit without reports, so that keys far below
             // their limit cost nothing. Once the other half is used, the owner has every node
             // report.
@@ -66,16 +67,19 @@ impl Limiter {
                 return;
             }
         }
+
         let has_lease = cell.packed_lease().is_binding(now);
         let is_urgent = match outcome {
             Ok(state) => !has_lease && (state.debt(now) > rule.tolerance / 4 || is_low),
             Err(_) => !has_lease,
         };
+
         let flags = if is_urgent {
             WATCHED | REPORT_DUE
         } else {
             WATCHED
         };
+
         if cell.set_flags(flags) && !self.report_queues.push(check.report_request(), is_urgent) {
             // The queue is full: clear the flags, so that the next request tries again.
             cell.clear_flags(flags);
@@ -91,6 +95,7 @@ impl Limiter {
         else {
             return 0;
         };
+
         let nodes = u64::from(self.counting_nodes.load(Relaxed));
         let has_share =
             nodes > 0 && !is_low_rate(rule, nodes) && UNREPORTED_RATE_DIVISOR * nodes <= rule.burst;
@@ -122,6 +127,7 @@ impl Limiter {
         let Some(policy) = self.current_policy(limit_key.limit) else {
             return;
         };
+
         let rule = policy.rule();
         let state = policy.state();
         let now = self.clock.ticks(now);
@@ -158,8 +164,10 @@ impl Limiter {
         } else {
             time_to_full
         };
+
         let apply = |cell: &BucketCell| {
             cell.raise_full_at(self.clock.ticks(asked + time_to_full));
+
             // A limit that another node decides is counted on that node.
             if check.policy.is_store_backed() {
                 if granted {
@@ -169,9 +177,11 @@ impl Limiter {
                 }
             }
         };
+
         if let Some(cell) = self.table.find(check.key) {
             return apply(cell);
         }
+
         self.table.with_assigned_cell(
             check.key,
             check.policy.state(),
@@ -201,6 +211,7 @@ impl Limiter {
         };
         let time_to_full = time_to_full.min(policy.refill());
         let until = self.clock.ticks(now + time_to_full);
+
         // The other node's value may be off by the time a reply takes, at most `strict.wait`.
         // Without this tolerance each request would raise the debt.
         let wait = policy.strict().map_or(Duration::ZERO, |strict| strict.wait);
@@ -219,6 +230,7 @@ impl Limiter {
                 },
             );
         }
+
         let Receipt { outcome, cell, .. } = self.take(&check, now);
         Some(match outcome {
             Ok(state) => {

@@ -94,6 +94,7 @@ impl SlotSync {
             u32::try_from(remembered + 1).unwrap_or(u32::MAX),
         );
         limiter.slots.set_expected_nodes(nodes);
+
         Self {
             own_id,
             view_version: None,
@@ -156,6 +157,7 @@ impl SlotSync {
             self.changing_accounts = self.accounts.keys().copied().collect();
             self.claims_room = CLAIMS_MAX
                 .saturating_sub(self.accounts.values().map(SlotAccount::claim_count).sum());
+
             for member in view
                 .alive()
                 .filter(|member| has_limits && member.name != view.me)
@@ -169,8 +171,10 @@ impl SlotSync {
                 );
             }
         }
+
         let (nodes, until) = self.expected;
         let is_restarting = nodes > 1 && now < until;
+
         // While a member is missing, grants are ignored until then, and the next one comes only
         // when it is repeated.
         let granted_by = if self.members.len() < nodes as usize {
@@ -178,6 +182,7 @@ impl SlotSync {
         } else {
             until
         };
+
         limiter
             .slots
             .set_expected_nodes(if now < granted_by { nodes } else { 1 });
@@ -186,14 +191,18 @@ impl SlotSync {
         if alive > std::mem::replace(&mut self.gathering.0, alive) {
             self.gathering.1 = now + GATHERED_WITHIN;
         }
+
         // A node that is alone may be about to join.
         let is_gathering = now < self.gathering.1 && self.members.len() < alive.max(2);
+
         // Until then this node would hand out places that others hold.
         if !is_restarting {
             self.decide_accounts(limiter, is_gathering, now);
         }
+
         self.route(next_hops);
         self.queues.retain(|_, queue| !queue.is_empty());
+
         self.queues
             .iter_mut()
             .map(|(peer, queue)| {
@@ -233,6 +242,7 @@ impl SlotSync {
                 .map(|member| (member_id(&member.name), Arc::clone(&member.name)))
                 .collect();
         }
+
         self.heard_at
             .retain(|id, at| self.names.contains_key(id) && now < *at + SILENCE_MAX);
         if self
@@ -242,13 +252,16 @@ impl SlotSync {
         {
             return false;
         }
+
         if self.awaits_members(now) {
             self.expected.1 = now + SHARES_KNOWN_WITHIN;
         }
+
         self.members = self.heard_at.keys().copied().chain([self.own_id]).collect();
         for (key, reported) in &mut self.keys {
             reported.set_owner(owner(&self.members, *key));
         }
+
         true
     }
 
@@ -269,23 +282,28 @@ impl SlotSync {
                     counter.take_refused();
                     continue;
                 }
+
                 self.keys.insert(
                     key,
                     ReportedKey::new(counter, owner(&self.members, key), now),
                 );
             }
+
             self.changing_keys.insert(key);
         }
+
         for key in std::mem::take(&mut self.changing_keys) {
             let Some(reported) = self.keys.get_mut(&key) else {
                 continue;
             };
             let (report, owner) = (reported.report(now), reported.owner());
+
             if reported.is_changing() {
                 self.changing_keys.insert(key);
             } else if reported.is_idle() {
                 self.keys.remove(&key);
             }
+
             if let Some(report) = report {
                 self.send(limiter, owner, key, SlotBody::Report(report), now);
             }
@@ -297,22 +315,26 @@ impl SlotSync {
             let Some(account) = self.accounts.get_mut(&key) else {
                 continue;
             };
+
             // A node that has not heard of all members yet may report here. A second account would
             // hand out the places again.
             if account.is_exact() && owner(&self.members, key) != self.own_id {
                 self.accounts.remove(&key);
                 continue;
             }
+
             if is_gathering && account.is_exact() {
                 self.changing_accounts.insert(key);
                 continue;
             }
+
             let grants = account.decide(&self.members, &mut self.claims_room, now);
             if account.is_idle() {
                 self.accounts.remove(&key);
             } else if account.is_changing() {
                 self.changing_accounts.insert(key);
             }
+
             for (node, grant) in grants {
                 self.send(limiter, node, key, SlotBody::Grant(grant), now);
             }
@@ -327,6 +349,7 @@ impl SlotSync {
             key: key.parts(),
             body,
         };
+
         if to == self.own_id {
             self.apply(limiter, item, now)
         } else {
@@ -339,6 +362,7 @@ impl SlotSync {
             hash: item.key.0,
             check: item.key.1,
         };
+
         match item.body {
             // A report is taken even if this node sees another owner: views differ for a moment.
             SlotBody::Report(report)
@@ -373,6 +397,7 @@ impl SlotSync {
             let Some(name) = self.names.get(&item.to) else {
                 continue;
             };
+
             let hops: &Vec<Arc<str>> = routes.entry(item.to).or_insert_with(|| {
                 // A peer that does not count along may be of a release that forwards nothing.
                 let mut hops = next_hops(name);
@@ -382,12 +407,14 @@ impl SlotSync {
             let Some(hop) = hops.iter().find(|hop| passed_by.as_ref() != Some(*hop)) else {
                 continue;
             };
+
             let queue = self.queues.entry(Arc::clone(hop)).or_default();
             if item.body == SlotBody::Presence {
                 queue.push_front(item);
             } else {
                 queue.push_back(item);
             }
+
             queue.truncate(QUEUED_MAX);
         }
     }
@@ -402,6 +429,7 @@ fn owner(members: &BTreeSet<u64>, key: KeyHash) -> u64 {
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ mixed >> 31
     };
+
     members
         .iter()
         .copied()

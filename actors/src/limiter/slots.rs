@@ -107,15 +107,18 @@ impl Limiter {
         if counter.limit.load(Relaxed) != limit {
             counter.limit.store(limit, Relaxed);
         }
+
         let allowed = self.slots.allowed(policy, counter.share.load(SeqCst));
         let take = |requests: u64| {
             ((requests as u32) < allowed).then(|| requests.wrapping_add(ONE_ADMITTED_AND_HELD))
         };
+
         let is_taken = counter.requests.fetch_update(SeqCst, SeqCst, take).is_ok();
         if !is_taken {
             counter.refused.fetch_add(1, Relaxed);
         }
         counter.queue();
+
         is_taken.then(|| Slot(counter))
     }
 
@@ -148,6 +151,7 @@ impl Limiter {
                     .or_default() += u64::from(counter.sample().held);
             }
         }
+
         move |policy| {
             by_limit
                 .get(&policy.state().number())
@@ -178,6 +182,7 @@ impl SlotTable {
         if let Some(counter) = shard.read().by_key.get(&key) {
             return Arc::clone(counter);
         }
+
         let mut counters = shard
             .counters
             .write()
@@ -188,6 +193,7 @@ impl SlotTable {
                 .retain(|_, counter| Arc::strong_count(counter) > 1);
             counters.purge_len = (2 * counters.by_key.len()).max(PURGE_LEN_MIN);
         }
+
         let new = || SlotCounter {
             key,
             requests: AtomicU64::new(0),
@@ -197,6 +203,7 @@ impl SlotTable {
             is_queued: AtomicBool::new(false),
             changed: is_shared.then(|| Arc::downgrade(&shard.changed)),
         };
+
         Arc::clone(
             counters
                 .by_key

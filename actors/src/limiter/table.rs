@@ -170,11 +170,13 @@ impl CellTable {
         if let Some(cell) = self.find(key) {
             return then(AssignedCell::Own(cell));
         }
+
         let Some(id) = shard.claim(&mut state, self.shard_max, self.idle, now) else {
             let cell = limit.overflow_cell(key);
             cell.raise_full_at(state.floor);
             return then(AssignedCell::Overflow(cell));
         };
+
         // While the table was full, the key may have taken tokens from its overflow cell. The new
         // cell starts with the debt of that cell, including that of other keys: too much is better
         // than a second burst.
@@ -187,6 +189,7 @@ impl CellTable {
         shard
             .index
             .insert(key.hash, id, state.keys, || shard.hashes(state.used));
+
         then(AssignedCell::Own(cell))
     }
 
@@ -201,6 +204,7 @@ impl CellTable {
             wrapped: false,
         };
         let left = state.used - state.hand.min(state.used);
+
         for _ in 0..left.min(REACH_SWEEP) {
             swept.scanned += 1;
             if let Some(id) = shard.advance(&mut state, self.idle, now) {
@@ -209,10 +213,12 @@ impl CellTable {
                 swept.freed += 1;
             }
         }
+
         swept.wrapped = left <= REACH_SWEEP;
         if swept.wrapped {
             state.hand = 0;
         }
+
         swept
     }
 
@@ -236,6 +242,7 @@ impl CellTable {
             memory.cells += shard.cells;
             memory.bytes += shard.bytes;
         }
+
         memory
     }
 
@@ -283,15 +290,18 @@ impl TableShard {
             state.free = self.slab.cell(id).next_free();
             return Some(id);
         }
+
         if let Some(id) = (0..REACH).find_map(|_| self.advance(state, idle, now)) {
             return Some(id);
         }
+
         if state.used < cells_max {
             let id = state.used;
             self.slab.grow_to(id);
             state.used += 1;
             return Some(id);
         }
+
         (0..REACH_FULL).find_map(|_| self.advance(state, 0, now))
     }
 
@@ -301,15 +311,18 @@ impl TableShard {
         if state.used == 0 {
             return None;
         }
+
         let id = if state.hand < state.used {
             state.hand
         } else {
             0
         };
+
         state.hand = id + 1;
         let cell = self.slab.cell(id);
         let hash: u64 = cell.hash();
         let bucket: BucketState = cell.bucket();
+
         // While the shard can grow, keys that are counted together with other nodes keep their
         // cells, because those hold the leases.
         if hash == 0
@@ -319,9 +332,11 @@ impl TableShard {
         {
             return None;
         }
+
         self.index.remove(hash, id, |id| self.slab.cell(id).hash());
         state.floor = state.floor.max(bucket.full_at());
         state.keys -= 1;
+
         Some(id)
     }
 }

@@ -27,6 +27,7 @@ impl Fixture {
             reason = "an Instant has no other beginning"
         )]
         let epoch = Instant::now();
+
         Self {
             limiter: Limiter::new(LimiterOptions {
                 capacity,
@@ -67,6 +68,7 @@ fn limit(name: &str, rate: &str, burst: u64, mode: LimitMode) -> Limit {
         count: count.parse().expect("a count"),
         per,
     };
+
     Limit {
         mode,
         ..Limit::new(name.into(), rate, burst)
@@ -102,11 +104,13 @@ fn check(takes: &str, expected: &str) {
                 .verdicts()
                 .next()
                 .expect("one take has one verdict");
+
             assert_eq!(
                 decision.is_granted(),
                 expected.is_granted(),
                 "peek and admit agree on {written}"
             );
+
             match (decision.is_granted(), verdict.retry_after()) {
                 (true, _) => format!("{}/{}", verdict.remaining(), verdict.reset().as_millis()),
                 (false, Some(wait)) => format!("!{}", wait.as_millis()),
@@ -139,6 +143,7 @@ fn the_tightest_limit_is_reported_to_the_caller() {
         take(&wide, "a", 1),
         take(&narrow, "a", 1),
     ];
+
     let tightest = |decision: &Decision| {
         (
             decision.is_granted(),
@@ -146,6 +151,7 @@ fn the_tightest_limit_is_reported_to_the_caller() {
             decision.retry_after(),
         )
     };
+
     assert_eq!(
         tightest(&fixture.limiter.admit(&takes, fixture.epoch)),
         (true, Some(2), Some(Duration::ZERO))
@@ -176,6 +182,7 @@ fn each_decision_is_counted_for_the_limit_that_made_it() {
     let shadow = fixture
         .limiter
         .policy(&limit("shadow", "1/h", 1, LimitMode::Shadow));
+
     for _ in 0..5 {
         fixture.limiter.admit(
             &[
@@ -186,6 +193,7 @@ fn each_decision_is_counted_for_the_limit_that_made_it() {
             fixture.epoch,
         );
     }
+
     assert_eq!(
         wide.counts(),
         LimitCounts {
@@ -209,6 +217,7 @@ fn each_decision_is_counted_for_the_limit_that_made_it() {
             ..LimitCounts::default()
         }
     );
+
     // Requests that the narrow limit refuses do not count as offered to the wide one.
     let usage = |policy| {
         fixture
@@ -216,6 +225,7 @@ fn each_decision_is_counted_for_the_limit_that_made_it() {
             .usage(policy, key(policy, "a"))
             .map(|usage| (usage.admitted, usage.offered))
     };
+
     assert_eq!(
         [usage(&wide), usage(&narrow), usage(&shadow)],
         [Some((2, 2)), Some((2, 5)), Some((1, 5))]
@@ -240,6 +250,7 @@ fn a_reload_keeps_buckets_and_counters_by_name() {
             verdict.reset().as_millis(),
         )
     };
+
     let first = fixture.policy("per-client", "10/s", 10);
     fixture
         .limiter
@@ -263,9 +274,11 @@ fn a_changed_rate_or_burst_leaves_each_bucket_as_full_as_it_was() {
         fixture
             .limiter
             .admit(&[take(&first, "a", taken)], fixture.epoch);
+
         let left = |(rate, burst): &(&str, u64)| {
             let policy = fixture.policy("per-client", rate, *burst);
             fixture.rescale_buckets();
+
             let decision = fixture
                 .limiter
                 .peek(&[take(&policy, "a", 1)], fixture.epoch);
@@ -275,17 +288,20 @@ fn a_changed_rate_or_burst_leaves_each_bucket_as_full_as_it_was() {
                 .expect("one take has one verdict");
             (verdict.remaining(), verdict.reset().as_millis())
         };
+
         assert_eq!(
             limits.iter().map(left).collect::<Vec<_>>(),
             expected,
             "{taken} taken, then {limits:?}"
         );
     };
+
     check(
         5,
         &[("100/s", 100), ("1/s", 4), ("10/s", 10)],
         &[(50, 500), (2, 2_000), (5, 500)],
     );
+
     // A key that was refused for long under a small limit is not under a large one.
     check(
         10,
@@ -303,10 +319,12 @@ fn a_limit_that_was_removed_and_comes_back_is_converted_too() {
         .limiter
         .admit(&[take(&small, "a", 10)], fixture.epoch);
     drop(small);
+
     // Enough others to have removed limits dropped.
     for name in 0..100 {
         fixture.policy(&format!("other-{name}"), "1/s", 1);
     }
+
     let large = fixture.policy("back", "10/s", 10);
     fixture.rescale_buckets();
     let decision = fixture.limiter.peek(&[take(&large, "a", 1)], fixture.epoch);
@@ -336,12 +354,14 @@ fn a_changed_limit_does_not_change_the_buckets_of_others() {
             })
             .count()
     };
+
     ask(&first, 10);
     ask(&other, 10);
     assert!(
         first.counts().overflowed > 0 && other.counts().overflowed > 0,
         "some share a bucket"
     );
+
     let slow = fixture.policy("first", "1/h", 10);
     fixture.rescale_buckets();
     let later = fixture.at(100);
@@ -356,6 +376,7 @@ fn a_changed_limit_does_not_change_the_buckets_of_others() {
             })
             .count()
     };
+
     assert_eq!([granted(&slow), granted(&other)], [0, names.len()]);
 }
 
@@ -366,6 +387,7 @@ fn removed_limits_are_forgotten() {
     for name in 0..input_size(3_000, 10_000) {
         fixture.policy(&format!("inline-{name}"), "1/s", 1);
     }
+
     let registry = fixture.limiter.registry.lock().expect("no panic");
     assert!(
         registry.states.len() < 40 && registry.limits.len() < 2_100,
@@ -373,6 +395,7 @@ fn removed_limits_are_forgotten() {
         registry.states.len(),
         registry.limits.len()
     );
+
     drop(registry);
     fixture.limiter.admit(&[take(&kept, "a", 1)], fixture.epoch);
     assert_eq!(fixture.policy("kept", "1/s", 1).counts().granted, 1);
@@ -386,6 +409,7 @@ fn a_request_may_have_more_limits_than_fit_inline() {
         .collect();
     let takes: Vec<_> = policies.iter().map(|policy| take(policy, "a", 1)).collect();
     assert!(fixture.limiter.admit(&takes, fixture.epoch).is_granted());
+
     let second = fixture.limiter.admit(&takes, fixture.epoch);
     assert_eq!(
         second
@@ -395,6 +419,7 @@ fn a_request_may_have_more_limits_than_fit_inline() {
         6
     );
     assert!(!second.is_granted());
+
     let left: Vec<_> = fixture
         .limiter
         .peek(&takes, fixture.epoch)
@@ -427,11 +452,13 @@ proptest! {
                 } else {
                     LimitMode::Enforce
                 };
+
                 fixture
                     .limiter
                     .policy(&limit(&format!("limit-{index}"), "10/s", *burst, mode))
             })
             .collect();
+
         let mut buckets: BTreeMap<(usize, u8), BucketState> = BTreeMap::new();
         let mut at = 0;
         for (step, checks) in requests {
@@ -442,6 +469,7 @@ proptest! {
                     .get(&(limit, client))
                     .map_or(0, |bucket| bucket.debt(now))
             };
+
             let mut after = buckets.clone();
             let seen = checks.iter().all(|&(limit, client, cost)| {
                 policies[limit].is_shadow()
@@ -449,6 +477,7 @@ proptest! {
                         .rule()
                         .grants(debt(&buckets, limit, client), cost)
             });
+
             let expected = seen
                 && checks.iter().all(|&(limit, client, cost)| {
                     let rule = policies[limit].rule();
@@ -456,6 +485,7 @@ proptest! {
                         .get(&(limit, client))
                         .copied()
                         .unwrap_or(BucketState::new(0, 0));
+
                     let granted = rule.grants(debt(&buckets, limit, client), cost)
                         && match rule.take(bucket, now, cost) {
                             Ok(next) => {
@@ -466,6 +496,7 @@ proptest! {
                         };
                     granted || policies[limit].is_shadow()
                 });
+
             let takes: Vec<_> = checks
                 .iter()
                 .map(|&(limit, client, cost)| LimitCheck {
@@ -476,9 +507,11 @@ proptest! {
                 .collect();
             let decision = fixture.limiter.admit(&takes, fixture.at(at));
             prop_assert_eq!(decision.is_granted(), expected);
+
             if expected {
                 buckets = after;
             }
+
             for (limit, policy) in policies.iter().enumerate() {
                 for client in 0..2 {
                     let take = LimitCheck {
@@ -513,9 +546,11 @@ fn an_assigned_cell_starts_from_zero() {
     };
     const OLD: KeyHash = KeyHash { hash: 11, check: 1 };
     const NEW: KeyHash = KeyHash { hash: 22, check: 2 };
+
     let cell = BucketCell::default();
     cell.assign(OLD, 5, 0);
     assert!(matches!(cell.take(OLD, RULE, 100, 2), Some(Ok(_))));
+
     cell.count_admitted(2);
     cell.count_refused(1);
     assert_eq!((cell.admitted(), cell.offered()), (2, 3));
@@ -526,6 +561,7 @@ fn an_assigned_cell_starts_from_zero() {
     assert_eq!(cell.hash(), OLD.hash);
     assert!(cell.vacate(cell.bucket()));
     assert_eq!(cell.take(OLD, RULE, 100, 1), None);
+
     cell.assign(NEW, 6, 120);
     assert_eq!((cell.admitted(), cell.offered()), (0, 0));
     assert_eq!(cell.debt(NEW, 100), Some(20));

@@ -151,9 +151,11 @@ impl UsageReporter {
         for ReportRequest { key, limit, .. } in requests {
             self.watch(limiter, key, limit, now);
         }
+
         limiter
             .report_queues
             .set_full(self.shard, self.keys.len() >= WATCHED_MAX);
+
         let mut reports = Vec::new();
         while let Some((due, key)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, key));
@@ -167,6 +169,7 @@ impl UsageReporter {
                 limiter.report_queues.set_full(self.shard, false);
             }
         }
+
         reports
     }
 
@@ -195,12 +198,14 @@ impl UsageReporter {
             }
             return;
         };
+
         if watch
             .last_grant
             .is_some_and(|(_, before, _)| stamp.is_stale(before))
         {
             return;
         }
+
         let Some(limit) = limiter.limit_by_number(watch.limit) else {
             return;
         };
@@ -209,9 +214,11 @@ impl UsageReporter {
         let Some(cell) = limiter.table.find(key) else {
             return;
         };
+
         watch.last_grant = Some((now, stamp, grant.level));
         cell.confirm(grant.confirmed);
         let ticks = limiter.clock.ticks(now);
+
         if grant.is_binding {
             cell.set_lease(PackedLease::new(grant.lease, ticks), begin, ticks);
             if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -(rule.burst as f64) {
@@ -231,6 +238,7 @@ impl UsageReporter {
                 0.0,
                 ticks,
             );
+
             let unseen = (cell.admitted() as u32).wrapping_sub(grant.confirmed);
             let unseen = if unseen < u32::MAX / 2 { unseen } else { 0 };
             let left = f64::from(grant.level) - f64::from(unseen);
@@ -258,6 +266,7 @@ impl UsageReporter {
             } else {
                 URGENT_INTERVAL
             };
+
             let soonest = watch
                 .last_report
                 .map_or(now, |(reported_at, _)| reported_at + interval)
@@ -267,8 +276,10 @@ impl UsageReporter {
                 watch.due = soonest;
                 self.due.insert((soonest, key));
             }
+
             return;
         }
+
         if self.keys.len() >= WATCHED_MAX {
             if let Some(cell) = limiter.table.find(key) {
                 cell.set_lease(PackedLease::NONE, 0.0, limiter.clock.ticks(now));
@@ -276,6 +287,7 @@ impl UsageReporter {
             }
             return;
         }
+
         if let (Some(cell), Some(RegisteredLimit { rule, .. })) =
             (limiter.table.find(key), limiter.limit_by_number(limit))
         {
@@ -286,6 +298,7 @@ impl UsageReporter {
             let unknown = admitted.wrapping_sub(cell.confirmed());
             cell.confirm(admitted.wrapping_sub(unknown.min(owed)));
         }
+
         let offered = limiter.table.find(key).map(BucketCell::offered);
         let watch = WatchedKey {
             limit,
@@ -322,12 +335,14 @@ impl UsageReporter {
             cell.clear_flags(WATCHED | REPORT_DUE);
             return None;
         };
+
         let rule = limit.rule;
         let id = limit.id;
         let is_small =
             is_low_rate(rule, (1.0 / alone).round() as u64) && !limit.terms().carries_debt;
         let single_until = watch.watched_since
             + Duration::from_secs_f64(1.0 / alone / LEASE_DEMAND_MIN).min(SINGLE_WITHIN_MAX);
+
         let single = watch.single;
         let is_single =
             || is_small && single == Some(cell.offered()) && !cell.packed_lease().is_binding(ticks);
@@ -342,18 +357,22 @@ impl UsageReporter {
             } else {
                 WATCHED | REPORT_DUE
             });
+
             // A request may have come before the flags were cleared, and found them set.
             if is_single() {
                 return (now < single_until)
                     .then(|| next_round(single_until, limiter.clock.epoch(), true));
             }
+
             cell.set_flags(WATCHED | REPORT_DUE);
         }
+
         if watch.last_report.is_none() {
             watch.watched_since = now;
         } else if now >= single_until && is_single() && has_used_nothing() {
             watch.demand = DemandEstimate::new();
         }
+
         let offered = cell.offered();
         watch.demand.add(
             offered.saturating_sub(watch.offered),
@@ -375,6 +394,7 @@ impl UsageReporter {
         } else {
             0.0
         };
+
         let demand = watch.demand.value();
         let report = UsageReport {
             admitted: cell.admitted() as u32,
@@ -384,16 +404,19 @@ impl UsageReporter {
             confirmed: cell.confirmed(),
             refused: was_requested && held == 0.0,
         };
+
         // The owner last reported a level above half of the burst.
         let is_calm = held == 0.0
             && watch
                 .last_grant
                 .is_some_and(|(.., level)| 2.0 * f64::from(level) > rule.burst as f64);
+
         // All nodes together should admit at most a quarter of the burst between two reports.
         let quarter =
             Duration::try_from_secs_f64(rule.burst as f64 * alone / f64::from(demand) / 4.0)
                 .unwrap_or(CALM_INTERVAL);
         let rest = quarter.clamp(STEADY_INTERVAL, CALM_INTERVAL);
+
         // The demand is so low that it fits into the unreported share, and the owner knows all
         // earlier usage.
         let answered = watch.last_grant.is_some_and(|(granted_at, ..)| {
@@ -405,6 +428,7 @@ impl UsageReporter {
             && answered
             && !was_requested
             && f64::from(demand) < rule.terms().rate * alone / UNREPORTED_RATE_DIVISOR as f64 / 2.0;
+
         let due = match watch.last_report {
             _ if is_low => false,
             None => true,
@@ -421,6 +445,7 @@ impl UsageReporter {
                     || since >= UNCHANGED_INTERVAL && demand > 0.0
             }
         };
+
         if due {
             watch.last_report = Some((now, report));
             reports.push(KeyReport {
@@ -429,6 +454,7 @@ impl UsageReporter {
                 report,
             });
         }
+
         if is_low
             || demand == 0.0
                 && watch.last_report.is_some_and(|(_, last_report)| {
@@ -438,6 +464,7 @@ impl UsageReporter {
             // The lease would never be removed later. Tokens that other nodes may still admit are
             // part of the level.
             cell.set_lease(PackedLease::NONE, 0.0, ticks);
+
             if held > 0.0
                 && let Some((at, _, level)) = watch.last_grant
             {
@@ -446,9 +473,11 @@ impl UsageReporter {
                     rule.debt_for(f64::from(level) + gained, limit.terms().carries_debt),
                 ));
             }
+
             cell.clear_flags(WATCHED | REPORT_DUE);
             return None;
         }
+
         let reported_at = watch.last_report.map_or(now, |(at, _)| at);
         let next = match watch.demand.is_settled() {
             _ if is_calm => rest,
@@ -456,6 +485,7 @@ impl UsageReporter {
             true => STEADY_INTERVAL,
             false => CHANGING_INTERVAL,
         };
+
         Some(next_round(
             (reported_at + next).max(now + URGENT_INTERVAL),
             limiter.clock.epoch(),
@@ -499,12 +529,14 @@ impl WatchedKey {
         if limit.limit.partitioned == PartitionPolicy::Local {
             return cell.set_lease(PackedLease::NONE, 0.0, now);
         }
+
         let lease = cell.packed_lease();
         let rate = if lease == PackedLease::NONE {
             (limit.rule.terms().rate * alone) as f32
         } else {
             lease.lease().rate
         };
+
         if lease == PackedLease::NONE || lease.lease().portion > 0.0 || !lease.is_binding(now) {
             cell.set_lease(
                 PackedLease::new(Lease { rate, portion: 0.0 }, now),
@@ -550,15 +582,18 @@ impl DemandEstimate {
         let rate = asked as f32 / passed;
         let approach = |mean: f32, time: f32| mean + (rate - mean) * (1.0 - (-passed / time).exp());
         self.fast = approach(self.fast, FAST);
+
         let time = if self.slow > 0.0 {
             (3.0 / self.slow).clamp(SLOW_MIN, SLOW_MAX)
         } else {
             SLOW_MAX
         };
+
         self.slow = approach(self.slow, time);
         if self.is_moving() {
             self.slow = self.fast;
         }
+
         self.quiet = if asked > 0 { 0.0 } else { self.quiet + passed };
         if self.quiet > (5.0 / self.slow.max(f32::MIN_POSITIVE)).clamp(1.0, 5.0) {
             (self.fast, self.slow) = (0.0, 0.0);

@@ -61,6 +61,7 @@ impl Baseline {
             })
             .collect();
         let known = || known.iter().copied();
+
         // The harmonic mean, which a few slow routes do not move.
         let typical = known().map(|(count, ..)| count).sum::<f64>()
             / known().map(|(count, _, base)| count / base).sum::<f64>();
@@ -69,6 +70,7 @@ impl Baseline {
         let (samples, sum, bases) = counted.fold((0.0, 0.0, 0.0), |all, (count, sum, base)| {
             (all.0 + count, all.1 + sum, all.2 + count * base)
         });
+
         (samples > 0.0).then(|| {
             let base = bases / samples;
             let threshold = (2.0 * base)
@@ -102,8 +104,10 @@ impl Baseline {
             };
             self.routes.entry(*route).or_insert(first).used = self.round;
         }
+
         let has_added = self.routes.len() > before;
         self.forget_unused();
+
         has_added
     }
 
@@ -114,14 +118,17 @@ impl Baseline {
             let Some(base) = self.routes.get_mut(route) else {
                 continue;
             };
+
             let latency = (sum / count).max(1e-6);
             base.samples = (base.samples + count).min(SAMPLES_MAX);
+
             // The first samples are averaged, and later ones count by their time.
             let by_count = if base.samples < SAMPLES_MAX {
                 count / base.samples
             } else {
                 0.0
             };
+
             let by_time = window.seconds / if latency < base.seconds { FALL } else { RISE };
             approach(&mut base.seconds, latency, by_count.max(by_time));
         }
@@ -152,6 +159,7 @@ impl Baseline {
                 },
             );
         }
+
         self.forget_unused();
     }
 

@@ -136,12 +136,14 @@ impl Controller {
             reports, seconds, ..
         } = *tick;
         self.set_nodes(tick.nodes);
+
         let rate = |count: fn(&LoadReport) -> u32| {
             reports
                 .iter()
                 .map(|report| f64::from(count(report)) * per_second(report))
                 .sum::<f64>()
         };
+
         approach(&mut self.passed, rate(|report| report.passed), seconds);
         let started = rate(|report| report.started);
         approach(&mut self.started, started, seconds);
@@ -150,15 +152,18 @@ impl Controller {
             .iter()
             .map(|report| f64::from(report.in_flight))
             .sum();
+
         self.wary_for -= seconds;
         self.window.seconds += seconds;
         for report in reports {
             self.window.add(report, seconds);
         }
+
         if self.window.is_complete() {
             let window = std::mem::take(&mut self.window);
             self.judge(&window, in_flight, tick.policy);
         }
+
         let mut routes: Vec<u64> = reports
             .iter()
             .flat_map(|report| &report.routes)
@@ -166,6 +171,7 @@ impl Controller {
             .collect();
         routes.sort_unstable();
         routes.dedup();
+
         LoadDecision {
             service,
             nodes: self.nodes,
@@ -228,6 +234,7 @@ impl Controller {
         {
             limiting.rest(window.seconds);
         }
+
         let written = policy
             .and_then(|policy| policy.latency)
             .map(|latency| latency.as_secs_f64());
@@ -238,6 +245,7 @@ impl Controller {
             // The first window may be one of overload. Then the configuration knows better.
             None => written.map_or(1.0, |written| 2.0 * mean_latency(window) / written),
         };
+
         let has_new_routes = self.baseline.add_new_routes(window, slowdown.max(1.0));
         let Some(seen) = (if has_new_routes {
             self.baseline.measure(window, written)
@@ -246,11 +254,13 @@ impl Controller {
         }) else {
             return;
         };
+
         self.seen = seen;
         let slowdown = match &mut self.limiting {
             Some(limiting) if is_enforced(policy) => {
                 let slowdown = limiting.update(&seen);
                 let is_settled = limiting.age > OVER_AFTER.max(2.0 * seen.latency);
+
                 // A queue that has not been answered yet does not stand.
                 let is_queue = seen.is_slow() && seen.in_flight - seen.explained() > self.standing;
                 if is_settled && !is_queue && (seen.started - seen.ended).abs() < 0.5 * seen.ended {
@@ -272,6 +282,7 @@ impl Controller {
             None if seen.is_slow() => self.judge_slow(window, seen, in_flight, written.is_some()),
             None => return self.learn(window, &seen),
         };
+
         if let Some(factor) = slowdown {
             self.baseline.scale(factor);
             self.slow.clear();
@@ -284,10 +295,12 @@ impl Controller {
         if !std::mem::take(&mut self.slow).is_empty() {
             self.baseline.learn(&self.slow_samples);
         }
+
         // The beginning of a spike is not slow yet.
         if seen.is_growing() && (self.calm_seconds < CALM_KNOWN || self.is_spike(seen)) {
             return;
         }
+
         self.baseline.learn(window);
         self.calm_seconds += seen.seconds;
         let over = USUAL_SECONDS.max(10.0 * seen.seconds);
@@ -296,6 +309,7 @@ impl Controller {
             seen.started / seen.seconds,
             seen.seconds / self.calm_seconds.min(over),
         );
+
         approach(
             &mut self.usual_given_up,
             seen.share_given_up(),
@@ -326,6 +340,7 @@ impl Controller {
         if self.slow.is_empty() {
             self.slow_samples = Window::default();
         }
+
         self.slow_samples.add_samples(window);
         self.slow.push(seen);
         let is_base_known =
@@ -335,6 +350,7 @@ impl Controller {
         let is_expected = has_latency
             || self.wary_for > 0.0
             || is_base_known && (has_backlog || self.is_spike(&lately));
+
         let is_busy = seen.samples / seen.seconds * seen.base >= BUSY_MIN;
         if self.has_queue(in_flight) && (is_expected && is_busy || is_falling_behind(&self.slow)) {
             self.slow.clear();
@@ -346,6 +362,7 @@ impl Controller {
             ));
             return None;
         }
+
         let (first, second) = halves(&self.slow);
         let is_lasting = first.seconds + second.seconds >= SLOWER_AFTER.max(10.0 * second.latency)
             || self.slow.len() >= SLOW_WINDOWS_MAX;
@@ -376,6 +393,7 @@ impl Controller {
                 .limiting
                 .as_ref()
                 .is_some_and(Limiting::has_unseen_queue);
+
         let limiting = self.limiting.as_mut()?;
         let allowed = if is_enforced(tick.policy) {
             // Critical requests do not wait for the queue to shrink, unless they are too many by
@@ -387,24 +405,28 @@ impl Controller {
                 0.5 * limiting.capacity()
             }
             .max(1.0);
+
             // Limits refuse some of those that pass here.
             let sent = if self.passed > 0.0 {
                 (self.started / self.passed).clamp(0.02, 1.0)
             } else {
                 1.0
             };
+
             limiting.allowed(in_flight - self.standing).max(least) / sent
         } else if has_queue {
             limiting.capacity().max(1.0)
         } else {
             f64::INFINITY
         };
+
         // The nodes refuse further ones when they are full.
         let served = if is_enforced(tick.policy) {
             allowed.min(limiting.capacity().max(self.started))
         } else {
             allowed
         };
+
         let refused = (1.0 - served / self.arrivals.total()).max(0.0);
         limiting.age += tick.seconds;
         limiting.calm_for = if has_queue || refused > 0.0 {
@@ -412,16 +434,19 @@ impl Controller {
         } else {
             limiting.calm_for + tick.seconds
         };
+
         if limiting.calm_for
             >= (OVER_SAMPLES / limiting.capacity()).clamp(OVER_AFTER, OVER_AFTER_MAX)
         {
             (self.limiting, self.wary_for) = (None, WARY_FOR);
             return None;
         }
+
         let turn = unix_seconds(tick.wall) / TURN.as_secs();
         let (class, passing) = self
             .arrivals
             .divide(allowed, (turn * TURN_COHORTS) as usize % COHORTS);
+
         Some(LoadLimit {
             capacity: limiting.capacity() as f32,
             in_flight: (limiting.in_flight() + self.standing) as f32,

@@ -102,11 +102,13 @@ impl Limiting {
                 } else {
                     0.0
                 });
+
         let until_try = if is_base_known {
             TRY_INTERVAL
         } else {
             TRY_SOON
         };
+
         Self {
             answered_max: if is_base_known {
                 capacity.max(usual_rate)
@@ -204,6 +206,7 @@ impl Limiting {
         let was_trying = self.is_trying();
         self.until_try -= seen.seconds;
         self.unheard_for -= seen.seconds;
+
         let factor = if was_trying {
             self.given_up = seen.share_given_up();
             self.try_half(seen)
@@ -212,6 +215,7 @@ impl Limiting {
             self.find_slower(seen)
         }?;
         self.target *= factor;
+
         Some(factor)
     }
 
@@ -220,6 +224,7 @@ impl Limiting {
         self.given_up = seen.share_given_up();
         let answered = seen.answered();
         self.target = target(seen);
+
         if self.has_unseen_queue() {
             // What it answers now is less than what it can. The queue may have come from too high a
             // capacity, though.
@@ -230,6 +235,7 @@ impl Limiting {
                 answered,
                 seen.ended / (seen.ended + CAPACITY_SAMPLES) + seen.seconds / 10.0,
             );
+
             // Nodes beyond a cut may fill the service. A side that gave way without end would leave
             // it all to them.
             if !seen.is_slow() {
@@ -238,6 +244,7 @@ impl Limiting {
         } else if answered > 0.8 * self.capacity {
             self.capacity = self.capacity.max(answered) * GROWTH;
         }
+
         approach(&mut self.answered_max, answered, seen.seconds / FORGET);
         self.answered_max = self.answered_max.max(self.capacity.min(answered));
     }
@@ -251,6 +258,7 @@ impl Limiting {
             (seen.ended - seen.started).abs()
                 <= by * seen.ended + 2.0 * seen.in_flight.min(seen.ended).sqrt()
         };
+
         // The queue of nodes that are not heard looks the same.
         if seen.latency < 0.9 * seen.target
             || !is_level(seen, 0.3)
@@ -260,18 +268,22 @@ impl Limiting {
             self.evidence = Measurement::default();
             return None;
         }
+
         // The last requests of a queue that is gone say nothing about now.
         if seen.explained() <= 1.5 * seen.in_flight + 2.0 {
             self.evidence.add(seen);
         }
+
         let all = self.evidence;
         if all.seconds < (2.0 * all.latency).max(1.0)
             || all.samples < EVIDENCE_SAMPLES && all.seconds < (4.0 * all.latency).max(2.0)
         {
             return None;
         }
+
         self.evidence = Measurement::default();
         let share = all.answered() / self.answered_max;
+
         // Nothing is known of a service that answers next to nothing.
         if all.share_given_up() > 0.8
             || !is_level(&all, 0.05)
@@ -280,8 +292,10 @@ impl Limiting {
         {
             return None;
         }
+
         self.capacity = std::mem::replace(&mut self.answered_max, all.answered());
         (self.until_try, self.usual_given_up) = (TRY_INTERVAL / 3.0, all.share_given_up());
+
         Some(all.latency / all.base)
     }
 
@@ -297,11 +311,13 @@ impl Limiting {
         if has_settled {
             self.evidence.add(seen);
         }
+
         if self.evidence.samples < EVIDENCE_SAMPLES
             && self.evidence.seconds < (2.0 * seen.target).max(2.0)
         {
             return None;
         }
+
         let all = std::mem::take(&mut self.evidence);
         let is_faster = all.latency < 0.9 * all.base;
         self.until_try = if is_faster {
@@ -309,6 +325,7 @@ impl Limiting {
         } else {
             TRY_INTERVAL.max(50.0 * seen.target)
         };
+
         is_faster.then_some((all.latency / all.base).max(0.5))
     }
 }

@@ -112,6 +112,7 @@ impl RegionLoad {
     fn wake(&mut self, id: u64) -> Option<&mut WatchedService> {
         let (load, policy) = self.configured.get(&id)?;
         self.busy.insert(id);
+
         let new = || {
             let (controller, reports, unreported) = Default::default();
             Box::new(WatchedService {
@@ -124,6 +125,7 @@ impl RegionLoad {
                 unreported,
             })
         };
+
         Some(self.services.entry(id).or_insert_with(new))
     }
 
@@ -133,17 +135,20 @@ impl RegionLoad {
             .replace(now)
             .map_or(TICK, |last| now.saturating_duration_since(last));
         self.decider.clone_from(&members.decider);
+
         let mut reports = Vec::new();
         let mut decisions = Vec::new();
         let newly_used = std::mem::take(&mut *lock(&self.newly_used));
         for id in newly_used {
             self.wake(id);
         }
+
         for id in &self.busy.clone() {
             let Some(service) = self.services.get_mut(id) else {
                 self.busy.remove(id);
                 continue;
             };
+
             service.unreported += passed;
             if service.policy.is_none()
                 && service.unreported < CALM_WATCH_INTERVAL
@@ -151,12 +156,14 @@ impl RegionLoad {
             {
                 continue;
             }
+
             let span = std::mem::take(&mut service.unreported);
             let own = service.load.take_report(span);
             let was_busy = std::mem::replace(&mut service.was_busy, own.is_some());
             service
                 .reports
                 .retain(|_, (at, _)| now.saturating_duration_since(*at) <= REPORT_LASTS);
+
             if own.is_none()
                 && !was_busy
                 && service.reports.is_empty()
@@ -168,6 +175,7 @@ impl RegionLoad {
                 }
                 continue;
             }
+
             let is_shared = service.policy.is_some();
             let follows = is_shared && members.decider.is_some();
             if follows {
@@ -176,17 +184,20 @@ impl RegionLoad {
                     service: *id,
                     ..LoadReport::default()
                 }));
+
                 if now.saturating_duration_since(*service.waiting_since.get_or_insert(now))
                     < DECISION_LASTS
                 {
                     continue;
                 }
             }
+
             let for_all = is_shared && !follows;
             let mut all: Vec<_> = own.iter().collect();
             if for_all {
                 all.extend(service.reports.values().map(|(_, report)| report));
             }
+
             let nodes = if for_all { members.count } else { 1 };
             let seconds = span.as_secs_f64().clamp(0.01, 1.0);
             let decision = service.controller.decide(
@@ -202,6 +213,7 @@ impl RegionLoad {
             decisions.extend((nodes > 1).then(|| decision.clone()));
             service.apply(decision, now);
         }
+
         match &members.decider {
             Some(decider) => Outgoing::ToDecider(decider.clone(), LoadMessage::Reports(reports)),
             None => Outgoing::ToRegion(LoadMessage::Decisions(decisions)),

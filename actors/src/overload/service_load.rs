@@ -157,7 +157,9 @@ impl ServiceLoad {
                 samples: LazyPerWorker::default(),
             })
         };
+
         let mut routes = lock(&self.routes);
+
         // Those that no revision has any more are forgotten now and then: a pass for each would
         // take the square of their number.
         if routes
@@ -167,6 +169,7 @@ impl ServiceLoad {
         {
             routes.retain(|_, route| Arc::strong_count(route) > 1);
         }
+
         routes.entry(id).or_insert_with(fresh).clone()
     }
 
@@ -185,12 +188,14 @@ impl ServiceLoad {
             .get_or_init(|| (0..CLASSES * COHORTS).map(|_| AtomicU32::new(0)).collect());
         arrivals[importance as usize * COHORTS + cohort(caller)].fetch_add(1, Relaxed);
         let verdict = self.peek(importance, caller, random);
+
         // The share that passes makes up for bursts that find the node full, and not for a queue
         // that keeps it so.
         if verdict == Verdict::Pass || verdict == Verdict::Full && !self.has_long_queue() {
             counts.passed.fetch_add(1, Relaxed);
         }
         self.note_use();
+
         verdict
     }
 
@@ -222,11 +227,13 @@ impl ServiceLoad {
         else {
             return Verdict::Pass;
         };
+
         let most = if importance == Importance::Background {
             applied.background_max
         } else {
             applied.in_flight_max
         };
+
         let class = importance as u8;
         if class < limit.class
             || class == limit.class
@@ -234,9 +241,11 @@ impl ServiceLoad {
         {
             return Verdict::Shed;
         }
+
         if importance == Importance::Critical && class > limit.class {
             return Verdict::Pass;
         }
+
         // More important requests find room when the others do not, and so do those of callers
         // beside one that floods.
         let is_spared =
@@ -317,6 +326,7 @@ impl ServiceLoad {
     /// Requests of this node that wait for the head of a response.
     pub fn in_flight(&self) -> u32 {
         let ended = self.total(|counts| &counts.ended);
+
         // A request that begins and ends between the two sums must not make the number negative.
         self.total(|counts| &counts.started)
             .wrapping_sub(ended)
@@ -337,6 +347,7 @@ impl ServiceLoad {
         if !self.is_used.load(Relaxed) {
             return None;
         }
+
         let mut history = lock(&self.history);
         let counters: [fn(&WorkerCounts) -> &AtomicU32; 4] = [
             |it| &it.started,
@@ -348,6 +359,7 @@ impl ServiceLoad {
         let before = std::mem::replace(&mut history.reported, totals);
         let [started, ended, passed, given_up] =
             std::array::from_fn(|at| totals[at].wrapping_sub(before[at]));
+
         let in_flight = self.in_flight();
         let is_limiting = self.is_limiting.load(Relaxed);
         let arrivals = if passed > 0 || is_limiting {
@@ -355,23 +367,28 @@ impl ServiceLoad {
         } else {
             Vec::new()
         };
+
         let rate = arrivals
             .iter()
             .map(|(_, count)| f64::from(*count))
             .sum::<f64>()
             / span.as_secs_f64().max(0.01);
         history.rate += (rate - history.rate) / 2.0;
+
         if started == 0 && ended == 0 && in_flight == 0 && arrivals.is_empty() {
             if history.rate < RATE_MIN {
                 self.is_used.store(false, SeqCst);
+
                 // A request that has just come may have found the flag still set.
                 self.is_used.fetch_or(
                     counters.map(|counter| self.total(counter)) != totals,
                     SeqCst,
                 );
             }
+
             return None;
         }
+
         let span = u32::try_from(span.as_micros()).unwrap_or(u32::MAX);
         Some(LoadReport {
             service: self.id,
@@ -396,6 +413,7 @@ impl ServiceLoad {
                 *cells.entry(cell).or_default() += count.swap(0, Relaxed);
             }
         }
+
         cells.into_iter().collect()
     }
 
@@ -414,12 +432,14 @@ impl ServiceLoad {
                     )
                 },
             );
+
             all.extend((count > 0).then_some(RouteTimes {
                 route: *route,
                 count,
                 micros,
             }));
         }
+
         all.sort_by_key(|times| std::cmp::Reverse(times.count));
         all.truncate(ROUTES_MAX);
         all
@@ -441,6 +461,7 @@ impl ServiceLoad {
             load.base.store(base, Relaxed);
             load.longest.store(longest, Relaxed);
         }
+
         drop(routes);
         let mut history = lock(&self.history);
         let enforced = if is_enforced {
@@ -448,13 +469,16 @@ impl ServiceLoad {
         } else {
             None
         };
+
         let (background_max, in_flight_max) = enforced.map_or((u32::MAX, u32::MAX), |limit| {
             let share = (history.rate / f64::from(decision.rate).max(1e-3))
                 .clamp(1.0 / f64::from(decision.nodes), 1.0);
             let part = share * f64::from(limit.in_flight);
+
             // Requests come in bursts, so a node needs more room than its mean.
             (part.ceil() as u32, (part + 2.0 * part.sqrt()).ceil() as u32)
         });
+
         let applied = Arc::new(AppliedDecision {
             decision,
             in_flight_max,
@@ -464,6 +488,7 @@ impl ServiceLoad {
         self.applied.store(Some(applied.clone()));
         self.has_been_overloaded.fetch_or(is_limiting, Relaxed);
         let was_limiting = self.is_limiting.swap(is_limiting, Relaxed);
+
         match &mut history.overloaded {
             _ if !is_limiting => {}
             Some((_, last, worst)) if was_limiting => {

@@ -38,15 +38,18 @@ impl Arrivals {
         if is_first && reports.iter().all(|report| report.arrivals.is_empty()) {
             return;
         }
+
         let mut rates = vec![0.0; CLASSES * COHORTS];
         for report in reports {
             for (cell, count) in &report.arrivals {
                 rates[usize::from(*cell)] += f64::from(*count) * per_second(report);
             }
         }
+
         let weight = |over: f64| if is_first { 1.0 } else { seconds / over };
         for (average, class) in self.classes.iter_mut().zip(rates.chunks(COHORTS)) {
             let rate: f64 = class.iter().sum();
+
             // A spike counts at once.
             let is_spike = rate > 1.5 * *average + 4.0 * (*average / seconds).sqrt();
             approach(
@@ -55,6 +58,7 @@ impl Arrivals {
                 if is_spike { 1.0 } else { weight(CLASS_SECONDS) },
             );
         }
+
         self.cohorts.resize(rates.len(), 0.0);
         for (average, rate) in self.cohorts.iter_mut().zip(rates) {
             approach(average, rate, weight(COHORT_SECONDS));
@@ -93,8 +97,10 @@ impl Arrivals {
                         .to_vec(),
                 );
             }
+
             allowed -= self.classes[class];
         }
+
         (0, vec![u16::MAX; COHORTS])
     }
 }
@@ -109,9 +115,11 @@ fn divide_class(rates: &[f64], share: f64, first: usize) -> [f64; COHORTS] {
         .filter(|rate| *rate >= RATE_MIN)
         .collect();
     active.sort_by(f64::total_cmp);
+
     let Some(median) = active.get(active.len().saturating_sub(1) / 2) else {
         return [share; COHORTS];
     };
+
     let cap = (FLOOD_FACTOR * median).max(level(&active, allowed));
     let mut excess = rates.iter().map(|rate| rate.min(cap)).sum::<f64>() - allowed;
     let mut passing = [1.0; COHORTS];
@@ -123,8 +131,10 @@ fn divide_class(rates: &[f64], share: f64, first: usize) -> [f64; COHORTS] {
             _ if excess > RATE_MIN => 0.0,
             _ => 1.0,
         };
+
         excess -= refused;
     }
+
     passing
 }
 
@@ -138,5 +148,6 @@ fn level(ascending: &[f64], mut allowed: f64) -> f64 {
         }
         allowed -= rate;
     }
+
     f64::INFINITY
 }

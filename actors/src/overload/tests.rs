@@ -113,6 +113,7 @@ fn a_healthy_service_loses_nothing() {
         request: |_, random| Request::usual(random.long_tailed(0.03), random),
         ..Model::default()
     };
+
     let doubling: fn(f64) -> f64 = |at| if at < 12.0 { 160.0 } else { 320.0 };
     let nothing_is_lost = |run: &Run, about: &str| {
         assert!(
@@ -121,6 +122,7 @@ fn a_healthy_service_loses_nothing() {
             run.share_refused()
         )
     };
+
     for_each_size(
         || Model {
             rate: |_| 200.0,
@@ -128,6 +130,7 @@ fn a_healthy_service_loses_nothing() {
         },
         nothing_is_lost,
     );
+
     for_each_size(
         || Model {
             rate: doubling,
@@ -149,6 +152,7 @@ fn answers_that_are_slow_by_nature_are_no_overload() {
     let request = |_: f64, random: &mut region_model::Random| {
         Request::usual(if random.below(10) == 0 { 0.8 } else { 0.005 }, random)
     };
+
     let rates: [fn(f64) -> f64; 3] = [
         |at| if at < 20.0 { 40.0 } else { 120.0 },
         |at| if at < 20.0 { 10.0 } else { 40.0 },
@@ -239,6 +243,7 @@ fn more_requests_for_a_route_that_takes_a_hundred_times_as_long_are_no_overload(
             ..Request::usual(if is_slow { 0.5 } else { 0.005 }, random)
         }
     };
+
     for_each_size(
         || Model {
             places: 2_000,
@@ -282,6 +287,7 @@ fn long_polls_and_fast_errors_do_not_hide_a_queue() {
         },
         _ => Request::usual(0.05, random),
     };
+
     let run = Model {
         seconds: 45.0,
         rate: |at| if at < 30.0 { 260.0 } else { 1_300.0 },
@@ -290,6 +296,7 @@ fn long_polls_and_fast_errors_do_not_hide_a_queue() {
     }
     .run();
     at_least(run.share_good(0.0..30.0, 11.0, |_| true), 1.0, "before");
+
     let good = run
         .during(35.0..45.0)
         .filter(|it| it.request.is_queued && it.latency.is_some_and(|latency| latency < IN_TIME));
@@ -318,6 +325,7 @@ fn a_queue_is_found_although_its_callers_give_up() {
     }
     .run();
     at_least(run.goodput(28.0..70.0, 1.0) / 20.0, 0.85, "few requests");
+
     let run = Model {
         deadline: IN_TIME,
         ..Model::default()
@@ -337,6 +345,7 @@ fn an_overload_ends_when_the_callers_have_given_up_and_no_others_come() {
         12.0..20.0 => 1_200.0,
         _ => 0.0,
     };
+
     let status = Model {
         policy: None,
         deadline: 1.0,
@@ -374,10 +383,12 @@ fn critical_requests_pass_from_the_first_moment_unless_they_are_too_many() {
         1.0,
         "few of them",
     );
+
     let request = |_: f64, random: &mut _| Request {
         importance: Importance::Critical,
         ..Request::usual(0.05, random)
     };
+
     at_least(
         Model {
             request,
@@ -410,11 +421,13 @@ fn the_least_important_are_refused_first() {
         importance: Importance::VARIANTS[[0, 0, 0, 0, 1, 1, 1, 1, 2, 3][random.below(10) as usize]],
         ..Request::usual(0.05, random)
     };
+
     let run = Model {
         request,
         ..Model::default()
     }
     .run();
+
     let served: Vec<_> = Importance::VARIANTS
         .iter()
         .map(|&importance| {
@@ -436,6 +449,7 @@ fn the_same_callers_are_refused_for_a_while_so_that_the_others_finish() {
         ..Model::default()
     }
     .run();
+
     let mut callers = BTreeMap::<u64, (u32, u32)>::new();
     for outcome in run
         .during(15.0..24.0)
@@ -444,9 +458,11 @@ fn the_same_callers_are_refused_for_a_while_so_that_the_others_finish() {
         let (served, all) = callers.entry(outcome.request.caller).or_default();
         (*served, *all) = (*served + u32::from(outcome.latency.is_some()), *all + 1);
     }
+
     let share = |which: fn(&(u32, u32)) -> bool| {
         callers.values().copied().filter(which).count() as f64 / callers.len() as f64
     };
+
     // A quarter of the requests pass. By chance, next to no caller would have all of its ten
     // served.
     at_least(share(|(served, all)| served == all), 0.12, "served in full");
@@ -476,6 +492,7 @@ fn a_caller_that_floods_does_not_take_the_places_of_others() {
         },
         ..Request::usual(0.05, random)
     };
+
     for_each_size(
         || Model {
             request,

@@ -31,6 +31,7 @@ impl Window {
         self.ended += f64::from(report.ended) * scale;
         self.given_up += f64::from(report.given_up) * scale;
         self.occupied += f64::from(report.in_flight) * seconds;
+
         for times in report.routes.iter().filter(|times| times.count > 0) {
             let (count, sum) = self.routes.entry(times.route).or_default();
             *count += f64::from(times.count) * scale;
@@ -89,6 +90,7 @@ impl Measurement {
             later.in_flight,
             later.seconds / self.seconds,
         );
+
         let weight = later.samples / self.samples;
         approach(&mut self.latency, later.latency, weight);
         approach(&mut self.base, later.base, weight);

@@ -97,6 +97,7 @@ impl PoolActor {
             Some(left) => self.pool.retire(left),
             None => self.pool.revive(now),
         }
+
         let observation = self.connections.observe();
         self.pool.observe(
             PoolObservation {
@@ -105,10 +106,12 @@ impl PoolActor {
             },
             now,
         );
+
         if self.apply_effects(context) {
             self.pool.reaped(self.connections.observe(), now);
             self.apply_effects(context);
         }
+
         if self.pool.phase() == PoolPhase::Gone {
             self.connections.on_drained();
         }
@@ -132,6 +135,7 @@ impl PoolActor {
                 PoolEffect::CloseAll => self.connections.close_all(),
             }
         }
+
         reaped
     }
 
@@ -177,6 +181,7 @@ impl ActorLogic for PoolActor {
             opening,
             failures,
         } = self.pool.sizes();
+
         let (phase, left) = match self.pool.phase() {
             PoolPhase::Serving => ("serving", None),
             PoolPhase::Draining { until } => (
@@ -185,6 +190,7 @@ impl ActorLogic for PoolActor {
             ),
             PoolPhase::Gone => ("gone", None),
         };
+
         json!({
             "phase": phase,
             "closes_all_in_ms": left,

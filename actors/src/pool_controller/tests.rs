@@ -58,14 +58,17 @@ fn a_pool_without_requests_or_connections_rests_and_a_warm_one_does_not() {
         for second in 0..=5 {
             observe(&mut pool, epoch, second * 1_000, seen(second));
         }
+
         (
             pool.deadline()
                 .map(|due| due - epoch - Duration::from_secs(5)),
             pool,
         )
     };
+
     let (pause, mut resting) = pause_after(0, &|_| seen(0, 0, 0));
     assert_eq!(pause, Some(RESTING_INTERVAL));
+
     resting.end_rest();
     assert_eq!(resting.deadline(), Some(epoch + Duration::from_secs(6)));
     assert_eq!(pause_after(1, &|_| seen(0, 0, 0)).0, Some(OBSERVE_INTERVAL));
@@ -96,9 +99,11 @@ fn a_warm_pool_opens_what_it_lacks_in_steps() {
         observe(&mut pool, epoch, 0, seen(0, 0, 0)),
         [PoolEffect::Open(8)]
     );
+
     for _ in 0..8 {
         pool.opened(true, epoch, 0);
     }
+
     assert_eq!(opens(&observe(&mut pool, epoch, 1_000, seen(8, 8, 0))), 4);
     assert_eq!(
         opens(&observe(&mut pool, epoch, 2_000, seen(8, 8, 0))),
@@ -110,9 +115,11 @@ fn a_warm_pool_opens_what_it_lacks_in_steps() {
         4,
         "those four count as failed"
     );
+
     for _ in 0..4 {
         pool.opened(true, epoch, 0);
     }
+
     assert_eq!(
         opens(&observe(&mut pool, epoch, 12_000, seen(12, 12, 0))),
         0
@@ -147,19 +154,23 @@ fn attempts_to_reach_an_endpoint_without_connections_become_rare() {
         },
         epoch,
     );
+
     let mut asked = Vec::new();
     for second in 0..120 {
         let opens = opens(&observe(&mut pool, epoch, second * 1_000, seen(0, 0, 0)));
         if opens > 0 {
             asked.push((second, opens));
         }
+
         for _ in 0..opens {
             pool.opened(false, epoch + Duration::from_secs(second), u64::MAX);
         }
     }
+
     assert_eq!(asked[0], (0, 3));
     assert!(asked[1..].iter().all(|(_, opens)| *opens == 1), "{asked:?}");
     assert!(asked.len() < 9, "{asked:?}");
+
     pool.opened(true, epoch + Duration::from_secs(120), 0);
     assert_eq!(opens(&observe(&mut pool, epoch, 120_000, seen(1, 1, 0))), 2);
 }
@@ -172,6 +183,7 @@ fn old_connections_are_closed_a_few_at_a_time() {
     let [PoolEffect::Reap(mut reap)] = effects[..] else {
         panic!("{effects:?}")
     };
+
     let mut closes =
         |idle, age| reap.should_close(Duration::from_secs(idle), Duration::from_secs(age));
     assert!(closes(60, 60) && closes(3_600, 3_600));
@@ -195,6 +207,7 @@ fn dead_connections_make_the_other_idle_ones_suspect() {
                 ..seen(idle, idle, 0)
             },
         );
+
         let effects = observe(
             &mut pool,
             epoch,
@@ -207,8 +220,10 @@ fn dead_connections_make_the_other_idle_ones_suspect() {
         let [PoolEffect::Reap(reap)] = effects[..] else {
             panic!("{effects:?}")
         };
+
         reap.idle_max.as_secs()
     };
+
     assert_eq!(idle_max(0, 4), 60);
     assert_eq!(idle_max(1, 4), 60);
     assert_eq!(idle_max(2, 4), 1);
@@ -228,6 +243,7 @@ fn a_removed_endpoint_is_drained_within_its_time() {
         epoch,
     );
     observe(&mut pool, epoch, 0, seen(6, 4, 2));
+
     pool.retire(at(1));
     assert_eq!(pool.take_effects(), [PoolEffect::Reap(ReapCriteria::ALL)]);
     assert_eq!(
@@ -239,6 +255,7 @@ fn a_removed_endpoint_is_drained_within_its_time() {
         (pool.phase(), pool.sizes().target),
         (PoolPhase::Draining { until: at(31) }, 0)
     );
+
     observe(&mut pool, epoch, 30_500, seen(1, 0, 1));
     assert_eq!(
         pool.deadline(),
@@ -252,6 +269,7 @@ fn a_removed_endpoint_is_drained_within_its_time() {
     assert_eq!(pool.deadline(), Some(at(32)));
     assert_eq!(observe(&mut pool, epoch, 32_000, seen(0, 0, 0)), []);
     assert_eq!((pool.phase(), pool.deadline()), (PoolPhase::Gone, None));
+
     // A second removal changes nothing.
     pool.retire(at(40));
     assert_eq!(
@@ -270,6 +288,7 @@ fn an_endpoint_that_comes_back_is_served_as_before() {
         },
         epoch,
     );
+
     pool.retire(epoch);
     pool.revive(epoch);
     assert_eq!(
@@ -333,6 +352,7 @@ proptest! {
             max_connections,
             ..policy()
         };
+
         let epoch = epoch();
         let mut pool = PoolController::new(policy, epoch);
         let mut now = epoch;
@@ -340,6 +360,7 @@ proptest! {
         let mut busy = 0usize;
         let mut lost = 0u64;
         let mut asked = 0usize;
+
         for step in steps {
             match step {
                 PoolStep::Load {
@@ -351,6 +372,7 @@ proptest! {
                     busy = in_flight.min(max_connections - asked.min(max_connections));
                     open = open.max(busy);
                     lost += more;
+
                     let seen = PoolObservation {
                         open,
                         idle: open - busy,
@@ -371,6 +393,7 @@ proptest! {
                 PoolStep::Retire => pool.retire(now),
                 PoolStep::Revive => pool.revive(now),
             }
+
             for effect in pool.take_effects() {
                 match effect {
                     PoolEffect::Open(opens) => {
@@ -396,12 +419,15 @@ proptest! {
                     PoolEffect::CloseAll => (open, busy) = (0, 0),
                 }
             }
+
             let sizes = pool.sizes();
             prop_assert!(sizes.target <= max_connections && sizes.opening <= max_connections);
+
             if pool.phase() != PoolPhase::Serving {
                 asked = 0;
             }
         }
+
         pool.retire(now);
         if let PoolPhase::Draining { until } = pool.phase() {
             pool.take_effects();
@@ -416,6 +442,7 @@ proptest! {
                 until,
             );
             prop_assert_eq!(pool.take_effects(), [PoolEffect::CloseAll]);
+
             pool.observe(
                 PoolObservation {
                     streams: 1,
@@ -425,6 +452,7 @@ proptest! {
                 until,
             );
         }
+
         prop_assert_eq!(pool.phase(), PoolPhase::Gone);
     }
 }

@@ -195,6 +195,7 @@ impl ActorSlot {
         if record.is_waking {
             (record.state, record.incarnation) = (ActorState::Running, record.incarnation + 1);
         }
+
         let count = |counter: &AtomicU64| counter.load(Relaxed);
         let failed = |incarnation: &ActorIncarnation| {
             incarnation
@@ -202,6 +203,7 @@ impl ActorSlot {
                 .clone()
                 .filter(|(_, exit)| exit.is_failure())
         };
+
         ActorStatus {
             id: self.id.clone(),
             kind: self.kind,
@@ -234,9 +236,11 @@ impl ActorSlot {
             if record.current_incarnation().is_none() && !record.is_waking {
                 return Err(record.state);
             }
+
             // Under the lock, so that the order cannot reach the next incarnation.
             self.drills.order(drill);
         }
+
         self.waker.wake();
         Ok(())
     }
@@ -301,6 +305,7 @@ impl ActorSlot {
         if let Some(incarnation) = incarnation {
             self.end_as_killed(incarnation, now);
         }
+
         self.record()
             .history
             .last()
@@ -328,12 +333,14 @@ impl ActorSlot {
         if record.current_incarnation().is_some() {
             return Err(SlotOccupied);
         }
+
         let previous = record
             .history
             .last()
             .and_then(|incarnation| incarnation.ended.as_ref())
             .map(|(_, exit)| exit.clone());
         record.incarnation += 1;
+
         let incarnation = record.incarnation;
         record.history.begin(incarnation, now);
         record.state = ActorState::Running;
@@ -343,10 +350,12 @@ impl ActorSlot {
             since: now,
             name: "start",
         });
+
         if !std::mem::take(&mut record.is_waking) {
             self.drills.clear();
         }
         self.stop_requested.store(false, Relaxed);
+
         Ok((incarnation, previous))
     }
 
@@ -421,6 +430,7 @@ impl ActorSlot {
         inspection.is_requested = false;
         inspection.responses += 1;
         inspection.last = Some((now, Arc::new(state)));
+
         let readers = std::mem::take(&mut inspection.readers);
         drop(inspection);
         for reader in readers {
@@ -439,6 +449,7 @@ impl ActorSlot {
             inspection.is_requested = true;
             inspection.responses
         };
+
         self.waker.wake();
         responses
     }
@@ -453,6 +464,7 @@ impl ActorSlot {
         if inspection.readers.len() == READERS_MAX {
             inspection.readers.pop_front();
         }
+
         inspection.readers.push_back(waker.clone());
         None
     }

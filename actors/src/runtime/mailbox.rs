@@ -111,10 +111,12 @@ impl<M: ActorMessage> Mailbox<M> {
             waiting: VecDeque::new(),
             overflow,
         });
+
         self.slot
             .stats
             .bound
             .fetch_add(overflow.bound() as u64, Relaxed);
+
         MailboxSender {
             mailbox: Arc::clone(self),
             queue: queues.queues.len() - 1,
@@ -150,6 +152,7 @@ impl<M: ActorMessage> Mailbox<M> {
             .map(|queue| std::mem::take(&mut queue.waiting))
             .collect();
         drop(queues);
+
         let count = waiting.iter().map(|queue| queue.len() as u64).sum();
         self.slot.stats.depth.fetch_sub(count, Relaxed);
         self.slot.stats.dropped.fetch_add(count, Relaxed);
@@ -160,10 +163,12 @@ impl<M: ActorMessage> Mailbox<M> {
         if queues.closed {
             return Err(MailboxSendError::Gone(message));
         }
+
         let stats = &self.slot.stats;
         let number = queues.sent;
         queues.sent += 1;
         let queue = &mut queues.queues[queue];
+
         // Dropped after the lock is released, because dropping a message may run any code.
         let mut displaced = None;
         let sent = if queue.waiting.len() < queue.overflow.bound() {
@@ -194,9 +199,11 @@ impl<M: ActorMessage> Mailbox<M> {
                 }
             }
         };
+
         drop(queues);
         drop(displaced);
         self.slot.waker.wake();
+
         Ok(sent)
     }
 

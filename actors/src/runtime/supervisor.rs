@@ -113,10 +113,12 @@ impl Supervisor {
         if !matches!(self.phase, SupervisorPhase::Working) {
             return Err(AddChildError::SupervisorStopping);
         }
+
         let at = self.position(&spec.id);
         if at.is_some_and(|at| self.children[at].is_wanted()) {
             return Err(AddChildError::Exists);
         }
+
         if self
             .children
             .iter()
@@ -128,12 +130,15 @@ impl Supervisor {
                 max: self.policy.children_max,
             });
         }
+
         if let Some(at) = at {
             self.children[at].removed = Some(Some(spec));
             return Ok(());
         }
+
         self.append(spec);
         self.start_or_stop_next(now);
+
         Ok(())
     }
 
@@ -141,6 +146,7 @@ impl Supervisor {
         let Some(at) = self.position(id) else {
             return ChildRemoval::Unknown;
         };
+
         let child = &mut self.children[at];
         let alive = child.is_alive();
         let removal = match &mut child.removed {
@@ -157,6 +163,7 @@ impl Supervisor {
                 ChildRemoval::Done
             }
         };
+
         self.start_or_stop_next(now);
         removal
     }
@@ -176,6 +183,7 @@ impl Supervisor {
         if self.children[at].state != ChildState::Starting {
             return;
         }
+
         if self.children[at].removed.is_some() {
             self.ended(at);
         } else {
@@ -189,6 +197,7 @@ impl Supervisor {
                 },
             );
         }
+
         self.start_or_stop_next(now);
     }
 
@@ -200,12 +209,14 @@ impl Supervisor {
         if !child.is_alive() {
             return;
         }
+
         let was_asked_to_stop = matches!(child.state, ChildState::Stopping { .. });
         let restarts = match child.spec.restart {
             RestartPolicy::Permanent => true,
             RestartPolicy::Transient => failed,
             RestartPolicy::Temporary => false,
         };
+
         if child.removed.is_some() {
             self.ended(at);
         } else if !matches!(self.phase, SupervisorPhase::Working) {
@@ -226,6 +237,7 @@ impl Supervisor {
             self.children[at].restarts_with_others = false;
             self.set_child_state(at, ChildState::Ended);
         }
+
         self.start_or_stop_next(now);
     }
 
@@ -247,6 +259,7 @@ impl Supervisor {
             ChildState::Stopping { kill_at } => kill_at,
             _ => None,
         });
+
         let own = match &self.phase {
             SupervisorPhase::Working => None,
             SupervisorPhase::Stopping {
@@ -256,6 +269,7 @@ impl Supervisor {
             } => Some(abandon_at.unwrap_or(*kill_at)),
             SupervisorPhase::Ended => return None,
         };
+
         children.chain(own).min()
     }
 
@@ -271,6 +285,7 @@ impl Supervisor {
                 _ => {}
             }
         }
+
         self.expire_stop(now);
         self.start_or_stop_next(now);
     }
@@ -296,6 +311,7 @@ impl Supervisor {
         else {
             return;
         };
+
         match abandon_at {
             None if *kill_at <= now => {
                 *abandon_at = Some(now + ABANDON_AFTER);
@@ -321,6 +337,7 @@ impl Supervisor {
             SupervisorPhase::Stopping { .. } => return self.stop_next(now),
             SupervisorPhase::Ended => return,
         }
+
         for at in 0..self.children.len() {
             if self.children[at].removed.is_some()
                 && matches!(self.children[at].state, ChildState::Running { .. })
@@ -328,6 +345,7 @@ impl Supervisor {
                 self.stop(at, now);
             }
         }
+
         if let Some(at) = self
             .children
             .iter()
@@ -336,9 +354,11 @@ impl Supervisor {
             if matches!(self.children[at].state, ChildState::Running { .. }) {
                 self.stop(at, now);
             }
+
             // No child starts while others stop, because they may depend on each other.
             return;
         }
+
         if self
             .children
             .iter()
@@ -346,6 +366,7 @@ impl Supervisor {
         {
             return;
         }
+
         let next = (0..self.children.len())
             .find(|at| self.children[*at].state == ChildState::Waiting && self.may_start(*at));
         if let Some(at) = next {
@@ -380,11 +401,13 @@ impl Supervisor {
         if !matches!(self.phase, SupervisorPhase::Working) {
             return;
         }
+
         self.phase = SupervisorPhase::Stopping {
             outcome,
             kill_at: now + self.policy.stop_within,
             abandon_at: None,
         };
+
         for at in 0..self.children.len() {
             if !self.children[at].is_alive() {
                 self.set_child_state(at, ChildState::Ended);
@@ -398,6 +421,7 @@ impl Supervisor {
         else {
             return;
         };
+
         if let SupervisorOutcome::Stopped { abandoned } = &mut outcome {
             abandoned.extend(
                 self.children
@@ -406,6 +430,7 @@ impl Supervisor {
                     .map(|child| child.spec.id.clone()),
             );
         }
+
         self.effects.push(SupervisorEffect::Ended(outcome));
     }
 
@@ -421,10 +446,12 @@ impl Supervisor {
         if matches!(child.state, ChildState::Running { since } if !recent(since)) {
             child.times_down = 0;
         }
+
         child.failures.retain(|failed| recent(*failed));
         child.failures.push_back(now);
         child.last_failed_at = Some(now);
         child.restarts_with_others = false;
+
         // A child that was down and fails again within a window is down at once.
         let down = child.times_down > 0 || child.failures.len() > restarts_max as usize;
         let wait = if down {
@@ -435,6 +462,7 @@ impl Supervisor {
             self.policy
                 .restart_wait(child.failures.len() as u32, chance)
         };
+
         self.set_child_state(
             at,
             ChildState::BackingOff {
@@ -450,6 +478,7 @@ impl Supervisor {
                 .iter()
                 .filter(|child| child.last_failed_at.is_some_and(recent))
         };
+
         if failing().count() > self.policy.failing_max.max(all / 4) {
             let reason = format!(
                 "{} of {all} children failed within {}s, most recently {}",
@@ -468,6 +497,7 @@ impl Supervisor {
             RestartStrategy::OneForAll => 0,
             RestartStrategy::RestForOne => failed + 1,
         };
+
         for at in (first..self.children.len()).filter(|at| *at != failed) {
             if self.children[at].is_alive() {
                 self.children[at].restarts_with_others = true;

@@ -178,6 +178,7 @@ impl ServiceActor {
             endpoint_set.balancer.shares(),
             now,
         );
+
         let mut actor = Self {
             resolver: EndpointList::resume(&endpoint_set.service, &state.resolved().known, now),
             awaited_pods: BTreeSet::new(),
@@ -231,9 +232,11 @@ impl ServiceActor {
             if self.awaited_pods.contains(service) {
                 continue;
             }
+
             let change = self.environment.next_pods(service, known.cloned());
             let service = service.clone();
             let awaited = service.clone();
+
             // If there are too many tasks, the next check tries again.
             if context
                 .spawn(Box::pin(async move {
@@ -258,6 +261,7 @@ impl ServiceActor {
         if was.outlier != is.outlier {
             self.outlier.reconfigure(is.outlier.as_ref(), now);
         }
+
         if let Some(policy) = &is.health
             && was.health != is.health
         {
@@ -265,11 +269,13 @@ impl ServiceActor {
                 health.reconfigure(policy.clone(), context.random_u64(), now);
             }
         }
+
         self.take_endpoints(context);
         self.levels
             .reconfigure(self.endpoint_set.service.spread, now);
         self.levels
             .observe(&self.endpoint_set.balancer.capacities(now), now);
+
         // A new balancer has started with shares of its own.
         self.endpoint_set.balancer.set_shares(self.levels.shares());
         if !Arc::ptr_eq(&previous.service, &self.endpoint_set.service) {
@@ -286,6 +292,7 @@ impl ServiceActor {
             match effect {
                 EndpointListEffect::Lookup(query) => {
                     let pending = self.environment.lookup(query.clone());
+
                     // If there are too many tasks, the query counts as failed and is repeated.
                     let _ = context.spawn(Box::pin(async move {
                         ServiceCommand::Answered(DnsLookupResult {
@@ -301,6 +308,7 @@ impl ServiceActor {
                 EndpointListEffect::Endpoints(_) => {}
             }
         }
+
         self.await_pods(context);
         self.state.set_resolution(&self.resolver);
         self.publish(context);
@@ -313,6 +321,7 @@ impl ServiceActor {
         if self.is_publishing || *endpoints == self.endpoint_set.located {
             return;
         }
+
         let publication = self.environment.publish(
             Arc::clone(&self.endpoint_set.service),
             Arc::clone(endpoints),
@@ -347,6 +356,7 @@ impl ServiceActor {
             {
                 continue;
             }
+
             let probed = self
                 .unreachable
                 .get(&target.endpoint)
@@ -355,6 +365,7 @@ impl ServiceActor {
                 .into_iter()
                 .chain(probed)
                 .min();
+
             let failures = hosts.entry(&located.endpoint.host).or_insert(HostFailures {
                 all_failed: true,
                 any_failed_recently: false,
@@ -362,6 +373,7 @@ impl ServiceActor {
             failures.all_failed &= failed.is_some();
             failures.any_failed_recently |= failed.is_some_and(|age| age <= since);
         }
+
         for (host, failures) in hosts {
             if failures.all_failed && failures.any_failed_recently {
                 self.resolver.refresh_host_soon(host, now);
@@ -392,9 +404,11 @@ impl ServiceActor {
                 None => target.load.set_healthy(true, now),
             }
         }
+
         self.share_probes();
         self.unreachable
             .retain(|endpoint, _| self.healths.contains_key(endpoint));
+
         let loads = self
             .endpoint_set
             .endpoints
@@ -410,6 +424,7 @@ impl ServiceActor {
             self.environment
                 .node_count(self.endpoint_set.service.name.as_str())
         };
+
         for health in self.healths.values_mut() {
             health.set_nodes(nodes);
         }
@@ -419,11 +434,13 @@ impl ServiceActor {
         let (Some(policy), now) = (&self.endpoint_set.service.health, context.now()) else {
             return;
         };
+
         for endpoint in self.state.take_requested_probes() {
             self.healths
                 .entry(endpoint)
                 .and_modify(|health| health.probe_soon(now));
         }
+
         for target in &self.endpoint_set.endpoints {
             let Some(health) = self.healths.get_mut(&target.endpoint) else {
                 continue;
@@ -432,8 +449,10 @@ impl ServiceActor {
             let Some(health_probes::DueProbe { number, .. }) = health.take_due_probe() else {
                 continue;
             };
+
             let endpoint = Arc::clone(&target.endpoint);
             let pending = target.prober.probe(policy);
+
             // If there are too many tasks, the probe counts as lost and is repeated.
             let _ = context.spawn(Box::pin(async move {
                 ServiceCommand::Probed(ProbeResult {
@@ -451,10 +470,12 @@ impl ServiceActor {
             number,
             outcome,
         } = probed;
+
         let now = context.now();
         let Some(policy) = &self.endpoint_set.service.health else {
             return;
         };
+
         let Some(target) = self
             .endpoint_set
             .endpoints
@@ -463,9 +484,11 @@ impl ServiceActor {
         else {
             return;
         };
+
         let Some(health) = self.healths.get_mut(&endpoint) else {
             return;
         };
+
         self.state.record_probe(&endpoint, &outcome, now);
         match outcome {
             Err(ProbeError::Connect(_) | ProbeError::Timeout) => {
@@ -473,6 +496,7 @@ impl ServiceActor {
             }
             Ok(()) | Err(_) => drop(self.unreachable.remove(&endpoint)),
         }
+
         let passed = outcome.is_ok();
         match health.observe(number, outcome, context.random_u64(), now) {
             Some(health_probes::HealthChange::BecameUnhealthy) => {
@@ -481,6 +505,7 @@ impl ServiceActor {
             Some(health_probes::HealthChange::BecameHealthy) => target.load.set_healthy(true, now),
             None => {}
         }
+
         self.outlier
             .record_probe(&endpoint, passed, policy.healthy, now);
         self.check(now);
@@ -519,8 +544,10 @@ impl ServiceActor {
                 EndpointVerdict::Ejected | EndpointVerdict::Open
             )
         };
+
         for report in verdicts.endpoints.iter().filter(|report| is_out(report)) {
             let previous = self.verdicts.endpoint(&report.endpoint);
+
             // A failed test counts as another ejection, even if the half-open state was never
             // observed.
             let is_new = previous
@@ -529,6 +556,7 @@ impl ServiceActor {
                 self.state.record_ejection(reason);
             }
         }
+
         self.verdicts = verdicts;
         if let Some(shares) = self
             .levels
@@ -558,6 +586,7 @@ impl ActorLogic for ServiceActor {
             context.now(),
             self.next_check.min(context.now() + CHECK_INTERVAL),
         );
+
         match command {
             ServiceCommand::EndpointsChanged => self.apply_changes(context),
             ServiceCommand::Probed(probed) => self.observe(probed, context),
@@ -568,6 +597,7 @@ impl ActorLogic for ServiceActor {
             }
             ServiceCommand::PodsChanged(PodsChange { service, pods }) => {
                 self.awaited_pods.remove(&service);
+
                 // Otherwise the next check asks again.
                 if let Some(pods) = pods {
                     self.resolver.observe_pods(&service, &pods, context.now());
@@ -577,6 +607,7 @@ impl ActorLogic for ServiceActor {
             ServiceCommand::Published => {
                 self.is_publishing = false;
                 self.apply_changes(context);
+
                 // Endpoints found during the publication are published at once. A publication
                 // without effect is repeated at the next check.
                 if self.last_published.as_ref() != Some(self.resolver.endpoints()) {
@@ -593,6 +624,7 @@ impl ActorLogic for ServiceActor {
         } else {
             self.outlier.deadline()
         };
+
         probes
             .chain(self.resolver.deadline())
             .chain(outlier)
@@ -608,16 +640,19 @@ impl ActorLogic for ServiceActor {
         if let Some(shares) = self.levels.expire(now) {
             self.endpoint_set.balancer.set_shares(shares);
         }
+
         if self.resolver.deadline().is_some_and(|due| due <= now) {
             self.resolver.expire(now, context.random_u64());
             self.resolve(context);
         }
+
         if now >= self.next_check {
             self.check(now);
             self.recheck_unreachable_hosts(now);
             self.share_probes();
             self.await_pods(context);
             self.publish(context);
+
             let picks = self
                 .endpoint_set
                 .endpoints
@@ -627,6 +662,7 @@ impl ActorLogic for ServiceActor {
             if !self.is_quiet(picks) {
                 self.busy_at = now;
             }
+
             (self.picks, self.last_check) = (picks, now);
             self.next_check = now
                 + if self.is_resting() {
@@ -641,6 +677,7 @@ impl ActorLogic for ServiceActor {
         let left = |until: Option<Instant>| {
             until.map(|until| until.saturating_duration_since(now).as_millis() as u64)
         };
+
         let probes: Vec<Value> = self
             .healths
             .iter()
@@ -655,6 +692,7 @@ impl ActorLogic for ServiceActor {
                 })
             })
             .collect();
+
         json!({
             "endpoints": self.state.report(now),
             "names": self

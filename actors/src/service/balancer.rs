@@ -127,22 +127,26 @@ impl Balancer {
             .filter(|(_, target)| target.weight > 0)
             .collect();
         weighted.sort_by_key(|(_, target)| target.rank);
+
         for (at, target) in weighted {
             // Ranks beyond `LEVELS_MAX` share the last level.
             if ranks.last() != Some(&target.rank) && ranks.len() < LEVELS_MAX {
                 ranks.push(target.rank);
                 members.push(Vec::new());
             }
+
             members
                 .last_mut()
                 .expect("the first target opens a level")
                 .push((at, target));
         }
+
         let levels: Box<[EndpointLevel]> = ranks
             .into_iter()
             .zip(members)
             .map(|(rank, members)| EndpointLevel::new(balance, rank, members))
             .collect();
+
         let takes_ids = !matches!(balance, BalancePolicy::Hash { .. });
         let balancer = Self {
             levels,
@@ -200,6 +204,7 @@ impl Balancer {
                 tried,
                 panicking: shares.is_panicking(at),
             };
+
             match self
                 .levels
                 .iter()
@@ -212,6 +217,7 @@ impl Balancer {
                 None => {}
             }
         }
+
         let mut random = PickRandom(chance);
         let drawn_level = match &*self.levels {
             [] => return None,
@@ -225,6 +231,7 @@ impl Balancer {
                 .level(key.map_or_else(|| random.next(), |key| mix(key ^ LEVEL_SALT)))
                 .min(levels.len() - 1),
         };
+
         let mut context = PickContext {
             ramp: &self.ramp,
             now,
@@ -232,6 +239,7 @@ impl Balancer {
             tried,
             panicking: false,
         };
+
         for &preference in PickPreference::VARIANTS {
             for at in std::iter::once(drawn_level)
                 .chain((0..self.levels.len()).filter(|at| *at != drawn_level))
@@ -244,6 +252,7 @@ impl Balancer {
                 }
             }
         }
+
         unreachable!("any candidate meets the last preference, and no level is empty")
     }
 
@@ -255,9 +264,11 @@ impl Balancer {
                 .flat_map(|level| &level.candidates)
                 .filter(|candidate| !candidate.is_draining())
         };
+
         if staying().any(|candidate| candidate.load.is_eligible(now)) {
             return None;
         }
+
         Some(if staying().next().is_none() && !self.levels.is_empty() {
             Obstacle::Drained
         } else {
@@ -322,6 +333,7 @@ impl Balancer {
                 .map(|candidate| (candidate.hash, candidate.load.is_draining()))
                 .collect()
         };
+
         let previous: BTreeMap<u64, bool> = candidates(before).into_iter().collect();
         let all_new = !candidates(self)
             .iter()
@@ -334,9 +346,11 @@ impl Balancer {
                 Some(false) | None => {}
             }
         }
+
         let ranks = |balancer: &'_ Self| -> Vec<EndpointRank> {
             balancer.levels.iter().map(|level| level.rank).collect()
         };
+
         if ranks(self) == ranks(before) {
             self.set_shares(before.shares());
         }

@@ -128,6 +128,7 @@ pub fn pick_and_admit<'a>(
         let Some(endpoint) = pick(excluded) else {
             return Err(refused.unwrap_or(BreakerRefusal::NoEndpoint));
         };
+
         if refused_by.contains(endpoint) {
             return match refused {
                 None | Some(BreakerRefusal::HalfOpen) => {
@@ -136,6 +137,7 @@ pub fn pick_and_admit<'a>(
                 Some(refused) => Err(refused),
             };
         }
+
         match load(endpoint).admit(now) {
             Ok(in_flight) => return Ok((endpoint, in_flight)),
             Err(why) => {
@@ -190,6 +192,7 @@ impl Breaker {
             breaker.max_requests_per_endpoint.unwrap_or(u32::MAX),
             Relaxed,
         );
+
         self.error_window_millis.store(
             breaker
                 .errors
@@ -241,6 +244,7 @@ impl Breaker {
         if max == u32::MAX {
             return Some(Permit(None));
         }
+
         count
             .fetch_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1))
             .ok()?;
@@ -273,6 +277,7 @@ impl Breaker {
         } else {
             u32::MAX
         };
+
         self.counts
             .out
             .fetch_update(Relaxed, Relaxed, |out| (out < max).then_some(out + 1))
@@ -339,6 +344,7 @@ impl Breaker {
             // A reload has removed the policy that took the endpoint out, so it is tested at once.
             _ => return 0,
         };
+
         // An `f64` holds 53 bits.
         let fraction = (chance >> 11) as f64 / (1u64 << 53) as f64;
         millis(length.mul_f64(1.0 + jitter.0 * fraction))

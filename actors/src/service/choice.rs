@@ -61,6 +61,7 @@ pub fn choose(all: &impl Destinations, start: Start) -> Choice {
         Start::Failed => all.sides(),
         Start::Number(number) => {
             let last = all.sides() - 1;
+
             // Multiply and shift distribute as evenly as a remainder, and need no division.
             let point = ((u128::from(number) * u128::from(all.weight_up_to(last))) >> 64) as u64;
             (0..last)
@@ -68,6 +69,7 @@ pub fn choose(all: &impl Destinations, start: Start) -> Choice {
                 .unwrap_or(last)
         }
     };
+
     for next in all.sides().max(destination + 1)..all.count() {
         // A service that seems down may still answer, so it is asked unless a later one is usable.
         let has_better = || (next..all.count()).any(|later| all.obstacle(later).is_none());
@@ -77,9 +79,11 @@ pub fn choose(all: &impl Destinations, start: Start) -> Choice {
         else {
             break;
         };
+
         skipped.push((destination, obstacle));
         destination = next;
     }
+
     Choice {
         destination,
         skipped,

@@ -130,6 +130,7 @@ impl DiscoveryState {
             Self::Stale { since, why } => ("stale", Some((since, why))),
             Self::Empty { since, why } => ("empty", Some((since, why))),
         };
+
         let for_ms =
             problem.map(|(since, _)| now.saturating_duration_since(*since).as_millis() as u64);
         json!({
@@ -173,6 +174,7 @@ impl Discovery {
         if !discovery.lookups.values().all(DnsLookup::is_unheard) {
             discovery.waits_until = None;
         }
+
         discovery.update(now);
         discovery.effects.clear();
         discovery
@@ -246,11 +248,13 @@ impl Discovery {
             .lookups
             .iter()
             .filter(|_| self.waits_until.is_none() && !self.outdated);
+
         let before = self
             .found_by
             .iter()
             .filter(|_| self.outdated)
             .map(|(query, records)| (query, &records[..]));
+
         settled
             .filter_map(|(query, lookup)| Some((query, lookup.known()?)))
             .chain(before)
@@ -273,6 +277,7 @@ impl Discovery {
                 lookup.state() == LookupState::Lacking,
             )
         };
+
         let problems = self
             .lookups
             .values()
@@ -280,12 +285,14 @@ impl Discovery {
         let problem = problems
             .min_by_key(|(weight, (since, _))| (*weight, *since))
             .map(|(_, problem)| problem);
+
         if !self.found.is_empty() {
             return match problem {
                 Some((since, why)) if !self.is_complete() => DiscoveryState::Stale { since, why },
                 _ => DiscoveryState::Fresh,
             };
         }
+
         match problem {
             _ if self.lookups.values().any(DnsLookup::is_unheard) => DiscoveryState::Unknown,
             Some((_, why)) => DiscoveryState::Empty {
@@ -308,6 +315,7 @@ impl Discovery {
                 .is_some_and(|lookup| lookup.state() == LookupState::Fresh),
             DiscoveryMode::Addresses { .. } => true,
         };
+
         roots_fresh
             && self.hosts().iter().all(|host| {
                 let lookups: Vec<&DnsLookup> =
@@ -330,6 +338,7 @@ impl Discovery {
         {
             return;
         }
+
         self.waits_until = None;
         self.forget_missing_families();
         let addresses = self.select_addresses();
@@ -343,6 +352,7 @@ impl Discovery {
             self.outdated = true;
             return;
         }
+
         self.outdated = false;
         if self.mode == DiscoveryMode::SrvRecords {
             self.found_by = self
@@ -350,11 +360,13 @@ impl Discovery {
                 .map(|(query, records)| (query.clone(), records.to_vec()))
                 .collect();
         }
+
         let before: BTreeMap<SocketAddr, DiscoveredAddress> = std::mem::take(&mut self.found)
             .into_iter()
             .map(|found| (found.address, found))
             .collect();
         let after: BTreeSet<SocketAddr> = addresses.iter().map(|found| found.address).collect();
+
         for found in &addresses {
             match before.get(&found.address) {
                 None => self.effects.push(DiscoveryEffect::Added(found.clone())),
@@ -364,6 +376,7 @@ impl Discovery {
                 Some(_) => {}
             }
         }
+
         self.effects.extend(
             before
                 .keys()
@@ -371,6 +384,7 @@ impl Discovery {
                 .copied()
                 .map(DiscoveryEffect::Removed),
         );
+
         if addresses.is_empty() && !before.is_empty() {
             self.empty_since = now;
         }
@@ -385,6 +399,7 @@ impl Discovery {
                 .problem()
                 .is_some_and(|(since, _)| now < since + self.policy.stale)
         };
+
         let unknown = |lookup: &DnsLookup| match lookup.state() {
             LookupState::Unheard => true,
             LookupState::Failing => lookup.records().is_empty(),
@@ -393,6 +408,7 @@ impl Discovery {
             }
             LookupState::Fresh => false,
         };
+
         self.lookups
             .iter()
             .any(|(query, lookup)| query.kind != DnsRecordType::Srv && unknown(lookup))
@@ -411,6 +427,7 @@ impl Discovery {
                 |records| DnsLookup::resume(records, now),
             )
         };
+
         if self.mode == DiscoveryMode::SrvRecords {
             let query = DnsQuery {
                 name: Arc::clone(&self.name),
@@ -418,16 +435,19 @@ impl Discovery {
             };
             self.lookups.entry(query).or_insert_with_key(new_lookup);
         }
+
         let hosts = self.hosts();
         let kinds: &[DnsRecordType] = match self.policy.family {
             AddressFamily::Ipv4 => &[DnsRecordType::A],
             AddressFamily::Ipv6 => &[DnsRecordType::Aaaa],
             AddressFamily::Auto | AddressFamily::Both => &[DnsRecordType::A, DnsRecordType::Aaaa],
         };
+
         let kept = |query: &DnsQuery| {
             query.kind == DnsRecordType::Srv
                 || (hosts.contains(&query.name) && kinds.contains(&query.kind))
         };
+
         self.lookups.retain(|query, _| kept(query));
         for name in &hosts {
             for kind in kinds {
@@ -448,12 +468,14 @@ impl Discovery {
             matches!(lookup.state(), LookupState::Fresh | LookupState::Failing)
                 && !lookup.records().is_empty()
         };
+
         let hosts: BTreeSet<Arc<str>> = self
             .lookups
             .iter()
             .filter(|(query, lookup)| query.kind != DnsRecordType::Srv && known(lookup))
             .map(|(query, _)| Arc::clone(&query.name))
             .collect();
+
         for (query, lookup) in &mut self.lookups {
             if query.kind != DnsRecordType::Srv
                 && lookup.state() == LookupState::Lacking
@@ -475,6 +497,7 @@ impl Discovery {
                         hosts.insert(service.target);
                     }
                 }
+
                 hosts
             }
         }
@@ -524,10 +547,12 @@ impl Discovery {
                     priority: 0,
                     weight: 1,
                 };
+
                 candidates.extend(self.addresses(&self.name).into_iter().map(found));
             }
             DiscoveryMode::SrvRecords => {
                 let srv_targets = self.srv_targets();
+
                 // Beside heavier records, a weight of 0 becomes 1 and the others are multiplied
                 // by 100.
                 let mixed = srv_targets.iter().any(|service| service.weight == 0)
@@ -539,12 +564,14 @@ impl Discovery {
                         u32::from(weight).max(1)
                     }
                 };
+
                 let hosts = self.hosts();
                 for service in srv_targets {
                     if !hosts.contains(&service.target) {
                         overlooked += 1;
                         continue;
                     }
+
                     let fallback_address = self
                         .other_family_address(&service.target)
                         .map(|ip| SocketAddr::new(ip, service.port));
@@ -564,12 +591,14 @@ impl Discovery {
                 }
             }
         }
+
         // If two records lead to the same address, the first one counts.
         candidates.sort_by(|a, b| {
             (a.address, a.priority, &a.host).cmp(&(b.address, b.priority, &b.host))
         });
         candidates.dedup_by_key(|found| found.address);
         let all = candidates.len() + overlooked;
+
         if candidates.len() > ADDRESSES_MAX {
             let used: BTreeSet<SocketAddr> = self.found.iter().map(|found| found.address).collect();
             candidates.sort_by_key(|found| {
@@ -579,8 +608,10 @@ impl Discovery {
                     found.address,
                 )
             });
+
             candidates.truncate(ADDRESSES_MAX);
         }
+
         candidates.sort_by_key(|found| (found.priority, found.address));
         let has_too_many = all > candidates.len();
         if has_too_many && !self.has_too_many {
@@ -589,6 +620,7 @@ impl Discovery {
                 used: candidates.len(),
             });
         }
+
         self.has_too_many = has_too_many;
         candidates
     }
@@ -601,10 +633,12 @@ impl Discovery {
                 DnsRecord::Address(ip) => Some(*ip),
                 DnsRecord::Srv { .. } => None,
             }));
+
             if self.joins_families(host) && (!addresses.is_empty() || lookup.is_unheard()) {
                 break;
             }
         }
+
         addresses
     }
 

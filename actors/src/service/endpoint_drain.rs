@@ -54,6 +54,7 @@ impl ServiceState {
             .find(|target| *target.endpoint == *endpoint)
             .ok_or(DrainError::UnknownEndpoint)?;
         let before = target.load.is_draining();
+
         match command {
             DrainCommand::Begin { force: false }
                 if !target.is_draining() && !endpoint_set.has_other_eligible(target, now) =>
@@ -63,9 +64,11 @@ impl ServiceState {
             DrainCommand::End if target.drain => return Err(DrainError::DrainedByConfiguration),
             DrainCommand::Begin { .. } | DrainCommand::End => {}
         }
+
         let draining = command != DrainCommand::End;
         target.load.set_draining(draining, now);
         self.update_breaker(&endpoint_set);
+
         Ok(DrainResult {
             changed: before != draining,
             in_flight: target.load.in_flight(),

@@ -134,6 +134,7 @@ impl EndpointList {
         {
             discovery.observe(query, response.clone(), now, chance);
         }
+
         self.update();
     }
 
@@ -155,6 +156,7 @@ impl EndpointList {
                     .push(EndpointListEffect::TooMany { name, found, used });
             }
         }
+
         self.update();
     }
 
@@ -186,6 +188,7 @@ impl EndpointList {
         {
             discovery.expire(now, chance);
         }
+
         self.update();
     }
 
@@ -247,6 +250,7 @@ impl EndpointList {
             .pod_services()
             .filter_map(|(service, pods)| Some((service.clone(), Arc::clone(pods?))))
             .collect();
+
         let mut before: Vec<Discovery> = std::mem::take(&mut self.sources)
             .into_iter()
             .filter_map(EndpointSource::into_discovery)
@@ -254,6 +258,7 @@ impl EndpointList {
         let mut discovery = |name: &Arc<str>, mode: DiscoveryMode| {
             reuse_or_create(&mut before, name, mode, policy, known, now)
         };
+
         let services = policy
             .srv
             .iter()
@@ -264,6 +269,7 @@ impl EndpointList {
                 discovery,
             }),
         );
+
         for endpoint in &service.endpoints {
             self.sources.push(match endpoint.needs_lookup() {
                 false => {
@@ -283,6 +289,7 @@ impl EndpointList {
                 }
             });
         }
+
         for written in &service.pods {
             let mut source = PodSource::new(written, policy.family, now);
             if let Some((_, pods)) = known_pods
@@ -291,6 +298,7 @@ impl EndpointList {
             {
                 source.observe(Arc::clone(pods), now);
             }
+
             self.sources.push(EndpointSource::Pods(source));
         }
     }
@@ -325,6 +333,7 @@ impl EndpointList {
                 }
             }
         }
+
         let endpoints = self.collect_endpoints();
         if endpoints[..] != self.endpoints[..] {
             self.endpoints = endpoints.into();

@@ -190,10 +190,12 @@ impl EndpointState {
             state if state.is_free() => 0,
             state => self.reserve_trial(state, self.stamp(now))?,
         };
+
         let (in_flight, before) = self.enter(round, now);
         if before >= self.hot.breaker.endpoint_max() {
             return Err(BreakerRefusal::EndpointFull);
         }
+
         self.hot.picks.fetch_add(1, Relaxed);
         Ok(in_flight)
     }
@@ -384,11 +386,13 @@ impl EndpointState {
         {
             return 0.0;
         }
+
         let nanos = match average.nanos {
             0.0 if in_flight == 0 => 0.0,
             0.0 => FIRST_REPLY_COST.as_nanos() as f64,
             _ => f64::from(average.at(self.stamp(now))),
         };
+
         nanos * (f64::from(in_flight) / share + 1.0)
     }
 
@@ -450,11 +454,13 @@ impl EndpointState {
                 state.taken_out(out, reason, stamp, breaker.forget_after_millis(), length)
             })
             .is_some();
+
         if taken {
             self.hot.run.store(0, Relaxed);
             self.cold.window.store(0, Relaxed);
             self.mark_changed(now);
         }
+
         taken
     }
 
@@ -474,6 +480,7 @@ impl EndpointState {
             if takes_place && !breaker.reserve_out_place(bound) {
                 return None;
             }
+
             match self
                 .hot
                 .rotation
@@ -550,6 +557,7 @@ impl EndpointState {
             let next = average.observe(sample(average), stamp);
             (next != average).then_some(next.pack())
         };
+
         // Fails only if there is nothing to change.
         let _ = self.hot.latency.fetch_update(Relaxed, Relaxed, update);
     }
@@ -561,8 +569,10 @@ impl EndpointState {
         if length == 0 {
             return;
         }
+
         let stamp = self.stamp(now);
         let update = |word| Some(ErrorWindow(word).with_outcome(failed, stamp, length).0);
+
         // Cannot fail: the closure always returns a value. The result is the previous window.
         let before = self
             .cold
@@ -616,6 +626,7 @@ impl EndpointState {
 
     fn since_units(&self, now: Instant) -> u32 {
         let millis = now.saturating_duration_since(self.cold.epoch).as_millis();
+
         // Zero means never.
         u32::try_from(millis >> SINCE_SHIFT)
             .unwrap_or(u32::MAX)

@@ -184,15 +184,18 @@ impl EndpointHealth {
         if number != self.number || !matches!(self.state, ProbeState::Asked { .. }) {
             return None;
         }
+
         self.probed_at = now;
         let passed = outcome.is_ok();
         if let Err(error) = outcome {
             self.last_error = Some((error, now));
         }
+
         let change = self.count(passed, now);
         self.state = ProbeState::Waiting {
             until: now + self.wait(chance),
         };
+
         change
     }
 
@@ -201,21 +204,25 @@ impl EndpointHealth {
             self.contradictions = 0;
             return None;
         }
+
         self.contradictions += 1;
         let needed = if self.healthy {
             self.policy.unhealthy
         } else {
             self.passes_needed()
         };
+
         if self.contradictions < needed {
             return None;
         }
+
         self.contradictions = 0;
         self.healthy = passed;
         self.since = now;
         if passed {
             return Some(HealthChange::BecameHealthy);
         }
+
         let is_repeated = self
             .fell_at
             .is_some_and(|fell_at| now.saturating_duration_since(fell_at) < CALM);
@@ -224,6 +231,7 @@ impl EndpointHealth {
         } else {
             0
         };
+
         self.fell_at = Some(now);
         Some(HealthChange::BecameUnhealthy)
     }
@@ -235,6 +243,7 @@ impl EndpointHealth {
         } else {
             self.nodes
         };
+
         let jitter_factor = 1.0 + jitter * (2.0 * fraction(chance) - 1.0);
         (self.policy.interval * stretch).mul_f64(jitter_factor)
     }

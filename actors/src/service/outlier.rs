@@ -118,17 +118,21 @@ impl OutlierDetector {
             return 0;
         };
         self.due = now + policy.interval;
+
         let records = self.records(now);
         let mut outliers = by_success_rate(&policy, &records);
         outliers.extend(by_failure_percentage(&policy, &records));
+
         // The sort is stable, so equally bad endpoints stay in the order of their names.
         outliers.sort_by(|(a, _), (b, _)| a.success_rate().total_cmp(&b.success_rate()));
+
         let eject = |(record, reason): &(IntervalCounts, VerdictReason)| {
             let chance = chance
                 .wrapping_add(record.member as u64)
                 .wrapping_mul(0x9e37_79b9_7f4a_7c15);
             self.members[record.member].load.eject(*reason, chance, now)
         };
+
         outliers.iter().filter(|outlier| eject(outlier)).count()
     }
 
@@ -146,21 +150,25 @@ impl OutlierDetector {
             .policy
             .as_ref()
             .is_some_and(|policy| policy.successful_active_health_check_uneject_host);
+
         let Ok(at) = self
             .members
             .binary_search_by(|member| (*member.endpoint).cmp(endpoint))
         else {
             return false;
         };
+
         let member = &mut self.members[at];
         if !passed || !ends_ejections || member.load.verdict(now) != EndpointVerdict::Ejected {
             member.passes = 0;
             return false;
         }
+
         member.passes += 1;
         if member.passes < healthy.saturating_mul(member.load.consecutive_ejections(now)) {
             return false;
         }
+
         member.passes = 0;
         member.load.end_ejection(now)
     }
@@ -181,6 +189,7 @@ impl OutlierDetector {
                 });
             }
         }
+
         records
     }
 
@@ -191,6 +200,7 @@ impl OutlierDetector {
             .filter(|member| member.load.verdict(now) == EndpointVerdict::Ejected)
             .collect();
         ejected.sort_by_key(|member| member.load.out_for(now));
+
         // Endpoints without a connection are ejected regardless of the maximum, so they take no
         // place.
         let reachable = |member: &&ComparedEndpoint| {
@@ -199,6 +209,7 @@ impl OutlierDetector {
                 Some((EndpointFailure::Connect, _))
             )
         };
+
         for member in ejected.into_iter().filter(reachable) {
             if self.breaker.endpoints_out() <= self.breaker.endpoints_out_max() {
                 break;
@@ -220,6 +231,7 @@ fn by_success_rate(
     {
         return Vec::new();
     }
+
     let count = records.len() as f64;
     let mean = records
         .iter()
@@ -231,6 +243,7 @@ fn by_success_rate(
         .map(|record| (record.success_rate() - mean).powi(2))
         .sum::<f64>()
         / count;
+
     let below =
         (variance.sqrt() * f64::from(policy.success_rate_stdev_factor) / 1_000.0).max(MARGIN);
     let outlier = |record: &IntervalCounts| record.success_rate() < mean - below;
@@ -248,6 +261,7 @@ fn by_failure_percentage(
     let Some(threshold) = policy.failure_percentage_threshold else {
         return Vec::new();
     };
+
     let enough = |record: &&IntervalCounts| {
         record.requests >= u64::from(policy.failure_percentage_request_volume)
     };
@@ -255,6 +269,7 @@ fn by_failure_percentage(
     if records.len() < policy.failure_percentage_minimum_hosts as usize {
         return Vec::new();
     }
+
     let outlier =
         |record: &IntervalCounts| record.failures as f64 >= record.requests as f64 * threshold.0;
     records

@@ -153,6 +153,7 @@ impl ServicePods {
             AddressFamily::Ipv6 => &[SliceFamily::Ipv6],
             AddressFamily::Both | AddressFamily::Auto => &[SliceFamily::Ipv4, SliceFamily::Ipv6],
         };
+
         let mut found: BTreeMap<SocketAddr, FoundPod> = BTreeMap::new();
         for family_of_slices in families {
             for pod in self
@@ -166,10 +167,12 @@ impl ServicePods {
                 let known = found.entry(pod.address).or_insert_with(|| pod.clone());
                 known.is_ending |= pod.is_ending;
             }
+
             if family == AddressFamily::Auto && !found.is_empty() {
                 break;
             }
         }
+
         if found.is_empty() {
             return Err(if self.exists {
                 "no pod of the Service is ready".into()
@@ -177,6 +180,7 @@ impl ServicePods {
                 "there is no such Service".into()
             });
         }
+
         let all = found.len();
         let mut pods: Vec<FoundPod> = found.into_values().collect();
         if all > max {
@@ -184,6 +188,7 @@ impl ServicePods {
             pods.truncate(max);
             pods.sort_by_key(|pod| pod.address);
         }
+
         Ok(FoundPods { pods, all })
     }
 
@@ -194,16 +199,19 @@ impl ServicePods {
             KubernetesServicePort::Number(number) => known.number == *number,
             KubernetesServicePort::Name(name) => known.name == *name,
         };
+
         if let Some(known) = self.ports.iter().find(is_wanted) {
             return Ok(Arc::clone(&known.name));
         }
         if !self.exists {
             return Err("there is no such Service".into());
         }
+
         let wanted = match port {
             KubernetesServicePort::Number(number) => number.to_string(),
             KubernetesServicePort::Name(name) => name.to_string(),
         };
+
         let named = |port: &ServicePort| {
             if port.name.is_empty() {
                 port.number.to_string()
@@ -211,6 +219,7 @@ impl ServicePods {
                 format!("{} ({})", port.number, port.name)
             }
         };
+
         let known: Vec<String> = self.ports.iter().take(8).map(named).collect();
         Err(format!(
             "the Service has no port {wanted}, but {}",
@@ -231,6 +240,7 @@ fn read_ports(service: &Value) -> Vec<ServicePort> {
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let read = |port: &Value| {
         let number = port["port"]
             .as_u64()
@@ -240,6 +250,7 @@ fn read_ports(service: &Value) -> Vec<ServicePort> {
             name: port["name"].as_str().unwrap_or_default().into(),
         })
     };
+
     ports.iter().filter_map(read).collect()
 }
 

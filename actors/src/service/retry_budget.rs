@@ -66,6 +66,7 @@ impl BudgetBalance {
         if passed == 0 || passed >= (1 << STAMP_BITS) - LAG_MAX {
             return self;
         }
+
         let factor = (-(passed as f64) / (DECAY_TIME.as_secs() * STAMPS_PER_SECOND) as f64).exp();
         Self {
             amount: (self.amount as f64 * factor) as u64,
@@ -120,9 +121,11 @@ impl RetryBudget {
                 })
                 .is_ok()
         });
+
         if from_reserve {
             return true;
         }
+
         let stamp = self.stamp(now);
         self.update(|balance| {
             let balance = balance.at(stamp);
@@ -182,6 +185,7 @@ mod tests {
                 for _ in 0..numbers[1] {
                     budget.deposit(now);
                 }
+
                 (0..numbers[2])
                     .filter(|_| budget.withdraw(now))
                     .count()
@@ -241,6 +245,7 @@ mod tests {
                 for _ in 0..deposits {
                     budget.deposit(now);
                 }
+
                 requests += deposits;
                 retries += (0..withdrawals).filter(|_| budget.withdraw(now)).count() as u64;
                 let reserve = u64::from(reserve);

@@ -141,6 +141,7 @@ impl ServiceState {
         for target in &endpoint_set.endpoints {
             target.load.set_withdrawn(target.drain);
         }
+
         state.update_breaker(&endpoint_set);
         Arc::new(state)
     }
@@ -169,15 +170,18 @@ impl ServiceState {
             .filter(|target| target.load.is_draining());
         let drained_by_operator: BTreeSet<&Arc<str>> =
             drained.map(|target| &target.endpoint).collect();
+
         for target in &endpoint_set.endpoints {
             if target.load.is_retired() {
                 target.load.mark_new(now);
             }
+
             target.load.set_withdrawn(target.drain);
             target
                 .load
                 .set_draining(drained_by_operator.contains(&target.endpoint), now);
         }
+
         self.update_breaker(&endpoint_set);
         self.probe_errors().retain(|endpoint, _| {
             endpoint_set
@@ -185,14 +189,17 @@ impl ServiceState {
                 .iter()
                 .any(|target| target.endpoint == *endpoint)
         });
+
         let endpoint_set = Arc::new(endpoint_set);
         self.endpoint_set.store(Arc::clone(&endpoint_set));
+
         let is_kept = |load: &Arc<EndpointState>| {
             endpoint_set
                 .endpoints
                 .iter()
                 .any(|target| Arc::ptr_eq(&target.load, load))
         };
+
         for target in before
             .endpoints
             .iter()
@@ -206,6 +213,7 @@ impl ServiceState {
         let service = &endpoint_set.service;
         self.breaker
             .reconfigure(&service.breaker, service.outlier.as_ref());
+
         let remaining = endpoint_set
             .weighted()
             .filter(|target| !target.is_draining())
@@ -237,12 +245,14 @@ impl ServiceState {
             .iter()
             .map(|target| (&target.endpoint, &*target.load));
         let mut service_report = ServiceReport::read(&self.breaker, loads, now);
+
         let drained: BTreeSet<&Arc<str>> = endpoint_set
             .endpoints
             .iter()
             .filter(|target| target.drain)
             .map(|target| &target.endpoint)
             .collect();
+
         let probe_errors = self.probe_errors();
         for report in &mut service_report.endpoints {
             // Takes precedence, because the endpoint gets no new requests whatever else is known of
@@ -251,11 +261,13 @@ impl ServiceState {
                 (report.verdict, report.why) =
                     (EndpointVerdict::Draining, Some(VerdictReason::Drain));
             }
+
             let probed = if endpoint_set.service.health.is_some() {
                 probe_errors.get(&report.endpoint)
             } else {
                 None
             };
+
             report.checked |= probed.is_some();
             let error = probed.and_then(Option::as_ref);
             report.last_probe_error = error.map(|(what, at)| LastError {
@@ -263,6 +275,7 @@ impl ServiceState {
                 age: now.saturating_duration_since(*at),
             });
         }
+
         service_report
     }
 
@@ -289,6 +302,7 @@ impl ServiceState {
             .copied()
             .zip(&self.ejections)
             .map(|(reason, count)| (reason, count.load(Relaxed)));
+
         ServiceCounters {
             probes_passed: self.passed.load(Relaxed),
             probes_failed: self.failed.load(Relaxed),

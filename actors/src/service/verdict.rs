@@ -239,6 +239,7 @@ impl ServiceReport {
             .map(|(endpoint, load)| EndpointReport::read(endpoint, load, now))
             .collect();
         endpoints.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
+
         Self {
             out: breaker.endpoints_out(),
             out_max: breaker.endpoints_out_max(),
@@ -261,6 +262,7 @@ impl EndpointReport {
             what: failure.to_string().into(),
             age,
         };
+
         Self {
             endpoint: endpoint.clone(),
             verdict: load.verdict(now),

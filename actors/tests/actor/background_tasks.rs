@@ -38,12 +38,14 @@ async fn a_background_task_that_ends_is_restarted_and_its_reason_kept() {
             task.clone(),
         ))
         .expect("the name is free");
+
     a_while().await;
     let slot = tree.slot(&supervisor.id().child("patrol"));
     assert_eq!(
         (slot.status().state, task.rounds.load(Relaxed)),
         (ActorState::Running, 1)
     );
+
     task.wrong.notify_waiters();
     a_while().await;
     let incarnations = slot.incarnations();
@@ -52,6 +54,7 @@ async fn a_background_task_that_ends_is_restarted_and_its_reason_kept() {
         .and_then(|life| life.ended.as_ref())
         .map(|(_, exit)| exit.clone());
     assert_eq!(ended, Some(ExitReason::Failed("the lamp went out".into())));
+
     let ActorInspection::Fresh(state) = inspect_actor(&slot).await else {
         panic!("it does not answer")
     };

@@ -34,6 +34,7 @@ impl Answer {
             let Some(end) = self.head.windows(4).position(|four| four == b"\r\n\r\n") else {
                 return Ok(None);
             };
+
             let after = self.head.len() - end - 4;
             let mut body = read_head(&self.head[..end])?;
             body.left = body
@@ -42,6 +43,7 @@ impl Answer {
                 .ok_or("more bytes than the answer has")?;
             self.body = Some(body);
         }
+
         Ok(self
             .body
             .as_ref()
@@ -60,6 +62,7 @@ fn read_head(head: &[u8]) -> Result<Body, &'static str> {
         .next()
         .and_then(|line| line.strip_prefix("HTTP/1.1 ")?.get(..3)?.parse().ok())
         .ok_or("no status line")?;
+
     let mut length = None;
     let mut closes = false;
     for (name, value) in lines.filter_map(|line| line.split_once(':')) {
@@ -69,6 +72,7 @@ fn read_head(head: &[u8]) -> Result<Body, &'static str> {
             closes = value.trim().eq_ignore_ascii_case("close");
         }
     }
+
     Ok(Body {
         status,
         closes,
@@ -90,6 +94,7 @@ mod tests {
                 "{piece:?} of {pieces:?}"
             );
         }
+
         assert_eq!(answer.take(last.as_bytes()), expected, "{pieces:?}");
     }
 
@@ -109,6 +114,7 @@ mod tests {
             ],
             whole(200, false),
         );
+
         check(
             &["HTTP/1.1 429 \r\nConnection: close\r\nContent-Length: 0\r\n\r\n"],
             whole(429, true),

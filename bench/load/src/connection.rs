@@ -48,9 +48,11 @@ impl Target {
         let socket = TcpStream::connect(self.address)?;
         socket.set_nodelay(true)?;
         socket.set_nonblocking(true)?;
+
         // Closed with a reset: tens of thousands of connections in TIME_WAIT would use up the
         // ports.
         set_socket_linger(&socket, Some(Duration::ZERO))?;
+
         let tls = match &self.tls {
             Some(config) => {
                 let name = ServerName::try_from("bench.local").expect("the name is a valid one");
@@ -58,6 +60,7 @@ impl Target {
             }
             None => None,
         };
+
         Ok(Connection {
             socket,
             tls,
@@ -99,6 +102,7 @@ impl Connection {
                 Some(tls) => tls.read_tls(&mut self.socket),
                 None => self.socket.read(scratch),
             };
+
             let read = match read {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(read) => read,
@@ -108,10 +112,12 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
+
             let progress = match self.tls.is_some() {
                 true => self.decrypt(scratch)?,
                 false => self.take(&scratch[..read])?,
             };
+
             if let Progress::Answered { .. } = progress {
                 return Ok(progress);
             }
@@ -122,6 +128,7 @@ impl Connection {
         let tls = self.tls.as_mut().expect("only called on TLS connections");
         tls.process_new_packets().map_err(io::Error::other)?;
         self.flush()?;
+
         loop {
             let tls = self.tls.as_mut().expect("only called on TLS connections");
             let read = match tls.reader().read(scratch) {
@@ -132,6 +139,7 @@ impl Connection {
                 }
                 Err(error) => return Err(error),
             };
+
             if let Progress::Answered { status, last_one } = self.take(&scratch[..read])? {
                 return Ok(Progress::Answered { status, last_one });
             }
@@ -142,6 +150,7 @@ impl Connection {
         let Some(answer) = &mut self.answer else {
             return Err(io::Error::other("an answer that nobody asked for"));
         };
+
         match answer.take(bytes).map_err(io::Error::other)? {
             Some(end) => {
                 self.answer = None;
@@ -158,6 +167,7 @@ impl Connection {
         let Some(tls) = &mut self.tls else {
             return Ok(());
         };
+
         while tls.wants_write() {
             tls.write_tls(&mut self.socket)?;
         }
@@ -172,6 +182,7 @@ fn tls_config() -> io::Result<Arc<ClientConfig>> {
         kx_groups: vec![aws_lc_rs::kx_group::X25519],
         ..aws_lc_rs::default_provider()
     });
+
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
@@ -180,6 +191,7 @@ fn tls_config() -> io::Result<Arc<ClientConfig>> {
         .with_no_client_auth();
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
+
     Ok(Arc::new(config))
 }
 

@@ -56,6 +56,7 @@ fn main() -> ExitCode {
             .inspect_err(|error| eprintln!("{key}: {error}"))
             .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
+
     let options = match Options::parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(wrong) => {
@@ -63,6 +64,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     match run(&options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -118,6 +120,7 @@ impl Options {
             Some("count") => Mode::Count,
             other => return Err(format!("no mode {}", other.unwrap_or("given"))),
         };
+
         let mut options = Self {
             mode,
             to: SocketAddr::from(([127, 0, 0, 1], 8080)),
@@ -132,6 +135,7 @@ impl Options {
             from: None,
             tls: mode == Mode::Handshakes,
         };
+
         while let Some(name) = arguments.next() {
             let value = arguments
                 .next()
@@ -141,6 +145,7 @@ impl Options {
                     .parse::<usize>()
                     .map_err(|_| format!("{name} {value} is not a number"))
             };
+
             match name.as_str() {
                 "--to" => {
                     options.to = value
@@ -164,22 +169,26 @@ impl Options {
                 _ => return Err(format!("no option {name}")),
             }
         }
+
         Ok(options)
     }
 
     /// Every request that will be sent, in an order that jumps about among paths and keys.
     fn written(&self) -> Vec<Vec<u8>> {
         const STRIDE: usize = 7_919;
+
         let ends = if self.mode == Mode::Handshakes {
             "Connection: close\r\n"
         } else {
             ""
         };
+
         let usual = if self.headers.contains("User-Agent:") {
             ""
         } else {
             "User-Agent: load\r\nAccept: */*\r\n"
         };
+
         let one = |index: usize| {
             let path = self
                 .path
@@ -188,12 +197,14 @@ impl Options {
                 0 => String::new(),
                 keys => format!("x-api-key: key-{:06}\r\n", index * STRIDE % keys),
             };
+
             format!(
                 "GET {path} HTTP/1.1\r\nHost: bench.local\r\n{usual}{key}{ends}{}\r\n",
                 self.headers
             )
             .into_bytes()
         };
+
         (0..self.paths.max(self.keys).max(1)).map(one).collect()
     }
 }
@@ -235,6 +246,7 @@ impl Tally {
             0 => 0,
             _ => self.latencies[((done as f64 * share).ceil() as usize).clamp(1, done) - 1],
         };
+
         println!(
             "{{\"done\":{done},\"seconds\":{:.4},\"errors\":{},\"not_2xx\":{},\"unsent\":{unsent},\"p50\":{},\"p90\":{},\"p99\":{},\"p999\":{},\"max\":{}}}",
             elapsed.as_secs_f64(),
@@ -283,6 +295,7 @@ impl Load {
             "{{\"ready\":{},\"not_2xx\":{not_2xx}}}",
             options.connections
         );
+
         let (mut tally, mut elapsed, mut unsent) = (Tally::default(), Duration::ZERO, 0);
         while io::stdin().read_line(&mut String::new())? > 0 {
             let (took, left) = match options.mode {
@@ -292,6 +305,7 @@ impl Load {
             (elapsed, unsent) = (elapsed + took, unsent + left);
             println!("{{\"done\":{}}}", tally.latencies.len());
         }
+
         tally.print(elapsed, unsent);
         Ok(())
     }
@@ -308,15 +322,18 @@ impl Load {
         let mut begun_requests = 0;
         let mut open = 0;
         let mut end = begun;
+
         while begun_requests < total || open > 0 {
             let now = Instant::now();
             if now >= last {
                 break;
             }
+
             while begun_requests < total && due(begun_requests) <= Instant::now() {
                 let Some(index) = free.pop_front() else { break };
                 due_of[index] = due(begun_requests);
                 begun_requests += 1;
+
                 match self.send(index) {
                     Ok(()) => open += 1,
                     Err(_) => {
@@ -326,11 +343,13 @@ impl Load {
                     }
                 }
             }
+
             let wake = if begun_requests < total && !free.is_empty() {
                 due(begun_requests)
             } else {
                 last
             };
+
             for index in self.wait(wake)? {
                 match self.receive(index) {
                     Ok(Progress::Waiting) => continue,
@@ -349,13 +368,16 @@ impl Load {
                         if !lost {
                             continue;
                         }
+
                         open -= 1;
                         tally.errors += 1;
                     }
                 }
+
                 free.push_back(index);
             }
         }
+
         tally.errors += open;
         Ok((end - begun, total - begun_requests))
     }
@@ -370,16 +392,19 @@ impl Load {
         for index in 0..open {
             self.send(index)?;
         }
+
         while open > 0 && Instant::now() < last + GRACE {
             for index in self.wait(last + GRACE)? {
                 let Progress::Answered { status, last_one } = self.receive(index)? else {
                     continue;
                 };
+
                 let now = Instant::now();
                 tally.answered(status, now - sent_at[index]);
                 if last_one {
                     self.reopen(index)?;
                 }
+
                 if now < last {
                     sent_at[index] = now;
                     self.send(index)?;
@@ -388,6 +413,7 @@ impl Load {
                 }
             }
         }
+
         tally.errors += open as u64;
         Ok(begun.elapsed())
     }
@@ -401,6 +427,7 @@ impl Load {
             let index = self.open()?;
             self.send(index)?;
         }
+
         while Instant::now() < last {
             for index in self.wait(last)? {
                 match self.receive(index) {
@@ -410,14 +437,17 @@ impl Load {
                     }
                     Err(_) => tally.errors += 1,
                 }
+
                 if tally.errors > 1_000 {
                     return Err(io::Error::other("a thousand handshakes failed"));
                 }
+
                 begun_at[index] = Instant::now();
                 self.reopen(index)?;
                 self.send(index)?;
             }
         }
+
         tally.print(begun.elapsed(), 0);
         Ok(())
     }
@@ -434,6 +464,7 @@ impl Load {
             open += 1;
             left -= 1;
         }
+
         while open > 0 {
             for index in self.wait(Instant::now() + Duration::from_secs(60))? {
                 match self.receive(index)? {
@@ -446,6 +477,7 @@ impl Load {
                         }
                     }
                 }
+
                 if left > 0 {
                     left -= 1;
                     open += 1;
@@ -454,6 +486,7 @@ impl Load {
                 }
             }
         }
+
         tally.print(begun.elapsed(), left);
         Ok(())
     }
@@ -471,14 +504,17 @@ impl Load {
         while Instant::now() < last && !held.is_finished() {
             std::thread::sleep(Duration::from_millis(20));
         }
+
         let mut closed = 0;
         for index in self.wait(Instant::now())? {
             closed += usize::from(self.receive(index).is_err());
         }
+
         println!(
             "{{\"held\":{},\"closed\":{closed}}}",
             options.connections - closed
         );
+
         Ok(())
     }
 
@@ -494,10 +530,12 @@ impl Load {
                 let index = self.open()?;
                 self.send(index)?;
             }
+
             for index in self.wait(Instant::now() + Duration::from_secs(10))? {
                 if let Progress::Answered { status, last_one } = self.receive(index)? {
                     answered += 1;
                     not_2xx += usize::from(!(200..300).contains(&status));
+
                     // A proxy that drains closes each connection after one answer.
                     if last_one {
                         self.reopen(index)?;
@@ -505,6 +543,7 @@ impl Load {
                 }
             }
         }
+
         Ok(not_2xx)
     }
 
@@ -553,10 +592,12 @@ impl Load {
             tv_nsec: i64::from(left.subsec_nanos()),
         };
         self.ready.clear();
+
         match epoll::wait(&self.poll, spare_capacity(&mut self.ready), Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         Ok(self
             .ready
             .iter()

@@ -24,5 +24,6 @@ pub fn sign_lines(key: &str) -> Result<(), Box<dyn Error>> {
         }
         writeln!(output)?;
     }
+
     Ok(output.flush()?)
 }

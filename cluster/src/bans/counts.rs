@@ -51,6 +51,7 @@ impl StrikeCounts {
         if self.windows.len() >= COUNTED_MAX && !self.windows.contains_key(key) {
             self.forget_fewest();
         }
+
         // One period is added, so that strikes from before this node's start have a slot.
         let per = rule.after.per;
         let elapsed = now.saturating_duration_since(self.begun) + rule.after.per;
@@ -59,6 +60,7 @@ impl StrikeCounts {
             newest: 0,
             slots: [0; SLOTS as usize],
         };
+
         let window = self
             .windows
             .entry(key.clone())
@@ -66,12 +68,14 @@ impl StrikeCounts {
         if window.per != per {
             *window = empty;
         }
+
         window.advance(slot(elapsed, per));
         let then = slot(elapsed.saturating_sub(age), per);
         if window.newest.saturating_sub(then) < SLOTS {
             let strikes = &mut window.slots[(then % SLOTS) as usize];
             *strikes = strikes.saturating_add(count);
         }
+
         window.total() >= rule.after.count && self.windows.remove(key).is_some()
     }
 

@@ -83,6 +83,7 @@ impl StrikeExchange {
         {
             return None;
         }
+
         (self.number, self.sent_at) = (self.number + 1, Some(now));
         let sent_ms = millis(now.saturating_duration_since(self.begun));
         let strikes = std::mem::take(&mut self.untold);
@@ -105,6 +106,7 @@ impl StrikeExchange {
         {
             return None;
         }
+
         let offset = millis(now.saturating_duration_since(self.begun))
             .cast_signed()
             .saturating_sub(batch.sent_ms.cast_signed());
@@ -116,6 +118,7 @@ impl StrikeExchange {
         if batch.number <= origin.number {
             return None;
         }
+
         // Clocks may drift apart by a thousandth.
         let drift = millis(now.saturating_duration_since(origin.heard_at))
             .div_ceil(1000)
@@ -125,6 +128,7 @@ impl StrikeExchange {
             offset: offset.min(origin.offset.saturating_add(drift)),
             heard_at: now,
         };
+
         Some(Duration::from_millis(offset.abs_diff(origin.offset)))
     }
 

@@ -30,9 +30,11 @@ pub fn parse_network(text: &str) -> Result<BanSubject, String> {
     if let Ok(address) = text.parse() {
         return Ok(address_subject(address));
     }
+
     let network: IpNet = text
         .parse()
         .map_err(|_| "write an address such as 203.0.113.7, or a network such as 203.0.113.0/24")?;
+
     match network {
         _ if network.trunc() != network => Err(format!(
             "write {} for the network, or {} for the address",
@@ -81,6 +83,7 @@ pub(super) fn with_wider(
         BanSubject::V6(_, prefix) => (prefixes[1], prefix),
         BanSubject::Client(_) => (0, 0),
     };
+
     let narrowest = subject.clone();
     let wider = std::iter::from_fn(move || {
         let prefix = Some(bits.trailing_zeros() as u8).filter(|prefix| *prefix < own.min(64))?;
@@ -96,5 +99,6 @@ pub(super) fn with_wider(
             BanSubject::Client(_) => None,
         }
     });
+
     std::iter::once(subject).chain(wider)
 }

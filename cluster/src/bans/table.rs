@@ -152,6 +152,7 @@ impl BanTable {
                     ENDED_KEPT
                 },
         );
+
         self.put(
             SentBan {
                 key,
@@ -182,6 +183,7 @@ impl BanTable {
             .collect();
         names.sort();
         names.dedup();
+
         names
             .into_iter()
             .map(|rule| BanKey {
@@ -199,6 +201,7 @@ impl BanTable {
         for key in keys {
             let ban = self.bans.get(&key);
             lifted += usize::from(ban.is_some_and(|ban| ban.is_active(now)));
+
             // By two, so that it also wins against a ban that an operator has added on the other
             // side of a partition.
             let generation = ban
@@ -207,6 +210,7 @@ impl BanTable {
             let kept = ban
                 .map_or(Duration::ZERO, |ban| ban.time_left(now))
                 .max(DECISION_KEPT);
+
             let version = BanVersion {
                 generation,
                 is_ban: false,
@@ -223,6 +227,7 @@ impl BanTable {
                 now,
             );
         }
+
         is_remembered.then_some(lifted)
     }
 
@@ -233,10 +238,12 @@ impl BanTable {
             let is_next = |own: BanVersion| {
                 own.is_ban && own.generation == sent.version.generation && own != sent.version
             };
+
             // A ban that follows an ended one may come from a node whose clock is behind.
             sent.version > own.version && (sent.left_ms > 0 || !is_next(own.version))
                 || !own.is_active(now) && sent.left_ms > millis(ENDED_KEPT) && is_next(own.version)
         };
+
         self.bans
             .get(&sent.key)
             .map_or(sent.left_ms > 0 || sent.version.generation > 0, wins)
@@ -266,8 +273,10 @@ impl BanTable {
         {
             return false;
         }
+
         let after = |ms: u64| now + Duration::from_millis(ms).min(BAN_DURATION_MAX + DECISION_KEPT);
         self.last_change += 1;
+
         let ban = Ban {
             until: after(left_ms),
             reason,
@@ -281,10 +290,12 @@ impl BanTable {
                 .0
                 .extend((self.begun.0.len() < BEGUN_MAX).then(|| (key.clone(), ban.clone())));
         }
+
         before.inspect(|before| _ = self.changed.remove(&before.change));
         note_prefix(&mut self.prefixes, &key.subject);
         self.changed.insert(ban.change, key.clone());
         self.bans.insert(key, ban);
+
         true
     }
 
@@ -314,6 +325,7 @@ impl BanTable {
                 reason: ban.reason.clone(),
             }
         };
+
         let bans = changed.by_ref().take(count).map(sent).collect();
         (
             bans,
@@ -350,6 +362,7 @@ impl BanTable {
                 time.now,
             );
         }
+
         self.take_begun();
     }
 

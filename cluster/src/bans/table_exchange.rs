@@ -64,6 +64,7 @@ impl TableExchange {
                 (peer.sent_upto, peer.sent_at) = (upto, Some(now));
             }
         }
+
         messages
     }
 
@@ -88,6 +89,7 @@ impl TableExchange {
         } else {
             0
         };
+
         peer.heard = (
             table,
             if after <= heard {
@@ -96,6 +98,7 @@ impl TableExchange {
                 heard
             },
         );
+
         (after > heard).then_some(BanMessage::Resend {
             table,
             after: heard,

@@ -42,6 +42,7 @@ impl Nodes {
                 column: 1,
             },
         })];
+
         let time = BanTime {
             now: Instant::now(),
             wall: UNIX_EPOCH + 1_000_000 * SECOND,
@@ -51,6 +52,7 @@ impl Nodes {
             keeper: BanKeeper::new(id, time.now),
             table: BanTable::default(),
         };
+
         Self {
             all: (1..=count).map(node).collect(),
             rules,
@@ -147,15 +149,18 @@ fn strikes_at_all_nodes_add_up_and_the_ban_ends_after_its_time() {
         nodes.strike(turn % 3, &address(1));
         nodes.exchange(&[0, 1, 2]);
     }
+
     assert_eq!(
         (nodes.banned(&address(1)), nodes.banned(&address(2))),
         (vec![true; 3], vec![false; 3])
     );
+
     for _ in 0..59 {
         nodes.wait(SECOND);
         nodes.strike(0, &address(1));
         nodes.exchange(&[0, 1, 2]);
     }
+
     assert_eq!(nodes.banned(&address(1)), [true; 3]);
     nodes.wait(SECOND);
     assert_eq!(
@@ -176,10 +181,12 @@ fn a_caller_just_below_the_threshold_is_not_banned_by_strikes_that_a_hanging_lin
         nodes.strike(0, &address(1));
         late.extend(nodes.all[0].keeper.take_strikes(true, nodes.time.now));
     }
+
     for message in late {
         nodes.deliver(0, 1, message.clone());
         nodes.deliver(0, 1, message);
     }
+
     assert_eq!(nodes.banned(&address(1)), [false; 2]);
 }
 
@@ -189,6 +196,7 @@ fn a_node_that_was_cut_off_learns_of_a_ban_and_a_lift_wins_against_what_it_has_d
     for _ in 0..5 {
         nodes.strike(0, &address(1));
     }
+
     nodes.exchange(&[0, 1]);
     assert_eq!(nodes.banned(&address(1)), [true, true, false]);
     nodes.heal();
@@ -200,12 +208,15 @@ fn a_node_that_was_cut_off_learns_of_a_ban_and_a_lift_wins_against_what_it_has_d
             .table
             .add(address(1), 3600 * SECOND, None, nodes.time)
     );
+
     nodes.exchange(&[0, 1]);
     nodes.heal();
     assert_eq!(nodes.banned(&address(1)), [false; 3]);
+
     for _ in 0..5 {
         nodes.strike(1, &address(1));
     }
+
     nodes.heal();
     assert_eq!(
         nodes.banned(&address(1)),
@@ -220,12 +231,15 @@ fn a_lift_begins_the_count_anew_on_all_nodes() {
     for _ in 0..4 {
         nodes.strike(0, &address(1));
     }
+
     nodes.exchange(&[0, 1]);
     assert_eq!(nodes.lift(1, &address(1)), Some(0));
+
     nodes.exchange(&[0, 1]);
     for _ in 0..4 {
         nodes.strike(0, &address(1));
     }
+
     nodes.exchange(&[0, 1]);
     assert_eq!(nodes.banned(&address(1)), [false; 2]);
 }
@@ -240,6 +254,7 @@ fn a_ban_of_a_network_covers_its_addresses_however_they_are_written() {
                 .add(parse_network(network).unwrap(), SECOND, None, nodes.time)
         );
     }
+
     let is_banned = |text: &str| nodes.banned(&address_subject(text.parse().unwrap()))[0];
     assert!(
         [
@@ -275,10 +290,12 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
     for _ in 0..3 {
         nodes.strike(0, &address(0));
     }
+
     for number in 1..input_size(70_000, 200_000) {
         nodes.strike(0, &address(number));
     }
     assert!(nodes.all[0].keeper.counted() <= COUNTED_MAX);
+
     for _ in 0..2 {
         nodes.strike(0, &address(0));
     }
@@ -287,6 +304,7 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
     let table = &mut nodes.all[0].table;
     let time = nodes.time;
     let banned = input_size(60_000, 1_000_000);
+
     for number in 1..banned {
         table.ban_by_rule(
             BanKey {
@@ -297,6 +315,7 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
             time,
         );
     }
+
     assert_eq!(
         (table.current(time.now).count(), table.overflowed),
         (BANS_MAX, u64::from(banned) - BANS_MAX as u64)
@@ -305,6 +324,7 @@ fn many_addresses_fill_no_more_than_the_bounds_and_do_not_hide_a_caller() {
         table.add(address(u32::MAX), SECOND, None, time),
         "an operator still has room"
     );
+
     table.sweep(time.now + 25 * 3600 * SECOND);
     assert!(table.is_empty());
 }
@@ -316,9 +336,11 @@ fn a_lifted_ban_is_neither_enforced_nor_saved_as_active_by_a_thread_that_read_th
     let earlier = nodes.time;
     nodes.wait(SECOND);
     assert_eq!(nodes.lift(0, &address(1)), Some(0));
+
     let table = &nodes.all[0].table;
     assert_eq!(table.covering(address(1), earlier.now).count(), 0);
     assert_eq!(table.current(earlier.now).count(), 0);
+
     let left_ms: Vec<_> = table
         .saved(earlier)
         .bans

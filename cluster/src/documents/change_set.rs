@@ -67,6 +67,7 @@ impl Change {
                 revision,
             }))
         };
+
         let mut lead = revisions.pop().expect("a change has a revision");
         let mut heads = Vec::with_capacity(revisions.len() + 1);
         if !revisions.is_empty() {
@@ -82,6 +83,7 @@ impl Change {
                 documents,
             };
             lead.set = Some(library.add(to_json(&set), now)?);
+
             let mut list = base.list.clone();
             for revision in revisions {
                 let head = add(DocumentRevision {
@@ -93,9 +95,11 @@ impl Change {
                 list.serve(&head);
                 heads.push(head);
             }
+
             lead.list = library.add_list(&list, now)?;
             lead.stamp = Hlc::after(Some(Hlc::from_bits(set.stamp)), UNIX_EPOCH).to_bits();
         }
+
         heads.push(add(lead)?);
         Ok(Self(heads.into()))
     }

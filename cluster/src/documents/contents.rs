@@ -34,6 +34,7 @@ impl Contents {
         if self.get(document) == content.as_ref() {
             return;
         }
+
         let part = Arc::make_mut(&mut self.0[part_of(document)]);
         match content {
             Some(content) => part.insert(document.clone(), content),
@@ -78,6 +79,7 @@ impl Contents {
                     .map(|name| (name, None)),
             );
         }
+
         changes.sort();
         changes
     }

@@ -75,6 +75,7 @@ impl CrashGuard {
             Some(Risk::Fallback) => self.failed_fallbacks = self.failed_fallbacks.saturating_add(1),
             None => {}
         }
+
         match (self.unclean_ends, self.failed_fallbacks) {
             (..UNCLEAN_ENDS_MAX, _) => StartChoice::Current,
             (_, ..UNCLEAN_ENDS_MAX) => StartChoice::Fallback,
@@ -136,8 +137,10 @@ impl CrashGuard {
             {
                 self.candidates.pop_back();
             }
+
             self.candidates.push_back((now, list));
         }
+
         (self.last, self.attempt, self.at_risk) = (Some(list), Some(list), Some(Risk::Current));
     }
 
@@ -191,6 +194,7 @@ mod tests {
         guard.serves(good, now);
         guard.advance(now + GOOD_AFTER);
         assert_eq!(restarted(&mut guard), StartChoice::Current);
+
         for expected in [
             StartChoice::Current,
             StartChoice::Current,
@@ -201,6 +205,7 @@ mod tests {
             guard.advance(now + GOOD_AFTER / 2);
             assert_eq!((restarted(&mut guard), guard.good), (expected, Some(good)));
         }
+
         for expected in [
             StartChoice::Fallback,
             StartChoice::Fallback,
@@ -209,6 +214,7 @@ mod tests {
             guard.before_fallback();
             assert_eq!(restarted(&mut guard), expected);
         }
+
         guard.serves(good, now);
         guard.advance(now + GOOD_AFTER);
         assert_eq!(
@@ -239,6 +245,7 @@ mod tests {
             guard.advance(now);
             assert!(guard.lists().count() <= 15);
         }
+
         assert!((2_900..3_000).any(|second| guard.good == Some(list(second))));
     }
 }

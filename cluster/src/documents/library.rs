@@ -141,6 +141,7 @@ impl Library {
         });
         state.trouble = read.err();
         state.stored_guard = to_json(&state.guard);
+
         for id in heads {
             if let Some(head) = state.head(id)
                 && state.missing(id, false).is_empty()
@@ -149,6 +150,7 @@ impl Library {
                 state.heads.insert(head);
             }
         }
+
         if state
             .heads
             .latest()
@@ -156,6 +158,7 @@ impl Library {
         {
             state.heads = Heads::default();
         }
+
         Self {
             store,
             disk_access: Mutex::default(),
@@ -178,6 +181,7 @@ impl Library {
                 state.decoded_parts.push_back(*id);
             }
         }
+
         while state.decoded_parts.len() > DECODED_PARTS_MAX
             && let Some(oldest) = state.decoded_parts.pop_front()
         {
@@ -186,6 +190,7 @@ impl Library {
                 .entry(oldest)
                 .and_modify(|blob| (blob.part, blob.is_whole) = (OnceLock::new(), false));
         }
+
         state.add(id, index, now).map(|()| id)
     }
 
@@ -274,6 +279,7 @@ impl Library {
             .filter(|id| state.missing(**id, false).is_empty());
         let mut whole: Vec<Arc<Head>> = whole.filter_map(|id| state.head(*id)).collect();
         whole.sort_by(|a, b| a.order().cmp(&b.order()));
+
         let latest = state.heads.latest().cloned();
         while let Some(last) = whole.last().filter(|last| {
             latest
@@ -287,6 +293,7 @@ impl Library {
             }
             whole.pop();
         }
+
         whole.retain(|head| state.heads.insert(head.clone()));
         for head in &whole {
             state.keep(
@@ -302,6 +309,7 @@ impl Library {
             );
             state.generation += 1;
         }
+
         whole
     }
 
@@ -332,12 +340,14 @@ impl Library {
         for blob in state.blobs.values_mut() {
             blob.is_whole = false;
         }
+
         // The contents of a list are in use for as long as its parts are.
         let parts: Vec<_> = state
             .blobs
             .values()
             .filter_map(|blob| Some((blob.decoded_part()?.clone(), blob.used)))
             .collect();
+
         for (part, used) in parts {
             for (_, id) in part.contents() {
                 state
@@ -346,6 +356,7 @@ impl Library {
                     .and_modify(|blob| blob.used = blob.used.max(used));
             }
         }
+
         let mut kept: BTreeSet<BlobId> = state
             .heads
             .iter()
@@ -358,12 +369,14 @@ impl Library {
                 .into_iter()
                 .flat_map(|latest| state.wanted(latest.id, true)),
         );
+
         kept.extend(
             state
                 .guard
                 .lists()
                 .flat_map(|list| state.needed_by_list(list, None)),
         );
+
         let mut earlier = Vec::new();
         let mut missing = Vec::new();
         for document in state.heads.documents() {
@@ -371,6 +384,7 @@ impl Library {
             missing.extend(lacking);
             earlier.extend(history);
         }
+
         earlier.sort_by(|a, b| b.order().cmp(&a.order()));
         let mut room = HISTORY_BYTES;
         for id in earlier.iter().flat_map(|head| {
@@ -386,6 +400,7 @@ impl Library {
                 None => missing.push(id),
             }
         }
+
         for (id, mut blob) in std::mem::take(&mut state.blobs) {
             blob.content
                 .take_if(|content| Arc::strong_count(content) == 1);
@@ -393,12 +408,15 @@ impl Library {
                 state.blobs.insert(id, blob);
                 continue;
             }
+
             state.bytes -= blob.bytes.len();
             if blob.is_kept {
                 state.unwritten.insert(format!("{BLOB}{id}"), None);
             }
         }
+
         state.keep(kept);
+
         // With little room, what is fetched would be forgotten again.
         missing.retain(|id| room >= HISTORY_BYTES / 2 && !state.awaited_sets.contains(id));
         let awaited = std::mem::take(&mut state.awaited_sets);
@@ -408,6 +426,7 @@ impl Library {
             .filter_map(|head| head.revision.set)
             .filter(|id| awaited.contains(id))
             .collect();
+
         missing.extend(&state.awaited_sets);
         missing.sort();
         missing.dedup();
@@ -435,17 +454,21 @@ impl Library {
                 state.stored_guard = guard.clone();
                 state.unwritten.insert(GUARD.into(), Some(guard));
             }
+
             std::mem::take(&mut state.unwritten)
         };
+
         if changes.is_empty() {
             return Ok(());
         }
+
         let written = self.store.write(&changes);
         let mut state = self.state();
         if written.is_err() {
             changes.append(&mut state.unwritten);
             state.unwritten = changes;
         }
+
         state.trouble = written.clone().err();
         written
     }
@@ -470,10 +493,12 @@ impl LibraryState {
             self.bytes += bytes.len();
             self.blobs.insert(id, Blob::new(bytes, now, false));
         }
+
         if self.awaited_sets.remove(&id) {
             self.keep([id]);
             self.generation += 1;
         }
+
         Ok(())
     }
 
@@ -495,12 +520,14 @@ impl LibraryState {
         let Some(set) = lead.revision.set else {
             return Some(Vec::new());
         };
+
         let list = self.list(lead.revision.list)?;
         let documents = self
             .set(set)?
             .documents
             .into_keys()
             .filter(|document| *document != lead.revision.document);
+
         documents
             .map(|document| Some(list.version(&document)?.revision))
             .collect()
@@ -512,16 +539,19 @@ impl LibraryState {
             let Some(blob) = self.blobs.get_mut(&id) else {
                 continue;
             };
+
             if !std::mem::replace(&mut blob.is_kept, true) {
                 self.unwritten
                     .insert(format!("{BLOB}{id}"), Some(blob.bytes.clone()));
             }
+
             if let Some(part) = blob.decoded_part()
                 && !blob.is_whole
             {
                 parts.push((id, part.clone()));
             }
         }
+
         for (id, part) in parts {
             let is_whole = part
                 .contents()
@@ -579,6 +609,7 @@ impl LibraryState {
         let Some(head) = self.head(revision) else {
             return vec![revision];
         };
+
         let mut needed: Vec<BlobId> = [revision]
             .into_iter()
             .chain(head.revision.content)
@@ -586,6 +617,7 @@ impl LibraryState {
         if with_list {
             needed.extend(self.needed_by_list(head.revision.list, Some(&head.revision.document)));
         }
+
         needed
     }
 
@@ -601,11 +633,13 @@ impl LibraryState {
         else {
             return wanted;
         };
+
         wanted.push(set);
         if with_list && let Some(set) = self.set(set) {
             wanted.extend(self.rest_of_set(&head).unwrap_or_default());
             wanted.extend(self.needed_by_list(set.before, None));
         }
+
         wanted
     }
 
@@ -625,6 +659,7 @@ impl LibraryState {
             .flat_map(|part| part.contents())
             .filter(|(name, _)| Some(&***name) != replaced)
             .map(|(_, content)| content);
+
         [id].into_iter()
             .chain(parts.iter().copied())
             .chain(contents)
@@ -642,11 +677,13 @@ impl LibraryState {
         let mut seen: BTreeSet<BlobId> = next.iter().map(|(_, id)| *id).collect();
         let mut history = Vec::new();
         let mut missing = Vec::new();
+
         while let Some(head) = next.pop().and_then(|(_, id)| self.head(id)) {
             history.push(head.clone());
             if history.len() == HISTORY_KEPT {
                 break;
             }
+
             for id in head.revision.predecessors().filter(|id| seen.insert(*id)) {
                 match self.head(id) {
                     Some(earlier) => next.push((earlier.revision.stamp, id)),
@@ -654,6 +691,7 @@ impl LibraryState {
                 }
             }
         }
+
         (history, missing)
     }
 }

@@ -112,6 +112,7 @@ impl DocumentList {
             .iter()
             .zip(&other.0.0)
             .filter(|(own, other)| !Arc::ptr_eq(own, other));
+
         let versions = |(name, own, other): (_, &'a ListEntry, Option<&'a ListEntry>)| {
             (
                 name,
@@ -121,6 +122,7 @@ impl DocumentList {
                 ],
             )
         };
+
         parts
             .flat_map(|(own, other)| own.beside(other))
             .map(versions)
@@ -134,6 +136,7 @@ impl DocumentList {
         for (name, [_, own]) in before.differing(self) {
             contents.set(name, own.and_then(|own| own.content));
         }
+
         for (name, [own, _]) in self.differing(before) {
             contents.set(name, own.and_then(|own| own.content));
         }
@@ -162,6 +165,7 @@ impl DocumentList {
             set,
             ..
         } = head.revision;
+
         let entry = self.note(head);
         entry.served = Some(ServedVersion {
             revision: head.id,
@@ -170,6 +174,7 @@ impl DocumentList {
             node: node.clone(),
             set,
         });
+
         entry.aside = None;
     }
 
@@ -186,6 +191,7 @@ impl DocumentList {
             let known = entry.known.entry(node.clone()).or_default();
             *known = (*known).max(*stamp);
         }
+
         entry
     }
 

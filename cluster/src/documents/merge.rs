@@ -65,6 +65,7 @@ impl Heads {
             &head.revision.node,
             head.revision.stamp,
         );
+
         if is_new {
             if self
                 .latest
@@ -73,6 +74,7 @@ impl Heads {
             {
                 self.latest = Some(head.clone());
             }
+
             let heads = self.all.get_or_add(&head.revision.document);
             heads.retain(|other| other.revision.node != head.revision.node);
             heads.reserve_exact(1);
@@ -81,6 +83,7 @@ impl Heads {
                 head,
             );
         }
+
         is_new
     }
 
@@ -127,6 +130,7 @@ impl Heads {
         if let Some(latest) = self.latest() {
             list.serve(latest);
         }
+
         let mut undecided = self.unknown_to(&list, similar);
         let mut sets = BTreeMap::new();
         for id in undecided.iter().filter_map(|head| head.revision.set) {
@@ -137,6 +141,7 @@ impl Heads {
             };
             sets.entry(id).or_insert_with(|| set_of(id).filter(is_here));
         }
+
         let is_decided = sets.values().all(Option::is_some);
         let sets: BTreeMap<BlobId, ChangeSet> = sets
             .into_iter()
@@ -154,18 +159,22 @@ impl Heads {
                 list.note(head).aside = Some((head.id, why.clone()));
             }
         }
+
         let mut add = |list: &mut DocumentList, changes: &[Arc<Head>]| {
             let mut next = list.clone();
             for change in changes {
                 next.serve(change);
             }
+
             fits(&list.contents(), &next.contents(), changes)?;
             *list = next;
             Ok(())
         };
+
         if waiting.len() > 1 && add(&mut list, &waiting.concat()).is_ok() {
             waiting.clear();
         }
+
         // Each round but the last adds at least one.
         while !waiting.is_empty() {
             let before = waiting.len();
@@ -177,13 +186,16 @@ impl Heads {
                 }
                 true
             });
+
             if waiting.len() == before {
                 break;
             }
         }
+
         for head in &undecided {
             list.note(head);
         }
+
         Merged {
             heads: self,
             list,
@@ -201,6 +213,7 @@ impl Heads {
             };
             similar.is_some_and(|similar| similar.is_decided && is_same(similar))
         };
+
         let mut unknown = Vec::new();
         for (_, heads, entry) in (0..PARTS)
             .filter(|part| !is_known(part))
@@ -215,6 +228,7 @@ impl Heads {
                     .cloned(),
             );
         }
+
         unknown
     }
 
@@ -234,12 +248,14 @@ impl Heads {
             unknown.contains(other)
                 || list.knows(document, &other.revision.node, other.revision.stamp)
         };
+
         let open = unknown.iter().filter(|head| {
             !self
                 .of(document)
                 .filter(counts)
                 .any(|other| other.knew(head))
         });
+
         open.max_by_key(|head| head.order())
             .filter(|head| Some(head.order()) > served)
     }
@@ -263,6 +279,7 @@ impl Merged {
             .differing(&before.list)
             .chain(before.list.differing(&self.list))
             .map(|(document, _)| document);
+
         let parts = self
             .heads
             .all
@@ -282,6 +299,7 @@ impl Merged {
                 .and_then(|it| it.served.as_ref())
                 .is_some_and(|it| it.revision == head.id)
         };
+
         let others = self
             .heads
             .all
@@ -307,12 +325,14 @@ impl Merged {
         let Some(entry) = self.list.0.get(document) else {
             return Vec::new();
         };
+
         let conflict = |change: &Arc<Head>| {
             Some(Conflict {
                 change: change.clone(),
                 reason: self.conflict_reason(change, entry)?,
             })
         };
+
         // Nothing is lost of a change whose text somebody else has applied at the same time.
         let differs = |head: &&Arc<Head>| {
             entry
@@ -320,6 +340,7 @@ impl Merged {
                 .as_ref()
                 .is_none_or(|served| served.content != head.revision.content)
         };
+
         self.heads
             .open(document)
             .filter(differs)

@@ -102,6 +102,7 @@ impl Head {
             stamp,
             ..
         } = &self.revision;
+
         ChangeRecord {
             document: document.clone(),
             node: node.clone(),
@@ -118,6 +119,7 @@ impl ChangeRecord {
         if record.kind != RecordKind::DOCUMENT {
             return None;
         }
+
         let content = record.content(CHANGE_GROUP)?;
         serde_json::from_slice(content)
             .ok()

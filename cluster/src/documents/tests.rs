@@ -30,6 +30,7 @@ impl KeyValueStore for MemoryStore {
                 None => stored.remove(*name),
             };
         }
+
         Ok(())
     }
 }
@@ -59,6 +60,7 @@ impl TestNode {
                 .content(*contents.get(name)?)
                 .map(|it| String::from_utf8_lossy(&it.files["a.toml"]).into_owned())
         };
+
         contents
             .names()
             .into_iter()
@@ -76,6 +78,7 @@ impl TestNode {
         {
             return Err(format!("{twice} is defined twice"));
         }
+
         words()
             .find(|word| word.len() == 1 && !defined.contains(word))
             .map_or(Ok(()), |word| Err(format!("there is no {word}")))
@@ -91,6 +94,7 @@ impl TestNode {
                     .expect("its list is here")
             })
             .unwrap_or_default();
+
         heads.merge(
             list,
             None,
@@ -130,6 +134,7 @@ impl TestNode {
                     .add(encode_content(&content), self.now)
                     .expect("there is room")
             });
+
             DocumentRevision {
                 content,
                 ..merged.next_revision(
@@ -140,6 +145,7 @@ impl TestNode {
                 )
             }
         };
+
         let change = Change::new(
             texts.iter().map(revision).collect(),
             &merged,
@@ -147,10 +153,12 @@ impl TestNode {
             self.now,
         )
         .expect("there is room");
+
         let mut next = merged.list;
         for head in change.heads().iter() {
             next.serve(head);
         }
+
         self.check(&next.contents()).ok()?;
         assert_eq!(
             self.library
@@ -164,6 +172,7 @@ impl TestNode {
                 .len(),
             texts.len()
         );
+
         Some(change)
     }
 
@@ -178,6 +187,7 @@ impl TestNode {
             .filter(|(at, _)| some >> (at % 32) & 1 == 1)
             .map(|(_, id)| id)
             .collect();
+
         for id in ids.iter().cycle().take(4 * ids.len()) {
             self.copy(other, self.library.missing(*id, true));
         }
@@ -226,6 +236,7 @@ fn a_change_that_does_not_fit_is_set_aside_and_never_revives_by_itself() {
             .expect("each side can apply");
         heal(&both);
         assert_eq!([both[0].served(), both[1].served()], [served; 2]);
+
         both[0].apply(
             if aside == "routes" {
                 "services"
@@ -235,6 +246,7 @@ fn a_change_that_does_not_fit_is_set_aside_and_never_revives_by_itself() {
             if aside == "routes" { "+s" } else { "" },
             40,
         );
+
         heal(&both);
         let conflicts = both[1].merged().conflicts();
         let [
@@ -246,6 +258,7 @@ fn a_change_that_does_not_fit_is_set_aside_and_never_revives_by_itself() {
         else {
             panic!("{conflicts:?}")
         };
+
         assert_eq!(
             (&*change.revision.document, &**why, &*both[1].served()),
             (aside, "there is no s", "services=+s")
@@ -266,6 +279,7 @@ fn a_change_that_was_set_aside_stays_listed_when_an_older_change_of_its_document
         all[2]
             .apply("routes", older, 20)
             .expect("the service exists there");
+
         let aside = all[1]
             .apply("routes", "s", 30)
             .expect("the service exists there");
@@ -273,6 +287,7 @@ fn a_change_that_was_set_aside_stays_listed_when_an_older_change_of_its_document
         heal(&all[..2]);
         all[0].apply("other", "last", 50);
         heal(&all);
+
         for node in &all {
             assert_eq!(node.served(), served);
             assert!(
@@ -295,12 +310,14 @@ fn the_loser_of_two_changes_of_a_document_is_listed_everywhere_until_the_documen
     let lost = all[0].apply("a", "+x", 10);
     let won = all[1].apply("a", "+y", 20);
     heal(&all);
+
     let conflicts = all[2].merged().conflicts();
     assert!(matches!(
         &conflicts[..],
         [Conflict { change, reason: ConflictReason::Lost(by) }]
             if (Some(change.id), Some(by.id)) == (lost, won)
     ));
+
     let next = all[2].apply("a", "+z", 1);
     assert_eq!(
         (all[2].served(), all[2].merged().conflicts().len()),
@@ -327,6 +344,7 @@ fn a_record_before_its_blobs_changes_nothing() {
         assert!(node.library.admit(&[id]).is_empty());
         node.copy(&author, node.library.missing(id, true));
     }
+
     node.library.admit(&[id]);
     assert_eq!(
         node.served(),
@@ -341,6 +359,7 @@ fn the_history_and_the_disk_are_bounded_and_a_new_node_gets_the_history() {
     for number in 0..100 {
         author.apply("a", &format!("+x{number}"), number);
     }
+
     author.tidy_and_restart();
     assert_eq!(
         (
@@ -349,10 +368,12 @@ fn the_history_and_the_disk_are_bounded_and_a_new_node_gets_the_history() {
         ),
         (HISTORY_KEPT, Ok(2 * HISTORY_KEPT + 3))
     );
+
     new.hear(&author, u32::MAX);
     for _ in 0..=HISTORY_KEPT {
         new.copy(&author, new.library.tidy(new.now));
     }
+
     assert_eq!(
         (new.library.history("a"), new.library.tidy(new.now)),
         (author.library.history("a"), Vec::new())
@@ -371,6 +392,7 @@ fn only_documents_in_use_stay_decoded() {
             .get("a")
             .expect("it is served")
     });
+
     let content = |id| node.library.content(id).expect("it is kept");
     let unused = Arc::downgrade(&content(earlier));
     let in_use = content(served);
@@ -393,6 +415,7 @@ fn a_set_is_served_whole_or_not_at_all_whichever_of_its_records_have_come() {
             "{some}: {}",
             node.served()
         );
+
         // Beside a later change, the list of the lead does not count.
         let [_, other] = nodes();
         other.apply("d", "+z", 20);
@@ -423,6 +446,7 @@ fn a_set_wins_or_loses_as_a_whole_against_the_other_side_of_a_cut() {
         if goes_on {
             both[0].apply("c", "last", 30);
         }
+
         heal(&both);
         assert!(
             both.iter()
@@ -440,6 +464,7 @@ fn the_same_set_from_two_nodes_is_no_conflict() {
     for node in both.iter() {
         drop(node.apply_all(&[("a", "same"), ("b", "same")], 10));
     }
+
     heal(&both);
     assert_eq!(
         (&*both[0].served(), both[0].merged().conflicts().len()),
@@ -468,9 +493,11 @@ proptest! {
                 5..9 => all[node].hear(&all[other], some),
                 _ => all[node].tidy_and_restart(),
             }
+
             let texts = all[node].texts(&all[node].merged().list.contents());
             prop_assert_eq!(texts.get("a"), texts.get("b"));
         }
+
         heal(&all);
         prop_assert!(
             all.iter()
@@ -498,6 +525,7 @@ proptest! {
             let document = ["a", "b", "c"][other];
             let text = ["", "+x", "+y", "x", "y", "+x y", "x y"][text];
             let before = all[node].merged().list;
+
             match kind {
                 0..6 => acknowledged.extend(
                     all[node]
@@ -507,6 +535,7 @@ proptest! {
                 6..9 => all[node].hear(&all[other], some),
                 _ => all[node].tidy_and_restart(),
             }
+
             let list = all[node].merged().list;
             prop_assert_eq!(all[node].check(&list.contents()), Ok(()));
             prop_assert_eq!(
@@ -514,15 +543,18 @@ proptest! {
                 list.contents()
             );
         }
+
         heal(&all);
         let merged = all[3].merged();
         prop_assert!(all.iter().all(|node| node.merged().list == merged.list));
+
         for change in acknowledged {
             let document = &change.revision.document;
             let is_served = merged
                 .list
                 .version(document)
                 .is_some_and(|version| version.content == change.revision.content);
+
             let is_replaced = merged.heads.of(document).any(|later| later.knew(&change));
             let is_listed = merged
                 .conflicts()

@@ -15,6 +15,7 @@ fn view(alive: &str, gone: &str) -> ClusterView {
         &names[0],
         &names.iter().map(|name| ("eu", &**name)).collect::<Vec<_>>(),
     );
+
     for member in view.members.values_mut() {
         member.generation = member.name.as_bytes()[0].into();
         if gone.contains(&*member.name) {
@@ -23,6 +24,7 @@ fn view(alive: &str, gone: &str) -> ClusterView {
             };
         }
     }
+
     view
 }
 
@@ -46,6 +48,7 @@ fn gives_way(view: &ClusterView, refusal: &LinkRefusal, seconds: &[u64]) -> bool
     for second in seconds {
         exclusions.refused(refusal, &view.me, start + Duration::from_secs(*second));
     }
+
     exclusions
         .of_this_node(view, view.alive().count() > 1)
         .is_some()
@@ -86,6 +89,7 @@ fn only_lasting_refusals_of_an_authenticated_and_ready_member_count() {
                 .map(|seconds| gives_way(&alone, &good, seconds)),
             [true, false, false, false]
         );
+
         for other in [
             LinkRefusal {
                 node: None,
@@ -134,6 +138,7 @@ fn the_member_that_refuses_a_twin_names_it_and_stays_ready() {
             },
         )
     };
+
     let mut exclusions = Exclusions::default();
     exclusions.refused(&twin, "a", Instant::now());
     let view = view("ab", "");
@@ -156,6 +161,7 @@ fn a_node_that_has_given_way_does_not_take_over_when_the_others_are_restarted() 
         exclusions.refused(&refusal("c", Reason::Secrets, side), "a", Instant::now());
         assert!(exclusions.of_this_node(&outdated, false).is_some());
     }
+
     assert!(!gives_way(
         &restarted,
         &refusal("a", Reason::Secrets, exclusions.side(&outdated, false)),

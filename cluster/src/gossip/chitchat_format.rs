@@ -86,6 +86,7 @@ pub(super) fn read(bytes: &[u8]) -> Option<ParsedMessage<'_>> {
     if rest.u16()? != MAGIC || rest.u8()? != VERSION {
         return None;
     }
+
     let kind = MessageKind::from_code(rest.u8()?)?;
     let mut digest = Vec::new();
     if kind != MessageKind::Ack {
@@ -100,12 +101,14 @@ pub(super) fn read(bytes: &[u8]) -> Option<ParsedMessage<'_>> {
             });
         }
     }
+
     // The rest of a Syn is the name of the ring, which the receiver adds itself.
     let delta = if kind == MessageKind::Syn {
         &[]
     } else {
         rest.0
     };
+
     Some(ParsedMessage {
         kind,
         digest,
@@ -124,6 +127,7 @@ pub(super) fn write(
     let mut bytes = Vec::with_capacity(64 + digest.len() * 64 + delta.len());
     bytes.extend(MAGIC.to_le_bytes());
     bytes.extend([VERSION, kind.code()]);
+
     if kind != MessageKind::Ack {
         let count = u16::try_from(digest.len()).expect("the roster bounds a digest far below this");
         bytes.extend(count.to_le_bytes());
@@ -134,10 +138,12 @@ pub(super) fn write(
             }
         }
     }
+
     match kind {
         MessageKind::Syn => put_text(&mut bytes, ring),
         MessageKind::SynAck | MessageKind::Ack => bytes.extend(delta),
     }
+
     bytes
 }
 

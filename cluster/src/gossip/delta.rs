@@ -62,6 +62,7 @@ pub(super) fn validate(
             left_out: 0,
         });
     }
+
     let (raw, cut) = unpack(blocks)?;
     let mut rest = ByteReader(&raw);
     let mut kept = Vec::with_capacity(raw.len());
@@ -76,6 +77,7 @@ pub(super) fn validate(
             None if cut => break,
             None => return Err(MalformedDelta),
         };
+
         let bytes = &before[..before.len() - rest.0.len()];
         match operation {
             DeltaOperation::Member(id) => {
@@ -84,11 +86,13 @@ pub(super) fn validate(
                 if !named.insert(id) {
                     return Err(MalformedDelta);
                 }
+
                 if wanted {
                     kept.extend(bytes);
                 } else {
                     left_out += 1;
                 }
+
                 progress = Some(MemberProgress {
                     wanted,
                     version: 0,
@@ -102,6 +106,7 @@ pub(super) fn validate(
                     .filter(|member| !member.closed && version > member.version)
                     .ok_or(MalformedDelta)?;
                 member.version = version;
+
                 if member.wanted && sound {
                     kept.extend(bytes);
                     member.kept += 1;
@@ -123,6 +128,7 @@ pub(super) fn validate(
             }
         }
     }
+
     MemberProgress::end(progress, &mut kept);
     Ok(ValidatedDelta {
         blocks: pack(&kept),
@@ -172,6 +178,7 @@ impl DeltaOperation {
             }
             CHANGE => {
                 let (key, value, version) = (rest.text()?, rest.text()?, rest.u64()?);
+
                 // The key is set, deleted, or will be deleted after a while.
                 let status = rest.u8().filter(|status| *status <= 2)?;
                 Some(Self::Change {
@@ -192,6 +199,7 @@ fn is_sound(key: &str, value: &str, status: u8) -> bool {
         text.bytes()
             .all(|byte| byte.is_ascii_graphic() || byte == b' ')
     };
+
     !key.is_empty()
         && key.len() <= KEY_MAX
         && value.len() <= VALUE_MAX
@@ -224,6 +232,7 @@ fn unpack(blocks: &[u8]) -> Result<(Vec<u8>, bool), MalformedDelta> {
                 Err(MalformedDelta)
             };
         }
+
         let length = usize::from(rest.u16().ok_or(MalformedDelta)?);
         let bytes = rest.take(length).ok_or(MalformedDelta)?;
         match kind {
@@ -235,11 +244,13 @@ fn unpack(blocks: &[u8]) -> Result<(Vec<u8>, bool), MalformedDelta> {
             PLAIN => raw.extend(bytes),
             _ => return Err(MalformedDelta),
         }
+
         if raw.len() > RAW_MAX {
             raw.truncate(RAW_MAX);
             return Ok((raw, true));
         }
     }
+
     Err(MalformedDelta)
 }
 
@@ -252,6 +263,7 @@ pub(super) fn pack(raw: &[u8]) -> Vec<u8> {
         blocks.extend((block.len() as u16).to_le_bytes());
         blocks.extend(block);
     }
+
     blocks.push(END);
     blocks
 }

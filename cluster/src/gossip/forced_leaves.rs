@@ -92,5 +92,6 @@ fn hold(
             },
         );
     }
+
     news
 }

@@ -115,15 +115,18 @@ impl FuzzPublishedState {
             .values()
             .map(|note| note.representatives.len() + note.heard_regions.len())
             .sum();
+
         let regional: usize = state
             .region_health
             .values()
             .map(|services| services.len())
             .sum();
+
         let lists = state.health.len()
             + state.forgotten.len()
             + state.forgotten_regions.len()
             + state.heard_regions.len();
+
         lists
             + state.records.len()
             + state.notes.len()
@@ -138,22 +141,26 @@ impl FuzzPublishedState {
         let Some(info) = self.0.member_info(address) else {
             return true;
         };
+
         let mut again = Self::default();
         again.take("f", Some(&StaticInfo::text(&info)));
         again.take("s", Some(&info.state.name()[..1]));
         again.take("c", Some(&published_state::to_token(&info.configuration)));
         again.take("l", Some(&info.load.to_string()));
+
         for (service, summary) in &info.health {
             again.take(
                 &format!("h/{service}"),
                 Some(&published_state::summary_text(*summary)),
             );
         }
+
         let notes = self
             .0
             .notes
             .values()
             .all(|note| RegionNote::read(&note.text()).as_ref() == Some(note));
+
         notes && again.0.unreadable == 0 && again.0.member_info(address) == Some(info)
     }
 }
@@ -176,6 +183,7 @@ impl FuzzRecord {
         let (mut one, mut two) = (self.0.clone(), other.0.clone());
         one.merge(&other.0);
         two.merge(&self.0);
+
         let known = |record: &member_record::MemberRecord| {
             (
                 record.incarnation,
@@ -184,6 +192,7 @@ impl FuzzRecord {
                 record.gone,
             )
         };
+
         known(&one) == known(&two)
     }
 }
@@ -205,6 +214,7 @@ pub fn operations_of(
             address,
         },
     );
+
     operations.extend([0; 16]);
     for (version, (key, value)) in (1u64..).zip(keys) {
         operations.push(delta::CHANGE);
@@ -212,9 +222,11 @@ pub fn operations_of(
             operations.extend((text.len() as u16).to_le_bytes());
             operations.extend(text.as_bytes());
         }
+
         operations.extend(version.to_le_bytes());
         operations.push(0);
     }
+
     operations
 }
 
@@ -238,11 +250,13 @@ pub fn message_of(
         collected: 0,
         version: 0,
     };
+
     let kind = if delta.is_empty() {
         chitchat_format::MessageKind::Syn
     } else {
         chitchat_format::MessageKind::SynAck
     };
+
     PackedMessage {
         kind,
         ring_hash: packing::ring_hash(ring),

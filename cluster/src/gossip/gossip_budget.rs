@@ -90,8 +90,10 @@ mod tests {
                 budget.spend(ring, bytes);
                 bytes
             };
+
             goes(RingScope::Region) + goes(RingScope::World)
         };
+
         (0..1_200).map(tenth).collect()
     }
 

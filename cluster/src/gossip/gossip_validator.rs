@@ -179,6 +179,7 @@ impl GossipValidator {
         if message.kind == MessageKind::Syn && !self.is_worthwhile(recipient) {
             return None;
         }
+
         self.message_count = self.message_count.wrapping_add(1);
         let is_new = |known: &RosterEntry| now.saturating_duration_since(known.since) < NEW_FOR;
         let (nameable, delta) = match recipient {
@@ -187,6 +188,7 @@ impl GossipValidator {
                 (self.roster.newcomers(is_new), message.delta)
             }
         };
+
         let turns = nameable / NAMED_MAX + 1;
         let (mut full, mut shorts) = (Vec::new(), Vec::new());
         for entry in message.digest {
@@ -196,9 +198,11 @@ impl GossipValidator {
                     self.published_max.1.max(entry.version),
                 );
             }
+
             if self.roster.is_muted(&entry.id) {
                 continue;
             }
+
             let hash = short_id(&entry.id);
             let known = self.roster.resolve(hash);
             let heard = match recipient {
@@ -207,6 +211,7 @@ impl GossipValidator {
                 }
                 GossipRecipient::Member(_) | GossipRecipient::Anyone => None,
             };
+
             let has_turn = self
                 .message_count
                 .wrapping_add(hash as usize)
@@ -232,6 +237,7 @@ impl GossipValidator {
                         && known.is_some_and(|known| !has_turn || !is_new(known))
                 }
             };
+
             if in_short {
                 shorts.push(ShortDigestEntry {
                     hash,
@@ -243,6 +249,7 @@ impl GossipValidator {
                 full.push(entry);
             }
         }
+
         let packed = PackedMessage {
             kind: message.kind,
             ring_hash: self.ring_hash,
@@ -268,11 +275,13 @@ impl GossipValidator {
                 return None;
             }
         };
+
         let heard = (packed.kind == MessageKind::Syn).then(|| {
             let full = packed
                 .full
                 .iter()
                 .map(|entry| (short_id(&entry.id), (entry.heartbeat, entry.version)));
+
             let short = packed
                 .short
                 .iter()
@@ -289,6 +298,7 @@ impl GossipValidator {
                 RosterAdmission::Muted | RosterAdmission::Outdated => {}
             }
         }
+
         for ShortDigestEntry {
             hash,
             heartbeat,
@@ -301,6 +311,7 @@ impl GossipValidator {
             };
             let id = known.id.clone();
             self.check_own(&id, heartbeat, version);
+
             if !self.roster.is_muted(&id) {
                 digest.push(DigestEntry {
                     id,
@@ -310,11 +321,13 @@ impl GossipValidator {
                 });
             }
         }
+
         self.fill(packed.kind, &mut digest);
 
         let wanted = |id: &IncarnationId| {
             *id != *self.roster.me() && self.roster.knows(id) && !self.roster.is_muted(id)
         };
+
         let validated = match packed.kind {
             MessageKind::Syn => Ok(delta::ValidatedDelta {
                 blocks: Vec::new(),
@@ -322,11 +335,13 @@ impl GossipValidator {
             }),
             MessageKind::SynAck | MessageKind::Ack => delta::validate(packed.delta, wanted),
         };
+
         let Ok(delta::ValidatedDelta { blocks, left_out }) = validated else {
             self.rejections.unreadable += 1;
             return None;
         };
         self.rejections.left_out += left_out;
+
         Some(ValidatedMessage {
             native: chitchat_format::write(packed.kind, &self.ring, &digest, &blocks),
             heard,
@@ -344,6 +359,7 @@ impl GossipValidator {
             collected: 0,
             version: NOTHING_NEWER,
         };
+
         match kind {
             MessageKind::Syn => digest.extend(
                 self.roster

@@ -34,6 +34,7 @@ impl MemberRecord {
     /// It is used until a representative of its region relays a real record.
     pub(super) fn from_published(id: &IncarnationId, status: &IncarnationStatus) -> Option<Self> {
         let info = status.published.member_info(id.address)?;
+
         // The entry counts of the two rings are unrelated. Without it, any real record is newer
         // than this one.
         let incarnation = id.incarnation >> ENTRY_COUNT_BITS << ENTRY_COUNT_BITS;
@@ -63,12 +64,14 @@ impl MemberRecord {
                 if knows_more {
                     (self.version, self.info) = (other.version, Arc::clone(&other.info));
                 }
+
                 // If two representatives received the same last heartbeat, the one that reports the
                 // member as gone has waited longer for the next.
                 let heard_more = (other.heartbeat, other.gone) > (self.heartbeat, self.gone);
                 if heard_more {
                     (self.heartbeat, self.gone) = (other.heartbeat, other.gone);
                 }
+
                 knows_more || heard_more
             }
         }
@@ -106,6 +109,7 @@ impl MemberRecord {
             forget_after: _,
             health: _,
         } = &*self.info;
+
         format!(
             "{:x} {:x} {:x} {} {} {load} {address} {}-{} {region} {} {} {}",
             self.incarnation,
@@ -133,6 +137,7 @@ impl MemberRecord {
             "a" => false,
             _ => return None,
         };
+
         let state: MemberState = state(word()?)?;
         let load = number(word()?).filter(|load| *load <= 100)?;
         let address = address(word()?)?;
@@ -143,6 +148,7 @@ impl MemberRecord {
         if words.next().is_some() || !is_name(region) || !(is_name(zone) || zone == "-") {
             return None;
         }
+
         let zone = if zone == "-" { "" } else { zone };
         let (region, zone) = (region.into(), zone.into());
         let (forget_after, health) = (REMEMBERED_FOR, BTreeMap::new());
@@ -158,6 +164,7 @@ impl MemberRecord {
             forget_after,
             health,
         };
+
         Some(Self {
             incarnation,
             version,

@@ -43,6 +43,7 @@ pub(super) fn short_id(id: &IncarnationId) -> u32 {
             &id.address.port().to_le_bytes(),
         ]) as u32
     };
+
     match id.address.ip() {
         IpAddr::V4(ip) => with_ip(&ip.octets()),
         IpAddr::V6(ip) => with_ip(&ip.octets()),
@@ -94,6 +95,7 @@ impl PackedMessage<'_> {
         bytes.extend([FORMAT, self.kind.code()]);
         bytes.extend(self.ring_hash.to_le_bytes());
         encode_varint(self.full.len() as u64, &mut bytes);
+
         for DigestEntry {
             id,
             heartbeat,
@@ -110,6 +112,7 @@ impl PackedMessage<'_> {
                 encode_varint(number, &mut bytes);
             }
         }
+
         encode_varint(self.short.len() as u64, &mut bytes);
         for ShortDigestEntry {
             hash,
@@ -123,6 +126,7 @@ impl PackedMessage<'_> {
                 encode_varint(number, &mut bytes);
             }
         }
+
         bytes.extend(self.delta);
         bytes
     }
@@ -133,6 +137,7 @@ pub(super) fn unpack(bytes: &[u8], entries_max: usize) -> Result<PackedMessage<'
     if bytes.len() > BYTES_MAX {
         return Err(UnpackError::Length);
     }
+
     let mut rest = ByteReader(bytes);
     let (kind, ring_hash) = head(&mut rest).ok_or(UnpackError::Format)?;
 
@@ -148,16 +153,19 @@ pub(super) fn unpack(bytes: &[u8], entries_max: usize) -> Result<PackedMessage<'
             Err(UnpackError::Count)
         }
     };
+
     let fulls = count(&mut rest, 0, FULL_MIN)?;
     let mut full = Vec::with_capacity(fulls);
     for _ in 0..fulls {
         full.push(full_entry(&mut rest).ok_or(UnpackError::Entry)?);
     }
+
     let shorts = count(&mut rest, fulls, SHORT_MIN)?;
     let mut short = Vec::with_capacity(shorts);
     for _ in 0..shorts {
         short.push(short_entry(&mut rest).ok_or(UnpackError::Entry)?);
     }
+
     Ok(PackedMessage {
         kind,
         ring_hash,
@@ -186,6 +194,7 @@ fn full_entry(rest: &mut ByteReader<'_>) -> Option<DigestEntry> {
         incarnation,
         address,
     };
+
     Some(DigestEntry {
         id,
         heartbeat: rest.varint()?,

@@ -101,6 +101,7 @@ impl PublishedState {
             None => self.take_plain(key, value),
             Some((kind, name)) => self.take_named(kind, name, value),
         };
+
         if read.is_none() {
             self.unreadable += 1;
         }
@@ -131,6 +132,7 @@ impl PublishedState {
             // last value.
             _ => {}
         }
+
         Some(())
     }
 
@@ -179,6 +181,7 @@ impl PublishedState {
                 {
                     return None;
                 }
+
                 put(
                     self.region_health.entry(region.into()).or_default(),
                     name,
@@ -200,12 +203,14 @@ impl PublishedState {
             protocol,
             build,
         } = self.static_info.clone()?;
+
         let (configuration, load, health) = (
             Arc::clone(&self.configuration),
             self.load,
             self.health.clone(),
         );
         let forget_after = self.forget_after.unwrap_or(REMEMBERED_FOR);
+
         Some(MemberInfo {
             region,
             zone,
@@ -241,13 +246,16 @@ fn put<T>(
         map.remove(name);
         return Some(());
     };
+
     // The old value is no longer true, even if the new one cannot be parsed.
     map.remove(name);
     if map.len() >= most {
         return None;
     }
+
     let value = read(value)?;
     map.insert(name.into(), value);
+
     Some(())
 }
 
@@ -313,6 +321,7 @@ fn names(text: &str, most: usize) -> Option<BTreeSet<Arc<str>>> {
     if text == "-" {
         return Some(BTreeSet::new());
     }
+
     let mut names = BTreeSet::new();
     for name in text.split(',') {
         names.insert(named(name)?.into());
@@ -320,6 +329,7 @@ fn names(text: &str, most: usize) -> Option<BTreeSet<Arc<str>>> {
             return None;
         }
     }
+
     Some(names)
 }
 
@@ -374,6 +384,7 @@ pub(super) fn to_token(text: &str) -> String {
     if text.is_empty() {
         return "-".to_owned();
     }
+
     let fit = |letter: char| {
         if letter.is_ascii_graphic() {
             letter
@@ -381,6 +392,7 @@ pub(super) fn to_token(text: &str) -> String {
             '_'
         }
     };
+
     text.chars().take(TOKEN_MAX).map(fit).collect()
 }
 

@@ -59,7 +59,9 @@ impl RecordRelay {
                     self.written.insert(Arc::clone(name), record.clone());
                 }
             }
+
             let is_enough = |read: &MemberRecord| read.covers(record);
+
             // What readers learn from all published records, this node's and others'.
             let read = merged(others.get(name), self.written.get(name));
             let all = merged(beyond.get(name), read.as_ref());
@@ -67,6 +69,7 @@ impl RecordRelay {
                 self.unpublished.remove(name);
                 continue;
             }
+
             let since = *self.unpublished.entry(Arc::clone(name)).or_insert(now);
             if now >= since + delay {
                 self.written.insert(Arc::clone(name), record.clone());

@@ -126,12 +126,14 @@ impl RingChannel {
             None if anyone => GossipRecipient::Anyone,
             None => GossipRecipient::Member(to),
         };
+
         let Some(bytes) = self
             .validator()
             .pack(&message.serialize_to_vec(), recipient, now)
         else {
             return;
         };
+
         let is_due = match message {
             ChitchatMessage::Syn { .. } => true,
             ChitchatMessage::Ack { .. } => bytes.len() <= NEWS_MAX,
@@ -139,10 +141,12 @@ impl RingChannel {
                 matches!(recipient, GossipRecipient::Newcomer(_))
             }
         };
+
         if !goes && !is_due {
             self.context.counters.postponed();
             return;
         }
+
         self.budget().spend(self.ring, bytes.len());
         self.context.counters.sent(bytes.len());
         let to = if anyone {
@@ -195,6 +199,7 @@ impl OpenRing {
             id.clone(),
             context.world.now(),
         ));
+
         let channel = Arc::new(RingChannel {
             ring,
             validator,
@@ -202,6 +207,7 @@ impl OpenRing {
             neighbours: Mutex::default(),
             context,
         });
+
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(Arc::clone(&id.name), id.incarnation, id.address),
             cluster_id: name,
@@ -219,6 +225,7 @@ impl OpenRing {
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
+
         let counter = ChitchatTransport {
             channel: Arc::clone(&channel),
             messages: Mutex::new(Some(messages)),
@@ -233,6 +240,7 @@ impl OpenRing {
                 Err(error) => error.to_string(),
             }
         });
+
         Ok(Self {
             handle,
             channel,
@@ -278,6 +286,7 @@ impl OpenRing {
         let mut view_builder = lock(view_builder);
         let table = table(&mut view_builder);
         table.begin_update(now);
+
         for (id, node) in chitchat.node_states() {
             let standing = ChitchatStatus {
                 live: live.contains(id),
@@ -287,6 +296,7 @@ impl OpenRing {
             };
             table.update(own_id(id), standing, keys(node), now);
         }
+
         table.finish_update();
     }
 
@@ -296,6 +306,7 @@ impl OpenRing {
         if writes.is_empty() && !hurry {
             return;
         }
+
         let chitchat = self.handle.chitchat();
         let mut chitchat = chitchat.lock().await;
         let own = chitchat.self_node_state();
@@ -305,6 +316,7 @@ impl OpenRing {
                 GossipKeyChange::Delete(key) => own.delete(key),
             }
         }
+
         self.channel.validator().writes(own.max_version());
         if hurry {
             let own = chitchat.self_chitchat_id();
@@ -314,6 +326,7 @@ impl OpenRing {
                 .map(|id| id.gossip_advertise_addr)
                 .collect();
             others.sort();
+
             let first = self.channel.context.world.random_u64() as usize % others.len().max(1);
             for address in others
                 .iter()

@@ -108,10 +108,12 @@ impl RingTable {
             version,
             collected,
         } = chitchat_status;
+
         let round = self.round;
         let new = || {
             let (published, quiet_since) = (PublishedState::default(), (!live).then_some(now));
             let (over_since, has_too_many_keys, was_live) = (None, false, live);
+
             // Zero, so that all keys are read below.
             let (heard_at, steady_since, first, version) = (now, now, now, 0);
             let info = None;
@@ -132,6 +134,7 @@ impl RingTable {
                 round,
             }
         };
+
         let new_here = !self.incarnations.contains_key(&id);
         let address = id.address;
         let status = self.incarnations.entry(id).or_insert_with(new);
@@ -142,6 +145,7 @@ impl RingTable {
             }
             (status.heartbeat, status.heard_at) = (heartbeat, now);
         }
+
         live |= status.was_live && now < status.heard_at + HEARD_FOR;
         self.changed |= new_here;
         if status.live != live {
@@ -149,14 +153,17 @@ impl RingTable {
             status.quiet_since = (!live).then_some(now);
             self.changed = true;
         }
+
         if (status.version, status.collected) == (version, collected) {
             return;
         }
+
         self.changed = true;
         if version < status.version || collected != status.collected {
             status.published = PublishedState::default();
             status.version = 0;
         }
+
         let mut count = 0;
         for (key, value, changed) in keys {
             count += 1;
@@ -164,12 +171,14 @@ impl RingTable {
                 status.published.update(key, value);
             }
         }
+
         status.has_too_many_keys |= count > KEYS_MAX;
         (status.version, status.collected) = (version, collected);
         let info = status.published.member_info(address);
         if status.info.as_deref() != info.as_ref() {
             status.info = info.map(Arc::new);
         }
+
         let over = status.published.ended || status.published.state == Some(MemberState::Left);
         status.over_since = if over {
             status.over_since.or(Some(now))

@@ -97,28 +97,33 @@ impl Roster {
                 }
             }
         }
+
         if self.len() == digest.len() {
             for known in self.known.values_mut() {
                 known.present = false;
             }
             return;
         }
+
         let named: BTreeSet<&IncarnationId> = if self.twins.is_empty() {
             BTreeSet::new()
         } else {
             digest.iter().map(|entry| &entry.id).collect()
         };
+
         self.twins.retain(|_, twins| {
             twins.retain(|twin| named.contains(twin));
             !twins.is_empty()
         });
         self.known
             .retain(|_, known| std::mem::take(&mut known.present));
+
         let ids = self
             .known
             .values()
             .map(|known| &known.id)
             .chain(self.twins.values().flatten());
+
         let mut newest: BTreeMap<Arc<str>, (u64, SocketAddr)> = BTreeMap::new();
         let mut length = 0;
         for id in ids {
@@ -128,6 +133,7 @@ impl Roster {
                 .or_insert((id.incarnation, id.address));
             *newest = (*newest).max((id.incarnation, id.address));
         }
+
         (self.newest, self.length) = (newest, length);
     }
 
@@ -140,6 +146,7 @@ impl Roster {
         if self.knows(id) {
             return RosterAdmission::Known;
         }
+
         if self
             .newest
             .get(&id.name)
@@ -147,10 +154,12 @@ impl Roster {
         {
             return RosterAdmission::Outdated;
         }
+
         if self.length + id.entry_len() > DIGEST_MAX {
             return RosterAdmission::Full;
         }
         self.add(id.clone(), now);
+
         RosterAdmission::Added
     }
 
@@ -212,6 +221,7 @@ impl Roster {
             .entry(Arc::clone(&id.name))
             .or_insert((id.incarnation, id.address));
         *newest = (*newest).max((id.incarnation, id.address));
+
         let hash = short_id(&id);
         match self.known.entry(hash) {
             Entry::Occupied(_) => _ = self.twins.entry(hash).or_default().insert(id),
@@ -265,6 +275,7 @@ mod tests {
             assert_eq!(roster.admit(id, now), RosterAdmission::Added);
             assert_eq!(roster.admit(id, now), RosterAdmission::Known);
         }
+
         assert!(roster.len() == 4 && roster.ids().count() == 4);
         assert!(
             roster.resolve(short_id(&one)).is_none() && roster.knows(&one) && roster.knows(&other)
@@ -285,9 +296,11 @@ mod tests {
                 })
                 .collect::<Vec<_>>()
         };
+
         let me = id("me");
         roster.observe(&digest(&[&me, &one, &other, &single]), now);
         assert_eq!(roster.len(), 4);
+
         roster.observe(&digest(&[&me, &one, &single]), now);
         assert!(
             roster

@@ -69,9 +69,11 @@ impl GossipTransport for End {
         let reaches = |(other, _): &&(GossipSender, Arc<Gossip>)| {
             !cut.contains(&(Arc::clone(&self.sender.node), Arc::clone(&other.node)))
         };
+
         let fits = |(other, _): &&(GossipSender, Arc<Gossip>)| {
             (other.region == self.sender.region) == (ring == RingScope::Region)
         };
+
         let receiver = match to {
             GossipDestination::Member(address) => members.get(&address).filter(reaches),
             GossipDestination::Anyone => members
@@ -80,6 +82,7 @@ impl GossipTransport for End {
                 .filter(fits)
                 .find(reaches),
         };
+
         if members.contains_key(&self.sender.address)
             && let Some((_, gossip)) = receiver
         {
@@ -125,11 +128,13 @@ fn start_at(plane: &Arc<Plane>, sender: GossipSender, generation: u64) -> Node {
         forget_after: crate::member::REMEMBERED_FOR,
         health: BTreeMap::new(),
     };
+
     let me = GossipIdentity {
         cluster: "test".into(),
         node: Arc::clone(&sender.node),
         generation,
     };
+
     let end = End {
         plane: Arc::clone(plane),
         sender: sender.clone(),
@@ -141,6 +146,7 @@ fn start_at(plane: &Arc<Plane>, sender: GossipSender, generation: u64) -> Node {
         info,
     ));
     lock(&plane.members).insert(sender.address, (sender.clone(), Arc::clone(&gossip)));
+
     let mut node = Node {
         sender,
         run: tokio::spawn(pending()),
@@ -188,8 +194,10 @@ async fn until(nodes: &[&Node], expected: &str, seconds: u64) -> Duration {
             "after {seconds} s not all see {expected}:\n{}",
             all.join("\n")
         );
+
         sleep(Duration::from_millis(50)).await;
     }
+
     began.elapsed()
 }
 
@@ -205,6 +213,7 @@ async fn five_nodes_in_two_regions_see_each_other_within_ten_seconds() {
     let plane = Arc::default();
     let nodes = five(&plane).await;
     sleep(Duration::from_secs(10)).await;
+
     for node in &nodes {
         let view = node.gossip.view();
         assert!(VisibilityMatrix::of(&view).agrees());
@@ -215,6 +224,7 @@ async fn five_nodes_in_two_regions_see_each_other_within_ten_seconds() {
                 .all(Option::is_some),
             "all rows are published"
         );
+
         let other = if &*view.region == "eu" { "us" } else { "eu" };
         assert!(view.regions[other].reachable_regions.contains(&view.region));
         assert_eq!(
@@ -233,11 +243,13 @@ async fn a_node_that_dies_is_gone_for_all_well_within_ten_seconds_and_comes_back
     let [eu1, eu2, eu3, us1, us2] = five(&plane).await;
     sleep(Duration::from_secs(20)).await;
     eu2.kill();
+
     let took = until(&[&eu1, &eu3, &us1, &us2], "eu1+ eu2- eu3+ us1+ us2+", 8).await;
     assert!(
         took > Duration::from_secs(1),
         "one lost message is not a death: {took:?}"
     );
+
     us2.kill();
     until(&[&eu1, &eu3, &us1], "eu1+ eu2- eu3+ us1+ us2-", 8).await;
     let [eu2, us2] = ["eu2", "us2"].map(|name| start(&plane, name, 2));
@@ -281,8 +293,10 @@ async fn partitioned_regions_are_gone_to_each_other_and_reconnect() {
             lock(&plane.cut).extend([(Arc::clone(&pair.1), Arc::clone(&pair.0)), pair]);
         }
     }
+
     until(&[&eu1, &eu2, &eu3], "eu1+ eu2+ eu3+ us1- us2-", 8).await;
     until(&[&us1, &us2], "eu1- eu2- eu3- us1+ us2+", 8).await;
+
     // Longer than chitchat keeps dead members.
     sleep(Duration::from_secs(6 * 60)).await;
     until(&[&eu1, &eu2, &eu3], "eu1+ eu2+ eu3+ us1- us2-", 1).await;
@@ -304,6 +318,7 @@ async fn a_node_that_others_reach_stays_alive_without_a_direct_connection() {
         ("eu2".into(), "eu1".into()),
         ("eu3".into(), "us1".into()),
     ]);
+
     nodes[0].gossip.set_linked_peers(
         [("eu3", "eu"), ("us1", "us"), ("us2", "us")]
             .map(|(name, region)| (name.into(), region.into()))
@@ -311,6 +326,7 @@ async fn a_node_that_others_reach_stays_alive_without_a_direct_connection() {
     );
     sleep(Duration::from_secs(60)).await;
     until(&nodes.each_ref(), "eu1+ eu2+ eu3+ us1+ us2+", 1).await;
+
     // The matrix shows that `eu1` considers `eu2` alive but has no link to it.
     let matrix = VisibilityMatrix::of(&nodes[2].gossip.view());
     let row = matrix.rows["eu1"].as_ref().expect("it has told its row");
@@ -331,6 +347,7 @@ async fn a_member_forgotten_on_one_node_is_forgotten_on_all() {
     eu2.kill();
     until(&[&eu1, &eu3, &us1, &us2], "eu1+ eu2- eu3+ us1+ us2+", 8).await;
     assert!(us2.gossip.forget(&ForgetScope::Member("eu2".into())));
+
     until(&[&eu1, &eu3, &us1, &us2], "eu1+ eu3+ us1+ us2+", 5).await;
     sleep(Duration::from_secs(120)).await;
     let eu2 = start(&plane, "eu2", 2);
@@ -366,6 +383,7 @@ async fn forget_after_a_minute(nodes: &[Node]) {
             ..info
         });
     }
+
     sleep(Duration::from_secs(5)).await;
 }
 
@@ -374,16 +392,19 @@ async fn all_regions_forget_a_dead_member_when_it_has_asked_for_it() {
     let plane = Arc::default();
     let nodes = five(&plane).await;
     forget_after_a_minute(&nodes).await;
+
     let [eu1, eu2, eu3, us1, us2] = nodes;
     eu2.kill();
     until(&[&eu1, &eu3, &us1, &us2], "eu1+ eu2- eu3+ us1+ us2+", 8).await;
     sleep(Duration::from_secs(50)).await;
     until(&[&eu1, &eu3, &us1, &us2], "eu1+ eu2- eu3+ us1+ us2+", 0).await;
     until(&[&eu1, &eu3, &us1, &us2], "eu1+ eu3+ us1+ us2+", 20).await;
+
     for _ in 0..200 {
         until(&[&eu1, &eu3, &us1, &us2], "eu1+ eu3+ us1+ us2+", 0).await;
         sleep(Duration::from_secs(1)).await;
     }
+
     let eu2 = start(&plane, "eu2", 2);
     until(
         &[&eu1, &eu2, &eu3, &us1, &us2],
@@ -398,6 +419,7 @@ async fn a_region_that_is_cut_off_and_a_last_member_are_remembered_all_the_same(
     let plane: Arc<Plane> = Arc::default();
     let nodes = five(&plane).await;
     forget_after_a_minute(&nodes).await;
+
     let [eu1, eu2, eu3, us1, us2] = nodes;
     for eu in [&eu1, &eu2, &eu3] {
         for us in [&us1, &us2] {
@@ -405,6 +427,7 @@ async fn a_region_that_is_cut_off_and_a_last_member_are_remembered_all_the_same(
             lock(&plane.cut).extend([(Arc::clone(&pair.1), Arc::clone(&pair.0)), pair]);
         }
     }
+
     sleep(Duration::from_secs(3 * 60)).await;
     until(&[&eu1, &eu2, &eu3], "eu1+ eu2+ eu3+ us1- us2-", 1).await;
     until(&[&us1, &us2], "eu1- eu2- eu3- us1+ us2+", 1).await;
@@ -415,6 +438,7 @@ async fn a_region_that_is_cut_off_and_a_last_member_are_remembered_all_the_same(
         10,
     )
     .await;
+
     us2.kill();
     sleep(Duration::from_secs(3 * 60)).await;
     until(&[&eu1, &eu2, &eu3, &us1], "eu1+ eu2+ eu3+ us1+ us2-", 1).await;
@@ -425,8 +449,10 @@ async fn a_live_node_that_is_forgotten_comes_back_with_a_new_generation() {
     let plane = Arc::default();
     let [eu1, mut eu2, eu3, us1, us2] = five(&plane).await;
     assert!(eu1.gossip.forget(&ForgetScope::Member("eu2".into())));
+
     let ended = (&mut eu2.run).await.expect("it does not panic");
     assert_eq!(ended, GossipEndReason::Forgotten { generation: 1 });
+
     eu2.gossip.raise_generation(2);
     eu2.run_again();
     until(
@@ -450,6 +476,7 @@ async fn of_two_processes_with_one_name_the_older_stops() {
             alive: true
         }
     );
+
     until(
         &[&eu1, &eu3, &us1, &us2, &newer],
         "eu1+ eu2+ eu3+ us1+ us2+",
@@ -465,6 +492,7 @@ async fn a_node_whose_clock_was_set_back_learns_its_last_generation() {
     let [eu1, eu2, ..] = five(&plane).await;
     eu2.kill();
     until(&[&eu1], "eu1+ eu2- eu3+ us1+ us2+", 8).await;
+
     let mut eu2 = start(&plane, "eu2", 0);
     let ended = (&mut eu2.run).await.expect("it does not panic");
     assert_eq!(
@@ -474,6 +502,7 @@ async fn a_node_whose_clock_was_set_back_learns_its_last_generation() {
             alive: false
         }
     );
+
     eu2.gossip.raise_generation(2);
     eu2.run_again();
     until(&[&eu1, &eu2], "eu1+ eu2+ eu3+ us1+ us2+", 8).await;
@@ -483,6 +512,7 @@ async fn a_node_whose_clock_was_set_back_learns_its_last_generation() {
 async fn a_node_recovers_from_forged_claims_with_a_new_incarnation() {
     let plane = Arc::default();
     let [eu1, mut eu2, eu3, us1, us2] = five(&plane).await;
+
     // A member claims a later heartbeat of eu2 than there ever was. Other members would ignore the
     // true heartbeats from now on.
     let id = IncarnationId {
@@ -503,14 +533,17 @@ async fn a_node_recovers_from_forged_claims_with_a_new_incarnation() {
         short: Vec::new(),
         delta: &[],
     };
+
     for node in [&eu1, &eu2, &eu3] {
         node.gossip
             .receive(&eu3.sender, RingScope::Region, message.bytes().into());
     }
+
     assert_eq!(
         (&mut eu2.run).await.expect("it does not panic"),
         GossipEndReason::Forged
     );
+
     eu2.run_again();
     sleep(Duration::from_secs(1)).await;
     until(&[&eu2], "eu1+ eu2+ eu3+ us1+ us2+", 0).await;
@@ -533,6 +566,7 @@ async fn members_of_other_regions_are_ignored_in_the_region_ring() {
         RingScope::Region,
         Bytes::from_static(b"anything"),
     );
+
     assert_eq!(eu1.gossip.traffic().wrong_region, before + 1);
     assert_eq!(
         eu1.gossip.rejections().unreadable,
@@ -552,6 +586,7 @@ async fn no_bytes_of_a_peer_end_the_gossip() {
         number ^= number << 17;
         number
     };
+
     for round in 0..3_000 {
         let length = next() as usize % 90;
         let mut bytes: Vec<u8> = (0..length).map(|_| next() as u8).collect();
@@ -564,6 +599,7 @@ async fn no_bytes_of_a_peer_end_the_gossip() {
             .concat();
             bytes.splice(..0, head);
         }
+
         nodes[0]
             .gossip
             .receive(&nodes[1].sender, RingScope::Region, bytes.into());
@@ -571,6 +607,7 @@ async fn no_bytes_of_a_peer_end_the_gossip() {
             sleep(Duration::from_millis(10)).await;
         }
     }
+
     sleep(Duration::from_secs(5)).await;
     assert!(!nodes[0].run.is_finished());
     assert!(nodes[0].gossip.rejections().unreadable > 0);
@@ -592,6 +629,7 @@ async fn a_panic_inside_the_gossip_ends_it_and_it_can_be_run_again() {
         .info
         .as_ref()
         .clone();
+
     let me = GossipIdentity {
         cluster: "test".into(),
         node: "eu1".into(),
@@ -603,6 +641,7 @@ async fn a_panic_inside_the_gossip_ends_it_and_it_can_be_run_again() {
         me,
         info,
     );
+
     for _ in 0..2 {
         assert!(
             matches!(gossip.run().await, GossipEndReason::Stopped(why) if why.contains("panicked"))
@@ -618,6 +657,7 @@ async fn a_flood_is_dropped_and_counted() {
         eu1.gossip
             .receive(&eu2.sender, RingScope::Region, Bytes::from_static(b"x"));
     }
+
     assert!(eu1.gossip.traffic().dropped > 700);
     sleep(Duration::from_secs(10)).await;
     until(&[&eu1], "eu1+ eu2+ eu3+ us1+ us2+", 1).await;
@@ -632,12 +672,14 @@ async fn the_health_summary_of_a_region_reaches_the_other_region() {
             .info
             .as_ref()
             .clone();
+
         let health = BTreeMap::from([(
             Arc::from("shop"),
             crate::health::ServiceHealth { usable, total: 2 },
         )]);
         node.gossip.publish(MemberInfo { health, ..info });
     }
+
     sleep(Duration::from_secs(10)).await;
     for node in &nodes {
         let view = node.gossip.view();
@@ -647,6 +689,7 @@ async fn the_health_summary_of_a_region_reaches_the_other_region() {
             node.sender.node
         );
     }
+
     let view = nodes[3].gossip.view();
     assert_eq!(crate::health::failover_regions(&view, "shop").len(), 1);
 }

@@ -186,12 +186,14 @@ impl ViewBuilder {
             needs_update: true,
             next: None,
         };
+
         let itself = builder.itself(generation);
         builder.ours.insert(Arc::clone(&builder.me), itself);
         builder.view = Arc::new(ClusterView {
             version: 1,
             ..builder.build_view(&OtherRegions::default())
         });
+
         builder
     }
 
@@ -213,6 +215,7 @@ impl ViewBuilder {
             address,
             ..info
         };
+
         if left {
             self.info.state = MemberState::Left;
         }
@@ -262,20 +265,24 @@ impl ViewBuilder {
         if !changed && self.next.is_some_and(|next| now < next) {
             return self.unchanged_actions();
         }
+
         if let Some(conflict) = self.conflict(now) {
             return GossipActions {
                 conflict: Some(conflict),
                 ..self.unchanged_actions()
             };
         }
+
         self.learn_forgotten(now);
         let other_regions = OtherRegions::of(self, now);
         if other_regions.is_settled() {
             self.role.settle();
         }
+
         self.drop_forged_leaves(now);
         self.update_own_region(&other_regions, now);
         self.update_other_regions(&other_regions, now);
+
         let view = self.build_view(&other_regions);
         let changed = view != *self.view;
         if changed {
@@ -294,10 +301,12 @@ impl ViewBuilder {
                 Duration::from_secs(2)
             },
         );
+
         let to_mute = Some(MutedIncarnations {
             region: self.to_mute(&self.region, now),
             world: self.to_mute(&self.world, now),
         });
+
         GossipActions {
             region,
             world,
@@ -326,6 +335,7 @@ impl ViewBuilder {
                 }
             }
         }
+
         let generation = self.generation();
         let forgotten_in = |has_current_row: &PublishedState| {
             let by_name = has_current_row.forgotten.get(&self.me).copied();
@@ -338,11 +348,13 @@ impl ViewBuilder {
                 )
                 .filter(|forgotten| *forgotten >= generation)
         };
+
         let others = self
             .region
             .iter()
             .chain(self.world.iter())
             .filter(|(id, _)| id.name != self.me);
+
         others
             .filter_map(|(_, status)| forgotten_in(&status.published))
             .max()
@@ -373,6 +385,7 @@ impl ViewBuilder {
             .iter()
             .map(|(name, ours)| (Arc::clone(name), ours.member.clone()))
             .collect();
+
         for (name, other) in &self.others {
             let record = &other.record;
             let seen = match (record.info.state, other.since) {
@@ -380,6 +393,7 @@ impl ViewBuilder {
                 (_, Some(since)) => MemberLiveness::Gone { since },
                 (_, None) => MemberLiveness::Alive,
             };
+
             let (generation, info) = (
                 record.incarnation >> ENTRY_COUNT_BITS,
                 Arc::clone(&record.info),
@@ -396,12 +410,14 @@ impl ViewBuilder {
                 },
             );
         }
+
         let names: BTreeSet<Arc<str>> = view
             .members
             .values()
             .map(|member| Arc::clone(&member.info.region))
             .chain(other_regions.regions())
             .collect();
+
         for name in names {
             let own = name == view.region;
             let representatives = topology::representatives(&view, &name);
@@ -414,6 +430,7 @@ impl ViewBuilder {
             } else {
                 other_regions.health(&name)
             };
+
             let (reachable, sees) = (
                 own || other_regions.reachable(&name),
                 other_regions.hears(&name),
@@ -428,11 +445,13 @@ impl ViewBuilder {
                 },
             );
         }
+
         // The last row that a member behind a partition has published dates from before the
         // partition.
         let has_current_row = |ours: &OwnRegionMember| {
             !ours.member.is_alive() || ours.member.source == MemberSource::Direct
         };
+
         for (name, ours) in self
             .ours
             .iter()
@@ -445,6 +464,7 @@ impl ViewBuilder {
                 view.rows.insert(Arc::clone(name), row);
             }
         }
+
         let linked = self
             .linked
             .as_ref()
@@ -480,11 +500,13 @@ impl ViewBuilder {
             .neighbours()
             .map(|member| member.info.address)
             .collect();
+
         let missing_neighbours = self
             .neighbours()
             .filter(|member| !self.is_in_world(&member.name))
             .map(|member| member.info.address)
             .collect();
+
         GossipActions {
             in_world: self.world_id.is_some(),
             neighbours,

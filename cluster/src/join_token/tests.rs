@@ -77,6 +77,7 @@ fn a_token_outlives_the_first_two_steps_of_a_rotation() {
         .expect("there is room");
     ring.activate(KeyPurpose::Token, new).expect("it is held");
     assert!(token.verify(&ring, AUTHORITY, at(0)).is_ok());
+
     ring.remove(KeyPurpose::Token, old).expect("it is not used");
     assert_eq!(
         token.verify(&ring, AUTHORITY, at(0)),
@@ -90,6 +91,7 @@ fn malformed_tokens_are_refused_with_a_reason() {
         .reveal()
         .reveal()
         .to_string();
+
     for (text, expected) in [
         ("hello".to_string(), JoinTokenError::NotAToken),
         (whole[1..].to_string(), JoinTokenError::NotAToken),
@@ -108,6 +110,7 @@ fn malformed_tokens_are_refused_with_a_reason() {
     ] {
         assert_eq!(text.parse::<JoinToken>(), Err(expected), "{text}");
     }
+
     assert!(
         format!(" {whole}\n").parse::<JoinToken>().is_ok(),
         "white space around it is not part of it"

@@ -99,6 +99,7 @@ impl Keyring {
             .history
             .removed_peppers
             .extend(&other.history.removed_peppers);
+
         for &purpose in KeyPurpose::VARIANTS {
             let [ours, theirs] =
                 [self, other].map(|keyring| keyring.history.versions[purpose as usize]);
@@ -106,10 +107,12 @@ impl Keyring {
                 *merged.key_set_mut(purpose) = other.key_set(purpose).clone();
                 merged.history.versions[purpose as usize] = theirs;
             }
+
             if purpose == KeyPurpose::Pepper && ours != theirs && ours.min(theirs).steps > 0 {
                 merged.keep_peppers_of(if theirs > ours { self } else { other });
             }
         }
+
         merged
     }
 
@@ -145,6 +148,7 @@ impl Keyring {
             .fold(self.active_key_id(purpose).0, |hash, id| {
                 hash.rotate_left(7) ^ id.0
             });
+
         let now = unix_time(wall).as_millis() as u64;
         let version = &mut self.history.versions[purpose as usize];
         *version = Version {

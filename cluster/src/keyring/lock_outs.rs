@@ -116,6 +116,7 @@ mod tests {
                 certificate: id(name),
                 made,
             });
+
         let (members, signers) = ([id("a")].into(), [].into());
         let replaced = ReplacedAuthority {
             number: 1,
@@ -129,6 +130,7 @@ mod tests {
             names: ["y".into()].into(),
             regions: [("eu".into(), replaced)].into(),
         };
+
         for (node, region, authorities, expected) in [
             ("a", "eu", vec![old.clone()], true),
             ("b", "eu", vec![old.clone()], false),

@@ -38,17 +38,20 @@ impl Keyring {
             .ids(purpose)
             .last()
             .expect("a keyring holds a key for each purpose");
+
         let used = self.active_key_id(purpose);
         if newest != used {
             return wait_for(newest, others, |other| other.keys.contains(&newest))
                 .unwrap_or(RotationStep::Use(newest));
         }
+
         let Some(old) = self.ids(purpose).find(|id| *id != used) else {
             // Nodes that are behind have to catch up first: a third key would leave them two steps
             // back.
             return wait_for(used, others, |other| other.keys == [used])
                 .unwrap_or(RotationStep::Add);
         };
+
         wait_for(used, others, |other| other.used == used).unwrap_or(RotationStep::Remove(old))
     }
 }

@@ -46,12 +46,14 @@ fn keys_that_are_being_added_differ_from_keys_that_were_removed() {
         both.has_only_newer_keys_than(&old),
         "the new key is not used yet"
     );
+
     let mut turned = both.clone();
     turned.activate(KeyPurpose::Pepper, id).expect("it is held");
     assert!(
         turned.has_only_newer_keys_than(&old),
         "a node that missed the new key gets it"
     );
+
     let mut new = turned.clone();
     new.remove(KeyPurpose::Pepper, old.active_key_id(KeyPurpose::Pepper))
         .expect("it is not used");
@@ -70,12 +72,14 @@ fn no_key_can_be_printed() {
         ring.active_key(KeyPurpose::Hash),
         ring.reveal()
     );
+
     for &purpose in KeyPurpose::VARIANTS {
         assert!(
             !shown.contains(ring.active_key(purpose).reveal().reveal()),
             "{shown}"
         );
     }
+
     assert!(
         shown.contains(&ring.active_key_id(KeyPurpose::Hash).to_string()),
         "{shown}"
@@ -91,6 +95,7 @@ fn malformed_keyrings_are_refused_without_quoting_them() {
         own.insert("hash".into(), serde_json::from_str(hash).expect("JSON"));
         serde_json::to_string(&own).expect("JSON")
     };
+
     let (a, id) = (key(1).reveal().reveal().to_string(), key(1).id());
     for (text, expected) in [
         (String::new(), "it is not the JSON of a keyring"),
@@ -148,16 +153,19 @@ fn keys_are_held_before_they_are_used_and_unused_before_they_are_removed() {
         ring.remove(KeyPurpose::Token, old),
         Err(KeyringError::InUse(old))
     );
+
     ring.activate(KeyPurpose::Token, new).expect("it is held");
     ring.remove(KeyPurpose::Token, old).expect("it is not used");
     assert_eq!(
         ring.remove(KeyPurpose::Token, old),
         Err(KeyringError::Unknown(old))
     );
+
     for seed in [10, 11] {
         ring.add(KeyPurpose::Token, key(seed))
             .expect("there is room");
     }
+
     assert_eq!(
         ring.add(KeyPurpose::Token, key(12)),
         Err(KeyringError::Full(KeyPurpose::Token))
@@ -172,6 +180,7 @@ fn other_secrets_have_another_fingerprint_and_are_not_accepted() {
         assert_ne!(ours.fingerprint(), theirs.fingerprint());
         assert!(!ours.accepts(theirs.fingerprint()));
     }
+
     assert!(ours.accepts(keyring().fingerprint()));
 }
 
@@ -189,6 +198,7 @@ proptest! {
                 .filter(|(node, _)| *node != turn)
                 .map(|(node, ring)| holding(node, ring, purpose))
                 .collect();
+
             let ring = &mut rings[turn];
             match ring.next_step(purpose, &others) {
                 // The first node makes the key; the others get a copy.
@@ -210,6 +220,7 @@ proptest! {
                 RotationStep::Use(id) => ring.activate(purpose, id).expect("it is held"),
                 RotationStep::Remove(id) => ring.remove(purpose, id).expect("it is not used"),
             }
+
             for a in &rings {
                 for b in &rings {
                     prop_assert!(a.accepts(b.fingerprint()), "{a:?} {b:?}");
@@ -234,12 +245,14 @@ fn a_rotation_completes() {
     for ring in &mut rings {
         ring.add(purpose, new.clone()).expect("there is room");
     }
+
     for _ in 0..2 {
         for node in 0..3 {
             let others: Vec<_> = (0..3)
                 .filter(|other| *other != node)
                 .map(|other| holding(other, &rings[other], purpose))
                 .collect();
+
             match rings[node].next_step(purpose, &others) {
                 RotationStep::Use(id) => rings[node].activate(purpose, id).expect("it is held"),
                 RotationStep::Remove(id) => {
@@ -252,6 +265,7 @@ fn a_rotation_completes() {
             }
         }
     }
+
     for node in 0..2 {
         let others: Vec<_> = (0..3)
             .filter(|other| *other != node)
@@ -261,6 +275,7 @@ fn a_rotation_completes() {
             rings[node].remove(purpose, id).expect("it is not used");
         }
     }
+
     assert!(
         rings
             .iter()
@@ -277,6 +292,7 @@ fn a_node_that_lacks_the_key_is_waited_for_by_name() {
     let mut ring = keyring();
     let behind = holding(1, &ring, KeyPurpose::Hash);
     let new = ring.add(KeyPurpose::Hash, key(7)).expect("there is room");
+
     let step = ring.next_step(
         KeyPurpose::Hash,
         &[behind, holding(2, &ring, KeyPurpose::Hash)],

@@ -258,10 +258,12 @@ impl Account {
         {
             return;
         }
+
         let open = self.totals_age(now);
         let known = self.nodes.get(&node);
         self.last_report_at = now;
         self.level += known.map_or(0.0, |known| known.predicted);
+
         let charged = match known {
             // If the counter went down, it started again: the node reused the cell of the key, or
             // was restarted.
@@ -282,13 +284,16 @@ impl Account {
                     .ceil() as u32;
                 let unknown = report.admitted.wrapping_sub(report.confirmed).min(owed);
                 let left = f64::from(report.tokens_left) + f64::from(unknown);
+
                 // Tokens gained while the message was on its way do not count as a difference.
                 if left < self.level - (MESSAGE_DELAY * self.terms.rate).min(0.1) {
                     self.level = left;
                 }
+
                 unknown
             }
         };
+
         let charged = f64::from(charged);
         self.level -= charged;
         self.admitted += charged;
@@ -297,6 +302,7 @@ impl Account {
             .add_report(stamp, &report, charged, open, self.terms);
         let first = known.is_none_or(|known| known.sent.is_none());
         let sent = known.and_then(|known| known.sent);
+
         // A node without a lease that has refused requests may not know the current level.
         let needs_grant = first
             || report.refused && report.lease_rate == 0.0
@@ -328,6 +334,7 @@ impl Account {
                 .values_mut()
                 .map(|node| std::mem::take(&mut node.predicted))
                 .sum();
+
             let predicted: f64 = self
                 .regions
                 .values_mut()
@@ -341,6 +348,7 @@ impl Account {
                 } else {
                     terms.rate / self.terms.rate
                 };
+
             self.terms = terms;
         }
     }
@@ -367,6 +375,7 @@ impl Account {
         {
             return now;
         }
+
         self.at
             + if self.far_from_limit && 2.0 * self.level > self.terms.burst {
                 GRANT_INTERVAL_MAX
@@ -382,10 +391,12 @@ impl Account {
             context.lost_nodes,
             self.terms,
         );
+
         let all_report = self.all_informed && self.other_regions_informed;
         if !all_report && !self.is_small(context.live_nodes) {
             self.unreported_for += now.saturating_duration_since(self.at);
         }
+
         let context = &self.context_for_key(context, now);
         let is_partitioned = !context.unreachable_regions.is_empty()
             || context.reachable_share < 1.0
@@ -395,10 +406,12 @@ impl Account {
             // theirs.
             self.level = self.level.max(0.0);
         }
+
         self.partitioned = is_partitioned;
         self.forget(context, now);
         let (demand, others) = self.demands();
         self.advance(demand, &others, context, now);
+
         let saturated = self.saturates(demand, &others);
         let saturation_changed = saturated != self.saturated;
         self.saturated = saturated;
@@ -420,6 +433,7 @@ impl Account {
             let Some(lease) = leases.get(id) else {
                 continue;
             };
+
             // The node subtracts what it has admitted since its last report by itself.
             let grant = LeaseGrant {
                 level: (level + node.predicted) as f32,
@@ -427,6 +441,7 @@ impl Account {
                 lease: *lease,
                 is_binding: saturated,
             };
+
             let send = match &node.sent {
                 None => true,
                 Some((at, before)) => {
@@ -438,6 +453,7 @@ impl Account {
                     } else {
                         (expected - level).abs() > (0.1 * burst).max(0.9)
                     };
+
                     let is_urgent = saturated && differ(&before.lease, lease, 0.5)
                         || !saturated && (small || level < 0.25 * burst);
                     saturation_changed
@@ -447,12 +463,14 @@ impl Account {
                         || differs && small && !saturated
                 }
             };
+
             if send {
                 node.sent = Some((now, grant));
                 node.needs_grant = false;
                 output.grants.push((*id, grant));
             }
         }
+
         output.region_report = self.next_region_report(demand, context, now);
         let others =
             context.live_nodes > self.nodes.values().filter(|node| node.demand > 0.0).count();
@@ -460,6 +478,7 @@ impl Account {
             .last_hint_at
             .is_none_or(|last_hint_at| now >= last_hint_at + HINT_INTERVAL);
         let low = 2.0 * level < burst;
+
         // Without a message from the owner, nodes may use up to half of the limit unreported.
         let is_half_used = low || 2.0 * total_demand > rate;
         self.other_regions_informed = context.regions < 2 || is_half_used;
@@ -468,10 +487,12 @@ impl Account {
         } else {
             is_half_used && hint_is_due
         };
+
         if others && hints {
             self.last_hint_at = Some(now);
             output.level_hint = Some(if saturated { level.min(0.0) } else { level } as f32);
         }
+
         self.all_informed = !others
             || self
                 .last_hint_at
@@ -480,6 +501,7 @@ impl Account {
         let full_in = Duration::try_from_secs_f64((burst - level) / rate).unwrap_or(Duration::MAX);
         let closes =
             (self.last_report_at + CLOSE_AFTER).max(now.checked_add(full_in).unwrap_or(now));
+
         // Nothing is predicted or leased for rare requests under a small limit, and each token that
         // is used causes a step at once.
         let is_rare = small
@@ -491,12 +513,14 @@ impl Account {
         } else {
             TICK
         };
+
         let rest = || closes.min(now + self.rest(total_demand > 0.0, context));
         output.next_step_at = if demand > 0.0 {
             Some(now + soon)
         } else {
             (now < closes).then(rest)
         };
+
         output
     }
 
@@ -512,6 +536,7 @@ impl Account {
         {
             return REGION_REPORT_INTERVAL;
         }
+
         Duration::try_from_secs_f64(0.25 / self.terms.rate)
             .unwrap_or(IDLE_STEP_MAX)
             .clamp(REGION_REPORT_INTERVAL, IDLE_STEP_MAX)
@@ -567,9 +592,11 @@ impl Account {
         {
             self.admitted_totals
                 .add_silent_node(std::mem::take(&mut node.demand), self.terms);
+
             // The node may have died without using its lease.
             self.level += std::mem::take(&mut node.predicted);
         }
+
         let keep = CLOSE_AFTER;
         self.nodes
             .retain(|_, node| now < node.last_report_at + keep);
@@ -588,6 +615,7 @@ impl Account {
         {
             *others.entry(*id).or_insert(0.0) += region.demand;
         }
+
         (demand, others)
     }
 
@@ -607,6 +635,7 @@ impl Account {
             ..
         } = self.terms;
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
+
         // A report covers everything before it, so predictions start at the report or the last
         // step, whichever is later.
         let before = self.at;
@@ -622,6 +651,7 @@ impl Account {
             rate,
             std::iter::once(wanted(demand)).chain(others.values().map(|demand| wanted(*demand))),
         );
+
         let fair = if share_level.is_finite() {
             wanted(demand).min(share_level) / rate
         } else {
@@ -629,6 +659,7 @@ impl Account {
             (wanted(demand) + (rate - wants).max(0.0) * if all > 0.0 { demand / all } else { 1.0 })
                 / rate
         };
+
         // Reachable regions get the expired part of an unreachable region's share, in proportion to
         // their own.
         let given = |(id, since): (&u32, &Instant)| {
@@ -637,12 +668,14 @@ impl Account {
                 .map_or(0.0, |demand| wanted(*demand).min(share_level) / rate)
                 * (1.0 - self.share_left(*since, now))
         };
+
         let given: f64 = context.unreachable_regions.iter().map(given).sum();
         let fair = if others.is_empty() {
             1.0
         } else {
             (fair / (1.0 - given).max(fair)).min(1.0)
         };
+
         if !self.partitioned {
             self.share = fair;
             self.minimum_share
@@ -658,6 +691,7 @@ impl Account {
                 .max()
                 .copied()
                 .unwrap_or(now);
+
             let floor = self
                 .minimum_share
                 .share()
@@ -665,11 +699,13 @@ impl Account {
             let kept = 1.0 - (1.0 - floor) * self.share_left(since, now);
             self.share = context.reachable_share * fair.min(kept);
         }
+
         self.share = self
             .share_beside_missed(context)
             .map_or(self.share, |part| self.share.min(part * fair));
 
         let mut predicted_by_nodes = 0.0;
+
         // For small limits, single tokens matter: the account waits for reports instead of
         // predicting them.
         let is_predictable = self.saturated && !self.is_small(context.live_nodes);
@@ -680,27 +716,33 @@ impl Account {
                 predicted_by_nodes += more;
             }
         }
+
         let gained = if !self.partitioned {
             let mut predicted = 0.0;
+
             // A few requests per second cannot be predicted: the account waits for the reports.
             let is_predictable = |region: &&mut RegionUsage| {
                 region.demand > 0.0 && all > LEASE_DEMAND_MIN && !carries_debt
             };
+
             for region in self.regions.values_mut().filter(is_predictable) {
                 let more =
                     region.demand.min(share_level) * unreported_seconds(region.last_report_at);
                 region.predicted += more;
                 predicted += more;
             }
+
             rate * passed - predicted
         } else {
             self.share * rate * passed
         } - predicted_by_nodes;
+
         let ceiling = if !self.partitioned {
             burst
         } else {
             (self.share * burst).max(1.0)
         };
+
         // Debt below the floor is dropped, so that minutes of excess are not followed by minutes of
         // refusals. The floor is deep enough for what all reporting nodes can admit in the same
         // instant. A caller therefore gains nothing by sending requests to all of them again and
@@ -711,6 +753,7 @@ impl Account {
         } else {
             (burst * self.nodes.len() as f64).max(shallow)
         };
+
         // Predictions alone never lower the level below `-shallow`, because the region may be gone.
         let next = if gained < 0.0 {
             (self.level + gained).max(self.level.min(-shallow))
@@ -727,14 +770,17 @@ impl Account {
         } else {
             (demand, self.share * rate)
         };
+
         if total_demand <= LEASE_DEMAND_MIN || self.terms.carries_debt {
             return false;
         }
+
         if self.saturated {
             let enough =
                 total_demand < 0.9 * rate || total_demand < rate && self.level > 0.5 * burst;
             return !enough;
         }
+
         // If only one node gets requests, its own bucket is exact until it is empty.
         let alone =
             others.is_empty() && self.nodes.values().filter(|node| node.demand > 0.0).count() == 1;
@@ -763,12 +809,14 @@ impl Account {
                 surplus
             }
         };
+
         let correction = if self.saturated { correction } else { 0.0 };
         let budget = if self.partitioned {
             self.share * rate + correction
         } else {
             self.share * (rate + correction)
         };
+
         let wants = |node: &NodeUsage| LEASE_MARGIN * node.demand;
         let level = fair_share::max_min_level(budget, heard().map(|(_, node)| wants(node)));
         let left_over = if level.is_finite() {
@@ -776,22 +824,26 @@ impl Account {
         } else {
             budget - heard().map(|(_, node)| wants(node)).sum::<f64>()
         };
+
         let portion = if sparse && demand > 0.0 {
             (budget / demand).min(1.0)
         } else {
             0.0
         };
+
         let lease = |node: &NodeUsage| {
             let rate = if node.demand > 0.0 {
                 wants(node).min(level) + left_over / active
             } else {
                 0.0
             };
+
             Lease {
                 rate: rate as f32,
                 portion: if self.saturated { portion as f32 } else { 0.0 },
             }
         };
+
         self.nodes
             .iter()
             .map(|(id, node)| (*id, lease(node)))

@@ -112,6 +112,7 @@ impl AccountLedger {
                 self.rejected += 1;
                 return false;
             }
+
             self.accounts.insert(
                 limit_key,
                 Box::new(LedgerEntry {
@@ -121,18 +122,21 @@ impl AccountLedger {
             );
             self.schedule.insert((now, limit_key));
         }
+
         let entry = self
             .accounts
             .get_mut(&limit_key)
             .expect("it is there, or has just been opened");
         entry.account.set_terms(terms);
         change(&mut entry.account);
+
         let due = entry.account.next_step_at(now).min(entry.due);
         if due != entry.due {
             self.schedule.remove(&(entry.due, limit_key));
             self.schedule.insert((due, limit_key));
             entry.due = due;
         }
+
         true
     }
 
@@ -172,6 +176,7 @@ impl AccountLedger {
             let Some(entry) = self.accounts.get_mut(&limit_key) else {
                 continue;
             };
+
             let output = entry.account.step(context, now);
             match output.next_step_at {
                 Some(next) => {
@@ -182,8 +187,10 @@ impl AccountLedger {
                 }
                 None => _ = self.accounts.remove(&limit_key),
             }
+
             outputs.push((limit_key, output));
         }
+
         outputs
     }
 }
@@ -246,6 +253,7 @@ mod tests {
         for key in 0..5 {
             add_report(&mut ledger, key, now);
         }
+
         assert_eq!((ledger.len(), ledger.rejected()), (2, 3));
         assert_eq!(ledger.step(&context(), now).len(), 2);
     }
@@ -255,6 +263,7 @@ mod tests {
         let mut now = Instant::now();
         let mut ledger = AccountLedger::new(2, now);
         add_report(&mut ledger, 1, now);
+
         for _ in 0..1_000 {
             let Some(due) = ledger.next_step_at() else {
                 break;
@@ -263,6 +272,7 @@ mod tests {
             now = due.max(now + Duration::from_millis(1));
             ledger.step(&context(), now);
         }
+
         assert!(ledger.is_empty() && ledger.next_step_at().is_none());
     }
 }

@@ -16,6 +16,7 @@ pub fn max_min_level(capacity: f64, demands: impl IntoIterator<Item = f64>) -> f
         }
         left -= demand;
     }
+
     f64::INFINITY
 }
 
@@ -31,6 +32,7 @@ mod tests {
             let shares: Vec<f64> = demands.iter().map(|demand| demand.min(level)).collect();
             assert_eq!(shares, expected, "{capacity} among {demands:?}");
         };
+
         check(10.0, &[], &[]);
         check(10.0, &[3.0, 4.0], &[3.0, 4.0]);
         check(10.0, &[20.0], &[10.0]);

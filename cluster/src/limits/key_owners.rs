@@ -112,6 +112,7 @@ impl KeyOwners {
         let regions = BTreeMap::from([(Arc::clone(&region), itself)]);
         let names = NameNumbers::default();
         let region_names = NameNumbers::default();
+
         Self {
             version: 0,
             own_name: me,
@@ -168,6 +169,7 @@ impl KeyOwners {
         if view.version == self.version {
             return false;
         }
+
         self.version = view.version;
         self.quota_holders.clear();
         self.zones = view
@@ -179,6 +181,7 @@ impl KeyOwners {
                 )
             })
             .collect();
+
         let generations = view
             .members
             .values()
@@ -190,6 +193,7 @@ impl KeyOwners {
                 .get(&member.name)
                 .is_none_or(|before| *before < member.generation)
         };
+
         if !before.is_empty() {
             for member in view.members.values().filter(has_started) {
                 if member.info.region == view.region {
@@ -199,7 +203,9 @@ impl KeyOwners {
                 }
             }
         }
+
         let mut before = std::mem::take(&mut self.regions);
+
         // A member that has left is not missed, nor is a region whose members have all left.
         let stayed = |name: &&Arc<str>| {
             **name == view.region
@@ -207,8 +213,10 @@ impl KeyOwners {
                     .of_region(name)
                     .any(|member| member.liveness != MemberLiveness::Left)
         };
+
         for (name, seen) in view.regions.iter().filter(|(name, _)| stayed(name)) {
             let alive = || view.of_region(name).filter(|member| member.is_alive());
+
             // Draining members hand their keys over before they stop.
             let stays = |member: &&Member| {
                 matches!(
@@ -216,6 +224,7 @@ impl KeyOwners {
                     MemberState::Serving | MemberState::Joining
                 )
             };
+
             let mut present: Vec<Arc<str>> = alive()
                 .filter(stays)
                 .map(|member| Arc::clone(&member.name))
@@ -223,8 +232,10 @@ impl KeyOwners {
             if present.is_empty() {
                 present = alive().map(|member| Arc::clone(&member.name)).collect();
             }
+
             let known = before.remove(name).unwrap_or_default();
             let heard = *name == self.own_region || seen.reachable && !present.is_empty();
+
             // A region that was never heard of counts from its first contact on.
             let was_there = !known.present.is_empty() || known.unreachable_since.is_some();
             let unreachable_since =
@@ -232,11 +243,13 @@ impl KeyOwners {
             if present.is_empty() {
                 present.clone_from(&known.present);
             }
+
             let owners = if known.present == present {
                 known.owners
             } else {
                 BTreeMap::new()
             };
+
             self.regions.insert(
                 Arc::clone(name),
                 RegionOwners {
@@ -246,10 +259,12 @@ impl KeyOwners {
                 },
             );
         }
+
         let ours = || {
             view.of_region(&view.region)
                 .filter(|member| member.liveness != MemberLiveness::Left)
         };
+
         self.seen = ours().filter(|member| member.is_alive()).count();
         self.known = ours().count();
         self.lost = view.lost_neighbours().collect();
@@ -258,11 +273,13 @@ impl KeyOwners {
         if self.known > 1 || self.regions.len() > 1 {
             self.remembered_nodes = None;
         }
+
         let heard = |member: &&Member| {
             self.regions
                 .get(&member.info.region)
                 .is_some_and(|region| region.unreachable_since.is_none())
         };
+
         self.gone_nodes = view
             .members
             .values()
@@ -271,6 +288,7 @@ impl KeyOwners {
             .count();
         self.names.keep(view.members.keys().collect());
         self.region_names.keep(view.regions.keys().collect());
+
         true
     }
 
@@ -322,11 +340,13 @@ impl KeyOwners {
     /// members would choose.
     pub fn owner_in_cluster(&mut self, key: u64) -> (Arc<str>, bool) {
         let here = self.owner_in_region(key);
+
         // Unreachable regions cannot be asked.
         let heard = |(name, region): (&Arc<str>, &RegionOwners)| {
             (region.unreachable_since.is_none() && *name != self.own_region)
                 .then(|| Arc::clone(name))
         };
+
         let others: Vec<Arc<str>> = self.regions.iter().filter_map(heard).collect();
         let far: Vec<Arc<str>> = others
             .iter()
@@ -347,11 +367,13 @@ impl KeyOwners {
         if let Some(holders) = self.quota_holders.get(&slot) {
             return holders.clone();
         }
+
         let here = self.owner_in_region(key);
         let heard = |(name, region): (&Arc<str>, &RegionOwners)| {
             (region.unreachable_since.is_none() && *name != self.own_region)
                 .then(|| Arc::clone(name))
         };
+
         let others: Vec<Arc<str>> = self.regions.iter().filter_map(heard).collect();
         let far: Vec<Arc<str>> = others
             .iter()
@@ -360,6 +382,7 @@ impl KeyOwners {
         let mut holders: Vec<LimitNode> = std::iter::once(self.limit_node(&here, false))
             .chain(far.iter().map(|name| self.limit_node(name, true)))
             .collect();
+
         let reachable = self.reachable_nodes();
         if reachable.len() <= ALL_HOLD_MAX {
             let others = reachable
@@ -372,6 +395,7 @@ impl KeyOwners {
                 holders.extend(self.next_holder(slot, &holders, &reachable));
             }
         }
+
         self.quota_holders.insert(slot, holders.clone());
         holders
     }
@@ -388,6 +412,7 @@ impl KeyOwners {
             .iter()
             .map(|holder| self.zones.get(&holder.name))
             .collect();
+
         let rest = nodes.iter().filter(|node| !holders.contains(node));
         let (beside, elsewhere): (Vec<_>, Vec<_>) =
             rest.partition(|node| zones.contains(&self.zones.get(&node.name)));
@@ -396,6 +421,7 @@ impl KeyOwners {
         } else {
             elsewhere
         };
+
         placement::owner(slot, candidates.iter().map(|node| &*node.name))
             .map(|at| candidates[at].clone())
     }
@@ -412,6 +438,7 @@ impl KeyOwners {
                 .iter()
                 .map(|member| (member, *name != self.own_region))
         });
+
         nodes
             .map(|(name, far)| self.limit_node(name, far))
             .collect()
@@ -446,6 +473,7 @@ impl KeyOwners {
         if let Some(owner) = region.owners.get(&slot) {
             return Some(Arc::clone(owner));
         }
+
         let at = placement::owner(slot, region.present.iter().map(|name| &**name))?;
         let owner = Arc::clone(&region.present[at]);
         region.owners.insert(slot, Arc::clone(&owner));
@@ -462,18 +490,21 @@ impl KeyOwners {
                 Some((self.region_names.number(name), region.unreachable_since?))
             })
             .collect();
+
         let seen = self.seen.max(1);
         let patience = if self.is_linked {
             SEEN_WITHIN
         } else {
             LINKED_WITHIN
         };
+
         let expected = self
             .remembered_nodes
             .filter(|(_, since)| now < *since + patience);
         let beside = |lost: usize, since: Instant| {
             reachable_share(seen, seen + lost, now.saturating_duration_since(since))
         };
+
         // Each loss expires by its own age, so that a new one does not renew the claim of older
         // ones.
         let shares = self
@@ -485,6 +516,7 @@ impl KeyOwners {
             || shares.fold(1.0, f64::min),
             |(others, since)| beside(others, since),
         );
+
         let lost = self.lost.len().max(self.reported_lost);
         let regions = self.regions.len() as f64;
         let share_beside_missed = beside(lost.max(self.lost.len() + self.missed.in_region), now)
@@ -493,6 +525,7 @@ impl KeyOwners {
         let kept_share = beside(lost, now).min(reachable_share);
         self.recent_starts
             .retain(|since| now < *since + REPORTED_WITHIN);
+
         let gone_nodes = self.gone_nodes + self.recent_starts.len();
         AccountContext {
             regions: self.regions.len(),
@@ -530,6 +563,7 @@ impl NameNumbers {
         if let Some(number) = self.numbers.get(name) {
             return *number;
         }
+
         self.last = self.last.wrapping_add(1);
         self.numbers.insert(Arc::clone(name), self.last);
         self.names.insert(self.last, Arc::clone(name));

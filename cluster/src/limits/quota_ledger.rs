@@ -109,6 +109,7 @@ impl QuotaAccount {
         if window_start < self.window_start {
             return false;
         }
+
         if window_start > self.window_start {
             *self = Self {
                 window_start,
@@ -116,6 +117,7 @@ impl QuotaAccount {
                 ..Self::default()
             };
         }
+
         let news =
             usage.used > self.used_by(usage.member) || self.used.get(&usage.member).is_none();
         if news {
@@ -129,6 +131,7 @@ impl QuotaAccount {
             let more: Vec<_> = all.filter(|pair| !unconfirmed.contains(pair)).collect();
             unconfirmed.extend(more);
         }
+
         news
     }
 
@@ -138,6 +141,7 @@ impl QuotaAccount {
         if self.holders == holders {
             return;
         }
+
         self.unconfirmed
             .retain(|(holder, _)| holders.contains(holder));
         for holder in holders
@@ -147,6 +151,7 @@ impl QuotaAccount {
             self.unconfirmed
                 .extend(self.used.iter().map(|(member, _)| (*holder, *member)));
         }
+
         self.holders = holders.to_vec();
     }
 
@@ -276,6 +281,7 @@ mod tests {
             |account: &QuotaAccount, holder| account.unconfirmed_by(holder).collect::<Vec<_>>();
         account.set_holders(&[8, 9]);
         assert_eq!(untold(&account, 9), [usage(1, 5), usage(2, 7)]);
+
         account.confirm(9, JULY, usage(1, 5));
         account.confirm(8, JULY, usage(2, 7));
         account.confirm(
@@ -283,17 +289,21 @@ mod tests {
             WindowStart::after_reset(7, Duration::from_secs(5)),
             usage(2, 7),
         );
+
         assert_eq!(
             [untold(&account, 8), untold(&account, 9)],
             [[usage(1, 5)], [usage(2, 7)]]
         );
+
         account.confirm(9, JULY, usage(2, 9));
         assert_eq!(untold(&account, 9), []);
+
         account.record(JULY, usage(1, 6));
         assert_eq!(
             [untold(&account, 8), untold(&account, 9)],
             [[usage(1, 6)], [usage(1, 6)]]
         );
+
         account.set_holders(&[9, 7]);
         assert_eq!(
             [
@@ -355,6 +365,7 @@ mod tests {
                 }
                 account
             };
+
             let mut others: Vec<_> = again.iter().map(|index| *index.get(&parts)).collect();
             others.extend(parts.iter().rev());
             prop_assert_eq!(account(&parts), account(&others));

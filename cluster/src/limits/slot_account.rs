@@ -120,6 +120,7 @@ impl SlotAccount {
         let Some(claim) = claim_of(&mut self.claims, node, room) else {
             return;
         };
+
         let is_inherited =
             report.grant.is_divided && (report.grant.number == 0 || claim.granted_at.is_none());
         if is_inherited && !claim.is_inherited {
@@ -130,7 +131,9 @@ impl SlotAccount {
             });
             claim.reserved = claim.reserved.max(report.grant.share);
         }
+
         claim.is_inherited = is_inherited;
+
         // Grants with the same number only lower the share, so none that is still on its way allows
         // more than the one in force.
         if report.grant.is_divided
@@ -139,12 +142,15 @@ impl SlotAccount {
         {
             claim.reserved = report.grant.share;
         }
+
         claim.reserved = claim.reserved.max(report.held);
         (claim.report, claim.reported_at) = (report, Some(now));
+
         // A node without new requests may report the limit of an earlier revision.
         if report.limit > 0 && (self.limit == 0 || report.admitted > 0 || report.refused > 0) {
             (self.limit, self.is_exact) = (report.limit & !EXACT, report.limit & EXACT != 0);
         }
+
         self.admitted += f64::from(report.admitted);
         self.refused += f64::from(report.refused);
     }
@@ -161,6 +167,7 @@ impl SlotAccount {
         if self.limit == 0 {
             return Vec::new();
         }
+
         self.follow_demand(members.len(), now);
         let lasting = self.sum(|claim| claim.report.lasting);
         if self.division.is_some() || lasting > 1 && 2 * lasting > u64::from(self.limit) {
@@ -168,6 +175,7 @@ impl SlotAccount {
                 claim_of(&mut self.claims, *member, room);
             }
         }
+
         let shares = match self.division {
             Some(division) if now < division.begins => return self.stop_nodes_without_share(now),
             // The shares stay with the nodes that have used them last.
@@ -190,6 +198,7 @@ impl SlotAccount {
                 .map(|claim| open_share(self.limit, lasting - u64::from(claim.report.lasting)))
                 .collect(),
         };
+
         let is_divided = self.division.is_some();
         self.claims
             .iter_mut()
@@ -267,6 +276,7 @@ impl SlotAccount {
         let step = elapsed.min(STEP_MAX).as_secs_f64();
         let limit = f64::from(self.limit);
         let held = self.held() as f64;
+
         // What would be in flight if refused requests had lasted as long as admitted ones.
         let demand = held * (1.0 + self.refused / (self.admitted + 1.0));
         let kept = 1.0 / (1.0 + elapsed.as_secs_f64() / REQUESTS_DECAY_SECONDS);
@@ -279,8 +289,10 @@ impl SlotAccount {
                 .filter(|claim| claim.report.wanted > 0)
                 .count()
                 .max(1) as f64;
+
         // The half lets the excess of a key that is exactly at its limit drain.
         self.excess = (self.excess + (demand - limit - 0.5) * step).clamp(0.0, excess_max);
+
         if self.excess >= excess_max || self.is_exact && self.sum(|claim| claim.report.wanted) > 0 {
             self.division
                 .get_or_insert(Division {
@@ -290,7 +302,9 @@ impl SlotAccount {
                 })
                 .ends = now + DIVIDED_FOR;
         }
+
         self.division = self.division.filter(|division| now < division.ends);
+
         match &mut self.division {
             Some(_) if self.is_exact => {}
             Some(division) => {
@@ -322,6 +336,7 @@ impl SlotAccount {
     /// `slots`, as far as other nodes have given them up.
     fn divided_shares(&self, slots: u64) -> Vec<u32> {
         let claims: Vec<&NodeClaim> = self.claims.values().collect();
+
         // Places that cannot be divided evenly stay where they are. Those of an exact limit go
         // round, because no node has a spare one.
         let mut order: Vec<usize> = (0..claims.len()).collect();
@@ -336,10 +351,12 @@ impl SlotAccount {
         } else {
             order.sort_by_key(|at| Reverse(claims[*at].reserved));
         }
+
         let mut shares = vec![0; claims.len()];
         let left = fill_evenly(&mut shares, &order, slots, |at| {
             claims[at].report.wanted.min(self.limit)
         });
+
         // Where work waits for a grant, the rest goes to the nodes that have some.
         fill_evenly(&mut shares, &order, left, |at| {
             if self.is_exact && claims[at].report.wanted == 0 {
@@ -357,6 +374,7 @@ impl SlotAccount {
             free -= (share - reserved).max(0);
             shares[at] = share as u32;
         }
+
         shares
     }
 }
@@ -373,9 +391,11 @@ impl NodeClaim {
             number,
             is_divided,
         };
+
         if is_divided {
             self.reserved = self.reserved.max(share);
         }
+
         let is_restricted = share != UNRESTRICTED || self.report.grant.share != UNRESTRICTED;
         let is_due = is_raised
             || share != before.share
@@ -427,6 +447,7 @@ fn fill_evenly(
             .map(|at| u64::from(raise(shares, *at, level)))
             .sum::<u64>()
     };
+
     let mut level = 0;
     let mut highest = order.iter().map(|at| most(*at)).max().unwrap_or(0);
     while level < highest {
@@ -437,6 +458,7 @@ fn fill_evenly(
             highest = middle - 1
         }
     }
+
     let mut left = slots;
     for level in [level, level.saturating_add(1)] {
         for at in order {
@@ -445,6 +467,7 @@ fn fill_evenly(
             left -= added;
         }
     }
+
     left
 }
 
@@ -463,6 +486,7 @@ mod tests {
                 "{slots} places for {before:?}, up to {most:?}"
             );
         };
+
         check([0, 0, 0], [10, 10, 10], 10, ([3, 3, 4], 0));
         check([0, 0, 0], [10, 1, 0], 10, ([9, 1, 0], 0));
         check([0, 0, 0], [1, 1, 1], 2, ([0, 1, 1], 0));

@@ -81,6 +81,7 @@ mod tests {
                         map.remove(&key);
                     }
                 }
+
                 prop_assert!(few.iter().eq(map.iter()) && few.len() == map.len());
                 prop_assert_eq!(few.get(&key), map.get(&key));
             }

@@ -57,10 +57,12 @@ pub(super) async fn serve(inner: &Arc<PeersInner>, mut listener: Box<dyn Listene
             Some(_) = connections.join_next() => continue,
             accepted = poll_fn(|cx| listener.poll_accept(cx)) => accepted,
         };
+
         let Ok((stream, from)) = accepted else {
             sleep(ACCEPT_AGAIN).await;
             continue;
         };
+
         match ConnectionPermit::enter(inner, ConnectionStage::Handshaking(from.ip())) {
             Some(handshake_permit) => {
                 connections.spawn(handle_connection(
@@ -93,6 +95,7 @@ async fn handle_connection(
                 .ok()
                 .and_then(Result::err)
                 .and_then(|error| Some((is_peer_untrusted(&error)?, error)));
+
             match doubt {
                 Some((by_us, error)) => inner.refused(&LinkRefusal::new(
                     by_us,
@@ -102,9 +105,11 @@ async fn handle_connection(
                 )),
                 None => _ = inner.counts.unfinished_handshakes.fetch_add(1, Relaxed),
             }
+
             return;
         }
     };
+
     let stage = identity
         .as_ref()
         .map_or(ConnectionStage::Anonymous(from.ip()), |identity| {
@@ -116,6 +121,7 @@ async fn handle_connection(
         }
         return;
     };
+
     drop(handshake_permit);
 
     let (closable, mut handle) = ClosableStream::new(stream);
@@ -126,6 +132,7 @@ async fn handle_connection(
     } else {
         STREAMS_MAX
     };
+
     let service = PeerService {
         inner: Arc::clone(&inner),
         identity: identity.clone(),
@@ -134,6 +141,7 @@ async fn handle_connection(
         exchanged: Arc::clone(&exchanged),
     };
     let service = PeerServer::new(service).max_decoding_message_size(frame::BYTES_MAX);
+
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
@@ -141,6 +149,7 @@ async fn handle_connection(
         .http2_max_header_list_size(8 << 10)
         .http2_max_pending_accept_reset_streams(Some(streams_max as usize))
         .http2_max_local_error_reset_streams(Some(streams_max as usize));
+
     // tonic would end the server, and with it this connection, as soon as no further connection can
     // arrive. The stream therefore never ends.
     let incoming =
@@ -154,6 +163,7 @@ async fn handle_connection(
         .is_ok()
         {}
     };
+
     let opened = tokio::select! {
         biased;
         _ = server.serve_with_incoming(service, incoming) => None,
@@ -161,8 +171,10 @@ async fn handle_connection(
         opened = link.recv() => opened,
         () = unused => None,
     };
+
     // A second link on the same connection is refused.
     drop(link);
+
     if let (Some((incoming, state)), Some(identity)) = (opened, identity) {
         let receiver = FrameReceiver::new(&inner, incoming);
         LinkSession {
@@ -264,6 +276,7 @@ impl Peer for PeerService {
             .enrolments
             .try_acquire()
             .map_err(|_| Status::unavailable("too many nodes join at once"))?;
+
         let response = timeout(
             self.inner.options.unlinked_connection_timeout,
             self.inner
@@ -273,6 +286,7 @@ impl Peer for PeerService {
         .await;
         let response =
             response.map_err(|_| Status::deadline_exceeded("there was no response in time"))?;
+
         Ok(Response::new(response.unwrap_or_else(|refusal| {
             EnrolReply {
                 refusal: Some(refusal),
@@ -296,6 +310,7 @@ impl ConnectionPermit {
                 stage,
             });
         }
+
         inner.counts.rejected_connections.fetch_add(1, Relaxed);
         None
     }

@@ -113,12 +113,14 @@ impl AsyncRead for ClosableStream {
         if self.is_cut(cx) {
             return cut();
         }
+
         let before = buffer.filled().len();
         let read = due!(Pin::new(&mut self.stream).poll_read(cx, buffer));
         let rejection = read
             .as_ref()
             .err()
             .filter(|error| is_peer_untrusted(error).is_some());
+
         if let Some(error) = rejection {
             // Only the first error names the cause.
             let _ = self.outcome.distrust.set(error.to_string());
@@ -127,6 +129,7 @@ impl AsyncRead for ClosableStream {
         } else {
             self.outcome.end();
         }
+
         Poll::Ready(read)
     }
 }
@@ -142,6 +145,7 @@ impl AsyncWrite for ClosableStream {
         if self.is_cut(cx) {
             return cut();
         }
+
         let written = due!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         if written.is_err() {
             self.outcome.end();

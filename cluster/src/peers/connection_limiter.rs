@@ -141,9 +141,11 @@ mod tests {
         {
             assert_eq!(connection_limiter.enter(&stage(n)), room, "{:?}", stage(n));
         }
+
         for leaves in [0, 3] {
             connection_limiter.leave(&stage(leaves));
         }
+
         assert!(
             [2, 4]
                 .into_iter()
@@ -167,10 +169,12 @@ mod tests {
                 } else if !open.is_empty() {
                     connection_limiter.leave(&open.swap_remove(n as usize % open.len()));
                 }
+
                 let handshaking = open
                     .iter()
                     .filter(|stage| matches!(stage, ConnectionStage::Handshaking(_)))
                     .count();
+
                 let anonymous = open
                     .iter()
                     .filter(|stage| matches!(stage, ConnectionStage::Anonymous(_)))
@@ -184,9 +188,11 @@ mod tests {
                         && connection_limiter.authenticated.len() <= 2
                 );
             }
+
             for stage in open.drain(..) {
                 connection_limiter.leave(&stage);
             }
+
             prop_assert!(
                 connection_limiter.handshaking.is_empty()
                     && connection_limiter.authenticated.is_empty()

@@ -87,10 +87,12 @@ mod tests {
             assert_eq!(reason as usize, n);
             assert_eq!(Reason::try_from(n as i32), Ok(reason));
         }
+
         assert!(
             Reason::try_from(Reason::COUNT as i32).is_err(),
             "a reason is missing in the table"
         );
+
         for (n, kind) in FrameKind::VARIANTS.iter().copied().enumerate() {
             assert_eq!(kind as usize, n);
         }

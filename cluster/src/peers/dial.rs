@@ -100,6 +100,7 @@ pub(super) fn failed_links(inner: &PeersInner) -> Vec<FailedLink> {
         DialGoal::Target(node) => table.get(node).is_none(),
         DialGoal::Seed(address) => table.at(*address, |_| false).is_none(),
     });
+
     let view = |(goal, failure): (&DialGoal, &DialFailure)| FailedLink {
         node: match goal {
             DialGoal::Target(node) => Some(Arc::clone(node)),
@@ -111,6 +112,7 @@ pub(super) fn failed_links(inner: &PeersInner) -> Vec<FailedLink> {
         why: failure.why.clone(),
         refused: failure.refused,
     };
+
     still.map(view).collect()
 }
 
@@ -121,6 +123,7 @@ pub(super) async fn run(inner: &Arc<PeersInner>) {
     let mut unwanted = BTreeMap::new();
     let mut look = interval(LOOK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         let goals = wanted.borrow_and_update().goals();
         for goal in goals {
@@ -128,6 +131,7 @@ pub(super) async fn run(inner: &Arc<PeersInner>) {
                 pursuits.spawn(pursue(Arc::clone(inner), goal));
             }
         }
+
         tokio::select! {
             biased;
             // This never fails, because `inner` holds the sender.
@@ -174,6 +178,7 @@ fn close_unwanted(inner: &PeersInner, since: &mut BTreeMap<Arc<str>, Instant>) {
         .map(|link| Arc::clone(&link.peer.node))
         .collect();
     since.retain(|node, _| unwanted.contains(node));
+
     for node in unwanted {
         let begun = *since.entry(Arc::clone(&node)).or_insert(now);
         if now.saturating_duration_since(begun) >= inner.options.unwanted_link_timeout
@@ -203,6 +208,7 @@ async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
         let Some(address) = wanted.borrow_and_update().targets.get(name).copied() else {
             return;
         };
+
         changes.borrow_and_update();
         if inner.table().get(name).is_some() {
             tokio::select! {
@@ -212,11 +218,13 @@ async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
             }
             continue;
         }
+
         let still = |wanted: &WantedLinks| wanted.targets.get(name) == Some(&address);
         if std::mem::take(&mut waits_for_them) {
             rest(&mut wanted, HEAD_START, still).await;
             continue;
         }
+
         let ended = dial(inner, address, Some(name)).await;
         note(inner, DialGoal::Target(Arc::clone(name)), address, &ended);
         advance(&mut backoff, &ended);
@@ -235,6 +243,7 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
     let (mut wanted, mut changes) = (inner.wanted.subscribe(), inner.changes.subscribe());
     let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
     let mut linked_in = 0;
+
     // The last round in which the seed was this node itself. A shared address may lead to another
     // node in the next round.
     let mut itself_in = 0;
@@ -243,18 +252,22 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
             let wanted = wanted.borrow_and_update();
             (wanted.seeks(address), wanted.round)
         };
+
         if !still {
             lock(&inner.seed_nodes).remove(&address);
             return;
         }
+
         changes.borrow_and_update();
         let (is_linked, alone) = {
             let table = inner.table();
             (table.at(address, |_| false).is_some(), table.len() == 0)
         };
+
         if is_linked {
             linked_in = round;
         }
+
         let is_itself = itself_in == round || inner.me().address == address;
         if is_itself || (linked_in == round && !alone) {
             tokio::select! {
@@ -264,6 +277,7 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
             }
             continue;
         }
+
         let ended = dial(inner, address, None).await;
         match &ended {
             LinkOutcome::Linked { .. } | LinkOutcome::Refused(Reason::Duplicate) => {
@@ -279,6 +293,7 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
                 _ = lock(&inner.seed_nodes).remove(&address)
             }
         }
+
         note(inner, DialGoal::Seed(address), address, &ended);
         advance(&mut backoff, &ended);
         rest(
@@ -307,6 +322,7 @@ fn note(inner: &PeersInner, goal: DialGoal, address: SocketAddr, ended: &LinkOut
         ),
         LinkOutcome::Failed(why) => (why.clone(), None),
     };
+
     let begun = || DialFailure {
         address,
         since: inner.world.now(),
@@ -314,6 +330,7 @@ fn note(inner: &PeersInner, goal: DialGoal, address: SocketAddr, ended: &LinkOut
         why: String::new(),
         refused: None,
     };
+
     let known = failures.entry(goal).or_insert_with(begun);
     known.attempts = known.attempts.saturating_add(1);
     (known.address, known.why, known.refused) = (address, why, refused);
@@ -366,6 +383,7 @@ async fn dial_once(
         inner.counts.failed_dials.fetch_add(1, Relaxed);
         LinkOutcome::Failed(why)
     };
+
     let opened = timeout(
         inner.options.handshake,
         open(&*inner.world, &*inner.authenticator, address),
@@ -387,12 +405,14 @@ async fn dial_once(
         }
         Err(_) => return unreached("it does not answer in time".to_owned()),
     };
+
     let node = Arc::clone(&open.identity.node);
     if let Some(expected) = expected.filter(|expected| **expected != node) {
         let wrong = refusal(
             Reason::Name,
             format_args!("expected {expected} at this address and found {node}"),
         );
+
         // A node that has taken over the address of a dead member finds itself there, which is no
         // second node of its name.
         return refused(
@@ -403,15 +423,18 @@ async fn dial_once(
             &wrong,
         );
     }
+
     if expected.is_none() && node != inner.me().node {
         lock(&inner.seed_nodes).insert(address, Arc::clone(&node));
     }
     if inner.table().get(&node).is_some() {
         return LinkOutcome::Refused(Reason::Duplicate);
     }
+
     let dial = inner.dial_number();
     let state = LinkState::new(inner.world.now());
     state.put(Frame::Hello(inner.greeting(&node, dial)), &inner.counts);
+
     let response = timeout(
         inner.options.handshake,
         open.client.link(OutgoingFrames::new(inner, &state)),
@@ -427,6 +450,7 @@ async fn dial_once(
         }
         Err(_) => return unreached("it does not answer in time".to_owned()),
     };
+
     let conversation = LinkSession {
         inner: Arc::clone(inner),
         identity: open.identity,
@@ -438,6 +462,7 @@ async fn dial_once(
     };
     let ended = conversation.run(()).await;
     drop(open.handle);
+
     ended
 }
 
@@ -459,6 +484,7 @@ fn said_no(status: &Status, handle: Option<&StreamHandle>) -> Option<Refusal> {
     if let Some(distrust) = handle.and_then(StreamHandle::distrust) {
         return Some(refusal(Reason::Untrusted, distrust));
     }
+
     match status.code() {
         Code::Unauthenticated => Some(refusal(Reason::Anonymous, status.message())),
         Code::ResourceExhausted => Some(refusal(Reason::Busy, status.message())),
@@ -484,6 +510,7 @@ async fn open(
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(8 << 10);
+
     let connected = endpoint
         .connect_with_connector(SingleConnector::new(closable))
         .await;
@@ -493,6 +520,7 @@ async fn open(
         None => io::Error::other(cause(&error)),
     })?;
     let client = PeerClient::new(channel).max_decoding_message_size(frame::BYTES_MAX);
+
     Ok(OpenConnection {
         identity,
         client,
@@ -514,6 +542,7 @@ pub(super) async fn ask(
         if let Some(link) = accepted {
             return link_asks::ask(inner, link, ask).await;
         }
+
         let (client, handle) = client(inner, to).await?;
         let answered = client
             .max_decoding_message_size(AskReply::BYTES_MAX)
@@ -523,6 +552,7 @@ pub(super) async fn ask(
             .map(tonic::Response::into_inner)
             .map_err(|status| failed(&status, handle.as_ref()))
     };
+
     timeout(inner.options.ask, asking)
         .await
         .unwrap_or(Err(PeerCallError::TimedOut))
@@ -544,6 +574,7 @@ pub(super) async fn ask_at(
             .map_err(|status| failed(&status, Some(&open.handle)))?;
         Ok((open.identity.node, reply.into_inner()))
     };
+
     timeout(inner.options.ask, asking)
         .await
         .unwrap_or(Err(PeerCallError::TimedOut))
@@ -558,6 +589,7 @@ pub(super) async fn pass_on(
         let (client, handle) = client(inner, to).await?;
         request_certificate(client, handle.as_ref(), request).await
     };
+
     timeout(ENROL, passing)
         .await
         .unwrap_or(Err(PeerCallError::TimedOut))
@@ -578,6 +610,7 @@ pub async fn enrol(
             .map_err(|error| not_open(&error))?;
         request_certificate(open.client, Some(&open.handle), request).await
     };
+
     timeout(ENROL, enrolling)
         .await
         .unwrap_or(Err(PeerCallError::TimedOut))
@@ -629,6 +662,7 @@ async fn client(
             .copied()
             .ok_or(PeerCallError::Unknown)?,
     };
+
     let open = open_to(inner, to, address).await?;
     Ok((open.client, Some(open.handle)))
 }
@@ -662,6 +696,7 @@ async fn open_to(
             open.identity.node
         )));
     }
+
     Ok(open)
 }
 

@@ -55,6 +55,7 @@ impl ExchangeConnection {
     pub async fn open(&self, first: &[u8]) -> Option<Exchange> {
         let (outgoing, mut frames) = mpsc::channel(1);
         outgoing.try_send(piece(LAST, first)).ok()?;
+
         let incoming = self
             .client
             .clone()
@@ -82,8 +83,10 @@ impl Exchange {
             {
                 conversation = None;
             }
+
             frames.poll_recv(cx)
         });
+
         replies.map(Ok).boxed()
     }
 
@@ -99,6 +102,7 @@ impl Exchange {
             {
                 return false;
             }
+
             if later.is_empty() {
                 return true;
             }

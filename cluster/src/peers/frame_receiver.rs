@@ -44,11 +44,13 @@ impl FrameReceiver {
         if self.is_broken {
             return Err(LinkEndReason::Closed);
         }
+
         loop {
             if let Some(pause) = &mut self.pause {
                 pause.await;
                 self.pause = None;
             }
+
             let RawFrame(bytes) = match self.incoming.message().await {
                 Ok(Some(sealed)) => sealed,
                 Ok(None) => return Err(LinkEndReason::Closed),
@@ -57,12 +59,14 @@ impl FrameReceiver {
                     return Err(self::status(&status, &inner.counts));
                 }
             };
+
             let now = inner.world.now();
             let wait = self.limiter.take(bytes.len(), now);
             if !wait.is_zero() {
                 inner.counts.throttled.fetch_add(1, Relaxed);
                 self.pause = Some(Box::pin(sleep(wait)));
             }
+
             state.received.add(bytes.len());
             state.clock().heard(now);
             match frame::decode(&bytes) {

@@ -101,6 +101,7 @@ pub fn is_name(name: &str) -> bool {
                 .iter()
                 .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
+
     name.len() <= NAME_MAX && name.split('.').all(label)
 }
 
@@ -134,6 +135,7 @@ pub(super) fn check_hello(
             ),
         ));
     }
+
     // This comes first, so that a node that has dialed itself gets exactly this reason.
     if hello.node == us && identity.node == me.node && hello.generation == me.generation {
         return Err(refusal(
@@ -141,6 +143,7 @@ pub(super) fn check_hello(
             format_args!("{us} has dialed itself at {}", printable(&hello.address)),
         ));
     }
+
     if hello.node != *identity.node {
         return Err(refusal(
             Reason::Name,
@@ -150,12 +153,14 @@ pub(super) fn check_hello(
             ),
         ));
     }
+
     if hello.node == us {
         return Err(refusal(
             Reason::Name,
             format_args!("two nodes have the name {us}: names have to be unique in a cluster"),
         ));
     }
+
     if hello.cluster != *me.cluster {
         let theirs = printable(&hello.cluster);
         return Err(refusal(
@@ -166,6 +171,7 @@ pub(super) fn check_hello(
             ),
         ));
     }
+
     let protocol = hello.protocol_max.min(*PROTOCOLS.end());
     if protocol < hello.protocol_min.max(*PROTOCOLS.start())
         || hello.protocol_min > hello.protocol_max
@@ -185,6 +191,7 @@ pub(super) fn check_hello(
             ),
         ));
     }
+
     if !is_name(&hello.region) || !(hello.zone.is_empty() || is_name(&hello.zone)) {
         return Err(refusal(
             Reason::Region,
@@ -194,6 +201,7 @@ pub(super) fn check_hello(
             ),
         ));
     }
+
     if let Some(certified) = identity
         .region
         .as_ref()
@@ -208,6 +216,7 @@ pub(super) fn check_hello(
             ),
         ));
     }
+
     if matching_fingerprint(me, them, hello).is_none() {
         return Err(refusal(
             Reason::Secrets,
@@ -217,12 +226,14 @@ pub(super) fn check_hello(
             ),
         ));
     }
+
     if hello.generation == 0 {
         return Err(refusal(
             Reason::Generation,
             format_args!("{them} does not announce its generation"),
         ));
     }
+
     let Some(address) = hello.address.parse().ok().filter(reachable) else {
         let announced = printable(&hello.address);
         return Err(refusal(
@@ -232,12 +243,14 @@ pub(super) fn check_hello(
             ),
         ));
     };
+
     if hello.build.len() > NAME_MAX {
         return Err(refusal(
             Reason::Malformed,
             format_args!("the name of the build of {them} is longer than {NAME_MAX} bytes"),
         ));
     }
+
     Ok(PeerInfo {
         node: Arc::clone(&identity.node),
         generation: hello.generation,
@@ -292,6 +305,7 @@ fn reachable(address: &SocketAddr) -> bool {
 /// limited in length.
 pub(super) fn printable(written: &str) -> impl fmt::Display {
     const CHARACTERS_MAX: usize = 240;
+
     let clean = |c: char| {
         if c.is_ascii_graphic() || c == ' ' {
             c
@@ -299,6 +313,7 @@ pub(super) fn printable(written: &str) -> impl fmt::Display {
             '?'
         }
     };
+
     written
         .chars()
         .take(CHARACTERS_MAX)

@@ -61,6 +61,7 @@ impl Link {
         let clock = self.state.clock();
         let ((frames_in, bytes_in), (frames_out, bytes_out)) =
             (self.state.received.total(), self.state.sent.total());
+
         LinkStatus {
             peer: Arc::clone(&self.peer),
             dialed_by_us: self.dialed_by_us,

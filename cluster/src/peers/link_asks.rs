@@ -40,6 +40,7 @@ pub(super) async fn ask(
     if request.encoded_len() > AskRequest::BYTES_MAX {
         return Err(failed("the request is longer than a peer accepts"));
     }
+
     let number = inner.link_asks.fetch_add(1, Relaxed);
     let (sender, reply) = oneshot::channel();
     {
@@ -47,6 +48,7 @@ pub(super) async fn ask(
         pending.retain(|_, sender| !sender.is_closed());
         pending.insert(number, sender);
     }
+
     if !link.send(
         Frame::Ask(LinkAsk {
             number,
@@ -56,8 +58,10 @@ pub(super) async fn ask(
     ) {
         return Err(failed("its link is ending, or has too many requests"));
     }
+
     // The link holds the sender, so that its end also ends the wait.
     drop(link);
+
     match reply.await {
         Ok(AskReply {
             status: UNANSWERED,
@@ -81,6 +85,7 @@ pub(super) async fn answer(
         body: why.to_owned().into(),
         ..AskReply::default()
     };
+
     let reply = match inner.answer(&from, ask.request.unwrap_or_default()).await {
         Ok(reply) if reply.encoded_len() > AskReply::BYTES_MAX => {
             unanswered("the reply is longer than a peer accepts")
@@ -88,6 +93,7 @@ pub(super) async fn answer(
         Ok(reply) => reply,
         Err(status) => unanswered(status.message()),
     };
+
     let encoded = Bytes::from(reply.encode_to_vec());
     let head = [ask.number, encoded.len() as u64]
         .map(u64::to_be_bytes)
@@ -98,6 +104,7 @@ pub(super) async fn answer(
             .chunks(PIECE_MAX)
             .map(|piece| RawFrame(encoded.slice_ref(piece))),
     );
+
     // If this fails, the request times out at the peer.
     let _ = timeout(
         inner.options.ask,
@@ -118,6 +125,7 @@ pub(super) async fn receive_answer(
     let length = usize::try_from(head.try_get_u64().ok()?)
         .ok()
         .filter(|length| *length <= AskReply::BYTES_MAX)?;
+
     let sender = lock(&inner.table().get(from)?.asks.0).remove(&number)?;
     let mut encoded = BytesMut::new();
     while let Some(RawFrame(piece)) = frames.message().await.ok()? {
@@ -126,6 +134,7 @@ pub(super) async fn receive_answer(
         }
         encoded.put_slice(&piece);
     }
+
     let whole = (encoded.len() == length).then(|| encoded.freeze())?;
     sender.send(AskReply::decode(whole).ok()?).ok()
 }

@@ -88,6 +88,7 @@ impl LinkClock {
         if beat.echo == 0 {
             return true;
         }
+
         let Some(round_trip) = self
             .reading(now)
             .checked_sub(beat.echo)
@@ -95,6 +96,7 @@ impl LinkClock {
         else {
             return false;
         };
+
         // Both values fit: a clock would have to be more than 2^62 microseconds away from 1970.
         let theirs = beat
             .wall_time
@@ -104,10 +106,12 @@ impl LinkClock {
         if self.samples.len() == SAMPLES {
             self.samples.pop_front();
         }
+
         self.samples.push_back(ClockSample {
             round_trip: Duration::from_micros(round_trip),
             offset: theirs.saturating_sub(ours),
         });
+
         true
     }
 
@@ -196,12 +200,14 @@ mod tests {
             let sent = near.beat(start + ms(at), wall(1_000_000 + at));
             at += there;
             assert!(far.record_beat(&sent, start + ms(at), wall(1_000_000 + at + ahead_ms)));
+
             // The other side replies with its own next beat.
             at += 40;
             let answer = far.beat(start + ms(at), wall(1_000_000 + at + ahead_ms));
             at += back;
             assert!(near.record_beat(&answer, start + ms(at), wall(1_000_000 + at)));
         }
+
         near
     }
 
@@ -235,6 +241,7 @@ mod tests {
             start + ms(2),
             wall(10),
         );
+
         let answer = far.beat(start + ms(2), wall(10));
         assert!(near.record_beat(&answer, start + ms(3), wall(3)));
         assert_eq!(near.round_trip(), Some(ms(2)));
@@ -262,6 +269,7 @@ mod tests {
             );
             assert_eq!((clock.round_trip(), clock.offset_micros()), (None, None));
         }
+
         let mut clock = LinkClock::new(start);
         assert!(
             clock.record_beat(
@@ -276,6 +284,7 @@ mod tests {
             ),
             "a wall clock may say anything"
         );
+
         assert_eq!(
             clock.beat(now, UNIX_EPOCH - ms(1)),
             Beat {
@@ -292,6 +301,7 @@ mod tests {
         let start = Instant::now();
         let mut clock = LinkClock::new(start);
         clock.heard(start + ms(500));
+
         for (at, liveness) in [
             (500, LinkLiveness::Alive),
             (1_499, LinkLiveness::Alive),
@@ -330,6 +340,7 @@ mod tests {
                     now,
                     wall(7),
                 );
+
                 clock.beat(now, wall(7));
                 prop_assert!(clock.samples.len() <= SAMPLES);
                 prop_assert!(

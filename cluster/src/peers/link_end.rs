@@ -66,6 +66,7 @@ pub(super) fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     while let Some(source) = innermost.source() {
         innermost = source;
     }
+
     match innermost.downcast_ref::<Status>() {
         // The peer may have written the message.
         Some(status) => hello::printable(status.message()).to_string(),

@@ -64,12 +64,14 @@ impl LinkSession {
                     .await;
             }
         };
+
         drop(greeted);
         let why = self.run_established(&registered.link).await;
         let lasted = registered.link.age(inner.world.now());
         registered.why = why.clone();
         drop(registered);
         self.notify_peer(&why).await;
+
         LinkOutcome::Linked { lasted }
     }
 
@@ -80,11 +82,13 @@ impl LinkSession {
                 format_args!("{} did not send a hello first", self.identity.node),
             )));
         };
+
         let me = self.inner.me();
         let peer = match hello::check_hello(&me, &self.identity, &hello) {
             Ok(peer) => Arc::new(peer),
             Err(refusal) => return Err(self.refuse_side(refusal, hello.side)),
         };
+
         if let Err(refusal) = self
             .inner
             .handler
@@ -92,6 +96,7 @@ impl LinkSession {
         {
             return Err(self.refuse_side(refusal, hello.side));
         }
+
         let secrets =
             hello::matching_fingerprint(&me, &self.identity.node, &hello).unwrap_or_default();
         let candidate = LinkCandidate {
@@ -99,6 +104,7 @@ impl LinkSession {
             dialed_by_us: self.dialed.is_some(),
             dial: self.dialed.as_ref().map_or(hello.dial, |(dial, _)| *dial),
         };
+
         if self.dialed.is_some() {
             let introduced =
                 (candidate.peer.region != me.region).then(|| hello::introduced(&hello).collect());
@@ -106,6 +112,7 @@ impl LinkSession {
             self.inner.introduced(introduced.unwrap_or_default());
             return Ok(registered);
         }
+
         let admitted = self
             .inner
             .table()
@@ -113,11 +120,13 @@ impl LinkSession {
         if let Err(refusal) = admitted {
             return Err(self.refuse(refusal));
         }
+
         let greeting = hello::introducing(
             self.inner.greeting(&self.identity.node, 0),
             &self.inner.introductions(&candidate.peer),
         );
         self.state.put(Frame::Hello(greeting), &self.inner.counts);
+
         let first = self.first_frame().await?;
         let registered = self.register(candidate, secrets)?;
         match self.take(&registered.link.peer, first) {
@@ -165,6 +174,7 @@ impl LinkSession {
             ..refusal
         }));
         self.inner.refused(&refused);
+
         LinkFailure::Refused(refused.reason)
     }
 
@@ -184,6 +194,7 @@ impl LinkSession {
             client: self.dialed.as_ref().map(|(_, client)| client.clone()),
             asks: PendingAsks::default(),
         });
+
         // The handler learns of links in the order in which they are set up and end.
         let _notifying = inner.notifying();
         let inserted = inner
@@ -193,6 +204,7 @@ impl LinkSession {
             Ok(replaced) => replaced,
             Err(refusal) => return Err(self.refuse(refusal)),
         };
+
         let known = replaced
             .as_ref()
             .is_some_and(|older| older.peer == link.peer);
@@ -205,16 +217,20 @@ impl LinkSession {
                     .on_link_down(&older.peer, &LinkEndReason::Restarted);
             }
         }
+
         if !known {
             inner.counts.linked.fetch_add(1, Relaxed);
             inner.handler.on_link_up(&link.peer);
         }
+
         inner.changed();
         if !inner.me().holds(secrets) {
             // The secrets were removed while the link was being set up.
             link.close(CloseReason::Unwanted);
         }
+
         self.state.change(Outbox::beat);
+
         Ok(LinkRegistration {
             inner: Arc::clone(inner),
             link,
@@ -227,6 +243,7 @@ impl LinkSession {
         let mut close_requests = link.close.subscribe();
         let mut beats = interval(self.inner.options.beat);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let mut left = false;
         loop {
             let close = *close_requests.borrow_and_update();
@@ -238,6 +255,7 @@ impl LinkSession {
                 }
                 None => {}
             }
+
             let heard = tokio::select! {
                 biased;
                 _ = close_requests.changed() => continue,
@@ -249,6 +267,7 @@ impl LinkSession {
                 }
                 heard = self.receiver.next_frame(&self.inner, &self.state) => heard,
             };
+
             let lost = match heard {
                 Ok(frame) => {
                     left |= frame == Frame::Leave;
@@ -259,6 +278,7 @@ impl LinkSession {
                 }
                 Err(lost) => Some(lost),
             };
+
             if let Some(lost) = lost {
                 return lost;
             }
@@ -274,6 +294,7 @@ impl LinkSession {
         if self.state.stuck(now) >= timeouts.dead {
             return Some(LinkEndReason::Stuck);
         }
+
         self.state.change(Outbox::beat);
         None
     }
@@ -290,6 +311,7 @@ impl LinkSession {
                 {
                     self.inner.counts.implausible_beats.fetch_add(1, Relaxed);
                 }
+
                 None
             }
             Frame::Gossip { .. }
@@ -321,6 +343,7 @@ impl LinkSession {
                         ask,
                     ));
                 }
+
                 None
             }
             Frame::Hello(_) => {
@@ -352,6 +375,7 @@ impl LinkSession {
                 }
             }
         };
+
         // It makes no difference whether the link was closed or the time is over.
         let _ = timeout(self.inner.options.linger, listening).await;
     }
@@ -369,6 +393,7 @@ impl LinkSession {
                         .unfinished_handshakes
                         .fetch_add(1, Relaxed);
                 }
+
                 self.notify_peer(&lost).await;
                 LinkOutcome::Failed(lost.to_string())
             }
@@ -389,6 +414,7 @@ impl LinkSession {
             LinkEndReason::Unwanted => None,
             _ => return,
         };
+
         if let Some(refusal) = &refusal {
             let refused = LinkRefusal::new(
                 true,
@@ -398,6 +424,7 @@ impl LinkSession {
             );
             self.inner.refused(&refused);
         }
+
         self.state.end(refusal);
         self.drain().await;
     }
@@ -413,11 +440,13 @@ impl LinkSession {
                 .await
                 .is_ok()
             {}
+
             if self.receiver.is_broken {
                 // The refusal can still be sent, but the peer's reaction cannot be read.
                 std::future::pending::<()>().await;
             }
         };
+
         let _ = timeout(self.inner.options.linger, drained).await;
     }
 }

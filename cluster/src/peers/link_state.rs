@@ -165,12 +165,14 @@ impl Stream for OutgoingFrames {
                 }
                 next
             };
+
             let frame = match next {
                 NextFrame::Frame(frame) => frame,
                 NextFrame::Beat => Frame::Beat(self.state.clock().beat(now, world.wall_time())),
                 NextFrame::Nothing => return Poll::Pending,
                 NextFrame::End => return Poll::Ready(None),
             };
+
             if let Some(sealed) = self.seal(&frame, &self.inner.counts) {
                 return Poll::Ready(Some(sealed));
             }

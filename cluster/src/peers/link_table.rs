@@ -58,6 +58,7 @@ impl<L> LinkTable<L> {
             entry.candidate.peer.address == candidate.peer.address
                 && entry.candidate.peer.node != *them
         };
+
         if let Some(other) = self
             .links
             .values()
@@ -70,6 +71,7 @@ impl<L> LinkTable<L> {
                 format_args!("{them} and {other} announce the same address {address}"),
             ));
         }
+
         let Some(known) = self.links.get(them) else {
             let full = self.links.len() >= self.links_max;
             let busy = || {
@@ -78,11 +80,14 @@ impl<L> LinkTable<L> {
                     format_args!("{us} has {} links and accepts no more", self.links_max),
                 )
             };
+
             return if full { Err(busy()) } else { Ok(()) };
         };
+
         if silent(&known.link) || self.rank(candidate) > self.rank(&known.candidate) {
             return Ok(());
         }
+
         let (older, newer) = (candidate.peer.generation, known.candidate.peer.generation);
         Err(if older < newer {
             refusal(

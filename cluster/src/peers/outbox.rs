@@ -74,6 +74,7 @@ impl Outbox {
         if self.ending || frame.size() > frame::BYTES_MAX {
             return PutResult::Full;
         }
+
         match frame {
             Frame::Gossip { ring, .. } => self.gossip[ring as usize].put(frame),
             Frame::Load(_) => self.load.put(frame),
@@ -123,6 +124,7 @@ impl Outbox {
         if std::mem::take(&mut self.beat) {
             return NextFrame::Beat;
         }
+
         let queues = [
             &mut self.load,
             &mut self.slots,
@@ -137,15 +139,18 @@ impl Outbox {
         {
             return NextFrame::Frame(frame);
         }
+
         if let Some(frame) = self.asks.pop_front() {
             return NextFrame::Frame(frame);
         }
+
         for _ in Ring::VARIANTS {
             self.turn = (self.turn + 1) % Ring::COUNT;
             if let Some(frame) = self.gossip[self.turn].take() {
                 return NextFrame::Frame(frame);
             }
         }
+
         if self.ending {
             NextFrame::End
         } else {
@@ -176,8 +181,10 @@ impl FrameQueue {
             self.take();
             dropped += 1;
         }
+
         self.bytes += size;
         self.waiting.push_back(frame);
+
         if dropped == 0 {
             PutResult::Kept
         } else {
@@ -217,9 +224,11 @@ mod tests {
             outbox.put(gossip(Ring::Region, 1, n));
             outbox.put(gossip(Ring::World, 1, n));
         }
+
         outbox.beat();
         outbox.beat();
         outbox.put(Frame::Leave);
+
         let mut order = Vec::new();
         loop {
             match outbox.next() {
@@ -227,6 +236,7 @@ mod tests {
                 next => order.push(next),
             }
         }
+
         let next_gossip = |ring, n| NextFrame::Frame(gossip(ring, 1, n));
         assert_eq!(
             order,
@@ -245,12 +255,14 @@ mod tests {
     fn newer_gossip_overtakes_the_oldest_of_its_ring_only() {
         let mut outbox = Outbox::default();
         assert_eq!(outbox.put(gossip(Ring::World, 1, 99)), PutResult::Kept);
+
         for n in 0..GOSSIP_MAX {
             assert_eq!(
                 outbox.put(gossip(Ring::Region, 1, n as u8)),
                 PutResult::Kept
             );
         }
+
         assert_eq!(
             outbox.put(gossip(Ring::Region, 1, 50)),
             PutResult::Displaced(1)
@@ -267,6 +279,7 @@ mod tests {
         ] {
             assert_eq!(outbox.put(gossip(Ring::Region, 250_000, n)), put);
         }
+
         assert_eq!(
             outbox.put(gossip(Ring::Region, frame::BYTES_MAX, 4)),
             PutResult::Full,
@@ -324,7 +337,9 @@ mod tests {
                         prop_assert_eq!(waited, outbox.next() != NextFrame::Nothing);
                     }
                 }
+
                 prop_assert!(outbox.control.len() <= CONTROL_MAX);
+
                 for gossip in &outbox.gossip {
                     prop_assert!(
                         gossip.waiting.len() <= GOSSIP_MAX && gossip.bytes <= GOSSIP_BYTES_MAX

@@ -116,12 +116,14 @@ mod tests {
                     bytes as f64 <= 1000.0 * (elapsed + 1.0) + 1e-3,
                     "{bytes} bytes in {elapsed} s"
                 );
+
                 now += bound.take(size, now)
                     + if pause {
                         Duration::from_millis(7)
                     } else {
                         Duration::ZERO
                     };
+
                 bytes += size;
             }
         }

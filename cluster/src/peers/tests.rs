@@ -49,6 +49,7 @@ impl Heard {
                 None
             }
         };
+
         self.events().into_iter().filter_map(refused).collect()
     }
 
@@ -97,6 +98,7 @@ impl PeerHandler for Heard {
             if ask.path == "/never" {
                 std::future::pending::<()>().await;
             }
+
             if ask.path == "/long" {
                 return AskReply {
                     status: 200,
@@ -104,6 +106,7 @@ impl PeerHandler for Heard {
                     ..AskReply::default()
                 };
             }
+
             AskReply {
                 status: 200,
                 content_type: "text/plain".into(),
@@ -122,6 +125,7 @@ impl PeerHandler for Heard {
             if request.token == "stale" {
                 return Err(refusal(Reason::Token, "the token has expired"));
             }
+
             let chain = format!("{} through {from:?}", request.node);
             Ok(EnrolReply {
                 chain,
@@ -187,12 +191,14 @@ impl Node {
             Arc::clone(&heard) as Arc<dyn PeerHandler>,
             options,
         );
+
         let listener = host.listen(address).await.expect("the address is free");
         let (serving, running) = (peers.clone(), peers.clone());
         let tasks = vec![
             tokio::spawn(async move { serving.serve(listener).await }),
             tokio::spawn(async move { running.run().await }),
         ];
+
         Self {
             peers,
             heard,
@@ -234,6 +240,7 @@ async fn until(what: &str, done: impl Fn() -> bool) -> Duration {
         }
         sleep(Duration::from_millis(10)).await;
     }
+
     panic!("after a minute still not: {what}");
 }
 
@@ -253,6 +260,7 @@ async fn two_nodes_that_want_each_other_have_one_link_and_hear_each_other() {
     );
     a.aim(&[&a, &b]);
     b.aim(&[&a, &b]);
+
     until("linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     assert!(
         a.peers.send_to_address(b.address, gossip("to b"))
@@ -262,6 +270,7 @@ async fn two_nodes_that_want_each_other_have_one_link_and_hear_each_other() {
         !a.peers.send_to_address(a.address, gossip("dropped"))
             && !a.peers.send_to_node("c", gossip("dropped"))
     );
+
     sleep(Duration::from_secs(3)).await;
     assert_eq!(
         a.heard.events(),
@@ -281,6 +290,7 @@ async fn two_nodes_that_want_each_other_have_one_link_and_hear_each_other() {
     let [link] = &a.peers.links()[..] else {
         panic!("one link")
     };
+
     assert_eq!(
         (
             &*link.peer.node,
@@ -298,8 +308,10 @@ async fn two_nodes_that_want_each_other_have_one_link_and_hear_each_other() {
         link.age >= Duration::from_secs(3) && link.silence <= Duration::from_millis(250),
         "{link:?}"
     );
+
     // A hello, a gossip message, and a beat every 250 ms.
     assert!(link.frames_in >= 14 && link.bytes_in > 36 * 12, "{link:?}");
+
     let counts = b.peers.counts();
     assert_eq!(counts.received.frames(FrameKind::Gossip), 1);
     assert_eq!(
@@ -324,11 +336,13 @@ async fn two_nodes_that_dial_at_the_same_moment_agree_on_one_link() {
         Node::start(&net.host(1), "a").await,
         Node::start(&net.host(2), "b").await,
     );
+
     // Seeds are dialed without waiting for the other side.
     a.peers.dial_seeds(vec![b.address]);
     b.peers.dial_seeds(vec![a.address]);
     until("linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     sleep(Duration::from_secs(20)).await;
+
     let (at_a, at_b) = (a.peers.links(), b.peers.links());
     assert_eq!((at_a.len(), at_b.len()), (1, 1));
     assert!(
@@ -362,10 +376,12 @@ async fn a_node_that_dials_another_region_is_introduced_to_its_own() {
         )
         .await;
         node.peers.dial_seeds(vec![eu.address]);
+
         let known = us.len().min(INTRODUCED_MAX);
         until("introduced", || node.linked().len() == 1 + known).await;
         us.push(node);
     }
+
     let neighbour = Node::start(&net.host(7), "eu-7").await;
     neighbour.peers.dial_seeds(vec![eu.address]);
     until("linked", || neighbour.is_linked(&eu)).await;
@@ -390,6 +406,7 @@ async fn a_peer_that_goes_silent_is_silent_after_a_second_lost_after_five_and_co
     sleep(Duration::from_secs(12)).await;
     net.cut(1, 2);
     net.cut(2, 1);
+
     let silent = until("silent", || !a.peers.is_peer_alive("b")).await;
     assert!(
         silent >= Duration::from_millis(700) && silent <= Duration::from_millis(1_050),
@@ -401,16 +418,19 @@ async fn a_peer_that_goes_silent_is_silent_after_a_second_lost_after_five_and_co
             && a.peers.send_to_node("b", Frame::Leave),
         "only gossip waits until it is heard again"
     );
+
     let lost = silent + until("lost", || !a.is_linked(&b) && !b.is_linked(&a)).await;
     assert!(
         lost >= Duration::from_millis(4_700) && lost <= Duration::from_millis(5_600),
         "{lost:?}"
     );
     assert_eq!(a.heard.losses(), [LinkEndReason::Silent]);
+
     sleep(Duration::from_secs(30)).await;
     let [unlinked] = &a.peers.failed_links()[..] else {
         panic!("one is missing")
     };
+
     assert_eq!(
         (
             unlinked.node.as_deref(),
@@ -423,7 +443,9 @@ async fn a_peer_that_goes_silent_is_silent_after_a_second_lost_after_five_and_co
         unlinked.attempts > 2 && unlinked.since > Duration::from_secs(20),
         "{unlinked:?}"
     );
+
     net.heal();
+
     // An attempt may take five seconds, and the longest wait between attempts is ten.
     let back = until("linked again", || a.is_linked(&b) && b.is_linked(&a)).await;
     assert!(back <= Duration::from_secs(15), "{back:?}");
@@ -440,6 +462,7 @@ async fn a_link_on_which_only_one_side_hears_the_other_ends_on_both() {
     a.aim(&[&b]);
     until("linked", || a.is_linked(&b) && b.is_linked(&a)).await;
     net.cut(2, 1);
+
     let lost = until("lost by both", || !a.is_linked(&b) && !b.is_linked(&a)).await;
     assert!(lost <= Duration::from_secs(6), "{lost:?}");
     assert_eq!(a.heard.losses(), [LinkEndReason::Silent]);
@@ -452,6 +475,7 @@ async fn a_peer_that_starts_again_is_linked_again_at_once() {
     let b = Node::start(&host, "b").await;
     a.aim(&[&b]);
     b.aim(&[&a]);
+
     until("linked", || a.is_linked(&b)).await;
     drop(b);
     until("lost", || a.linked().is_empty()).await;
@@ -463,6 +487,7 @@ async fn a_peer_that_starts_again_is_linked_again_at_once() {
         "{:?}",
         a.heard.losses()
     );
+
     let b = Node::start_as(
         &host,
         LocalPeer {
@@ -474,6 +499,7 @@ async fn a_peer_that_starts_again_is_linked_again_at_once() {
     )
     .await;
     b.aim(&[&a]);
+
     let back = until("linked again", || a.is_linked(&b)).await;
     assert!(back < Duration::from_secs(1), "{back:?}");
     assert_eq!(a.peers.links()[0].peer.generation, 2);
@@ -486,11 +512,13 @@ async fn a_restarted_peer_replaces_its_old_link_before_that_is_silent() {
     let b = Node::start(&host, "b").await;
     a.aim(&[&b]);
     until("linked", || a.is_linked(&b) && b.is_linked(&a)).await;
+
     // The node disappears without closing its connections.
     net.cut(2, 1);
     drop(b);
     sleep(Duration::from_millis(100)).await;
     net.heal();
+
     let b = Node::start_as(
         &host,
         LocalPeer {
@@ -502,13 +530,16 @@ async fn a_restarted_peer_replaces_its_old_link_before_that_is_silent() {
     )
     .await;
     b.aim(&[&a]);
+
     let back = until("the new life", || {
         a.peers.links().iter().any(|link| link.peer.generation == 2)
     })
     .await;
     assert!(back <= Duration::from_secs(1), "{back:?}");
+
     sleep(Duration::from_secs(10)).await;
     assert!(a.is_linked(&b));
+
     let comings: Vec<_> = a
         .heard
         .events()
@@ -525,6 +556,7 @@ async fn a_restarted_peer_replaces_its_old_link_before_that_is_silent() {
 #[tokio::test(start_paused = true)]
 async fn both_sides_of_a_refusal_see_the_same_reason() {
     type Change = fn(&mut LocalPeer);
+
     let changes: [(Reason, Change); 3] = [
         (Reason::Cluster, |me| me.cluster = "store".into()),
         (Reason::Secrets, |me| {
@@ -539,6 +571,7 @@ async fn both_sides_of_a_refusal_see_the_same_reason() {
         let (host, a) = (net.host(2), Node::start(&net.host(1), "a").await);
         let mut other = me("b", host.address());
         change(&mut other);
+
         let b = Node::start_as(
             &host,
             other,
@@ -551,6 +584,7 @@ async fn both_sides_of_a_refusal_see_the_same_reason() {
             !a.heard.refusals().is_empty() && !b.heard.refusals().is_empty()
         })
         .await;
+
         let (at_a, at_b) = (&a.heard.refusals()[0], &b.heard.refusals()[0]);
         assert_eq!((at_a.by_us, at_b.by_us), (true, false));
         assert_eq!((at_a.reason, &at_a.message), (reason, &at_b.message));
@@ -559,8 +593,10 @@ async fn both_sides_of_a_refusal_see_the_same_reason() {
             (Some("b"), Some("a"))
         );
         assert!(a.linked().is_empty() && b.linked().is_empty());
+
         // The reason persists until an operator changes something, so attempts are rare.
         sleep(Duration::from_secs(60)).await;
+
         let (again, counted) = (
             a.heard.refusals().len(),
             a.peers.counts().refused.of(reason),
@@ -644,6 +680,7 @@ async fn a_rejected_certificate_is_reported_on_both_sides() {
         PeerOptions::default(),
     )
     .await;
+
     let b = Node::start_as(
         &b_host,
         me("b", b_host.address()),
@@ -653,18 +690,21 @@ async fn a_rejected_certificate_is_reported_on_both_sides() {
     .await;
     b.aim(&[&a]);
     until("refused", || !b.heard.refusals().is_empty()).await;
+
     let refused = &b.heard.refusals()[0];
     assert_eq!((refused.by_us, refused.reason), (false, Reason::Untrusted));
     assert_eq!(
         refused.to_string(),
         "refused by a at 192.0.2.1:7946: received an alert: certificate expired"
     );
+
     b_host.connect(a.address).await.expect("it listens");
     until("refused", || !a.heard.refusals().is_empty()).await;
     assert_eq!(
         (a.heard.refusals()[0].by_us, a.heard.refusals()[0].reason),
         (true, Reason::Untrusted)
     );
+
     let error = b
         .peers
         .ask("a", AskRequest::default())
@@ -687,6 +727,7 @@ async fn a_node_at_the_address_of_another_is_refused() {
         name: "b".into(),
         address: c.address,
     }]);
+
     until("refused", || !a.heard.refusals().is_empty()).await;
     assert_eq!(
         a.heard.refusals()[0].to_string(),
@@ -708,6 +749,7 @@ async fn active_secrets_may_differ_during_a_rotation() {
             ..me(name, host.address())
         }
     };
+
     let a = Node::start_as(
         &a_host,
         with("a", &a_host, 1, 2),
@@ -715,6 +757,7 @@ async fn active_secrets_may_differ_during_a_rotation() {
         PeerOptions::default(),
     )
     .await;
+
     let b = Node::start_as(
         &b_host,
         with("b", &b_host, 2, 1),
@@ -741,6 +784,7 @@ async fn a_link_lasts_as_long_as_its_secrets_are_held() {
             ..me(name, host.address())
         }
     };
+
     let start = async |one: &(&str, Arc<Host>)| {
         Node::start_as(
             &one.1,
@@ -750,12 +794,14 @@ async fn a_link_lasts_as_long_as_its_secrets_are_held() {
         )
         .await
     };
+
     let (one, two) = (start(&a).await, start(&b).await);
     one.aim(&[&two]);
     until("linked", || one.is_linked(&two) && two.is_linked(&one)).await;
     one.peers.set_local_peer(uses(&a, 2, &[1]));
     sleep(Duration::from_secs(5)).await;
     assert!(one.is_linked(&two), "what it was made by is held");
+
     one.peers.set_local_peer(uses(&a, 2, &[]));
     until("refused", || {
         one.heard
@@ -766,6 +812,7 @@ async fn a_link_lasts_as_long_as_its_secrets_are_held() {
     .await;
     assert!(!one.is_linked(&two) && !two.is_linked(&one));
     assert_eq!(one.peers.failed_links()[0].refused, Some(Reason::Secrets));
+
     two.peers.set_local_peer(uses(&b, 2, &[]));
     until("linked again", || {
         one.is_linked(&two) && two.is_linked(&one)
@@ -781,6 +828,7 @@ async fn seeds_are_dialed_until_linked_and_again_when_no_link_is_left() {
     a.peers
         .dial_seeds(vec![a.address, b_host.address(), unused_address]);
     sleep(Duration::from_secs(3)).await;
+
     let unlinked: Vec<SocketAddr> = a
         .peers
         .failed_links()
@@ -792,9 +840,11 @@ async fn seeds_are_dialed_until_linked_and_again_when_no_link_is_left() {
         [b_host.address(), unused_address],
         "a node does not miss itself"
     );
+
     let b = Node::start(&b_host, "b").await;
     let linked = until("linked", || a.is_linked(&b)).await;
     assert!(linked <= Duration::from_secs(10), "{linked:?}");
+
     drop(b);
     until("lost", || a.linked().is_empty()).await;
     let b = Node::start(&b_host, "b").await;
@@ -812,6 +862,7 @@ async fn a_node_that_reaches_itself_under_another_address_stops_trying() {
         .listen(behind.address())
         .await
         .expect("the address is free");
+
     let serving = tokio::spawn(async move { peers.serve(listener).await });
     a.peers.dial_seeds(vec![behind.address()]);
     sleep(Duration::from_secs(60)).await;
@@ -820,6 +871,7 @@ async fn a_node_that_reaches_itself_under_another_address_stops_trying() {
         a.heard.events().is_empty() && a.peers.failed_links().is_empty(),
         "no operator has to act"
     );
+
     serving.abort();
 }
 
@@ -834,12 +886,14 @@ async fn an_unwanted_link_is_closed_by_the_node_that_dialed_it() {
     a.aim(&[&b, &c]);
     until("linked", || a.is_linked(&b) && a.is_linked(&c)).await;
     a.aim(&[&c]);
+
     let closed = until("closed", || !a.is_linked(&b) && !b.is_linked(&a)).await;
     assert!(
         closed >= Duration::from_secs(30) && closed <= Duration::from_secs(33),
         "{closed:?}"
     );
     assert_eq!(a.heard.losses(), [LinkEndReason::Unwanted]);
+
     sleep(Duration::from_secs(60)).await;
     assert_eq!((a.linked(), b.linked()), (vec!["c".to_owned()], vec![]));
 }
@@ -854,6 +908,7 @@ async fn a_node_that_leaves_announces_it() {
     a.aim(&[&b]);
     until("linked", || b.is_linked(&a)).await;
     a.peers.leave();
+
     sleep(Duration::from_millis(100)).await;
     drop(a);
     until("lost", || b.linked().is_empty()).await;
@@ -875,17 +930,20 @@ async fn requests_work_in_both_directions_of_a_link() {
     );
     a.aim(&[&b]);
     until("linked", || a.is_linked(&b) && b.is_linked(&a)).await;
+
     let ask = |to: &str, path: &str| AskRequest {
         to: to.into(),
         path: path.into(),
         query: String::new(),
         hops_left: 1,
     };
+
     let there = a
         .peers
         .ask("b", ask("c", "/v1/actors"))
         .await
         .expect("b answers");
+
     let back = b
         .peers
         .ask("a", ask("a", "/v1/actors"))
@@ -902,6 +960,7 @@ async fn requests_work_in_both_directions_of_a_link() {
         a.peers.ask("z", ask("z", "/")).await,
         Err(PeerCallError::Unknown)
     );
+
     let late = a
         .peers
         .ask("b", ask("b", "/never"))
@@ -912,6 +971,7 @@ async fn requests_work_in_both_directions_of_a_link() {
         "{late:?}"
     );
     assert_eq!(a.linked(), ["b"], "the link has not suffered");
+
     let passed = b
         .peers
         .enrol(
@@ -936,10 +996,12 @@ async fn a_node_without_a_certificate_may_only_enrol() {
         node: "n".into(),
         ..EnrolRequest::default()
     };
+
     let reply = enrol(&*host, &stranger, a.address, request("good"))
         .await
         .expect("it is signed");
     assert_eq!(reply.chain, "n through None");
+
     let refused = enrol(&*host, &stranger, a.address, request("stale"))
         .await
         .err()
@@ -957,6 +1019,7 @@ async fn a_node_without_a_certificate_may_only_enrol() {
     )
     .await;
     b.aim(&[&a]);
+
     until("both have heard", || {
         !a.heard.refusals().is_empty() && !b.heard.refusals().is_empty()
     })
@@ -965,6 +1028,7 @@ async fn a_node_without_a_certificate_may_only_enrol() {
         (a.heard.refusals()[0].reason, b.heard.refusals()[0].reason),
         (Reason::Anonymous, Reason::Anonymous)
     );
+
     let error = b
         .peers
         .ask("a", AskRequest::default())
@@ -990,6 +1054,7 @@ async fn dropping_what_runs_the_links_leaves_nothing_behind() {
     a.aim(&[&b]);
     b.aim(&[&a]);
     until("linked", || a.is_linked(&b) && b.is_linked(&a)).await;
+
     let peers = a.peers.clone();
     drop((a, b));
     until("nothing runs", || {

@@ -103,6 +103,7 @@ mod tests {
             }
             nodes.each_ref().map(OtherCaches::summary)
         };
+
         assert_eq!(settle([7, 0, 0, 0]), [7; 4]);
         assert_eq!(settle([7, 0, 0, 9]), [u64::MAX; 4]);
         assert_eq!(settle([9; 4]), [9; 4]);

@@ -72,6 +72,7 @@ impl Default for CompressedRecords {
             plain: Vec::new(),
             packed: Vec::new(),
         });
+
         Self {
             packed: vec![CompressedLeaf::default(); LEAVES].into(),
             open: Default::default(),
@@ -153,6 +154,7 @@ impl CompressedRecords {
             let (last, leaf) = std::mem::replace(&mut self.open, (at, next));
             self.packed[usize::from(last)] = codec.pack(&leaf);
         }
+
         &mut self.open.1
     }
 }
@@ -166,24 +168,29 @@ impl LeafCodec {
             ..
         } = self;
         plain.clear();
+
         for (id, written) in leaf {
             plain.extend_from_slice(&id.0);
             plain.extend_from_slice(&written.len().to_le_bytes());
             plain.extend_from_slice(written);
         }
+
         if plain.is_empty() {
             return CompressedLeaf::default();
         }
+
         packed.clear();
         packed.reserve(compress_bound(plain.len()));
         compressor
             .compress_to_buffer(&plain[..], packed)
             .expect("the room for it is as long as it can become");
+
         let block = |some: &[u8]| {
             let mut block = Box::new([0; BLOCK]);
             block[..some.len()].copy_from_slice(some);
             block
         };
+
         CompressedLeaf {
             blocks: packed.chunks(BLOCK).map(block).collect(),
             lengths: (packed.len(), plain.len()),
@@ -197,19 +204,23 @@ impl LeafCodec {
             packed,
             ..
         } = self;
+
         let (length, room) = leaf.lengths;
         if room == 0 {
             return LeafRecords::new();
         }
+
         packed.clear();
         for block in &leaf.blocks {
             packed.extend_from_slice(&block[..]);
         }
+
         plain.clear();
         plain.reserve(room);
         decompressor
             .decompress_to_buffer(&packed[..length], plain)
             .expect("it was packed here");
+
         let mut rest = &plain[..];
         let next = || {
             let (id, behind) = rest.split_first_chunk()?;
@@ -218,6 +229,7 @@ impl LeafCodec {
             rest = behind;
             Some((RecordId(*id), Bytes::copy_from_slice(bytes)))
         };
+
         std::iter::from_fn(next).collect()
     }
 }
@@ -283,16 +295,19 @@ mod tests {
                     Step::Remove(at) => prop_assert_eq!(held.remove(id(at)), map.remove(&id(at))),
                 }
             }
+
             prop_assert_eq!(held.len(), map.len());
             let mut reader = held.reader();
             for wanted in (0..4).flat_map(|first| (0..4).map(move |last| id([first, last]))) {
                 prop_assert_eq!(held.get(wanted), map.get(&wanted).cloned());
                 prop_assert_eq!(reader.get(wanted), map.get(&wanted));
             }
+
             prop_assert_eq!(
                 held.leaves(0..LEAVES as u16).collect::<BTreeMap<_, _>>(),
                 map.clone()
             );
+
             let lengths = (0..LEAVES as u16).map(|at| held.length(at)).sum::<usize>();
             prop_assert_eq!(
                 lengths,

@@ -87,10 +87,12 @@ mod tests {
             for (id, version) in &records {
                 forwards.add(RecordId(*id), *version);
             }
+
             forwards.take(RecordId(gone.0), gone.1);
             for (id, version) in records.iter().rev() {
                 backwards.add(RecordId(*id), *version);
             }
+
             prop_assert_eq!(forwards.root(), backwards.root());
             prop_assert_eq!(forwards.branches(), backwards.branches());
             prop_assert_eq!(

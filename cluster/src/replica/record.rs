@@ -64,6 +64,7 @@ impl RecordKind {
             Self::REVOKED_TOKEN => 6,
             _ => return None,
         };
+
         Some(Duration::from_secs(days * 24 * 60 * 60))
     }
 }
@@ -207,6 +208,7 @@ impl Record {
             expires: Option<u64>,
             retires: Option<u64>,
         }
+
         let Ends { expires, retires } =
             serde_json::from_slice(self.content(API_KEY_TERMS_GROUP)?).ok()?;
         UNIX_EPOCH.checked_add(Duration::from_millis(
@@ -231,14 +233,17 @@ impl Record {
                 joined.groups.insert(*number, theirs.clone());
                 continue;
             };
+
             if ours == theirs {
                 continue;
             }
+
             let loser = if theirs.rank() > ours.rank() {
                 std::mem::replace(ours, theirs.clone())
             } else {
                 theirs.clone()
             };
+
             if !ours.has_seen(&loser) && ours.content != loser.content {
                 lost.push(LostEdit {
                     id: self.id,
@@ -248,11 +253,13 @@ impl Record {
                 });
             }
         }
+
         joined.end = match (joined.end.take(), &other.end) {
             // Of two ends the first one counts.
             (Some(ours), Some(theirs)) => Some(ours.min(theirs.clone())),
             (ours, theirs) => ours.or_else(|| theirs.clone()),
         };
+
         (joined, lost)
     }
 
@@ -264,6 +271,7 @@ impl Record {
             context.update(&(bytes.len() as u64).to_le_bytes());
             context.update(bytes);
         };
+
         text(&self.id.0);
         text(&self.kind.0.to_le_bytes());
         match &self.end {
@@ -281,6 +289,7 @@ impl Record {
                 }
             }
         }
+
         u128::from_le_bytes(
             *context
                 .finish()
@@ -300,11 +309,13 @@ impl Record {
             before: bits(&group.before),
             content: group.content.clone(),
         };
+
         let end = |end: &RecordEnd| proto::End {
             stamp: end.stamp.to_bits(),
             origin: end.origin.to_string(),
             author: end.author.to_string(),
         };
+
         let written = proto::Record {
             id: Bytes::copy_from_slice(&self.id.0),
             kind: self.kind.0,
@@ -339,6 +350,7 @@ impl Record {
             {
                 return None;
             }
+
             let group = RecordGroup {
                 stamp: Hlc::from_bits(stamp),
                 origin: origin.into(),
@@ -350,11 +362,13 @@ impl Record {
                 return None;
             }
         }
+
         let end = written.end.map(|end| RecordEnd {
             stamp: Hlc::from_bits(end.stamp),
             origin: end.origin.into(),
             author: end.author.into(),
         });
+
         (!groups.is_empty() || end.is_some()).then_some(Self {
             id,
             kind: RecordKind(written.kind),

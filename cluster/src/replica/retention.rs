@@ -122,11 +122,13 @@ impl Replica {
             if believed_at <= wall {
                 witnessed = witnessed.max(believed_at + DAY);
             }
+
             match is_hidden(&record, wall) || over_at(&record).is_some_and(|over| over <= wall) {
                 true => candidates.push(record),
                 false => retention.note(&record),
             }
         }
+
         // All nodes remove a record at the same full hour.
         let now = UNIX_EPOCH
             + Duration::from_secs(
@@ -136,6 +138,7 @@ impl Replica {
                     wall.min(witnessed)
                 }) * HOUR,
             );
+
         let kept = candidates
             .iter()
             .filter_map(revocation)
@@ -161,12 +164,14 @@ impl Replica {
                 self.retention.note(&record);
             }
         }
+
         let old: Vec<_> = self
             .lost
             .keys()
             .filter(|(stamp, ..)| stamp.wall_time() + LOST_KEPT <= now)
             .copied()
             .collect();
+
         (
             changed,
             old.into_iter()
@@ -269,6 +274,7 @@ fn revocation(record: &Record) -> Option<(SystemTime, OldRevocation)> {
             (terms.stamp, record.expires()?.max(terms.stamp.wall_time()))
         }
     };
+
     Some((
         ended.checked_add(ENDED_KEPT_FOR)?,
         OldRevocation {

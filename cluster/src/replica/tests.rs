@@ -79,6 +79,7 @@ fn meet(a: &mut Node, b: &mut Node, at: u64) -> usize {
             return bytes;
         }
     }
+
     panic!("{} and {} do not agree", a.name, b.name)
 }
 
@@ -96,6 +97,7 @@ fn pull(to: &mut Node, from: &Node, at: u64) -> usize {
             from.replica.leaves(branch),
         );
         bytes += BRANCHES * 16;
+
         for leaf in leaves {
             let versions = from.replica.versions(leaf);
             bytes += versions.len() * 24;
@@ -103,6 +105,7 @@ fn pull(to: &mut Node, from: &Node, at: u64) -> usize {
                 .replica
                 .batch(to.replica.missing(&versions), usize::MAX);
             bytes += batch.len();
+
             for record in read_batch(&batch) {
                 to.replica
                     .merge(record.expect("a record"), wall(at + to.ahead))
@@ -110,6 +113,7 @@ fn pull(to: &mut Node, from: &Node, at: u64) -> usize {
             }
         }
     }
+
     bytes
 }
 
@@ -121,6 +125,7 @@ fn the_later_edit_counts_for_each_group() {
     meet(&mut a, &mut b, 1);
     a.edit(edit(1, &[(1, "new-name")], false), 2);
     b.edit(edit(1, &[(2, "gold")], false), 3);
+
     meet(&mut a, &mut b, 4);
     assert_eq!(
         (a.content(1), b.content(1)),
@@ -140,11 +145,13 @@ fn an_end_from_a_clock_far_ahead_counts_at_once() {
     a.edit(edit(1, &[(1, "leaked")], false), 0);
     meet(&mut a, &mut b, 1);
     a.ahead = 40 * 24 * HOUR;
+
     let merged = b
         .replica
         .merge(a.edit(edit(1, &[], true), 2), wall(2))
         .expect("an end is accepted");
     assert!(merged.is_sender_behind && b.content(1) == "over");
+
     a.ahead = 0;
     meet(&mut a, &mut b, 3);
     assert_eq!(a.replica.root(), b.replica.root());
@@ -157,10 +164,12 @@ fn a_record_from_a_clock_far_ahead_can_be_ended() {
     a.ahead = 30 * 24 * HOUR;
     a.edit(edit(1, &[(1, "made too early")], false), 0);
     a.ahead = 0;
+
     let refused = a
         .replica
         .prepare_edit(edit(1, &[(1, "changed")], false), &a.name, wall(1));
     assert_eq!(refused, Err(RecordRefusal::Ahead));
+
     a.edit(edit(1, &[], true), 2);
     meet(&mut a, &mut b, 3);
     assert_eq!((a.content(1), b.content(1)), ("over".into(), "over".into()));
@@ -172,6 +181,7 @@ fn edits_lost_in_a_conflict_are_kept() {
     let mut b = Node::new("b");
     a.edit(edit(1, &[(1, "free")], false), 0);
     meet(&mut a, &mut b, 1);
+
     a.edit(edit(1, &[(1, "silver")], false), 2);
     b.edit(edit(1, &[(1, "gold")], false), 3);
     b.edit(edit(1, &[(1, "platinum")], false), 4);
@@ -180,12 +190,14 @@ fn edits_lost_in_a_conflict_are_kept() {
         (a.content(1), b.content(1)),
         ("platinum".into(), "platinum".into())
     );
+
     let lost: Vec<_> = a
         .replica
         .lost()
         .map(|lost| lost.group.content.clone())
         .collect();
     assert_eq!(lost, ["silver"], "where it was written");
+
     // An edit by an author who knows the current value causes no conflict.
     a.edit(edit(1, &[(1, "free")], false), 6);
     meet(&mut a, &mut b, 7);
@@ -210,6 +222,7 @@ fn creating_a_record_twice_does_not_undo_edits() {
         (a.content(1), b.content(1)),
         ("disabled".into(), "disabled".into())
     );
+
     b.edit(edit(1, &[(1, "good")], false), 4);
     meet(&mut a, &mut b, 5);
     assert_eq!(
@@ -230,6 +243,7 @@ fn an_end_wins_whatever_the_clocks_say() {
     b.edit(edit(1, &[(1, "alive")], false), 3);
     meet(&mut a, &mut b, 4);
     assert_eq!((a.content(1), b.content(1)), ("over".into(), "over".into()));
+
     b.edit(edit(1, &[(1, "again")], false), 5);
     assert_eq!(b.content(1), "over");
 }
@@ -254,11 +268,13 @@ fn invalid_records_are_refused() {
     let record = b.edit(edit(1, &[(1, "x")], false), 0);
     assert_eq!(a.replica.merge(record, wall(0)), Err(RecordRefusal::Ahead));
     assert_eq!((a.content(1), a.replica.root()), ("-".into(), 0));
+
     let other = Record {
         kind: RecordKind::CLIENT,
         ..a.edit(edit(2, &[(1, "x")], false), 0)
     };
     assert_eq!(a.replica.merge(other, wall(0)), Err(RecordRefusal::Kind));
+
     let long = RecordEdit {
         groups: vec![(1, vec![b'x'; records::BYTES_MAX].into())],
         ..edit(3, &[], false)
@@ -284,6 +300,7 @@ fn audit_records_take_at_most_half_of_the_room() {
                 kind,
                 ..edit(0, &[], false)
             };
+
             let edited = a.replica.prepare_edit(
                 RecordEdit {
                     groups: vec![(1, large.clone())],
@@ -292,12 +309,14 @@ fn audit_records_take_at_most_half_of_the_room() {
                 &a.name,
                 wall(0),
             );
+
             match edited.and_then(|record| a.replica.merge(record, wall(0))) {
                 Ok(_) => written += 1,
                 Err(why) => return (written * large.len(), why),
             }
         }
     };
+
     for kind in [RecordKind::AUDIT, RecordKind::API_KEY] {
         let (bytes, why) = fill(kind);
         assert!(
@@ -316,6 +335,7 @@ fn without_room_records_can_still_be_changed_and_ended() {
         a.replica.bytes = bytes;
         a.replica.prepare_edit(edit, &a.name, wall(1)).err()
     };
+
     let longer = || edit(1, &[(1, &"long".repeat(50))], false);
     assert_eq!(
         (
@@ -349,6 +369,7 @@ fn a_single_leaf_has_a_bound() {
             .prepare_edit(edit, &a.name, wall(0))
             .and_then(|record| a.replica.merge(record, wall(0)))
     };
+
     let taken = (0..100).take_while(|number| may(*number).is_ok()).count();
     assert!(
         (64..=67).contains(&taken) && may(200) == Err(RecordRefusal::Full),
@@ -364,12 +385,14 @@ fn a_merged_record_that_is_too_long_is_refused_unless_it_has_ended() {
     a.edit(edit(1, &[(1, &long)], false), 0);
     let other = b.edit(edit(1, &[(2, &long)], false), 0);
     assert_eq!(a.replica.merge(other, wall(0)), Err(RecordRefusal::TooLong));
+
     let over = b.edit(edit(1, &[], true), 1);
     assert!(
         a.replica
             .merge(over.clone(), wall(1))
             .is_ok_and(|heard| heard.changed && heard.record.end == over.end)
     );
+
     let written = a
         .replica
         .get(id(1))
@@ -388,6 +411,7 @@ fn all_nodes_forget_within_the_same_hour() {
     a.edit(edit(1, &[(1, "x")], true), 0);
     a.edit(edit(2, &[(1, "the newest tombstone stays")], true), 1);
     let day = 24 * HOUR;
+
     // The result is the same at the beginning and at the end of an hour.
     let full = hour_of(wall(400 * day)) * HOUR - 1_700_000_000;
     for (at, held) in [(full + HOUR - 1, 2), (full + HOUR, 1)] {
@@ -403,15 +427,18 @@ fn loading_restores_the_replica_in_any_order() {
         .map(|name| a.edit(edit(name, &[(1, "x")], name % 7 == 0), 0))
         .collect();
     records.push(records[3].clone());
+
     for _ in 0..2 {
         let mut again = Replica::default();
         for record in records.iter() {
             again.load(record);
         }
+
         assert_eq!(
             (again.len(), again.root(), again.bytes, again.audit_bytes),
             (50, a.replica.root(), a.replica.bytes, a.replica.audit_bytes)
         );
+
         records.sort_by_key(|record| record.id);
     }
 }
@@ -423,6 +450,7 @@ fn an_empty_node_does_not_empty_others() {
     for name in 0..200 {
         a.edit(edit(name, &[(1, "x")], false), 0);
     }
+
     meet(&mut a, &mut b, 1);
     assert_eq!((a.replica.len(), b.replica.len()), (200, 200));
 }
@@ -439,6 +467,7 @@ fn one_change_among_many_costs_little() {
         let record = a.edit(edit, 0);
         b.replica.merge(record, wall(0)).expect("it is taken");
     }
+
     a.edit(edit(1, &[(1, &"y".repeat(300))], false), 1);
     let bytes = pull(&mut b, &a, 2);
     assert!(
@@ -455,6 +484,7 @@ fn ended_records_are_removed_in_two_steps() {
     let ended = a.edit(edit(1, &[], true), 1);
     let day = 24 * HOUR;
     assert_eq!(a.replica.remove_expired(wall(29 * day), true).0, []);
+
     let root = a.replica.root();
     let (changed, _) = a.replica.remove_expired(wall(31 * day), true);
     assert!(matches!(&changed[..], [(of, Some(_))] if *of == id(1)));
@@ -468,12 +498,14 @@ fn ended_records_are_removed_in_two_steps() {
             .get(id(1))
             .is_some_and(|record| record.groups.is_empty() && record.end == ended.end)
     );
+
     a.edit(edit(3, &[], true), 2);
     assert_eq!(
         a.replica.remove_expired(wall(401 * day), true).0,
         [(id(1), None)]
     );
     assert_eq!((a.replica.len(), a.content(2)), (2, "x".into()));
+
     let heard = a
         .replica
         .merge(ended, wall(401 * day))
@@ -487,15 +519,18 @@ fn ended_records_are_removed_in_two_steps() {
 #[test]
 fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
     const DAY: u64 = 24 * HOUR;
+
     let expires = |day: u64| {
         format!(
             r#"{{"scopes":["x"],"expires":{}}}"#,
             (1_700_000_000 + day * DAY) * 1_000
         )
     };
+
     let retires = expires(1).replace("expires", "retires");
     let mut a = Node::new("a");
     let mut b = Node::new("b");
+
     for (name, terms) in [
         (1, &*expires(1)),
         (2, &retires),
@@ -508,7 +543,9 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
             0,
         );
     }
+
     let old = a.replica.get(id(1)).expect("it was just made");
+
     // This key is extended and expires later than the others were removed.
     meet(&mut a, &mut b, 1);
     b.edit(
@@ -527,10 +564,12 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
         [true; 5],
         "a clock alone says that they have expired"
     );
+
     a.replica = Replica::default();
     meet(&mut a, &mut b, 2 * HOUR);
     b.edit(edit(9, &[], true), DAY);
     meet(&mut a, &mut b, DAY);
+
     for (day, expected) in [
         (7, [true; 5]),
         (9, [false, true, true, true, true]),
@@ -542,6 +581,7 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
             0..=2
         ));
         assert_eq!(held(&a), expected, "day {day}");
+
         // A node that has not removed expired records yet does not bring them back.
         pull(&mut a, &b, day * DAY);
         assert_eq!(
@@ -549,9 +589,11 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
             expected,
             "day {day}, after an exchange with a node that still has them"
         );
+
         b.replica.remove_expired(wall(day * DAY), true);
         assert_eq!(a.replica.root(), b.replica.root(), "day {day}");
     }
+
     assert!(
         !a.replica
             .merge(old, wall(461 * DAY))
@@ -577,6 +619,7 @@ fn a_clock_that_has_jumped_removes_nothing_until_a_later_record_bears_it_out() {
             0,
         );
     }
+
     a.edit(edit(9, &[(1, "after the jump")], false), 500 * 24 * HOUR);
     let changes = [502, 504].map(|day| {
         a.replica
@@ -632,6 +675,7 @@ fn only_a_node_with_keys_from_before_a_removed_tombstone_has_missed_it() {
     let now = wall(402 * 24 * HOUR);
     living.replica.remove_expired(now, true);
     assert!(living.replica.has_forgotten(&revoked, now));
+
     let old = living
         .replica
         .old_revocation(now)
@@ -645,6 +689,7 @@ fn only_a_node_with_keys_from_before_a_removed_tombstone_has_missed_it() {
             .replica
             .has_missed(late.replica.old_revocation(now).expect("it has both"), now)
     );
+
     new.replica.remove_expired(now, true);
     meet(&mut living, &mut new, 402 * 24 * HOUR);
     assert_eq!(new.replica.old_revocation(now), Some(old));
@@ -668,6 +713,7 @@ fn a_full_replica_has_room_for_signing_keys_revocations_and_operators() {
             )
             .is_ok()
     };
+
     assert!(
         fits(RecordKind::SIGNING_KEY, "")
             && fits(RecordKind::REVOKED_TOKEN, "")
@@ -688,6 +734,7 @@ fn the_end_of_a_client_is_kept_for_ever() {
             0,
         );
     }
+
     a.replica.remove_expired(wall(4_000 * 24 * HOUR), true);
     assert_eq!(a.content(1), "over");
 }
@@ -724,18 +771,22 @@ proptest! {
                 let (before, behind) = nodes.split_at_mut(last);
                 meet(&mut before[first], &mut behind[0], at as u64);
             }
+
             if *end {
                 ended.insert(*name);
             }
+
             nodes[*node].edit(
                 edit(*name, &[(*number, &content.to_string())], *end),
                 at as u64 + later,
             );
         }
+
         for (a, b) in [(0, 1), (1, 2), (0, 1)] {
             let (before, behind) = nodes.split_at_mut(b);
             meet(&mut before[a], &mut behind[0], 100);
         }
+
         for name in 0..4 {
             let contents: Vec<String> = nodes.iter().map(|node| node.content(name)).collect();
             prop_assert!(
@@ -744,6 +795,7 @@ proptest! {
             );
             prop_assert_eq!(contents[0] == "over", ended.contains(&name));
         }
+
         for node in &nodes {
             let again: Vec<Record> = node.replica.iter().collect();
             prop_assert!(

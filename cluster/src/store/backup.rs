@@ -125,13 +125,17 @@ impl Backup {
         // The records are read first. An API key created between the two reads is then missing. The
         // other way around, its pepper might be missing.
         let records = read(&disk, directory, RECORDS_FILE)?;
+
         // A document is stored before its record.
         let mut documents = read(&disk, directory, DOCUMENTS_FILE)?;
+
         // What has crashed this node says nothing about the next one.
         documents.remove(crate::documents::GUARD);
         let mut node = read(&disk, directory, NODE_FILE)?;
+
         // A node that starts from the backup of a running one has no unclean end to report.
         node.remove(RUN);
+
         Ok(Self {
             records,
             documents,
@@ -146,6 +150,7 @@ impl Backup {
         if name == made_by {
             return self;
         }
+
         let member = placement::member_id(made_by);
         for (record, encoded) in self
             .node
@@ -160,6 +165,7 @@ impl Backup {
                 );
             }
         }
+
         self
     }
 
@@ -176,6 +182,7 @@ impl Backup {
             .chain(documents)
             .map(|(name, content)| (directory.join(name), content))
             .collect();
+
         for (file, _) in &files {
             // Files that cannot be read are not overwritten: they may still be recovered.
             if !matches!(
@@ -185,20 +192,24 @@ impl Backup {
                 return Err(BackupError::FileExists(file.as_path().into()));
             }
         }
+
         let is_plain = |path: &str| {
             Path::new(path)
                 .components()
                 .map(|part| matches!(part, Component::Normal(_)))
                 .eq([true; 2])
         };
+
         if !self.files.keys().all(|path| is_plain(path)) {
             return Err(BackupError::Damaged);
         }
+
         let mut others = self.files.keys().map(|path| directory.join(path));
         if let Some(file) = others.find(|file| disk.stamp(file).is_ok_and(|stamp| stamp.length > 0))
         {
             return Err(BackupError::FileExists(file.into()));
         }
+
         for (path, content) in self
             .files
             .iter()
@@ -207,6 +218,7 @@ impl Backup {
             crate::replace_in_directory(&**disk, &path, content)
                 .map_err(|error| StoreError::io(&path, &error))?;
         }
+
         for (file, content) in files {
             let changes: Vec<(&str, Option<&[u8]>)> = content
                 .iter()
@@ -216,6 +228,7 @@ impl Backup {
                 RedbFile::new(disk.clone(), file).write(&changes)?;
             }
         }
+
         drop(held);
         Ok(())
     }
@@ -272,6 +285,7 @@ impl Backup {
         if passphrase.reveal().len() < PASSPHRASE_MIN {
             return Err(BackupError::ShortPassphrase);
         }
+
         let mut content =
             zstd::bulk::compress(&self.encode_to_vec(), LEVEL).map_err(|_| BackupError::Damaged)?;
         let mut head = BackupHeader {
@@ -285,9 +299,11 @@ impl Backup {
             .seal_in_place_append_tag(nonce(), Aad::from(authenticated_part(&head)?), &mut content)
             .map_err(|_| BackupError::Damaged)?;
         head.sha256 = sha256(&content);
+
         let mut file = serde_json::to_vec(&head).map_err(|_| BackupError::Damaged)?;
         file.push(b'\n');
         file.extend_from_slice(&content);
+
         Ok(file)
     }
 
@@ -298,6 +314,7 @@ impl Backup {
             .take(HEAD_MAX)
             .position(|byte| *byte == b'\n')
             .ok_or(BackupError::NotABackup)?;
+
         let line = &file[..end];
         let content = &file[end + 1..];
         let format = serde_json::from_slice::<serde_json::Value>(line)
@@ -310,10 +327,12 @@ impl Backup {
             }
             Some(_) => {}
         }
+
         let head: BackupHeader = serde_json::from_slice(line).map_err(|_| BackupError::Damaged)?;
         if head.rounds > ROUNDS_MAX || head.sha256 != sha256(content) {
             return Err(BackupError::Damaged);
         }
+
         let salt = BASE64
             .decode(&head.salt)
             .map_err(|_| BackupError::Damaged)?;
@@ -357,6 +376,7 @@ fn key(passphrase: &Secret, salt: &[u8], rounds: u32) -> Result<LessSafeKey, Bac
         passphrase.reveal().as_bytes(),
         &mut bits,
     );
+
     UnboundKey::new(&AES_256_GCM, &bits)
         .map(LessSafeKey::new)
         .map_err(|_| BackupError::Damaged)
@@ -444,6 +464,7 @@ mod tests {
                 used,
             },
         };
+
         let [eu_1, eu_2] = ["eu-1", "eu-2"].map(placement::member_id);
         let rows = [
             row(5, QuotaRow::THIS_NODE, 40),
@@ -451,6 +472,7 @@ mod tests {
             row(5, eu_2, 7),
             row(5 | QuotaRow::OTHER_NODES_FLAG, QuotaRow::THIS_NODE, 7),
         ];
+
         let record = format!("{QUOTAS}01");
         let backup = Backup {
             node: StoredRecords::from([(
@@ -464,6 +486,7 @@ mod tests {
                 .and_then(QuotaRow::read_all)
                 .expect("rows")
         };
+
         assert_eq!(read(&backup.clone().for_node("eu-1", "eu-1")), rows);
         assert_eq!(
             read(&backup.for_node("eu-1", "eu-2")),
@@ -481,11 +504,13 @@ mod tests {
         assert!(file.starts_with(br#"{"shoal_backup":1,"cluster":"shop","region":"eu","node":"eu-1","made":"2026-01-01T00:00:00Z","#));
         assert_eq!(Backup::decrypt(&file, &right), Ok((label(), backup())));
         assert_eq!(Backup::decrypt(&file, &wrong), Err(BackupError::Passphrase));
+
         let changed = |from: &str, to: &str| {
             let end = file.iter().position(|byte| *byte == b'\n').expect("a line");
             let line = String::from_utf8_lossy(&file[..end]).replacen(from, to, 1);
             [line.as_bytes(), &file[end..]].concat()
         };
+
         let mut flipped = file.clone();
         *flipped.last_mut().expect("there is one") ^= 1;
         for (file, error) in [
@@ -503,6 +528,7 @@ mod tests {
         ] {
             assert_eq!(Backup::decrypt(&file, &right), Err(error));
         }
+
         assert_eq!(
             backup().encrypt(label(), &Secret::new("short"), [3; 16]),
             Err(BackupError::ShortPassphrase)

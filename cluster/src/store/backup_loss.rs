@@ -48,11 +48,13 @@ impl Backup {
                 None => lost += usize::from(!is_over),
             }
         }
+
         let (ours, theirs) = (self.peppers(), earlier.peppers());
         let lacks_authority = earlier
             .node
             .keys()
             .any(|name| name.starts_with(SIGNER) && !self.node.contains_key(name));
+
         let lacks_documents = earlier.has_documents()
             && !self.has_documents()
             && self.all_records().any(|it| it.kind == RecordKind::DOCUMENT);
@@ -70,6 +72,7 @@ impl Backup {
             ),
             (is_same_node && lacks_authority, BackupLoss::RegionAuthority),
         ];
+
         losses
             .into_iter()
             .find_map(|(is_lost, loss)| is_lost.then_some(loss))
@@ -152,6 +155,7 @@ mod tests {
         state
             .node
             .insert(PEPPER.into(), add_checksum(PEPPER, &[pepper; 32]));
+
         for (number, (terms, end)) in (0..).zip(keys) {
             let groups = vec![(API_KEY_TERMS_GROUP, (*terms).into())];
             let edit = RecordEdit {
@@ -169,6 +173,7 @@ mod tests {
                 .records
                 .insert(name.clone(), add_checksum(&name, &record.encode()));
         }
+
         state
     }
 

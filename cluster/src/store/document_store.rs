@@ -41,6 +41,7 @@ impl DocumentStore {
         let Some(store) = &self.store else {
             return Ok(());
         };
+
         with_retry(|| {
             store.each(&mut |name, encoded| {
                 if let Some(content) = verify_checksum(name, encoded) {
@@ -62,10 +63,12 @@ impl DocumentStore {
                 )
             })
             .collect();
+
         let changes: Vec<_> = encoded
             .iter()
             .map(|(name, content)| (name.as_str(), content.as_deref()))
             .collect();
+
         with_retry(|| store.write(&changes))
     }
 }

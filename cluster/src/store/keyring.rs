@@ -29,6 +29,7 @@ impl NodeStore {
                 inner.records.get(KEYRING_HISTORY).cloned(),
             )
         };
+
         self.read(KEYRING, |_| {
             Keyring::from_parts(&keys, history.as_deref()).ok()
         })
@@ -53,6 +54,7 @@ impl NodeStore {
                 .contains_key(KEYRING_HISTORY)
                 .then(|| "{}".into())
         });
+
         let mut entries = vec![(KEYRING.into(), keys.reveal().into())];
         entries.extend(history.map(|history| (KEYRING_HISTORY.into(), history.into())));
         entries.extend(
@@ -84,12 +86,14 @@ impl NodeStore {
         let Some(stored) = self.keyring() else {
             return configured.clone();
         };
+
         let keyring = if is_unchanged {
             stored.merged(configured)
         } else {
             configured.merged(&stored)
         };
         self.note_removed_peppers(&stored, &keyring);
+
         keyring
     }
 
@@ -121,6 +125,7 @@ impl NodeStore {
                     .filter_map(|id| before.get(Pepper, id).cloned()),
             );
         }
+
         removed.retain(|key| after.get(Pepper, key.id()).is_none());
         self.hold_removed_peppers(&removed);
     }

@@ -42,6 +42,7 @@ pub fn select_peers(known: Vec<KnownPeer>, now: Vec<KnownPeer>) -> Vec<KnownPeer
         .chain(now)
         .map(|peer| (peer.name.clone(), peer))
         .collect();
+
     let mut zones: BTreeMap<(Arc<str>, Arc<str>), Vec<KnownPeer>> = BTreeMap::new();
     for peer in by_name.into_values() {
         zones
@@ -49,11 +50,13 @@ pub fn select_peers(known: Vec<KnownPeer>, now: Vec<KnownPeer>) -> Vec<KnownPeer
             .or_default()
             .push(peer);
     }
+
     let mut ranked = Vec::new();
     for peers in zones.values_mut() {
         peers.sort_by_key(|peer| Reverse(peer.seen));
         ranked.extend(peers.drain(..).enumerate());
     }
+
     // Takes the first peer of every zone, then the second of every zone, and so on.
     ranked.sort_by_key(|(rank, peer)| (*rank, Reverse(peer.seen)));
     ranked.truncate(PEERS_MAX);

@@ -89,6 +89,7 @@ impl RecordStore {
                 done = read();
             }
         }
+
         match done {
             Ok(()) => (
                 Self {
@@ -121,6 +122,7 @@ impl RecordStore {
         let Some(store) = &self.store else {
             return Err(self.trouble.clone().unwrap_or(StoreError::NoStateDir));
         };
+
         let records = records
             .into_iter()
             .map(|(id, written)| (format!("{RECORD}{id}"), written));
@@ -134,13 +136,16 @@ impl RecordStore {
                 (name, encoded)
             })
             .collect();
+
         if changes.is_empty() {
             return Ok(());
         }
+
         let changes: Vec<_> = changes
             .iter()
             .map(|(name, encoded)| (name.as_str(), encoded.as_deref()))
             .collect();
+
         store.write(&changes)
     }
 
@@ -163,12 +168,14 @@ impl RecordStore {
                 [],
             )
         };
+
         let mut written = write();
         for _ in 0..TRIES {
             if matches!(written, Err(StoreError::InUse { .. })) {
                 written = write();
             }
         }
+
         written
     }
 
@@ -180,6 +187,7 @@ impl RecordStore {
         let Some(store) = &self.store else {
             return Ok(());
         };
+
         let names: Vec<String> = lost.iter().map(name_of).collect();
         store.write(
             &names
@@ -285,12 +293,14 @@ mod tests {
                     file: RECORDS_FILE.into(),
                 });
             }
+
             for (name, content) in changes {
                 match content {
                     Some(content) => _ = test_store.0.insert((*name).into(), content.to_vec()),
                     None => _ = test_store.0.remove(*name),
                 }
             }
+
             Ok(())
         }
     }
@@ -312,6 +322,7 @@ mod tests {
                 .prepare_edit(edit, &"a".into(), wall)
                 .expect("it may be written")
         };
+
         let open = || {
             let mut records = Vec::new();
             let (record_store, extras) =
@@ -320,8 +331,10 @@ mod tests {
                 });
             (record_store, records, extras)
         };
+
         let (record_store, read, _) = open();
         assert!(read.is_empty() && record_store.trouble().is_none());
+
         let records = [record(1), record(2)];
         let lost = LostEdit {
             id: records[0].id,
@@ -329,6 +342,7 @@ mod tests {
             number: 1,
             group: records[0].groups[&1].clone(),
         };
+
         test_store.1.store(5, Relaxed);
         assert!(
             matches!(
@@ -337,6 +351,7 @@ mod tests {
             ),
             "the plain write does not try again"
         );
+
         record_store
             .write_with_retry(
                 &records
@@ -353,13 +368,16 @@ mod tests {
             .0
             .get_mut(&format!("{RECORD}{}", records[1].id))
             .expect("it is there")[9] ^= 1;
+
         let (record_store, read, extras) = open();
         assert_eq!(
             (&read[..], extras.damaged, &extras.lost[..]),
             (&records[..1], 1, std::slice::from_ref(&lost))
         );
+
         test_store.1.store(5, Relaxed);
         assert_eq!(open().1, records[..1], "a backup was made meanwhile");
+
         record_store.forget(&[lost]).expect("there is room");
         test_store.0.lock().expect("no test panics with the lock").1 = true;
         assert!(matches!(

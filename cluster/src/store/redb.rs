@@ -181,9 +181,11 @@ impl KeyValueStore for RedbFile {
         let Some((file, length)) = self.filled()? else {
             return Ok(records);
         };
+
         let failed = |error| StoreError::io(&self.file, &error);
         let copy = InMemoryBackend::new();
         copy.set_len(length).map_err(failed)?;
+
         let mut part = vec![0; PART];
         for offset in (0..length).step_by(PART) {
             let rest = usize::try_from(length - offset).unwrap_or(PART).min(PART);
@@ -191,6 +193,7 @@ impl KeyValueStore for RedbFile {
                 .and_then(|()| copy.write(offset, &part[..rest]))
                 .map_err(failed)?;
         }
+
         // Other processes may write again.
         drop(file);
         self.with(copy, |database| {
@@ -198,6 +201,7 @@ impl KeyValueStore for RedbFile {
                 _ = records.insert(name.into(), content.into())
             })
         })?;
+
         Ok(records)
     }
 
@@ -219,6 +223,7 @@ impl KeyValueStore for RedbFile {
             // The file was replaced, so errors while closing the old one do not matter.
             let _ = self.close(kept.take());
         }
+
         let mut open = match kept.take() {
             Some(open) => open,
             None => {
@@ -229,12 +234,14 @@ impl KeyValueStore for RedbFile {
                 self.catch_panic(|| OpenDatabase::new(file))?
             }
         };
+
         // After an error the database is closed, and the next write opens it again.
         let written = self.catch_panic(|| apply(&open.database, changes));
         if written.is_ok() && self.is_sole_writer && open.lend().is_ok() {
             *kept = Some(open);
             return written;
         }
+
         let closed = self.close(open);
         written.and(closed)
     }
@@ -246,10 +253,12 @@ fn each(database: &Database, take: &mut dyn FnMut(&str, &[u8])) -> Result<(), Er
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(()),
         Err(error) => return Err(error.into()),
     };
+
     for record in table.iter()? {
         let (name, content) = record?;
         take(name.value(), content.value());
     }
+
     Ok(())
 }
 
@@ -264,6 +273,7 @@ fn apply(database: &Database, changes: &[(&str, Option<&[u8]>)]) -> Result<(), E
             }
         }
     }
+
     transaction.commit()?;
     Ok(())
 }
@@ -353,8 +363,10 @@ impl OpenDatabase {
         if !self.file.0.file.lock()? {
             return Ok(false);
         }
+
         self.file.0.is_locked.store(true, Relaxed);
         let is_same = self.file.mark().ok() == self.mark;
+
         // If the content has changed, cached data must not be written into it.
         self.file.0.is_locked.store(is_same, Relaxed);
         Ok(is_same)

@@ -50,12 +50,14 @@ impl Disk for Faulty {
         if state.read_only && state.content.is_none() {
             return Err(io::ErrorKind::ReadOnlyFilesystem.into());
         }
+
         if !state.open.insert(path.into()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         if path.ends_with(NODE_FILE) {
             state.content.get_or_insert_default();
         }
+
         Ok(Box::new(FaultyFile {
             state: self.0.clone(),
             path: path.into(),
@@ -73,6 +75,7 @@ impl Disk for Faulty {
 
     fn replace_secret(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         assert_eq!(path, file(), "nothing else is secret");
+
         // The replacement is atomic.
         FaultyFile {
             state: self.0.clone(),
@@ -101,17 +104,20 @@ impl FaultyFile {
         if state.read_only {
             return Err(io::Error::from_raw_os_error(EBADF));
         }
+
         match &mut state.writes_left {
             Some(0) => return Err(io::ErrorKind::Other.into()),
             Some(left) => *left -= 1,
             None => {}
         }
+
         let mut content = state.content.clone().unwrap_or_default();
         change(&mut content);
         if state.room.is_some_and(|room| content.len() > room) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         state.content = Some(content);
+
         Ok(())
     }
 }
@@ -174,6 +180,7 @@ impl DiskFile for FaultyFile {
         {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         self.is_ours.store(true, Relaxed);
         Ok(true)
     }
@@ -273,6 +280,7 @@ fn fill(node_store: &NodeStore) {
 fn stored_data_survives_a_restart() {
     let disk = Arc::new(Faulty::default());
     fill(&open(&disk));
+
     let node_store = open(&disk);
     assert_eq!(node_store.trouble(), None);
     assert_eq!(node_store.credentials(), Some(credentials()));
@@ -290,6 +298,7 @@ fn stored_data_survives_a_restart() {
     );
     assert_eq!(node_store.configuration().as_deref(), Some(&b"[node]"[..]));
     assert_eq!(node_store.peers(), [peer("a", "1", 5)]);
+
     node_store
         .forget(|peer| &*peer.name == "a")
         .expect("a disk that can be written");
@@ -304,6 +313,7 @@ fn generations_increase_whatever_the_clock_does() {
         .map(|wall| open(&disk).begin_generation(at(*wall)))
         .collect();
     assert_eq!(lives, [1000, 5000, 5001, 5002]);
+
     for (stored, wall, expected) in [
         (None, 7, 7),
         (Some(9), 7, 10),
@@ -333,6 +343,7 @@ fn a_second_node_in_the_same_folder_is_refused_but_commands_are_not() {
         .keep_keyring(&ring)
         .expect("the node writes nothing right now");
     assert!(node.keyring() == Some(keyring()));
+
     node.reload().expect("no other process has it open");
     assert!(node.keyring() == Some(ring));
 
@@ -344,6 +355,7 @@ fn a_second_node_in_the_same_folder_is_refused_but_commands_are_not() {
 fn a_full_disk_is_reported_and_writes_are_repeated() {
     let disk = Arc::new(Faulty::default());
     disk.state().room = Some(100);
+
     let node_store = open(&disk);
     let full = StoreError::Full { file: file() };
     assert_eq!(
@@ -358,9 +370,11 @@ fn a_full_disk_is_reported_and_writes_are_repeated() {
         (node_store.begin_generation(at(3)), node_store.flush()),
         (3, Err(full))
     );
+
     disk.state().room = None;
     node_store.flush().expect("there is room");
     assert_eq!(node_store.trouble(), None);
+
     drop(node_store);
     let node_store = open(&disk);
     assert_eq!(
@@ -374,6 +388,7 @@ fn a_disk_that_turns_read_only_is_still_read() {
     let disk = Arc::new(Faulty::default());
     fill(&open(&disk));
     disk.state().read_only = true;
+
     let node_store = open(&disk);
     assert_eq!(
         (node_store.credentials(), node_store.trouble()),
@@ -396,6 +411,7 @@ fn a_node_starts_without_a_writable_disk() {
         Some(StoreError::NotWritable { file: file() })
     );
     assert_eq!(node_store.begin_generation(at(3)), 3);
+
     let nowhere = NodeStore::open(disk, None).expect("without a folder there is no conflict");
     assert_eq!(
         (nowhere.begin_generation(at(3)), nowhere.trouble()),
@@ -413,6 +429,7 @@ fn a_foreign_file_is_not_changed() {
     for content in [b"hello".to_vec(), vec![0; 4096], vec![7; 1 << 20]] {
         let disk = Arc::new(Faulty::default());
         disk.state().content = Some(content.clone());
+
         let node_store = open(&disk);
         assert_eq!(
             node_store.trouble(),
@@ -439,6 +456,7 @@ fn reading_changes_nothing_on_the_disk() {
     let before = disk.content();
     let node_store = open(&disk);
     assert_eq!(node_store.credentials(), Some(credentials()));
+
     node_store.reload().expect("a sound file");
     assert!(disk.content() == before);
 }
@@ -464,6 +482,7 @@ fn a_damaged_record_does_not_affect_others() {
             Ok(())
         }
     }
+
     let node_store = NodeStore::from_store(Box::new(Shelf));
     assert_eq!(node_store.configuration().as_deref(), Some(&b"[node]"[..]));
     assert!(
@@ -493,22 +512,27 @@ fn writes_are_atomic_when_the_power_fails() {
         ended = node_store.keep_configuration(b"[new]").is_ok();
         drop(node_store);
         disk.state().writes_left = None;
+
         let torn = disk.content();
         let [one_by_one, at_once] = read_in_both_ways(&disk);
         assert!(
             one_by_one.is_some() && one_by_one == at_once && disk.content() == torn,
             "{writes}"
         );
+
         let node_store = open(&disk);
         assert_eq!(node_store.trouble(), None, "{writes}");
+
         let found = node_store.configuration().expect("one of both");
         assert!(found == b"[node]" || found == b"[new]", "{writes}");
         assert_eq!(node_store.credentials(), Some(credentials()));
+
         if ended {
             assert_eq!(found, b"[new]");
             break;
         }
     }
+
     assert!(ended);
 }
 
@@ -523,6 +547,7 @@ fn a_failed_first_write_leaves_no_damaged_file() {
         disk.state().writes_left = None;
         (disk, written)
     };
+
     let enough = (0..1_000)
         .find(|writes| first(*writes).1)
         .expect("a file is made with fewer writes");
@@ -534,6 +559,7 @@ fn a_failed_first_write_leaves_no_damaged_file() {
             (None, written.then(credentials)),
             "{writes} of {enough}"
         );
+
         fill(&node_store);
         assert_eq!(
             open_again(node_store, &disk).credentials(),
@@ -566,14 +592,17 @@ fn readers_of_an_open_file_see_every_write() {
         );
         assert!(disk.content() == before);
     }
+
     let reader = disk.open(&file()).expect("no other process writes it");
     assert_eq!(write(&writer, 21), Err(StoreError::InUse { file: file() }));
+
     drop(reader);
     disk.state().room = Some(disk.content().len());
     let stored = (21..=250)
         .take_while(|number| write(&writer, *number).is_ok())
         .count() as u8;
     assert!(stored < 230, "it was to be full");
+
     disk.state().room = None;
     write(&writer, 21 + stored).expect("there is room again");
     drop(writer);
@@ -587,21 +616,26 @@ fn readers_of_an_open_file_see_every_write() {
 fn a_restored_older_file_is_used_with_later_writes() {
     let disk = Arc::new(Faulty::default());
     let writer = redb::RedbFile::sole_writer(disk.clone(), file());
+
     // This is more than the cache holds.
     for number in 1..=250 {
         write(&writer, number).expect("no other process reads it");
     }
+
     let older = disk.content();
     let other = |number: u8, content: u8| {
         writer.write(&[(&format!("other {number}"), Some(&[content; 9_000]))])
     };
+
     for number in 0..200 {
         other(number, number).expect("no other process reads it");
     }
+
     disk.state().content = Some(older);
     for number in 0..20 {
         other(number, 7).expect("it is opened anew");
     }
+
     drop(writer);
     let mut wanted = after(250);
     wanted.extend((0..20).map(|number| (format!("other {number}"), vec![7; 9_000])));
@@ -615,18 +649,21 @@ fn no_completed_write_to_an_open_file_is_lost_when_the_power_fails() {
         let writer = redb::RedbFile::sole_writer(disk.clone(), file());
         write(&writer, 1).expect("the power is there");
         disk.state().writes_left = Some(left);
+
         let ended = 1
             + (2..=5)
                 .take_while(|number| write(&writer, *number).is_ok())
                 .count() as u8;
         drop(writer);
         disk.state().writes_left = None;
+
         let [one_by_one, at_once] = read_in_both_ways(&disk);
         assert!(
             one_by_one == at_once
                 && (one_by_one == Some(after(ended)) || one_by_one == Some(after(ended + 1))),
             "{left}: {ended}"
         );
+
         if ended == 5 {
             return;
         }
@@ -703,27 +740,33 @@ proptest! {
         let disk = Arc::new(Faulty::default());
         fill(&open(&disk));
         let mut content = disk.content();
+
         // Most of the file consists of empty pages, where changes have no effect.
         let written: Vec<usize> = (0..content.len()).filter(|at| content[*at] != 0).collect();
         for (at, bits) in flips {
             content[written[at.index(written.len())]] ^= bits;
         }
+
         if let Some(cut) = cut {
             content.truncate(cut.index(content.len()));
         }
+
         disk.state().content = Some(content);
         let [one_by_one, at_once] = read_in_both_ways(&disk);
         prop_assert_eq!(one_by_one, at_once);
+
         let node_store = open(&disk);
         for found in [node_store.credentials()].into_iter().flatten() {
             prop_assert_eq!(found, credentials());
         }
+
         prop_assert!(node_store.keyring().is_none_or(|found| found == keyring()));
         prop_assert!(
             node_store
                 .configuration()
                 .is_none_or(|found| found == b"[node]")
         );
+
         let generation = node_store.begin_generation(at(3));
         prop_assert!(generation >= 3);
         let _ = node_store.keep_credentials(&credentials());
@@ -750,16 +793,19 @@ impl KeyValueStore for Slow {
             .inner
             .try_lock()
             .expect("reads do not wait for the disk");
+
         let mut written = self.1.lock().expect("no test panics with the lock");
         if written.is_empty() {
             inner.records.insert(SEED.into(), vec![2; 16]);
             inner.unwritten.insert(SEED.into());
         }
+
         written.extend(
             changes
                 .iter()
                 .filter_map(|(_, content)| Some(content.as_ref()?[CHECKSUM..].to_vec())),
         );
+
         Ok(())
     }
 }
@@ -771,6 +817,7 @@ fn reads_do_not_wait_for_the_disk_and_later_changes_are_written_next() {
     disk.0
         .set(Arc::downgrade(&node_store))
         .expect("it is set once");
+
     node_store.write(SEED, vec![1; 16]).expect("there is room");
     node_store.flush().expect("there is room");
     node_store.flush().expect("nothing is left to write");

@@ -12,6 +12,7 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
     let Some(member) = view.members.get(to) else {
         return Vec::new();
     };
+
     let mut hops: Vec<Arc<str>> = Vec::new();
     let mut add = |name: &Arc<str>| {
         if linked.contains(name)
@@ -22,6 +23,7 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
             hops.push(Arc::clone(name));
         }
     };
+
     add(&member.name);
     let region = &member.info.region;
     if *region == view.region {
@@ -32,17 +34,20 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
                     .get(&other.name)
                     .is_some_and(|row| !row.lacks_link_to(to))
         };
+
         if member.source == MemberSource::Direct {
             for other in view.of_region(region).filter(has_link) {
                 add(&other.name);
             }
         }
+
         // The parts of a split region may still meet through another region.
         if member.is_alive() {
             for other in view.alive().filter(|other| other.info.region != *region) {
                 add(&other.name);
             }
         }
+
         if member.source != MemberSource::Direct {
             for name in &representatives(view, region) {
                 add(name);
@@ -58,17 +63,21 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
         {
             add(name);
         }
+
         for name in &representatives(view, region) {
             add(name);
         }
+
         for other in view.of_region(region) {
             add(&other.name);
         }
+
         // If two regions cannot reach each other, the request goes through a region that reaches
         // both.
         let between = |name: &&Arc<str>| {
             **name != view.region && view.regions[*name].reachable_regions.contains(region)
         };
+
         for other in view
             .regions
             .keys()
@@ -77,16 +86,19 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
         {
             add(&other.name);
         }
+
         for name in &representatives(view, &view.region) {
             add(name);
         }
     }
+
     for other in view
         .of_region(&view.region)
         .filter(|other| other.is_alive())
     {
         add(&other.name);
     }
+
     hops
 }
 
@@ -115,6 +127,7 @@ mod tests {
             rows: BTreeMap::new(),
             losses: Default::default(),
         };
+
         for word in members.split(' ') {
             let (seen, word) = match word.strip_prefix('-') {
                 Some(word) => (
@@ -125,10 +138,12 @@ mod tests {
                 ),
                 None => (MemberLiveness::Alive, word),
             };
+
             let (region, name) = word.split_once('/').expect("a region and a name");
             if name == me {
                 view.region = region.into();
             }
+
             let info = MemberInfo {
                 region: region.into(),
                 zone: name.into(),
@@ -141,6 +156,7 @@ mod tests {
                 forget_after: crate::member::REMEMBERED_FOR,
                 health: BTreeMap::new(),
             };
+
             let member = Member {
                 name: name.into(),
                 generation: 1,
@@ -151,6 +167,7 @@ mod tests {
             view.regions.insert(region.into(), RegionView::default());
             view.members.insert(name.into(), member);
         }
+
         view
     }
 
@@ -199,6 +216,7 @@ mod tests {
             .get_mut("ap")
             .expect("it is there")
             .reachable_regions = BTreeSet::from(["us".into(), "eu".into()]);
+
         let linked = BTreeSet::from(["e2", "a1", "s1"].map(Arc::from));
         assert_eq!(next_hops(&view, &linked, "u1").join(" "), "a1 e2");
     }
@@ -214,6 +232,7 @@ mod tests {
             );
             own.rows.insert(name.into(), row);
         }
+
         assert_eq!(
             next_hops(&own, &["e3", "e4"].map(Arc::from).into(), "e2").join(" "),
             "e4 e3"

@@ -16,6 +16,7 @@ fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
                 .next()
                 .expect("a case names a member, its zone and what it is")
         };
+
         let (name, zone, what) = (part(), part(), part());
         let state = match what {
             "j" => MemberState::Joining,
@@ -23,11 +24,13 @@ fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
             "l" => MemberState::Left,
             _ => MemberState::Serving,
         };
+
         let seen = match what {
             "l" => MemberLiveness::Left,
             "-" => MemberLiveness::Gone { since: now },
             _ => MemberLiveness::Alive,
         };
+
         let info = MemberInfo {
             region: region.into(),
             zone: zone.into(),
@@ -40,6 +43,7 @@ fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
             forget_after: crate::member::REMEMBERED_FOR,
             health: BTreeMap::new(),
         };
+
         Member {
             name: name.into(),
             generation: 1,
@@ -48,6 +52,7 @@ fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
             source: MemberSource::Direct,
         }
     };
+
     words.split_whitespace().enumerate().map(one).collect()
 }
 
@@ -58,6 +63,7 @@ fn view(me: &str, regions: &[(&str, &str)]) -> ClusterView {
         .iter()
         .flat_map(|(region, words)| members(region, words, now))
         .collect();
+
     let region = all
         .iter()
         .find(|member| &*member.name == me)
@@ -65,6 +71,7 @@ fn view(me: &str, regions: &[(&str, &str)]) -> ClusterView {
         .info
         .region
         .clone();
+
     ClusterView {
         version: 1,
         me: me.into(),
@@ -101,6 +108,7 @@ fn each_node_dials_different_gone_members() {
             &[("eu", &format!("a/z/+ b/z/+ {}", gone.join(" ")))],
         ))
     };
+
     assert_eq!(
         (of("a").len(), of("b").len()),
         (GONE_DIALED + 1, GONE_DIALED + 1)
@@ -119,6 +127,7 @@ fn only_representatives_keep_links_to_other_regions() {
     let eu = "e1/a/+ e2/b/+ e3/c/+ e4/a/+";
     let speakers = representatives(&view("e1", &[("eu", eu), ("us", us)]), "eu");
     assert_eq!(speakers.len(), REPRESENTATIVES);
+
     for me in ["e1", "e2", "e3", "e4"] {
         let view = view(me, &[("eu", eu), ("us", us)]);
         let across = link_targets(&view)
@@ -187,11 +196,13 @@ proptest! {
             .filter(|number| *number != gone)
             .map(word)
             .collect();
+
         #[expect(clippy::disallowed_methods, reason = "any instant does")]
         let now = Instant::now();
         let before = choose_representatives("eu", members("eu", &all.join(" "), now).iter());
         let after = choose_representatives("eu", members("eu", &rest.join(" "), now).iter());
         prop_assert_eq!(after.len(), REPRESENTATIVES);
+
         let kept = before.iter().filter(|name| after.contains(name)).count();
         prop_assert!(kept >= REPRESENTATIVES - 1, "{before:?} {after:?}");
     }

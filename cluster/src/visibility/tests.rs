@@ -14,6 +14,7 @@ fn view(words: &str) -> ClusterView {
             (_, Some(name)) => (name, MemberLiveness::Left),
             _ => (word, MemberLiveness::Alive),
         };
+
         let info = MemberInfo {
             region: "eu".into(),
             zone: "z".into(),
@@ -26,6 +27,7 @@ fn view(words: &str) -> ClusterView {
             forget_after: crate::member::REMEMBERED_FOR,
             health: BTreeMap::new(),
         };
+
         Member {
             name: name.into(),
             generation: 1,
@@ -34,6 +36,7 @@ fn view(words: &str) -> ClusterView {
             source: MemberSource::Direct,
         }
     };
+
     let members: Vec<Member> = words.split_whitespace().map(one).collect();
     ClusterView {
         version: 1,
@@ -62,6 +65,7 @@ fn check(view_of_member: &str, linked: Option<&str>, names: &str, expected: &str
     let row = VisibilityRow::of(&view_of_member, linked.as_ref());
     let read = VisibilityRow::read(&row.text());
     assert_eq!(read.as_ref(), Some(&row), "what is written is what is read");
+
     let names: Vec<Arc<str>> = names.split_whitespace().map(Arc::from).collect();
     let drawn: String = row
         .cells(&view_of_member.me, &names)
@@ -117,6 +121,7 @@ fn rows_agree_when_all_see_the_same() {
     seen.rows = BTreeMap::from([("a".into(), row("a b c-")), ("b".into(), row("b a c-"))]);
     assert!(VisibilityMatrix::of(&seen).agrees());
     assert_eq!(VisibilityMatrix::of(&seen).rows["c"], None);
+
     seen.rows.insert("b".into(), row("b a c"));
     assert!(!VisibilityMatrix::of(&seen).agrees());
 }
@@ -135,6 +140,7 @@ fn malformed_rows_are_rejected() {
     ] {
         assert_eq!(VisibilityRow::read(text), None, "{text:?}");
     }
+
     let long = format!("1 0 g :{} :", "AAAA".repeat(400));
     assert!(long.len() < ROW_MAX);
     assert_eq!(

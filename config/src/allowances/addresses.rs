@@ -96,6 +96,7 @@ fn canonical_ip(ip: IpAddr) -> IpAddr {
     let embedded = |high: u16, low: u16| {
         IpAddr::V4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)))
     };
+
     match ip {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V4(_) => ip,
@@ -119,11 +120,13 @@ pub(super) fn known_address(host: &str) -> Option<IpAddr> {
     if host.is_empty() || host == "localhost" || host.ends_with(".localhost") {
         return Some(Ipv4Addr::LOCALHOST.into());
     }
+
     if METADATA_NAMES.contains(&&*host)
         || host.starts_with("instance-data.") && host.ends_with(".compute.internal")
     {
         return Some(METADATA.into());
     }
+
     let without_zone = host.split('%').next()?;
     without_zone
         .parse()
@@ -138,6 +141,7 @@ fn numeric_address(host: &str) -> Option<Ipv4Addr> {
         Some(digits) => u32::from_str_radix(digits, 16).ok(),
         None => u32::from_str_radix(text, if text.starts_with('0') { 8 } else { 10 }).ok(),
     };
+
     let numbers: Vec<u32> = host.split('.').map(number).collect::<Option<_>>()?;
     let (last, first) = numbers.split_last().filter(|(_, first)| first.len() < 4)?;
     let mut bytes = last.to_be_bytes();
@@ -147,6 +151,7 @@ fn numeric_address(host: &str) -> Option<Ipv4Addr> {
         }
         *byte = u8::try_from(*number).ok()?;
     }
+
     Some(bytes.into())
 }
 
@@ -180,6 +185,7 @@ mod tests {
         ] {
             assert!(is_refused(host), "{host}");
         }
+
         for host in [
             "10.0.0.1",
             "169.253.1.1",

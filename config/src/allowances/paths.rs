@@ -23,6 +23,7 @@ pub(crate) fn follow_links(
         let Some(component) = components.next() else {
             return Ok(real);
         };
+
         let mut rest = components.as_path().to_path_buf();
         match component {
             Component::CurDir => {}
@@ -36,6 +37,7 @@ pub(crate) fn follow_links(
                 None => real.push(name),
             },
         }
+
         left = rest;
     }
 }
@@ -51,6 +53,7 @@ pub fn without_dots(path: &Path) -> PathBuf {
             _ => plain.push(component),
         }
     }
+
     plain
 }
 
@@ -73,6 +76,7 @@ mod tests {
                 .find(|(link, _)| Path::new(link) == path)
                 .map(|(_, target)| target.into())
         };
+
         for (path, expected) in [
             ("/var/run/s/key", Some("/run/s/..2026/key")),
             ("/var/run/../y", Some("/y")),

@@ -59,6 +59,7 @@ impl Latest {
                     .insert(Arc::clone(&document.name));
             }
         }
+
         Some(Self {
             whole,
             index,
@@ -95,6 +96,7 @@ impl Latest {
                 .0
                 .values()
                 .all(|known| inputs.confirms(known));
+
         if !is_possible {
             return None;
         }
@@ -108,6 +110,7 @@ impl Latest {
                 .filter_map(position)
                 .map(|at| all[at].clone())
                 .collect();
+
             let outcome = read_and_check(
                 Sources {
                     documents: Some(&some),
@@ -118,20 +121,24 @@ impl Latest {
                 source,
                 cache,
             );
+
             match Assembled::of(&outcome, cache) {
                 Some(assembled) if cache.resets == resets => Ok(assembled),
                 _ => Err(outcome.unresolved),
             }
         };
+
         let mut near = self.always_near(&changed);
         let mut dependents = Names::new();
         self.add_neighbours(&self.whole, &changed, &mut near, &mut dependents)?;
+
         let mut after = None;
         for _ in 0..RUNS_MAX {
             self.add_what_they_use(&mut near);
             if 2 * near.len() > documents.len() {
                 return None;
             }
+
             let count = near.len();
             after = match check(documents, &near) {
                 Ok(found) => self
@@ -146,17 +153,20 @@ impl Latest {
                     None
                 }
             };
+
             if near.len() == count {
                 break;
             }
             after = None;
         }
+
         let after = after?;
         let before = if changed.is_empty() {
             None
         } else {
             Some(check(self.whole.documents(), &near).ok()?)
         };
+
         let replaced: Names = changed.union(&dependents).cloned().collect();
         if !self.is_local(
             before.as_ref().unwrap_or(&after),
@@ -172,9 +182,11 @@ impl Latest {
                 cache.forget(name);
             }
         }
+
         self.amendments += u32::from(!changed.is_empty());
         self.whole
             .replace(&replaced, after, CarriedFiles::new(documents));
+
         Some(self.whole.result())
     }
 
@@ -195,6 +207,7 @@ impl Latest {
             .filter(|it| it.code == codes::NO_CORS)
             .filter_map(|it| it.place.document());
         let named = lacking_cors.chain([MAIN_DOCUMENT]).map(Arc::from);
+
         changed
             .iter()
             .chain(self.with(&Link::ConcernsAll))
@@ -225,6 +238,7 @@ impl Latest {
                     Link::Uses(_) | Link::Numbers(_) | Link::HasCors | Link::HasPods => {}
                 }
             }
+
             for route in version.routes_of(name) {
                 near.extend(
                     self.whole
@@ -234,11 +248,13 @@ impl Latest {
                         .filter_map(|other| other.place.document())
                         .map(Arc::from),
                 );
+
                 if self.shares_id(route, changed) {
                     return None;
                 }
             }
         }
+
         near.extend(dependents.iter().cloned());
         Some(())
     }
@@ -252,6 +268,7 @@ impl Latest {
         let rows = [id]
             .into_iter()
             .chain(id.rsplit_once('-').map(|(base, _)| base));
+
         self.whole
             .gateway
             .routes
@@ -292,11 +309,13 @@ impl Latest {
                 .chain(&problem.also)
                 .any(|place| place.document().is_some_and(|it| changed.contains(it)))
         };
+
         let has_cors = |it: &Assembled| {
             it.documents()
                 .iter()
                 .any(|document| it.links(&document.name).contains(&Link::HasCors))
         };
+
         let pods = |it: &Assembled| {
             it.gateway
                 .services
@@ -305,16 +324,19 @@ impl Latest {
                 .map(|it| it.service.clone())
                 .collect::<BTreeSet<_>>()
         };
+
         let mut unchanged = after
             .documents()
             .iter()
             .map(|document| &document.name)
             .filter(|name| !changed.contains(*name));
+
         let stays = |name: &Arc<str>| {
             before.has_routes_of(after, name)
                 && before.node_values.get(name) == after.node_values.get(name)
                 && after.shares_definitions_of(whole, name)
         };
+
         (&before.problems, &before.gateway.files, &before.directories)
             == (&after.problems, &after.gateway.files, &after.directories)
             && whole
@@ -341,6 +363,7 @@ impl Latest {
                 self.index.remove(link);
             }
         }
+
         for link in after.links(name) {
             self.index
                 .entry(link.clone())
@@ -372,12 +395,14 @@ fn differing(mut old: &[Document], new: &[Document]) -> Option<Names> {
             old = &old[1..];
             continue;
         }
+
         if new[at.saturating_sub(1)..new.len().min(at + 2)]
             .windows(2)
             .any(|pair| pair[0].name >= pair[1].name)
         {
             return None;
         }
+
         let gone = old.split_off(
             ..old
                 .iter()
@@ -385,12 +410,14 @@ fn differing(mut old: &[Document], new: &[Document]) -> Option<Names> {
                 .count(),
         )?;
         names.extend(gone.iter().map(|known| Arc::clone(&known.name)));
+
         let known = old.first().filter(|known| known.name == document.name);
         old = &old[usize::from(known.is_some())..];
         if known.is_none_or(|known| known.content != document.content) {
             names.insert(Arc::clone(&document.name));
         }
     }
+
     names.extend(old.iter().map(|known| Arc::clone(&known.name)));
     Some(names)
 }

@@ -98,6 +98,7 @@ impl DocumentCache {
                 && has_redis.is_none_or(|it| it == known.has_redis)
                 && source.confirms(&known.inputs)
         };
+
         let known = versions.remove(versions.iter().position(fits)?);
         Some(CheckedDocument {
             content: Arc::clone(&document.content),
@@ -137,13 +138,16 @@ impl DocumentCache {
                 },
             );
         }
+
         if !is_of_all {
             return;
         }
+
         self.versions.retain(|_, versions| {
             versions.retain(|known| known.used_at + UNUSED_MAX > self.assemblies);
             !versions.is_empty()
         });
+
         if self.assemblies.is_multiple_of(UNUSED_MAX) {
             let files: HashSet<u32> = self
                 .versions

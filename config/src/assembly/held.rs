@@ -65,10 +65,12 @@ impl HeldDocuments {
             };
             causes.entry(cause).or_default().push(error);
         }
+
         // The errors of others may only follow from a provider or default that is missing.
         if causes.contains_key(MAIN_DOCUMENT) {
             causes.retain(|document, _| *document == MAIN_DOCUMENT);
         }
+
         if causes.is_empty()
             || causes.keys().any(|document| {
                 is_among(fallbacks.changed, document) || self.is(document, HeldState::Closed)
@@ -76,9 +78,11 @@ impl HeldDocuments {
         {
             return false;
         }
+
         for (document, errors) in causes {
             self.lower(document, ConfigProblem::summary(errors), fallbacks.served);
         }
+
         true
     }
 
@@ -108,6 +112,7 @@ impl HeldDocuments {
         if self.is_empty() {
             return documents.into();
         }
+
         let kept = |name: &str| {
             if self.is(name, HeldState::Kept) {
                 served.carried.content(name)
@@ -115,6 +120,7 @@ impl HeldDocuments {
                 None
             }
         };
+
         documents
             .iter()
             .map(|it| Document {

@@ -43,11 +43,13 @@ impl NewerProtection {
                 covered: HashSet::new(),
             };
         };
+
         let unknown = outdated
             .iter()
             .filter(|name| served.guessed.contains(*name) || current.guessed.contains(*name))
             .cloned()
             .collect();
+
         let is_covered = |route: &&Arc<Route>| {
             let [before, now] = [&served, &current]
                 .map(|outline| outline.gateway.routes.with_id(route.id.as_str()));
@@ -57,6 +59,7 @@ impl NewerProtection {
                     .zip(now)
                     .all(|(before, now)| covers((before, &served.gateway), (now, &current.gateway)))
         };
+
         let covered = current
             .gateway
             .routes
@@ -64,6 +67,7 @@ impl NewerProtection {
             .filter(is_covered)
             .map(|route| route.id.clone())
             .collect();
+
         Self {
             outdated,
             unknown,
@@ -89,6 +93,7 @@ impl NewerProtection {
                     .document()
                     .is_some_and(|document| documents.contains(document))
         };
+
         let is_stricter = |now: &Arc<Route>| {
             (depends_on(&self.outdated, now) || depends_on(&self.outdated, route))
                 && !(now.id == route.id && self.covered.contains(&now.id))
@@ -97,6 +102,7 @@ impl NewerProtection {
                     .chain(now.inner_routes())
                     .any(|route| route.protection().has_guards())
         };
+
         depends_on(&self.unknown, route)
             || self
                 .current
@@ -116,11 +122,13 @@ fn covers(
             .with_processors(&served.processors)
             .is_at_least_as_strict_as(now.protection().with_processors(&current.processors))
     };
+
     let earlier: HashMap<&RouteId, &Route> = before
         .inner_routes()
         .map(|inner| (&inner.id, &**inner))
         .collect();
     let is_gone = |inner: &&Arc<Route>| now.inner_routes().all(|kept| kept.id != inner.id);
+
     // An operation that one version lacks is served as its route is there, if at all.
     is_as_strict(before, now)
         && now

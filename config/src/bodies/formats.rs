@@ -72,6 +72,7 @@ fn is_time(text: &str) -> bool {
             "^([01][0-9]|2[0-3]):[0-5][0-9](:([0-5][0-9]|60)([.,][0-9]+)?)?([Zz]|[+-]([01][0-9]|2[0-3])(:?[0-5][0-9])?)?$",
         )
     });
+
     TIME.is_match(text)
 }
 
@@ -83,6 +84,7 @@ fn is_duration(text: &str) -> bool {
                        .])?[0-9]{1,2}:[0-5][0-9]:[0-5][0-9]([.][0-9]+)?|#s)$";
         compiled(&pattern.replace('#', "-?[0-9]+([.,][0-9]+)?"))
     });
+
     DURATION.is_match(text) && !text.ends_with(['P', 'T'])
 }
 
@@ -119,6 +121,7 @@ mod tests {
             for text in fitting.split('|') {
                 assert!(fits(text), "{format} {text}");
             }
+
             for text in others.split('|') {
                 assert!(!fits(text), "{format} {text}");
             }

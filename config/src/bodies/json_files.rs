@@ -95,6 +95,7 @@ impl<'f> Located<'f> {
             _ if is_local(name) => self.files.file(&beside(self.file, name)),
             _ => Err("is not a local file, and nothing is fetched".to_string()),
         };
+
         let pointer = String::from_utf8_lossy(&percent::decode(pointer.as_bytes())).into_owned();
         let found = file.and_then(|file| {
             file.value
@@ -102,6 +103,7 @@ impl<'f> Located<'f> {
                 .map(|value| file.with(value))
                 .ok_or("leads nowhere".to_string())
         });
+
         found.map_err(|why| format!("`$ref` `{reference}` {why}"))
     }
 
@@ -113,6 +115,7 @@ impl<'f> Located<'f> {
             };
             self = self.follow(reference)?;
         }
+
         Err(format!(
             "`$ref` `{}` leads in a circle",
             self.text("$ref").unwrap_or_default()
@@ -137,6 +140,7 @@ impl JsonFiles {
                 format!("#/$files/{position}")
             })
         };
+
         let mut main = Value::Null;
         let mut others = Vec::new();
         for (path, value) in &readable {
@@ -151,17 +155,20 @@ impl JsonFiles {
                     })? + pointer,
                 )
             });
+
             others.push(if **path == self.main {
                 std::mem::replace(&mut main, value)
             } else {
                 value
             });
         }
+
         if let Some(keywords) = main.as_object_mut()
             && others.len() > 1
         {
             keywords.insert("$files".into(), others.into());
         }
+
         main
     }
 
@@ -177,6 +184,7 @@ impl JsonFiles {
                     .flatten()
                     .map(|(name, _)| name.as_str()),
             );
+
             waiting.extend(value.as_array().into_iter().flatten());
             waiting.extend(
                 value
@@ -186,6 +194,7 @@ impl JsonFiles {
                     .map(|(_, inner)| inner),
             );
         }
+
         names
     }
 }
@@ -194,6 +203,7 @@ fn change_references(value: &mut Value, change: &dyn Fn(&str) -> Option<String>)
     if let Some(changed) = value["$ref"].as_str().and_then(change) {
         value["$ref"] = changed.into();
     }
+
     match value {
         Value::Object(members) => {
             for inner in members.values_mut() {
@@ -226,6 +236,7 @@ pub(crate) fn parse_text(text: &str) -> Result<Value, FileMistake> {
     if !text.trim_start().starts_with('{') {
         return yaml();
     }
+
     // YAML may begin with a brace, but then seldom with a name in quotes.
     let is_json = text.trim_start()[1..].trim_start().starts_with('"');
     serde_json::from_str(text).or_else(|error| {
@@ -250,6 +261,7 @@ pub(crate) fn collect_references(value: &Value, found: &mut BTreeSet<String>) {
                 .and_then(Value::as_str)
                 .and_then(|reference| reference.split('#').next());
             found.extend(name.filter(|name| is_local(name)).map(String::from));
+
             // Examples and descriptions may be in files that are neither JSON nor YAML.
             let is_prose = |name: &str, value: &Value| {
                 let file = value["$ref"]
@@ -264,6 +276,7 @@ pub(crate) fn collect_references(value: &Value, found: &mut BTreeSet<String>) {
                     && (name.starts_with("x-")
                         || matches!(name, "description" | "example" | "value" | "source"))
             };
+
             for (_, value) in members
                 .iter()
                 .filter(|(name, value)| !is_prose(name, value))

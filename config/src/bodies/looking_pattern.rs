@@ -36,6 +36,7 @@ impl LookingPattern {
             jsonschema::options()
                 .with_pattern_options(PatternOptions::fancy_regex().backtrack_limit(steps))
         };
+
         STEPS
             .into_iter()
             .map(|steps| options(steps).build(&json!({ "pattern": pattern })).ok())
@@ -57,6 +58,7 @@ impl LookingPattern {
                 return false;
             };
             WORK_LEFT.set(left);
+
             match validator.validate(&value) {
                 Err(error)
                     if matches!(
@@ -66,6 +68,7 @@ impl LookingPattern {
                 matched => return matched.is_ok(),
             }
         }
+
         false
     }
 }
@@ -82,10 +85,12 @@ mod tests {
                 && !password.fits("correct horse")
                 && !password.fits("aaa horse 1")
         );
+
         let costly = LookingPattern::new(r"^(a|a)*\1b").expect("a pattern");
         assert!(
             (0..1000).all(|_| !costly.fits(&"a".repeat(1000))) && WORK_LEFT.get() < WORK_MAX / 16
         );
+
         renew_work();
         assert!(
             LookingPattern::new(r"^(?!\s*$).+")

@@ -138,6 +138,7 @@ impl ApiDocument {
                 ),
             });
         }
+
         let server_path = server_urls(root)
             .next()
             .map(|url| split_url(&url).1.to_string())
@@ -152,6 +153,7 @@ impl ApiDocument {
             paths: PathTree::default(),
             fields: files.field_names().into_iter().map(Box::from).collect(),
         };
+
         let mut schemas = SchemaCompiler::new(root, version.starts_with("3.0"), rules);
         let mut names = HashSet::new();
         for written in written_operations(root, &mut document.skipped) {
@@ -159,6 +161,7 @@ impl ApiDocument {
                 written.takes_several_segments(name)
                     || rules.multi_segment.iter().any(|it| **it == *name)
             });
+
             if let Err(earlier) =
                 document
                     .paths
@@ -171,6 +174,7 @@ impl ApiDocument {
                 ));
                 continue;
             }
+
             let mut operation = written.compile(path, &mut names, &mut schemas);
             if let Some(url) = written
                 .own_server()
@@ -181,8 +185,10 @@ impl ApiDocument {
                      {url}"
                 ));
             }
+
             document.operations.push(operation);
         }
+
         if document.operations.is_empty() {
             let why = document
                 .skipped
@@ -194,6 +200,7 @@ impl ApiDocument {
                 "describe them under `paths`",
             ));
         }
+
         Ok(document)
     }
 
@@ -228,6 +235,7 @@ impl ApiOperation {
             body.form.is_none()
                 && BodyFormat::of_media_type(&body.media_type) != Some(BodyFormat::Json)
         };
+
         self.bodies
             .iter()
             .filter(is_other)
@@ -256,6 +264,7 @@ impl ApiBody {
         let is_file = written
             .resolved()
             .is_ok_and(|schema| schema.text("format") == Some("binary"));
+
         // Uploads stream, whatever their size.
         let is_form = format == Some(BodyFormat::Form)
             || media_type == MULTIPART_FORM && !schemas::has_file(written);
@@ -266,6 +275,7 @@ impl ApiBody {
             form: None,
             needs_thorough: has_schema && is_form && !schemas.rules.thorough,
         };
+
         if has_schema && is_form && schemas.rules.thorough {
             let separator = |(name, encoding): (&str, Located<'_>)| match encoding.text("style") {
                 _ if encoding.value["explode"] == true => None,
@@ -273,22 +283,26 @@ impl ApiBody {
                 Some("pipeDelimited") => Some((name.to_string(), '|')),
                 _ => (encoding.value["explode"] == false).then(|| (name.to_string(), ',')),
             };
+
             let compiled = schemas.compile(written, true, gaps);
             let separators = content
                 .get("encoding")
                 .members()
                 .filter_map(separator)
                 .collect();
+
             body.form = Some(ApiForm {
                 shape: compiled.shape,
                 separators,
                 is_lenient: schemas.rules.is_lenient(),
             });
+
             body.schema = compiled.schema;
         } else if has_schema && (body.media_type.contains('*') || format == Some(BodyFormat::Json))
         {
             body.schema = schemas.compile(written, false, gaps).schema;
         }
+
         body
     }
 }
@@ -310,6 +324,7 @@ pub fn written_operations<'f>(
         .get("paths")
         .resolved()
         .map_err(|why| skipped.push(why));
+
     for (path, item) in paths
         .into_iter()
         .flat_map(Located::members)
@@ -321,6 +336,7 @@ pub fn written_operations<'f>(
         else {
             continue;
         };
+
         let usual = METHODS.into_iter().map(|name| (name, item.get(name)));
         for (name, operation) in usual
             .chain(item.get("additionalOperations").members())
@@ -330,6 +346,7 @@ pub fn written_operations<'f>(
                 skipped.push(format!("{name} {path} is not served: this is not a method"));
                 continue;
             };
+
             match operation.resolved() {
                 Ok(operation) => found.push(WrittenOperation {
                     method,
@@ -341,6 +358,7 @@ pub fn written_operations<'f>(
             }
         }
     }
+
     found
 }
 
@@ -381,6 +399,7 @@ impl<'f> WrittenOperation<'f> {
                 .map_err(|why| gaps.push(why))
                 .ok()
                 .and_then(|it| ApiParameter::compile(it, &path, schemas, &mut gaps));
+
             if !parameter.as_ref().is_some_and(|new| {
                 parameters
                     .iter()
@@ -390,12 +409,14 @@ impl<'f> WrittenOperation<'f> {
                 unchecked.append(&mut gaps);
             }
         }
+
         let body = self
             .operation
             .get("requestBody")
             .resolved()
             .map_err(|why| unchecked.push(why))
             .ok();
+
         let mut bodies = Vec::new();
         for (written, content) in body
             .into_iter()
@@ -412,9 +433,11 @@ impl<'f> WrittenOperation<'f> {
                 &mut unchecked,
             ));
         }
+
         bodies.sort_by_key(|body| body.media_type.matches('*').count());
         let mut seen = HashSet::new();
         unchecked.retain(|gap| seen.insert(gap.clone()));
+
         ApiOperation {
             name: self.name(names),
             written_id: self.operation.text("operationId").map(Arc::from),
@@ -435,6 +458,7 @@ impl<'f> WrittenOperation<'f> {
                 '-'
             }
         };
+
         let written = self
             .operation
             .text("operationId")
@@ -443,6 +467,7 @@ impl<'f> WrittenOperation<'f> {
             Some(id) => id.chars().map(plain).take(NAME_MAX).collect(),
             None => route_id_from_match(&format!("{} {}", self.method, self.path)),
         };
+
         let numbered = (1..).map(|number| {
             if number == 1 {
                 base.as_str().into()
@@ -450,6 +475,7 @@ impl<'f> WrittenOperation<'f> {
                 Arc::from(format!("{base}-{number}"))
             }
         });
+
         numbered
             .take(taken.len() + 1)
             .find(|name: &Arc<str>| taken.insert(Arc::clone(name)))
@@ -466,6 +492,7 @@ pub fn server_urls(root: Located<'_>) -> impl Iterator<Item = String> {
                 .map_or_else(|| variable.value["default"].to_string(), String::from);
             url.replace(&format!("{{{name}}}"), &default)
         };
+
         Some(
             server
                 .get("variables")
@@ -483,6 +510,7 @@ pub fn split_url(url: &str) -> (&str, &str) {
             .find('/')
             .map_or(url.len(), |at| after_scheme + at),
     );
+
     (
         origin,
         path.split(['?', '#'])
@@ -514,6 +542,7 @@ impl Serialize for ApiDocument {
         if self.rules != DocumentRules::default() {
             shown["rules"] = json!(self.rules);
         }
+
         shown.serialize(s)
     }
 }

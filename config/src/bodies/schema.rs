@@ -43,6 +43,7 @@ impl BodySchema {
         if root.get("openapi").is_some() {
             return Err("it is an OpenAPI document, which belongs into `openapi`".to_string());
         }
+
         let readable = files
             .files
             .iter()
@@ -50,6 +51,7 @@ impl BodySchema {
         let mut all: Vec<_> = readable
             .map(|(path, value)| (file_uri(path), value.clone()))
             .collect();
+
         // A reference into a list of alternatives needs that list where it is.
         let keeps_alternatives = all.iter().any(|(_, value)| refers_into_alternatives(value));
         let has_if = Draft::default().detect(root) >= Draft::Draft7;
@@ -61,9 +63,11 @@ impl BodySchema {
                 simplify_alternatives(schema, has_if);
             }
         };
+
         for (_, value) in &mut all {
             for_each_schema(value, &prepare);
         }
+
         let main = file_uri(&files.main);
         let root = all
             .iter()
@@ -74,6 +78,7 @@ impl BodySchema {
             .with_base_uri(main)
             .with_retriever(LocalFiles(all))
             .build(&root);
+
         Ok(Self {
             validator: validator.map_err(|error| mistake(&error))?,
             source: source_text(files.bundled(), formats),
@@ -91,9 +96,11 @@ impl BodySchema {
             .with_draft(Draft::Draft202012)
             .offline()
             .with_pattern_cache(patterns.clone());
+
         for (name, pattern) in looking.iter().cloned() {
             options = options.with_format(name, move |text| pattern.fits(text));
         }
+
         Ok(Self {
             validator: options.build(schema).map_err(|error| mistake(&error))?,
             source: source_text(schema.clone(), formats),
@@ -116,10 +123,12 @@ impl BodySchema {
                 detail,
             }];
         };
+
         looking_pattern::renew_work();
         if self.validator.is_valid(document.root()) {
             return Vec::new();
         }
+
         looking_pattern::renew_work();
         let errors: Vec<_> = match max {
             1 => self
@@ -134,11 +143,13 @@ impl BodySchema {
                 .take(max)
                 .collect(),
         };
+
         let found: Vec<_> = errors
             .iter()
             .flat_map(|error| described(error, max))
             .take(max)
             .collect();
+
         // The bound of work may fall otherwise the second time.
         if found.is_empty() {
             vec![SchemaViolation {
@@ -184,6 +195,7 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
                 .is_some_and(|number| number.abs() < 2f64.powi(bits - 1)),
         }
     };
+
     // Drafts before 2019-09 lack this format, and their schemas use it all the same.
     let is_uuid = |text: &str| {
         text.len() == 36
@@ -195,12 +207,14 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
                 }
             })
     };
+
     let mut options = jsonschema::options_for::<JsonText>()
         .should_validate_formats(true)
         .with_format("uuid", is_uuid)
         .with_number_format("int32", within(32))
         .with_number_format("int64", within(64))
         .with_pattern_options(PatternOptions::regex());
+
     for name in options
         .known_formats(Draft::Draft202012)
         .into_iter()
@@ -213,6 +227,7 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
             (Strictness::Lenient, None) | (Strictness::Strict, _) => {}
         }
     }
+
     options
 }
 
@@ -222,6 +237,7 @@ fn mistake(error: &ValidationError<'_>) -> String {
         .as_str()
         .replace("/if/anyOf", "/anyOf")
         .replace("/if/oneOf", "/oneOf");
+
     let why = match error.kind() {
         ValidationErrorKind::Referencing(_) if error.to_string().contains("in the registry") => {
             "its `$schema` is none of the drafts 4, 6, 7, 2019-09 and 2020-12".to_string()
@@ -234,6 +250,7 @@ fn mistake(error: &ValidationError<'_>) -> String {
         }
         _ => error.to_string(),
     };
+
     cut(
         if place.is_empty() {
             why
@@ -257,6 +274,7 @@ fn described(error: &ValidationError<'_>, max: usize) -> Vec<SchemaViolation> {
         pointer: format!("{place}/{}", name.replace('~', "~0").replace('/', "~1")),
         detail: detail.to_string(),
     };
+
     let detail = match error.kind() {
         ValidationErrorKind::Required { property } => {
             return vec![member(property.as_str().unwrap_or_default(), "is required")];
@@ -291,6 +309,7 @@ fn described(error: &ValidationError<'_>, max: usize) -> Vec<SchemaViolation> {
         }
         _ => error.masked_with("").to_string().trim().to_string(),
     };
+
     vec![SchemaViolation {
         pointer: place.to_string(),
         detail: cut(detail, DETAIL_MAX),
@@ -306,6 +325,7 @@ pub(super) fn simplify_alternatives(schema: &mut Map<String, Value>, has_if: boo
     let is_null = |schema: &Value| {
         *schema == json!({ "type": "null" }) || *schema == json!({ "type": ["null"] })
     };
+
     for keyword in ["anyOf", "oneOf"] {
         if schema.get("allOf").is_some_and(|all| !all.is_array()) {
             continue;
@@ -313,6 +333,7 @@ pub(super) fn simplify_alternatives(schema: &mut Map<String, Value>, has_if: boo
         let Some(Value::Array(alternatives)) = schema.get(keyword) else {
             continue;
         };
+
         let simple = match &alternatives[..] {
             [only] => only.clone(),
             // An optional value, whose errors keep their places.
@@ -322,6 +343,7 @@ pub(super) fn simplify_alternatives(schema: &mut Map<String, Value>, has_if: boo
             _ if has_if => json!({ "if": { keyword: alternatives }, "then": true, "else": false }),
             _ => json!({ "not": { "not": { keyword: alternatives } } }),
         };
+
         schema.remove(keyword);
         require_also(schema, simple);
     }
@@ -352,6 +374,7 @@ fn for_each_schema(value: &mut Value, change: &impl Fn(&mut Map<String, Value>))
                     (_, inner) => for_each_schema(inner, change),
                 }
             }
+
             change(members);
         }
         Value::Array(items) => {
@@ -401,6 +424,7 @@ impl Retrieve for LocalFiles {
             .0
             .iter()
             .find(|(own, value)| decoded(own) == decoded(wanted) || value["$id"] == wanted);
+
         // Below an `$id`, a reference to the file beside it becomes a URL.
         let by_name = || {
             let mut named = self
@@ -410,6 +434,7 @@ impl Retrieve for LocalFiles {
             let first = named.next();
             if named.next().is_none() { first } else { None }
         };
+
         exact
             .or_else(by_name)
             .map(|(_, value)| value.clone())

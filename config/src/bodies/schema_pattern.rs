@@ -10,6 +10,7 @@ pub(super) fn strict_pattern(pattern: &str) -> String {
             [b'\\', b'w' | b'W' | b'd' | b'D' | b's' | b'S', ..]
         )
     };
+
     let (mut strict, mut is_in_brackets, mut rest, mut previous) =
         (String::new(), false, pattern, "");
     while let Some(first) = rest.chars().next() {
@@ -20,6 +21,7 @@ pub(super) fn strict_pattern(pattern: &str) -> String {
             [b'\\', ..] => 1 + rest[1..].chars().next().map_or(0, char::len_utf8),
             _ => first.len_utf8(),
         };
+
         let token = rest.split_at(length).0;
         rest = &rest[length..];
         match token {
@@ -30,13 +32,16 @@ pub(super) fn strict_pattern(pattern: &str) -> String {
             }
             _ => {}
         }
+
         strict.push_str(if matches!(token, "\\<" | "\\>") {
             &token[1..]
         } else {
             token
         });
+
         previous = token;
     }
+
     strict
 }
 

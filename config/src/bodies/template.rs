@@ -105,6 +105,7 @@ impl BodyTemplate {
         if let Err(error) = environment.add_template_owned(NAME, source.to_string()) {
             return Err(vec![mistakes::of_syntax(&error, &source)]);
         }
+
         let template = environment.get_template(NAME).expect("it was just added");
         let names: BTreeSet<String> = template.undeclared_variables(true).into_iter().collect();
         let mut found = mistakes::unknown_names(&source, &names, &environment, path, role);
@@ -113,13 +114,16 @@ impl BodyTemplate {
         if format == BodyFormat::Json {
             found.extend(mistakes::malformed_json(&source));
         }
+
         if !found.is_empty() {
             return Err(found);
         }
+
         let variables = names
             .iter()
             .map(|name| name.split('.').next().unwrap_or(name).to_string())
             .collect();
+
         Ok(Self {
             file,
             content_type,
@@ -157,6 +161,7 @@ impl BodyTemplate {
         if error.kind() == ErrorKind::OutOfFuel {
             return TemplateFailure::OutOfFuel;
         }
+
         // The library's own detail may quote a value.
         let expression = error
             .range()
@@ -167,6 +172,7 @@ impl BodyTemplate {
             ErrorKind::UndefinedError => format!("`{expression}` is missing"),
             _ => format!("a value does not fit `{expression}`"),
         };
+
         TemplateFailure::Values {
             what,
             place: format!("{}:{}", self.file, error.line().unwrap_or(1)),
@@ -183,6 +189,7 @@ fn environment(format: BodyFormat) -> Environment<'static> {
     environment.set_formatter(escape::write_marked);
     environment.remove_filter("safe");
     environment.remove_global("debug");
+
     // These would make 0 of a missing value.
     environment.add_filter(
         "int",
@@ -200,6 +207,7 @@ fn environment(format: BodyFormat) -> Environment<'static> {
             )
         },
     );
+
     environment.add_filter(
         "float",
         |state: &State<'_, '_>, value: &Value, default: Option<Value>, named: Kwargs| {
@@ -207,6 +215,7 @@ fn environment(format: BodyFormat) -> Environment<'static> {
         },
     );
     environment.add_filter("tojson", escape::to_json);
+
     // Values are escaped in any case, and must not be escaped twice.
     environment.add_filter("escape", |value: Value| value);
     environment.add_filter("e", |value: Value| value);
@@ -217,6 +226,7 @@ fn environment(format: BodyFormat) -> Environment<'static> {
             percent::encode(&text)
         }
     });
+
     environment
 }
 

@@ -76,10 +76,12 @@ const REWORDED: [(&str, &str, &str); 7] = [
 
 pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {
     let mut options = yaml_options(text.len());
+
     // OpenAPI asks for YAML 1.2, in which `no` and `on` are text. Codes such as `01` are meant as
     // texts, too.
     options.strict_booleans = true;
     options.leading_zero_numbers_as_strings = true;
+
     serde_saphyr::from_str_with_options(text, options)
         .map(|AnyValue(value)| value)
         .map_err(|error| {
@@ -92,6 +94,7 @@ pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {
                 .iter()
                 .find(|(part, ..)| why.contains(part))
                 .map_or((why, "correct the file"), |(_, why, help)| (why, help));
+
             FileMistake {
                 line: line.max(1),
                 column: column.max(1),

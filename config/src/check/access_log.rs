@@ -61,6 +61,7 @@ pub(super) fn line(text: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Log
     } else {
         return Some(template(text, at, r));
     };
+
     r.problems.error(codes::BAD_TEXT, at, message).help(help);
     None
 }
@@ -75,6 +76,7 @@ pub(super) fn fields(
             .error(codes::EMPTY, written.at, "`fields` is empty")
             .help("name some, or write to = \"off\" for no log");
     }
+
     let mut fields: Vec<(Arc<str>, LogTemplate)> = Vec::new();
     for (name, text) in &written.0 {
         if fields.iter().any(|(earlier, _)| *earlier == name.value) {
@@ -99,6 +101,7 @@ pub(super) fn fields(
             report_unknown(name, name.at, r);
         }
     }
+
     fields
 }
 
@@ -113,15 +116,18 @@ fn template(text: &str, at: Span, r: &mut ConfigReader<'_>) -> LogTemplate {
         let Some(part) = placeholder(name, r) else {
             continue;
         };
+
         parts.extend((done < open).then(|| LogPart::Literal(text[done..open].into())));
         parts.push(part);
         known.push(name);
         done = open + name.len() + 2;
     }
+
     parts.extend((done < text.len()).then(|| LogPart::Literal(text[done..].into())));
     for range in lookalikes(text, |name| known.contains(&name)) {
         report_unknown(&text[range.clone()], r.texts.subspan(at, text, range), r);
     }
+
     LogTemplate {
         text: text.into(),
         parts,
@@ -132,6 +138,7 @@ fn placeholder(name: &str, r: &mut ConfigReader<'_>) -> Option<LogPart> {
     if let Ok(field) = name.parse() {
         return Some(LogPart::Field(field));
     }
+
     match ValueTemplatePart::of_prefixed_name(name)? {
         ValueTemplatePart::Sent(SentValue::Header(name)) => {
             r.header_names.parse(&name).ok().map(LogPart::Header)
@@ -156,6 +163,7 @@ fn report_unknown(written: &str, at: Span, r: &mut ConfigReader<'_>) {
             LogField::VARIANTS.join(", ")
         )
     };
+
     r.problems
         .error(
             codes::UNKNOWN_WORD,

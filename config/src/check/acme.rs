@@ -49,6 +49,7 @@ pub(super) fn names(written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>) -> 
             }
             continue;
         };
+
         r.problems
             .error(
                 codes::BAD_HOST,
@@ -57,6 +58,7 @@ pub(super) fn names(written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>) -> 
             )
             .help(help);
     }
+
     names
 }
 
@@ -74,12 +76,14 @@ pub(super) fn acme(
             .flat_map(|tls| tls.acme.clone())
             .collect::<Vec<_>>()
     };
+
     let valid = || {
         listeners
             .all
             .iter()
             .filter_map(|definition| Some((definition.at, definition.value.as_deref()?)))
     };
+
     let are_all_valid = valid().count() == listeners.all.len();
     let names: BTreeSet<Arc<str>> = valid()
         .flat_map(|(_, listener)| names_of(listener))
@@ -94,9 +98,11 @@ pub(super) fn acme(
             );
             problem.help("write tls = { acme = [\"api.example.com\"] } into a listener");
         }
+
         settings(&table, Arc::default(), r);
         return None;
     };
+
     if names.len() > NAMES_MAX {
         let message = format!(
             "certificates are ordered for {NAMES_MAX} names at most, and there are {}",
@@ -106,6 +112,7 @@ pub(super) fn acme(
             .error(codes::OUT_OF_RANGE, at, message)
             .help("give a wildcard certificate with `cert` and `key`");
     }
+
     if !r.has_state_dir {
         let message = "`acme` needs a `state_dir`: without one, each start would order again until \
                        the CA refuses";
@@ -113,6 +120,7 @@ pub(super) fn acme(
             .error(codes::MISSING_KEY, at, message)
             .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
     }
+
     if are_all_valid && !valid().any(|(_, listener)| listener.tls.is_none() && listener.http1) {
         let message = "`acme` needs a listener with HTTP/1 and without TLS: the CA checks each \
                        name by http, on port 80";
@@ -121,10 +129,12 @@ pub(super) fn acme(
             "add [listen.http] with bind = \"0.0.0.0:80\", tls = \"none\" and redirect = \"https\"",
         );
     }
+
     let Some(table) = table else {
         report_missing_table(at, r);
         return None;
     };
+
     let acme = settings(&table, names.into_iter().collect(), r)?;
     for listener in listeners
         .all
@@ -133,6 +143,7 @@ pub(super) fn acme(
     {
         Arc::make_mut(listener).challenged_names = Some(acme.names.clone());
     }
+
     Some(acme)
 }
 
@@ -160,16 +171,19 @@ fn settings(
         );
         problem.help("read its terms of service, and add accept_terms = true to [acme]");
     }
+
     let contact = table
         .contact
         .iter()
         .flat_map(|list| &list.value.0)
         .filter_map(|written| contact(written, r))
         .collect();
+
     let external_account = table
         .external_account
         .as_ref()
         .and_then(|account| external_account(account, r));
+
     let written = table.directory.as_ref()?;
     let (directory, is_exposed) = provider::address(written, r)?;
     if is_exposed {
@@ -180,6 +194,7 @@ fn settings(
         );
         problem.help("write https://, and `ca` if its certificate is your own");
     }
+
     Some(AcmeConfig {
         directory,
         contact,
@@ -197,18 +212,21 @@ fn contact(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<
                 .bytes()
                 .all(|byte| byte.is_ascii_graphic() && !b"@,?<>".contains(&byte))
     };
+
     if address
         .split_once('@')
         .is_some_and(|(user, host)| is_plain(user) && is_plain(host))
     {
         return Some(address.into());
     }
+
     let problem = r.problems.error(
         codes::BAD_TEXT,
         written.at,
         format!("`{}` is not an e-mail address", written.value),
     );
     problem.help("write contact = \"ops@example.com\", or a list");
+
     None
 }
 
@@ -222,11 +240,13 @@ fn external_account(
         && digits
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"+/-_".contains(&byte));
+
     if !is_base64 && r.has_external_values() {
         r.problems
             .error(codes::BAD_TEXT, key.at, "this key is not base64")
             .help("give the HMAC key as the CA shows it");
     }
+
     Some(ExternalAccount {
         id: id.value.clone(),
         key: key.value.clone(),

@@ -23,6 +23,7 @@ pub(super) fn allowance(table: &AllowTable, r: &mut ConfigReader<'_>) -> Allowan
             r.problems.error(codes::BAD_NAME, pattern.at, why);
         }
     }
+
     Allowance {
         documents: table.documents.as_ref().map(|patterns| {
             patterns
@@ -93,6 +94,7 @@ impl NodeSections {
                 .first()
                 .is_none_or(|section| !NODE_SECTIONS.contains(&&**section))
         };
+
         for own in served.into_iter().filter(is_shared) {
             of_served.add(own.resource);
         }
@@ -119,6 +121,7 @@ impl NodeSections {
                 .collect(),
             own_file: r.texts.path(self.at.file).to_path_buf(),
         };
+
         for secret in r
             .permissions
             .own
@@ -132,6 +135,7 @@ impl NodeSections {
                 NodeResource::Identity(_) | NodeResource::Address(..) => {}
             }
         }
+
         allowances
     }
 

@@ -39,6 +39,7 @@ pub(super) fn api(
         versions,
         meta,
     } = table.value;
+
     let (mut made, mut tables) = (Vec::<ApiVersion>::new(), Vec::new());
     let mut names = HashMap::new();
     for (version, table) in versions.value.0 {
@@ -49,6 +50,7 @@ pub(super) fn api(
             .filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
             .unwrap_or(&lower)
             .to_string();
+
         if let Some(earlier) = names.insert(bare, version.at) {
             let problem = r.problems.error(
                 codes::DUPLICATE_NAME,
@@ -59,9 +61,11 @@ pub(super) fn api(
                 .help("callers may write v2 as 2 and as V2, so give one of them another name")
                 .also(earlier);
         }
+
         if !is_version_name(&version.value) {
             ConfigName::report_invalid(&version, version.at, r);
         }
+
         made.push(ApiVersion {
             name: version.value,
             service: table
@@ -74,15 +78,18 @@ pub(super) fn api(
             successor: table.successor.as_ref().map(|link| link.value.0.clone()),
             docs: table.docs.as_ref().map(|link| link.value.0.clone()),
         });
+
         check_end(&table, r);
         tables.push(table);
     }
+
     if made.is_empty() && meta.has_valid(&["versions"]) {
         let problem = r
             .problems
             .error(codes::EMPTY, at, format!("api `{name}` has no version"));
         problem.help(format!("add [api.{name}.versions.v1] with a service"));
     }
+
     let default = default.and_then(|written| {
         let found = made
             .iter()
@@ -102,14 +109,17 @@ pub(super) fn api(
                 written.value
             ));
         }
+
         found
     });
+
     let sources = from
         .value
         .0
         .into_iter()
         .map(|source| source.value)
         .collect();
+
     let is_valid = meta.is_valid() && r.problems.errors() == errors;
     let config = ApiConfig {
         name: name.clone(),
@@ -137,6 +147,7 @@ fn check_end(table: &Spanned<ApiVersionTable>, r: &mut ConfigReader<'_>) {
             .help("give callers time between `deprecated` and `sunset`")
             .also(deprecated.at);
     }
+
     if table.sunset.is_none()
         && table.after_sunset.value == AfterSunset::Gone
         && table.meta.has_valid(&["sunset"])
@@ -183,6 +194,7 @@ pub(super) fn versions(
             .warning(codes::NO_EFFECT, name.at, message)
             .help("add \"path\" to `from`, or rename the capture");
     }
+
     let sources: Vec<VersionSource> = match (in_path, api.sources.contains(&VersionSource::Path)) {
         // The path always has a value for the capture, so no other source is asked.
         (true, true) => vec![VersionSource::Path],
@@ -193,6 +205,7 @@ pub(super) fn versions(
             .cloned()
             .collect(),
     };
+
     if sources.is_empty() {
         let problem = r.problems.error(
             codes::CONTRADICTION,
@@ -202,12 +215,14 @@ pub(super) fn versions(
                 api.name
             ),
         );
+
         problem.help(
             "write {version} as a segment of the match, or name another location in `from` of the \
              api",
         );
         return None;
     }
+
     let vary = sources.iter().filter_map(|source| match source {
         VersionSource::Header(name) => Some(name.clone()),
         VersionSource::MediaType => Some(header::ACCEPT),
@@ -225,6 +240,7 @@ pub(super) fn versions(
                 known
                     .services
                     .resolve(table.service.as_ref()?, codes::UNKNOWN_SERVICE, r)??;
+
             for (meta, at) in [
                 (&table.request.meta, table.request.inherit.at),
                 (&table.response.meta, table.response.inherit.at),
@@ -237,6 +253,7 @@ pub(super) fn versions(
                         .help("remove it");
                 }
             }
+
             let request = base
                 .request
                 .then(route::request(&table.request, Some(path), r)?);
@@ -246,8 +263,10 @@ pub(super) fn versions(
             for steps in [&request.body, &response.body] {
                 bodies::check_order(steps, name.at, r);
             }
+
             let mut overrides = route::Overrides::of(base_table, None);
             overrides.has_openapi |= table.openapi.is_some();
+
             let mut route = Route {
                 id: RouteId::new(format!("{}@{}", base.id, version.name)),
                 request: Arc::new(request),
@@ -262,6 +281,7 @@ pub(super) fn versions(
                 ..base.with_service(&service, overrides.at(&service, r))
             };
             overrides.complete_fallbacks(&mut route, r);
+
             route.operations = operations::operations(
                 &route,
                 base_table,
@@ -271,6 +291,7 @@ pub(super) fn versions(
             );
             Some(Arc::new(route))
         });
+
     let routes = routes.collect::<Option<Vec<_>>>()?;
     Some(RouteVersions {
         api: api.clone(),
@@ -290,6 +311,7 @@ fn announcements(version: &ApiVersion, vary: &[HeaderName]) -> Vec<(HeaderName, 
             fixed(format!("@{}", at.as_second())),
         )
     });
+
     let sunset = version
         .sunset
         .map(|at| (HeaderName::from_static("sunset"), fixed(http_date(at))));
@@ -305,6 +327,7 @@ fn announcements(version: &ApiVersion, vary: &[HeaderName]) -> Vec<(HeaderName, 
             fixed(format!("<{target}>; rel=\"{relation}\"")),
         ))
     });
+
     let vary = vary
         .iter()
         .map(|name| (header::VARY, HeaderValue::from(name.clone())));

@@ -28,6 +28,7 @@ pub(super) fn route_providers(
             .has_valid(&["auth"])
             .then(|| known.providers.use_all(r))?;
         let kind = |provider: &Arc<AuthProvider>| std::mem::discriminant(&provider.method);
+
         // One sender of webhooks must not be able to call the routes of another.
         if all
             .iter()
@@ -39,6 +40,7 @@ pub(super) fn route_providers(
                 .map(|provider| format!("\"{}\"", provider.name))
                 .collect::<Vec<_>>()
                 .join(", ");
+
             let at = table
                 .r#match
                 .as_ref()
@@ -53,8 +55,10 @@ pub(super) fn route_providers(
             ));
             return None;
         }
+
         return Some(all);
     };
+
     let names = &written.names;
     if names.is_empty() {
         r.problems
@@ -66,6 +70,7 @@ pub(super) fn route_providers(
             .help("write auth = \"none\" for a route without authentication");
         return None;
     }
+
     if names.iter().any(|name| *name.value == *NONE) {
         if names.len() > 1 || written.rule != AuthRule::Any || !written.exempt.is_empty() {
             r.problems
@@ -76,9 +81,11 @@ pub(super) fn route_providers(
                 )
                 .help("write one or the other");
         }
+
         report_access_rules(table, "none", written.at, r);
         return Some(Vec::new());
     }
+
     let named: Vec<_> = names
         .iter()
         .flat_map(|name| {
@@ -87,6 +94,7 @@ pub(super) fn route_providers(
                 .resolve_pattern(name, codes::UNKNOWN_PROVIDER, r)
         })
         .collect();
+
     let providers: Vec<_> = named.into_iter().collect::<Option<_>>()?;
     if written.rule == AuthRule::Optional {
         report_access_rules(table, "optional", written.at, r);
@@ -107,6 +115,7 @@ pub(super) fn route_providers(
                 );
         }
     }
+
     Some(providers)
 }
 
@@ -157,6 +166,7 @@ pub(super) fn access_rules(
         table.scopes.0.values.first().map(|_| table.scopes.at),
         table.roles.0.values.first().map(|_| table.roles.at),
     ];
+
     if let Some(at) = asks.into_iter().flatten().next()
         && is_open
     {
@@ -167,11 +177,13 @@ pub(super) fn access_rules(
         );
         problem.help("add the provider that verifies these callers");
     }
+
     let is_googles = |provider: &&Arc<AuthProvider>| {
         provider
             .login()
             .is_some_and(|login| &*login.issuer == "https://accounts.google.com")
     };
+
     if let Some(provider) = providers.iter().find(is_googles)
         && table.claims.0.is_empty()
         && !table.meta.is_written("require")
@@ -189,17 +201,20 @@ pub(super) fn access_rules(
                 provider.name
             ),
         );
+
         problem.help(
             "write claims = { hd = \"your.domain\" }, or claims = { email_verified = \"true\" } if \
              that is meant",
         );
     }
+
     let has_tokens = providers
         .iter()
         .any(|provider| provider.method.has_claims());
     let has_services = providers
         .iter()
         .any(|provider| matches!(provider.method, AuthMethod::External(_)));
+
     if !has_tokens && !providers.is_empty() {
         if !table.roles.0.values.is_empty() && !has_services {
             let message = "`roles` are in tokens and in the answers of external services, \
@@ -209,6 +224,7 @@ pub(super) fn access_rules(
                 .error(codes::CONTRADICTION, table.roles.at, message);
             problem.help("name a provider of type `jwt`, `entra`, `oidc` or `external` in `auth`");
         }
+
         if !table.claims.0.is_empty() {
             let message = "`claims` are in tokens, and no provider of this route accepts tokens";
             r.problems
@@ -216,6 +232,7 @@ pub(super) fn access_rules(
                 .help("name a provider of type `jwt`, `entra` or `oidc` in `auth`");
         }
     }
+
     AccessRules {
         scopes: table.scopes.0.clone(),
         roles: table.roles.0.clone(),
@@ -241,6 +258,7 @@ pub(super) fn check_plans(
     r: &mut ConfigReader<'_>,
 ) {
     let providers = &known.providers;
+
     // Inline limits have no plan.
     let has_plans = known.limits.all.iter().any(|limit| {
         limit
@@ -248,22 +266,26 @@ pub(super) fn check_plans(
             .as_ref()
             .is_some_and(|limit| limit.plan.is_some())
     });
+
     let limits = || {
         routes
             .iter()
             .flat_map(|route| std::iter::once(route).chain(route.inner_routes()))
             .flat_map(|route| &route.limits)
     };
+
     let exempts_callers_without_plan = |route: &&Arc<Route>| {
         let mut plans = route
             .limits
             .iter()
             .filter(|limit| limit.plan.is_some())
             .peekable();
+
         let has_default = route
             .providers
             .iter()
             .any(|provider| provider.plan.is_some());
+
         let all = route
             .limits
             .iter()
@@ -271,6 +293,7 @@ pub(super) fn check_plans(
             .all(|limit| limit.plan.is_some());
         !route.providers.is_empty() && !has_default && plans.peek().is_some() && all
     };
+
     // Only the first route is reported, because the same change corrects the others.
     if let Some(route) = routes
         .iter()
@@ -282,6 +305,7 @@ pub(super) fn check_plans(
             .all
             .iter()
             .find(|definition| definition.name.as_ref() == provider.name.as_str());
+
         if let Some(definition) = found {
             let message = format!(
                 "a client without a plan passes every limit of route `{}`",
@@ -294,6 +318,7 @@ pub(super) fn check_plans(
             ));
         }
     }
+
     for definition in &providers.all {
         let Some(plan) = definition
             .value
@@ -302,12 +327,14 @@ pub(super) fn check_plans(
         else {
             continue;
         };
+
         let has_importance = routes
             .iter()
             .any(|route| route.importance.plans.contains_key(plan));
         let is_plan = |value: &ValueTemplatePart| {
             *value == ValueTemplatePart::Variable(RequestVariable::Plan)
         };
+
         let chooses = routes
             .iter()
             .any(|route| route.choosing_values().any(is_plan));
@@ -333,6 +360,7 @@ pub(super) fn check_certificate_listeners(
     if r.is_for_any_node {
         return;
     }
+
     for definition in &known.providers.all {
         let Some(provider) = definition
             .value
@@ -341,7 +369,9 @@ pub(super) fn check_certificate_listeners(
         else {
             continue;
         };
+
         let accepts = |route: &Arc<Route>| route.has_provider(&provider.name);
+
         // Only the first route is reported, because the same change corrects the others.
         let found = routes
             .iter()
@@ -353,6 +383,7 @@ pub(super) fn check_certificate_listeners(
                     .all
                     .iter()
                     .filter_map(|listener| listener.value.as_ref());
+
                 let asking = listeners.filter(|it| {
                     it.asks_for_certificates() && (named.is_empty() || named.contains(&it.name))
                 });
@@ -369,6 +400,7 @@ pub(super) fn check_certificate_listeners(
                         help,
                     ));
                 };
+
                 (named.is_empty() && authorities.any(|other| other != first)).then(|| {
                     let message = format!(
                         "route `{}` accepts the names of several `client_ca`, each of which can \
@@ -381,6 +413,7 @@ pub(super) fn check_certificate_listeners(
                     )
                 })
             });
+
         if let Some((message, help)) = found {
             r.problems
                 .warning(codes::NO_EFFECT, definition.at, message)
@@ -399,6 +432,7 @@ pub(super) fn check_anonymous_limits(
     if !providers.is_empty() {
         return;
     }
+
     for limit in limits {
         if limit
             .key
@@ -413,6 +447,7 @@ pub(super) fn check_anonymous_limits(
                 .warning(codes::NO_EFFECT, at, message)
                 .help("add [auth.NAME], or count by client_ip");
         }
+
         if let Some(plan) = &limit.plan {
             let message = format!(
                 "limit `{}` is for callers of plan `{plan}`, and this route has no authentication",

@@ -22,6 +22,7 @@ pub(super) fn rule(
     if !table.meta.is_valid() {
         return None;
     }
+
     let (count, after) = table.count.as_ref().zip(table.after.as_ref())?;
     if **name == *OPERATOR_BAN {
         let problem = r.problems.error(
@@ -31,11 +32,13 @@ pub(super) fn rule(
         );
         problem.help("give this rule another name");
     }
+
     if count.0.is_empty() {
         r.problems
             .error(codes::CONTRADICTION, count.at, "this rule counts nothing")
             .help("write count = [401], or remove the rule");
     }
+
     if !(SECOND..=PERIOD_MAX).contains(&after.per) {
         r.problems
             .error(
@@ -45,6 +48,7 @@ pub(super) fn rule(
             )
             .help("write it like \"20/min\"");
     }
+
     if !(SECOND..=BAN_DURATION_MAX).contains(&table.r#for.value) {
         let problem = r.problems.error(
             codes::OUT_OF_RANGE,
@@ -53,6 +57,7 @@ pub(super) fn rule(
         );
         problem.help("`deny` of [defaults] refuses a network permanently");
     }
+
     if let Some(routes) = table.routes.as_ref().filter(|routes| routes.0.is_empty()) {
         let problem = r.problems.error(
             codes::EMPTY,
@@ -61,6 +66,7 @@ pub(super) fn rule(
         );
         problem.help("write the ids of routes, or remove it for all requests");
     }
+
     (r.problems.errors() == errors).then(|| BanRule {
         name: Arc::clone(name),
         count: count.0.iter().map(|cause| cause.value).collect(),
@@ -94,6 +100,7 @@ pub(super) fn rules(
         };
         routes.is_none_or(|routes| routes.iter().any(has))
     };
+
     for rule in &defined.all {
         for unknown in rule
             .value
@@ -109,6 +116,7 @@ pub(super) fn rules(
             problem.help("give the route an `id`; `shoal routes` lists them");
         }
     }
+
     if let Some(excess) = defined.all.get(RULES_MAX) {
         let problem = r.problems.error(
             codes::OUT_OF_RANGE,
@@ -117,5 +125,6 @@ pub(super) fn rules(
         );
         problem.help("one rule can count several statuses and codes");
     }
+
     defined.into_values()
 }

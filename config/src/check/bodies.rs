@@ -31,6 +31,7 @@ pub(super) fn steps(
         .as_ref()
         .and_then(|table| edits(table, path, r))
         .map(|edits| BodyStep::Json(Arc::new(edits)));
+
     let template = body
         .as_ref()
         .and_then(|table| template(table, is_for_response, path, r));
@@ -52,6 +53,7 @@ fn edits(
         .iter()
         .map(|(to, value)| (without_any_depth(to, r), set_value(value, path, r)))
         .collect();
+
     let edits = JsonEdits {
         unwrap: table.unwrap.as_ref().map(|path| only_names(path, r)),
         keep: table.keep.as_ref().map(|paths| {
@@ -71,6 +73,7 @@ fn edits(
         set,
         wrap: table.wrap.as_ref().map(|path| only_names(path, r)),
     };
+
     for (path, _) in table
         .set
         .0
@@ -85,6 +88,7 @@ fn edits(
             )
             .help("write a name in place of the last `*`");
     }
+
     if edits == JsonEdits::default() {
         if table.meta.is_valid() {
             r.problems
@@ -95,8 +99,10 @@ fn edits(
                 )
                 .help("add `keep`, `remove`, `rename` or `set`");
         }
+
         return None;
     }
+
     Some(edits)
 }
 
@@ -110,6 +116,7 @@ fn only_names(path: &Spanned<JsonPath>, r: &mut ConfigReader<'_>) -> JsonPath {
             )
             .help("leave out `[]` and `*`, or use a template");
     }
+
     path.value.clone()
 }
 
@@ -134,9 +141,11 @@ fn renames(
         else {
             continue;
         };
+
         if to.0.len() == 1 && !target.starts_with('.') {
             to.0 = [&from.0[..from.0.len() - 1], &to.0].concat();
         }
+
         let (from_lists, from_names) = from.split_at_names();
         let (to_lists, to_names) = to.split_at_names();
         if from_names.is_empty() || to_names.is_empty() || from_lists != to_lists {
@@ -157,8 +166,10 @@ fn renames(
             );
             problem.help("write this one first; a template can swap two fields");
         }
+
         renames.push((from, to));
     }
+
     renames
 }
 
@@ -210,14 +221,17 @@ fn template(
         );
         return None;
     };
+
     if !table.meta.is_valid() {
         return None;
     }
+
     let role = if is_for_response {
         TemplateRole::Response
     } else {
         TemplateRole::Request
     };
+
     compile(
         table.template.as_ref()?,
         (content_type, format),
@@ -239,6 +253,7 @@ pub(super) fn own_response(
         "text/html" => Some(BodyFormat::Xml),
         other => BodyFormat::of_media_type(other),
     };
+
     if format.is_none() {
         let problem = r.problems.error(
             codes::BAD_TEMPLATE,
@@ -250,6 +265,7 @@ pub(super) fn own_response(
              XML",
         );
     }
+
     compile(
         file,
         (content_type.value, format?),
@@ -278,17 +294,20 @@ fn compile(
             );
         }
     };
+
     let template = BodyTemplate::compile(source, output, path, role)
         .map_err(report)
         .ok()?;
     if template.variables().any(|name| name == "claim") {
         r.header_names.read_claim(ClaimRead::All);
     }
+
     let without_comments: String = file
         .source
         .split("#}")
         .map(|part| part.split("{#").next().unwrap_or_default())
         .collect();
+
     let text = SentText {
         text: &without_comments,
         at: file.at,
@@ -300,6 +319,7 @@ fn compile(
         "a template has double braces, as in {{ claim.sub }}",
         r,
     );
+
     Some(template)
 }
 
@@ -309,6 +329,7 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
     if matches!(route.action, RouteAction::Forward(_)) {
         return;
     }
+
     let request = &table.request;
     let response = &table.response;
     let edits = [&request.json, &response.json].map(|it| it.as_ref().map(|it| it.at));
@@ -317,6 +338,7 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
         table.validate.as_ref().map(|it| it.at),
         table.openapi.as_ref().map(|it| it.at),
     ];
+
     for at in [edits, templates, checks].into_iter().flatten().flatten() {
         r.problems
             .warning(
@@ -336,6 +358,7 @@ pub(super) fn check_order(steps: &[BodyStep], at: Span, r: &mut ConfigReader<'_>
         [BodyStep::Template(first), BodyStep::Template(_)] => first.format == BodyFormat::Xml,
         _ => false,
     };
+
     if steps.windows(2).any(is_unreadable) {
         let problem = r.problems.error(
             codes::CONTRADICTION,

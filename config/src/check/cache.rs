@@ -33,6 +33,7 @@ pub(super) fn node_cache(
         );
         problem.help("write a shorter time, such as \"100ms\"");
     }
+
     if table.region.value == RegionTier::Redis && !r.has_cluster {
         let message = "region = \"redis\" needs a [cluster], whose key encrypts the entries and \
                        whose members tell each other of purges";
@@ -47,6 +48,7 @@ pub(super) fn node_cache(
         );
         problem.help("add [redis] with address = \"redis.internal:6379\"");
     }
+
     let memory = table.memory.map(|size| size.value.0);
     if memory.is_some_and(|memory| table.body_max.0.0 > memory.0 / 16)
         && table.meta.is_written("body_max")
@@ -58,6 +60,7 @@ pub(super) fn node_cache(
         );
         problem.help("raise `memory`, or lower `body_max`");
     }
+
     CacheConfig {
         memory,
         body_max: table.body_max.0,
@@ -81,6 +84,7 @@ pub(super) fn policy(
         && route.service.is_none()
         && route.split.is_none()
         && route.api.is_none();
+
     let answers_itself =
         route.redirect.is_some() || route.respond.is_some() || route.account.is_some();
     let useless =
@@ -97,6 +101,7 @@ pub(super) fn policy(
         } else {
             None
         };
+
     if let Some((message, help)) = useless {
         // `[defaults]` is meant for the routes that can use it.
         if route.meta.is_written("cache") {
@@ -104,11 +109,13 @@ pub(super) fn policy(
         }
         return None;
     }
+
     let per = match &table.per {
         Some(written) => written.value.clone(),
         None if providers.is_empty() => CacheSharing::Anonymous,
         None => CacheSharing::Caller,
     };
+
     check_sharing(
         &per,
         table.per.as_ref().map_or(at, |written| written.at),
@@ -116,6 +123,7 @@ pub(super) fn policy(
         request,
         r,
     );
+
     let mut told = route.response.set.0.iter().chain(&route.response.add.0);
     let forbids_storing = |value: &HeaderText| {
         matches!(
@@ -123,6 +131,7 @@ pub(super) fn policy(
             OrExpression::Written(value) if value.text.contains("no-store")
         )
     };
+
     if let Some((_, value)) = told
         .find(|(name, value)| name.eq_ignore_ascii_case("cache-control") && forbids_storing(value))
     {
@@ -135,18 +144,21 @@ pub(super) fn policy(
                  revalidation",
             );
     }
+
     let ttl_by_status = table
         .ttl_by_status
         .0
         .iter()
         .filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0)))
         .collect();
+
     let vary = table
         .vary
         .0
         .iter()
         .filter_map(|name| varied_header(name, providers, r))
         .collect();
+
     Some(Arc::new(CachePolicy {
         ttl: table.ttl.map(|it| it.value),
         ttl_by_status,
@@ -163,6 +175,7 @@ fn status(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<u16> {
         .parse()
         .ok()
         .filter(|status| (200..=599).contains(status));
+
     if status.is_none() {
         r.problems
             .error(
@@ -172,6 +185,7 @@ fn status(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<u16> {
             )
             .help("write one from 200 to 599");
     }
+
     status
 }
 
@@ -184,6 +198,7 @@ fn varied_header(
         .header_names
         .parse(name)
         .map_or_else(|error| error.report(name.at, name, r), Some)?;
+
     if let Some(provider) = providers.iter().find(|provider| provider.header == header) {
         let message = format!(
             "provider `{}` may remove `{header}` before the cache sees it",
@@ -193,6 +208,7 @@ fn varied_header(
             .error(codes::CONTRADICTION, name.at, message)
             .help("remove it, and write per = \"caller\"");
     }
+
     Some(header)
 }
 
@@ -233,6 +249,7 @@ fn check_sharing(
             .warning(codes::NO_EFFECT, at, message)
             .help("write per = \"all\" if all callers get the same response");
     }
+
     let edits = request
         .iter()
         .flat_map(|request| request.headers.set.iter().chain(&request.headers.add));
@@ -243,6 +260,7 @@ fn check_sharing(
             None
         }
     });
+
     let mut parts = templates
         .chain(
             request
@@ -251,6 +269,7 @@ fn check_sharing(
                 .map(|(_, it)| it),
         )
         .flat_map(|it| &it.0);
+
     if let Some(part) = parts.find(|part| part.is_personal())
         && *per == CacheSharing::All
     {
@@ -269,6 +288,7 @@ pub(super) fn purged_tags(route: &RouteTable, r: &mut ConfigReader<'_>) -> Vec<V
     let Some(matched) = route.r#match.as_ref().map(|written| &written.parsed) else {
         return Vec::new();
     };
+
     if !route.purge.0.is_empty()
         && !matched.methods.is_empty()
         && matched.methods.iter().all(Method::is_safe)
@@ -280,6 +300,7 @@ pub(super) fn purged_tags(route: &RouteTable, r: &mut ConfigReader<'_>) -> Vec<V
         );
         problem.help("write `purge` into the route for POST, PUT, PATCH or DELETE");
     }
+
     tags(&route.purge.0, Some(&matched.path), r)
 }
 
@@ -296,6 +317,7 @@ fn tags(
         );
         problem.help("have the endpoint send more in `Cache-Tag`");
     }
+
     let tag = |text: &Spanned<Arc<str>>| {
         if text.is_empty() || text.contains(|it: char| it.is_whitespace() || it == ',') {
             let problem = r.problems.error(
@@ -305,8 +327,10 @@ fn tags(
             );
             problem.help("write each tag on its own, as in [\"products\", \"product:{id}\"]");
         }
+
         value_template(text, text.at, false, path, r)
             .unwrap_or_else(|| ValueTemplate(vec![ValueTemplatePart::Literal(text.value.clone())]))
     };
+
     written.iter().map(tag).collect()
 }

@@ -34,6 +34,7 @@ pub(super) fn ciphers(
                         .iter()
                         .map(|suite| suite.openssl_name)
                         .collect();
+
                     let problem = r.problems.error(
                         codes::UNKNOWN_WORD,
                         at,
@@ -45,9 +46,11 @@ pub(super) fn ciphers(
             }
         }
     }
+
     if r.problems.errors() > errors {
         return chosen;
     }
+
     let has = |version| chosen.iter().any(|suite| suite.version == version);
     let (has_12, has_13) = (has(TlsVersion::Tls12), has(TlsVersion::Tls13));
     if chosen.is_empty() {
@@ -69,6 +72,7 @@ pub(super) fn ciphers(
         );
         problem.help("remove them; TLS 1.3 suites have names such as TLS_AES_256_GCM_SHA384");
     }
+
     if !has_13 {
         chosen.extend(
             CipherSuite::ALL
@@ -76,6 +80,7 @@ pub(super) fn ciphers(
                 .filter(|suite| suite.version == TlsVersion::Tls13),
         );
     }
+
     chosen
 }
 
@@ -85,6 +90,7 @@ fn why_not(name: &str) -> &'static str {
     let name = name.to_ascii_uppercase().replace('_', "-");
     let name = name.strip_prefix("TLS-").unwrap_or(&name);
     let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
+
     if name.starts_with(['!', '-', '@', '[']) || name.contains(['+', '|']) || !name.contains('-') {
         "is a rule or a group of suites, and only single suites can be named"
     } else if name.starts_with("DHE-") || name.starts_with("EDH-") {

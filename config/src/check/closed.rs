@@ -57,6 +57,7 @@ pub(super) fn cause(
     if let Some(service) = delivers_to {
         r.note_use(service.at);
     }
+
     let needs_redis = limits
         .iter()
         .any(|limit| limit.backend == LimitBackend::Redis)
@@ -86,6 +87,7 @@ pub(super) fn placeholder(
         r.closing.unplaced.extend((!is_open).then_some(document));
         return None;
     };
+
     let response = DirectResponse {
         status: 503,
         body: "".into(),
@@ -99,6 +101,7 @@ pub(super) fn placeholder(
         r.texts.place(at),
     );
     r.closing.routes.insert(id);
+
     Some(Arc::new(Route {
         limits: limits.into(),
         ..plain

@@ -38,6 +38,7 @@ fn build_cluster(
     let (table, at) = (cluster.value, cluster.at);
     let errors = r.problems.errors();
     check_names(node, r);
+
     let advertise = advertise(&table, r);
     let tls = table.tls.as_ref().map(|tls| (files(&tls.value), tls.at));
     if let Some((_, tls_at)) = &tls {
@@ -53,6 +54,7 @@ fn build_cluster(
                      and write secrets = { file = \"…\" }",
                 );
         }
+
         if let Some(authority) = &table.authority {
             r.problems
                 .error(
@@ -63,6 +65,7 @@ fn build_cluster(
                 .help("remove one of them")
                 .also(*tls_at);
         }
+
         if let Some(token) = &table.token {
             r.problems
                 .warning(
@@ -83,6 +86,7 @@ fn build_cluster(
             )
             .help("remove it, or add `tls`");
     }
+
     if let (Some(authority), Some(token)) = (&table.authority, &table.token) {
         r.problems
             .warning(
@@ -93,6 +97,7 @@ fn build_cluster(
             .help("remove one of them")
             .also(authority.at);
     }
+
     if !(FORGET_AFTER_MIN..=FORGET_AFTER_MAX).contains(&table.forget_after.value) {
         r.problems
             .error(
@@ -102,6 +107,7 @@ fn build_cluster(
             )
             .help("`shoal force-leave` removes a member immediately");
     }
+
     if super::node::state_dir(node, r).is_none()
         && table.authority.is_none()
         && node.meta.has_valid(&["state_dir"])
@@ -114,12 +120,14 @@ fn build_cluster(
             )
             .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
     }
+
     let place = place(at, r);
     let (name, bind, advertise) = (table.name?.value.0, table.bind?.value, advertise?);
     let tls = match tls {
         Some((files, _)) => Some(files?),
         None => None,
     };
+
     (r.problems.errors() == errors).then(|| ClusterConfig {
         name,
         bind,
@@ -143,6 +151,7 @@ fn build_cluster(
 /// from a Kubernetes label.
 pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
     const LABEL: &str = "write up to 63 lower-case letters, digits and `-`";
+
     // A default has the place of its table, so the name is missing.
     if node.name.at == node.meta.at {
         if node.meta.has_valid(&["name"]) {
@@ -163,6 +172,7 @@ pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
             .error(codes::BAD_LABEL, node.name.at, message)
             .help(format!("{LABEL}, with dots between parts if you like"));
     }
+
     if !is_dns_label(&node.region.text) && node.meta.has_valid(&["region"]) {
         let message = format!(
             "`{}` cannot be the region of a node of a cluster",
@@ -172,11 +182,13 @@ pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
             .error(codes::BAD_LABEL, node.region.at, message)
             .help(LABEL);
     }
+
     if !is_label_value(&node.zone.text) && node.meta.has_valid(&["zone"]) {
         let message = format!(
             "`{}` cannot be the zone of a node of a cluster",
             node.zone.text
         );
+
         let help = "write up to 63 letters, digits, `-`, `_` and `.`, with a letter or a digit at \
                     both ends";
         r.problems
@@ -197,6 +209,7 @@ fn advertise(table: &ClusterTable, r: &mut ConfigReader<'_>) -> Option<SocketAdd
         None if table.meta.has_valid(&["advertise"]) => (bind.value, bind.at),
         None => return None,
     };
+
     if address.ip().is_unspecified() || address.ip().is_multicast() {
         let message = format!(
             "other nodes would be told to reach this one at {}",
@@ -207,6 +220,7 @@ fn advertise(table: &ClusterTable, r: &mut ConfigReader<'_>) -> Option<SocketAdd
             .help("add `advertise` with the address that they reach it at");
         return None;
     }
+
     if address.ip().is_loopback() && !bind.ip().is_loopback() {
         let message = format!("other machines cannot reach this node at {}", address.ip());
         r.problems
@@ -214,6 +228,7 @@ fn advertise(table: &ClusterTable, r: &mut ConfigReader<'_>) -> Option<SocketAdd
             .help("advertise the address that they reach it at, or bind to loopback too");
         return None;
     }
+
     Some(address)
 }
 
@@ -221,6 +236,7 @@ fn files(table: &ClusterTlsTable) -> Option<ClusterTls> {
     let path = |file: &Option<Spanned<crate::file::reference::InputFile>>| {
         file.as_ref().map(|file| file.value.0.clone())
     };
+
     Some(ClusterTls {
         identity: CertificateFiles {
             cert: path(&table.cert)?,

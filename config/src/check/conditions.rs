@@ -34,6 +34,7 @@ pub(super) fn rules(
         .map(|written| Arc::clone(&written.expression))
         .chain(inputs.own(&table.require.0, r))
         .collect();
+
     RouteRules {
         require,
         of_defaults: of_defaults.len(),
@@ -57,6 +58,7 @@ impl RouteInputs<'_> {
                 .reads()
                 .iter()
                 .filter(|read| matches!(read.input, Input::Capture(_)));
+
             if let Some((read, message, help)) =
                 self.first_lacking(captures.chain(condition.expression.unguarded_reads()))
             {
@@ -79,6 +81,7 @@ impl RouteInputs<'_> {
                     .help("give the route `auth`");
             }
         }
+
         written
             .iter()
             .map(|condition| Arc::clone(&condition.expression))
@@ -146,6 +149,7 @@ impl RouteInputs<'_> {
                 format!("write {{{name}}} as a segment of the match"),
             ));
         }
+
         let has = |wanted: &dyn Fn(&AuthMethod) -> bool| {
             Some(
                 self.providers?
@@ -153,6 +157,7 @@ impl RouteInputs<'_> {
                     .any(|provider| wanted(&provider.method)),
             )
         };
+
         let (message, help) = match input {
             Input::Claim(_) if !has(&AuthMethod::has_claims)? => (
                 "only tokens have claims, and no provider of this route takes any".into(),
@@ -189,6 +194,7 @@ impl RouteInputs<'_> {
             }
             _ => return None,
         };
+
         Some((message, help.into()))
     }
 }

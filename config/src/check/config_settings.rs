@@ -14,6 +14,7 @@ pub(super) fn settings(table: &ConfigTable, r: &mut ConfigReader<'_>) -> ConfigS
             .error(codes::MISSING_KEY, table.source.at, message)
             .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
     }
+
     ConfigSettings {
         source: table.source.value,
         trial: table.trial.iter().map(|stage| stage.value).collect(),

@@ -18,6 +18,7 @@ pub(super) fn warn(
         else {
             continue;
         };
+
         for route in routes.each_once().filter(|route| {
             route
                 .services()
@@ -30,6 +31,7 @@ pub(super) fn warn(
                     .keep
                     .as_ref()
                     .is_some_and(|kept| kept.iter().all(|name| &**name != "origin"));
+
             if hides_origin && route.cors.is_some() {
                 let message = format!(
                     "route `{}` has `cors`, and hides from the admin API which page has sent a \
@@ -40,10 +42,12 @@ pub(super) fn warn(
                     .warning(codes::EXPOSED_OPERATOR, definition.at, message)
                     .help("let `origin` pass, and write cors = \"none\"");
             }
+
             let mut logins = route
                 .providers
                 .iter()
                 .filter(|provider| provider.login().is_some() && provider.forwards_token());
+
             if let Some(message) = logins.find_map(|login| {
                 routes
                     .iter()
@@ -81,6 +85,7 @@ fn other_receiver(
                     .first()
                     .map(|name| format!("processor `{name}`"))
             };
+
             let receiver = service
                 .map(|to| format!("service `{}`", to.name()))
                 .or_else(processor)?;

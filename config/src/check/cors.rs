@@ -27,17 +27,20 @@ pub(super) fn check_missing_cors(
             && matches!(route.action, RouteAction::Forward(_))
             && !route.matcher.methods.is_empty()
     };
+
     let Some(first) = routes.iter().find(requires_key) else {
         return;
     };
     let Some(draft) = drafts.iter().find(|draft| draft.id == first.id) else {
         return;
     };
+
     let message = format!(
         "pages of other sites cannot call route `{}`: it asks for credentials, and browsers ask \
          without them, and `cors` is missing",
         first.id
     );
+
     let help = "add cors = { origins = \"https://app.example.com\" }, or cors = \"none\" where no \
                 page is to call";
     r.problems
@@ -54,6 +57,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
         .iter()
         .filter_map(|origin| parse_origin(origin, r))
         .collect();
+
     if written.value.0.is_empty() {
         r.problems
             .error(
@@ -63,6 +67,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
             )
             .help("write origins = \"https://app.example.com\"");
     }
+
     if table.credentials.value && origins.contains(&CorsOrigin::Any) {
         let problem = r.problems.error(
             codes::CONTRADICTION,
@@ -71,6 +76,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
         );
         problem.help("list the allowed origins").also(written.at);
     }
+
     let mut names = |written: &[Spanned<Arc<str>>]| {
         written
             .iter()
@@ -81,6 +87,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
             })
             .collect()
     };
+
     let (headers, expose) = (names(&table.headers), names(&table.expose));
     let is_method = |text: &str| {
         !text.is_empty()
@@ -88,6 +95,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
                 .bytes()
                 .all(|byte| byte.is_ascii_uppercase() || byte == b'-')
     };
+
     for method in table.methods.iter().filter(|method| !is_method(method)) {
         let problem = r.problems.error(
             codes::BAD_METHOD,
@@ -99,6 +107,7 @@ pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPo
              pages may use all",
         );
     }
+
     (r.problems.errors() == errors).then(|| CorsPolicy {
         origins,
         methods: table
@@ -119,16 +128,19 @@ fn parse_origin(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option
     if text == "*" {
         return Some(CorsOrigin::Any);
     }
+
     // Files and sandboxed pages have this origin, and any page can make itself one of them.
     if text == "null" && r.is_for_object {
         return Some(CorsOrigin::Exact(text.into()));
     }
+
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|it: char| it.is_ascii_lowercase())
             && scheme
                 .bytes()
                 .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'+' | b'-' | b'.'))
     };
+
     let (scheme, host) = text
         .split_once("://")
         .filter(|(scheme, _)| is_scheme(scheme))
@@ -139,6 +151,7 @@ fn parse_origin(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option
             || byte.is_ascii_digit()
             || matches!(byte, b'-' | b'.' | b':' | b'[' | b']')
     };
+
     let name = below.unwrap_or(host);
     if name.is_empty() || !name.bytes().all(plain) {
         let problem = r.problems.error(
@@ -152,12 +165,14 @@ fn parse_origin(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option
         );
         return None;
     }
+
     // Browsers omit the default port.
     let default_port = match scheme {
         "https" => ":443",
         "http" => ":80",
         _ => "",
     };
+
     let name = name.strip_suffix(default_port).unwrap_or(name);
     Some(match below {
         Some(_) => CorsOrigin::Below {

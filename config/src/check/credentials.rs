@@ -41,6 +41,7 @@ pub(super) fn credentials(
         problem.help("write type = \"oauth2\"");
         return None;
     }
+
     of_service(table, r)
 }
 
@@ -58,6 +59,7 @@ pub(super) fn of_service(
             .flat_map(|scopes| scopes.value.0.iter().map(|scope| Arc::clone(&scope.value)))
             .collect()
     };
+
     let ca = || table.ca.as_ref().map(|file| file.value.0.clone());
     Some(match kind.value {
         OAuth2 => UpstreamCredentials::Oauth2(OAuthClient {
@@ -115,6 +117,7 @@ pub(super) fn of_service(
                     "`user` contains a colon, which ends the user in basic authentication",
                 );
             }
+
             UpstreamCredentials::Basic {
                 user: text(user),
                 password: table.password.as_ref()?.value.clone(),
@@ -168,6 +171,7 @@ fn exchange(
             return None;
         }
     };
+
     let scope = table.scopes.as_ref().map(|scopes| {
         scopes
             .0
@@ -177,18 +181,21 @@ fn exchange(
             .join(" ")
             .into()
     });
+
     let text = |text: &Option<Spanned<Arc<str>>>| text.as_ref().map(|text| text.value.clone());
     let named = [
         ("scope", scope),
         ("audience", text(&table.audience)),
         ("resource", text(&table.resource)),
     ];
+
     let mut parameters = parameters(table, r);
     parameters.extend(
         named
             .into_iter()
             .filter_map(|(name, value)| Some((name.into(), TokenParameter::Plain(value?)))),
     );
+
     Some(TokenExchange {
         is_on_behalf_of,
         token_url: table.token_url.as_ref()?.value.0.clone(),
@@ -221,6 +228,7 @@ fn workload_environment(
         r.implied_variable(name)
             .filter(|value| r.has_external_values() && !value.is_empty())
     };
+
     let token_file = variable("AZURE_FEDERATED_TOKEN_FILE");
     let host = variable("AZURE_AUTHORITY_HOST");
     let token_file = if table.token_file.is_none() {
@@ -228,11 +236,13 @@ fn workload_environment(
     } else {
         None
     };
+
     let host = if table.authority.is_none() {
         host
     } else {
         None
     };
+
     let authority = host.as_deref().map(authority_of_host);
     if authority
         .as_ref()
@@ -247,6 +257,7 @@ fn workload_environment(
             "set the variable to an address such as {ENTRA_ID}, or write `authority`"
         ));
     }
+
     WorkloadEnvironment {
         authority: authority.map(Arc::from),
         token_file: token_file.map(Into::into),
@@ -325,6 +336,7 @@ fn parameters(
             }
         }
     }
+
     parameters
 }
 
@@ -344,6 +356,7 @@ pub(super) fn header_value(
         problem.help("a header's value is one line of text");
         return None;
     }
+
     Some(secret.value.clone())
 }
 
@@ -358,7 +371,9 @@ fn check_keys(
     const NONE: Kinds = &[];
     const EXCHANGES: Kinds = &[Exchange, OnBehalfOf];
     const OAUTH: Kinds = &[OAuth2, Exchange, OnBehalfOf];
+
     let is_readable = !r.texts.is_damaged(table.at);
+
     // Each key with the types that require it, and those that take it.
     let keys: [(&str, Option<Span>, Kinds, Kinds); 22] = [
         (
@@ -474,6 +489,7 @@ fn check_keys(
             NONE,
         ),
     ];
+
     let of = kind.value.as_str();
     for (key, at, required_by, taken_by) in keys {
         let is_required = required_by.contains(&kind.value);

@@ -25,6 +25,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         took |= optional(&mut route.deadlines, &defaults.deadlines);
         took |= optional(&mut route.retry, &defaults.retry);
     }
+
     took |= with_default(&mut route.listen, "listen", &route.meta, &defaults.listen);
     took |= with_default(&mut route.limit, "limit", &route.meta, &defaults.limit);
     took |= with_default(
@@ -33,6 +34,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.process,
     );
+
     took |= with_default(
         &mut route.limit_headers,
         "limit_headers",
@@ -45,6 +47,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.importance,
     );
+
     took |= with_default(
         &mut route.compress,
         "compress",
@@ -58,6 +61,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.transparent,
     );
+
     // A lock on another key also decides what `transparent` changes.
     took |= route.transparent.value && !defaults.locked.is_empty();
     took |= with_default(
@@ -66,9 +70,11 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.max_body,
     );
+
     if defaults.max_body.is_some() {
         route.meta.mark_written("max_body");
     }
+
     took |= with_default(&mut route.allow, "allow", &route.meta, &defaults.allow);
     took |= with_default(&mut route.deny, "deny", &route.meta, &defaults.deny);
     took |= with_default(
@@ -77,6 +83,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.path_case,
     );
+
     took |= with_default(
         &mut route.encoded_slash,
         "encoded_slash",
@@ -89,6 +96,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.semicolon,
     );
+
     took |= with_default(
         &mut route.double_slash,
         "double_slash",
@@ -101,6 +109,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.double_escape,
     );
+
     took |= with_default(
         &mut route.buffer_uploads,
         "buffer_uploads",
@@ -113,6 +122,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &route.meta,
         &defaults.above_root,
     );
+
     took |= with_default(
         &mut route.websocket,
         "websocket",
@@ -126,24 +136,29 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         &defaults.access_log,
     );
     took |= optional(&mut route.errors, &defaults.errors);
+
     let has_cost = match defaults.cost.as_deref() {
         Some(CostChoice::Reported(_)) => {
             route.service.is_some() || route.split.is_some() || route.api.is_some()
         }
         _ => true,
     };
+
     if has_cost {
         took |= with_default(&mut route.cost, "cost", &route.meta, &defaults.cost);
     }
+
     // Nothing can be asked of callers that need no credential.
     if !route.auth.as_deref().is_some_and(is_open) {
         took |= with_default(&mut route.scopes, "scopes", &route.meta, &defaults.scopes);
         took |= with_default(&mut route.roles, "roles", &route.meta, &defaults.roles);
         took |= with_default(&mut route.claims, "claims", &route.meta, &defaults.claims);
     }
+
     let own = &mut route.request.value;
     let default = &defaults.request.value;
     took |= with_default(&mut own.inherit, "inherit", &own.meta, &default.inherit);
+
     let edits = HeaderKeys {
         set: &mut own.set,
         add: &mut own.add,
@@ -155,9 +170,11 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         [&default.set, &default.add],
         &default.remove,
     );
+
     let own = &mut route.response.value;
     let default = &defaults.response.value;
     took |= with_default(&mut own.inherit, "inherit", &own.meta, &default.inherit);
+
     let edits = HeaderKeys {
         set: &mut own.set,
         add: &mut own.add,
@@ -169,6 +186,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         [&default.set, &default.add],
         &default.remove,
     );
+
     match (&mut own.on_success, &default.on_success) {
         (Some(success), Some(default)) if own.inherit.value => {
             let success = &mut *success.value;
@@ -176,6 +194,7 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
                 value: Vec::new(),
                 at: default.at,
             };
+
             let edits = HeaderKeys {
                 set: &mut success.set,
                 add: &mut success.add,
@@ -190,11 +209,13 @@ pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -
         }
         (success, default) => took |= optional(success, default),
     }
+
     took |= optional(&mut own.always, &default.always);
     if route.service.is_some() || route.split.is_some() || route.api.is_some() {
         took |= optional(&mut own.links, &default.links);
         took |= optional(&mut own.cookies, &default.cookies);
     }
+
     took
 }
 
@@ -223,6 +244,7 @@ impl HeaderKeys<'_> {
                 | with_default(self.add, "add", self.meta, add)
                 | with_default(self.remove, "remove", self.meta, remove);
         }
+
         let decided: Vec<_> = self
             .set
             .0
@@ -231,6 +253,7 @@ impl HeaderKeys<'_> {
             .chain(self.remove.iter())
             .map(|name| Arc::clone(name))
             .collect();
+
         let is_left = |name: &str| !decided.iter().any(|own| own.eq_ignore_ascii_case(name));
         for (own, default) in [(self.set, set), (self.add, add)] {
             own.value.0.splice(
@@ -242,6 +265,7 @@ impl HeaderKeys<'_> {
                     .cloned(),
             );
         }
+
         self.remove.value.splice(
             ..0,
             remove
@@ -250,6 +274,7 @@ impl HeaderKeys<'_> {
                 .filter(|name| is_left(name))
                 .cloned(),
         );
+
         set.is_some() || add.is_some() || remove.is_some()
     }
 }
@@ -274,5 +299,6 @@ fn with_default<T: Clone>(
         own.clone_from(default);
         return true;
     }
+
     false
 }

@@ -64,6 +64,7 @@ impl<T> Definitions<T> {
             if !is_valid_name(&name) {
                 ConfigName::report_invalid(&name, name.at, r);
             }
+
             let begun = r.header_names.mark();
             r.header_names.include(&table.value.meta().header_names);
             let value = make(&name.value, table, r).map(Arc::new);
@@ -75,6 +76,7 @@ impl<T> Definitions<T> {
                 used: false,
             });
         }
+
         definitions
     }
 
@@ -95,6 +97,7 @@ impl<T> Definitions<T> {
                 definitions.push(definition.clone());
             }
         }
+
         definitions
     }
 
@@ -120,6 +123,7 @@ impl<T> Definitions<T> {
         let Some(earlier) = self.get(name) else {
             return false;
         };
+
         let problem = r.problems.error(
             codes::DUPLICATE_NAME,
             at,
@@ -128,6 +132,7 @@ impl<T> Definitions<T> {
         problem
             .help("rename one of them, or remove it")
             .also(earlier.at);
+
         true
     }
 
@@ -182,6 +187,7 @@ impl<T> Definitions<T> {
             self.mark_used(index, r);
             return Some(self.all[index].value.clone());
         }
+
         r.unresolved.push(Arc::clone(&name.value));
         if !r.lost_header {
             let near = closest_match(
@@ -192,6 +198,7 @@ impl<T> Definitions<T> {
                 .map(|near| (format!("; did you mean `{near}`?"), "or "))
                 .unwrap_or_default();
             let message = format!("there is no {} `{}`{suggestion}", self.kind, name.value);
+
             let help = if name.contains('*') {
                 "write the full name; `*` is allowed only at the end of a name in a route's \
                  `limit` or `auth`"
@@ -202,8 +209,10 @@ impl<T> Definitions<T> {
                     self.header.replace("NAME", &name.value)
                 )
             };
+
             r.problems.error(unknown, name.at, message).help(help);
         }
+
         None
     }
 
@@ -222,6 +231,7 @@ impl<T> Definitions<T> {
         let fits = |index: &usize| {
             self.all[*index].name.starts_with(start) && self.all[*index].at.file == name.at.file
         };
+
         let found: Vec<usize> = (0..self.all.len()).filter(fits).collect();
         if found.is_empty() {
             let problem = r.problems.error(
@@ -232,16 +242,19 @@ impl<T> Definitions<T> {
                     self.kind
                 ),
             );
+
             problem.help(format!(
                 "define one: {}",
                 self.header.replace("NAME", &format!("{start}NAME"))
             ));
             return vec![None];
         }
+
         self.were_all_resolved = true;
         for index in &found {
             self.mark_used(*index, r);
         }
+
         found
             .into_iter()
             .map(|index| self.all[index].value.clone())
@@ -253,6 +266,7 @@ impl<T> Definitions<T> {
         for index in 0..self.all.len() {
             self.mark_used(index, r);
         }
+
         self.were_all_resolved = true;
         self.all
             .iter()

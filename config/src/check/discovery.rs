@@ -45,9 +45,11 @@ pub(super) fn sources(
                 WrittenEndpoint::Pods(pods) => sources.pods.push(pods),
             }
         }
+
         sources.endpoints.shrink_to_fit();
         sources
     };
+
     let Some(discovery) = &table.discovery else {
         // A misspelt key and a syntax error have already been reported.
         if written.is_none()
@@ -62,13 +64,16 @@ pub(super) fn sources(
                      `discovery = { name = \"…\", port = … }`",
                 );
         }
+
         // Without a `discovery` table, host names are looked up with the default settings.
         return written
             .map(|written| from_file(written, policy(&r.read_empty_table(table.meta.at), None)));
     };
+
     let at = discovery.at;
     let discovery = &discovery.value;
     check_ttls(discovery, r);
+
     let valid = table.meta.has_valid(&["endpoints", "discovery"]);
     let Some(name) = &discovery.name else {
         if valid {
@@ -76,6 +81,7 @@ pub(super) fn sources(
         }
         return written.map(|written| from_file(written, policy(discovery, None)));
     };
+
     if let Some(written) = &table.endpoints {
         let problem = r.problems.error(
             codes::EXCLUSIVE_KEYS,
@@ -89,10 +95,12 @@ pub(super) fn sources(
             )
             .also(written.at);
     }
+
     let tls = discovery
         .scheme
         .as_ref()
         .is_some_and(|scheme| scheme.value == EndpointScheme::Https);
+
     let mut found = EndpointSources {
         endpoints: Vec::new(),
         pods: Vec::new(),
@@ -130,6 +138,7 @@ pub(super) fn sources(
                 );
                 problem.help("add `port = …`, or look up SRV records, which do: `kind = \"srv\"`");
             }
+
             return None;
         }
         (LookupKind::Srv, Some(_)) => {
@@ -160,6 +169,7 @@ pub(super) fn sources(
                 );
                 return None;
             };
+
             let Some(port) = port else {
                 if valid && discovery.meta.has_valid(&["kind", "port"]) {
                     let problem = r.problems.error(
@@ -170,14 +180,17 @@ pub(super) fn sources(
                     problem
                         .help("add the number or the name of a port of the Service: `port = 8080`");
                 }
+
                 return None;
             };
+
             r.permit_identity(NodeIdentity::Kubernetes, name.at)?;
             found
                 .pods
                 .push(PodEndpoints::new(service, port.clone(), tls));
         }
     }
+
     Some(found)
 }
 
@@ -202,11 +215,13 @@ fn endpoint(written: &Spanned<EndpointChoice>) -> WrittenEndpoint {
         priority,
         drain,
     } = &written.value;
+
     let weight = *weight;
     let priority = *priority;
     let drain = *drain;
     let [region, zone] =
         [region, zone].map(|place| place.as_ref().map(|place| Arc::clone(&place.value)));
+
     match url {
         EndpointTarget::Url(url) => {
             let endpoint = Endpoint::new(
@@ -214,6 +229,7 @@ fn endpoint(written: &Spanned<EndpointChoice>) -> WrittenEndpoint {
                 Arc::clone(&url.host),
                 url.port,
             );
+
             WrittenEndpoint::Host(Endpoint {
                 weight,
                 region,
@@ -257,11 +273,13 @@ fn check_without_name(
     if !discovery.meta.has_valid(&["name"]) {
         return;
     }
+
     let keys_for_name = [
         ("kind", discovery.kind.as_ref().map(|kind| kind.at)),
         ("port", discovery.port.as_ref().map(|port| port.at)),
         ("scheme", discovery.scheme.as_ref().map(|scheme| scheme.at)),
     ];
+
     if let Some((key, key_at)) = keys_for_name
         .into_iter()
         .find_map(|(key, at)| Some((key, at?)))

@@ -28,6 +28,7 @@ pub(super) fn envoy_match(
             .error(codes::EMPTY, domain.at, "the domain is empty")
             .help("write the `domain` of Envoy's filter");
     }
+
     if !(1..=ENTRIES_MAX).contains(&written.0.len()) && envoy.meta.has_valid(&["descriptor"]) {
         let problem = r.problems.error(
             codes::OUT_OF_RANGE,
@@ -39,12 +40,14 @@ pub(super) fn envoy_match(
              \"remote_address\"]",
         );
     }
+
     let descriptor: Vec<_> = written.0.iter().map(|text| entry(text, envoy, r)).collect();
     let shown = if envoy.meta.is_written("show") {
         &envoy.show[..]
     } else {
         &[]
     };
+
     for key in envoy.shared.iter().chain(shown) {
         if !descriptor
             .iter()
@@ -59,6 +62,7 @@ pub(super) fn envoy_match(
                 .help("name a key that stands alone, or whose value has a `*`");
         }
     }
+
     (r.problems.errors() == errors).then(|| EnvoyMatch {
         domain: domain.value.clone(),
         descriptor,
@@ -93,6 +97,7 @@ fn entry(
         );
         problem.help("write `KEY=VALUE` without spaces around `=`, or `KEY` alone for any value");
     }
+
     let is_counted = is_open(value) && !envoy.shared.iter().any(|shared| *shared.value == *key);
     let is_shown = is_counted && envoy.show.iter().any(|shown| *shown.value == *key);
     DescriptorEntry {
@@ -105,6 +110,7 @@ fn entry(
 
 fn check_conflicts(envoy: &Spanned<EnvoyTable>, table: &LimitTable, r: &mut ConfigReader<'_>) {
     const NO_WAITING: &str = "Envoy waits only 20 ms for an answer, so each node decides at once";
+
     let written = |key: &str, at: Span| table.meta.is_written(key).then_some(at);
     let fixed = |at: Option<Span>| if envoy.verdict.is_some() { at } else { None };
     let counts_nothing = "a limit with a `verdict` counts nothing";
@@ -161,6 +167,7 @@ fn check_conflicts(envoy: &Spanned<EnvoyTable>, table: &LimitTable, r: &mut Conf
             counts_nothing,
         ),
     ];
+
     for (key, at, message) in conflicts {
         if let Some(at) = at {
             r.problems
@@ -183,10 +190,12 @@ pub(super) fn check_listener(listener: &ListenerConfig, at: Span, r: &mut Config
             )
             .help("add \"h2\" to `http`");
     }
+
     let knows_callers = listener
         .tls
         .as_ref()
         .is_some_and(|tls| tls.client_auth == ClientAuth::Required);
+
     if !knows_callers
         && listener
             .bind
@@ -227,6 +236,7 @@ pub(super) fn check_limits(known: &mut ConfigDefinitions, r: &mut ConfigReader<'
         else {
             continue;
         };
+
         if std::mem::take(&mut should_be_served) {
             let problem = r.problems.warning(
                 codes::UNUSED,
@@ -235,6 +245,7 @@ pub(super) fn check_limits(known: &mut ConfigDefinitions, r: &mut ConfigReader<'
             );
             problem.help("add serve = [\"envoy_ratelimit\"] to a listener");
         }
+
         if let Some(earlier) = table
             .insert(position, limit)
             .map(|earlier| &known.limits.all[earlier])
@@ -251,6 +262,7 @@ pub(super) fn check_limits(known: &mut ConfigDefinitions, r: &mut ConfigReader<'
                 )
                 .also(earlier.at);
         }
+
         for replaced in &envoy.replaces {
             let is_neighbour = |other: &Arc<crate::Limit>| {
                 other
@@ -258,11 +270,13 @@ pub(super) fn check_limits(known: &mut ConfigDefinitions, r: &mut ConfigReader<'
                     .as_ref()
                     .is_some_and(|other| other.domain == envoy.domain)
             };
+
             let other = if *replaced == limit.name {
                 None
             } else {
                 known.limits.get(replaced.as_str())
             };
+
             if !other.is_some_and(|other| other.value.as_ref().is_none_or(is_neighbour)) {
                 let message = format!(
                     "`replaces` names `{replaced}`, which is not another limit of the domain `{}`",

@@ -22,6 +22,7 @@ pub(super) fn grpc(
         );
         problem.help("remove `protocol`").also(table.at);
     }
+
     let sources = usize::from(table.proto.is_some())
         + usize::from(table.descriptor_set.is_some())
         + usize::from(table.reflection.value);
@@ -36,8 +37,10 @@ pub(super) fn grpc(
                 .error(codes::EXCLUSIVE_KEYS, table.at, message)
                 .help("write grpc = { proto = \"orders.proto\" }");
         }
+
         return None;
     }
+
     if let Some(include) = table.include.as_ref()
         && table.proto.is_none()
     {
@@ -48,6 +51,7 @@ pub(super) fn grpc(
         );
         problem.help("remove it: the imports have to come with the definitions");
     }
+
     let source = match (&table.proto, &table.descriptor_set) {
         (Some(files), _) => {
             if files.value.0.is_empty() && table.meta.has_valid(&["proto"]) {
@@ -55,10 +59,12 @@ pub(super) fn grpc(
                     .error(codes::EMPTY, files.at, "`proto` names no file")
                     .help("write proto = \"orders.proto\"");
             }
+
             let directories = table
                 .include
                 .iter()
                 .flat_map(|directories| &directories.value.0);
+
             ProtoSource::Files {
                 files: files
                     .value
@@ -75,6 +81,7 @@ pub(super) fn grpc(
         (None, None) if table.reflection.value => ProtoSource::Reflection,
         (None, None) => ProtoSource::Unknown,
     };
+
     if let Some(services) = &table.services {
         if source == ProtoSource::Unknown
             && table
@@ -96,6 +103,7 @@ pub(super) fn grpc(
                 .help("write services = [\"shop.v1.Orders\"]");
         }
     }
+
     Some(GrpcTranscoding {
         source,
         services: table

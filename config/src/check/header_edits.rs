@@ -47,6 +47,7 @@ pub(super) fn header_edits(
             .warning(codes::NO_EFFECT, name.at, message)
             .help("name each header");
     }
+
     HeaderEdits {
         remove: fitted(remove.iter().filter_map(|name| editable(name, r))),
         set: fitted(
@@ -78,6 +79,7 @@ pub(super) fn kept_headers(
             problem.help("write a name, or the start of names and `*`, as in \"x-shop-*\"");
         }
     }
+
     names
         .iter()
         .map(|name| name.to_ascii_lowercase().into())
@@ -116,10 +118,12 @@ fn edit(
             ));
         }
     };
+
     let sensitive = value.is_external || is_credential;
     if sensitive && !value.is_external {
         r.texts.mark_secret(value.at);
     }
+
     match HeaderValue::from_bytes(value.text.as_bytes()) {
         Ok(mut written) => {
             if !value.is_external
@@ -133,6 +137,7 @@ fn edit(
                     },
                 ));
             }
+
             written.set_sensitive(sensitive);
             Some((header, HeaderEditValue::Fixed(written)))
         }
@@ -162,6 +167,7 @@ pub(super) fn computed_value(
             .warning(codes::UNKNOWN_NAME, written.place_of(read, r), message)
             .help(help);
     }
+
     ValueTemplate(vec![ValueTemplatePart::Computed(Arc::clone(
         &written.expression,
     ))])
@@ -181,16 +187,19 @@ pub(super) fn value_template(
     if !text.contains(['{', '$', '%']) {
         return None;
     }
+
     let names = || {
         path.capture_names()
             .chain(RequestVariable::VARIANTS.iter().copied())
     };
+
     for range in pattern::lookalikes(text, |name| pattern::placeholder(name, path).is_some()) {
         let found = &text[range.clone()];
         let similar = || {
             closest_match(found.trim_matches(['{', '}', '$', ' ']), names())
                 .map(|near| format!("{{{near}}}"))
         };
+
         let near = pattern::meant_placeholder(found)
             .or_else(similar)
             .map(|near| format!("; did you mean {near}?"))
@@ -203,16 +212,19 @@ pub(super) fn value_template(
                  name{near}"
             )
         };
+
         let known = names()
             .chain(ValueTemplate::PREFIXED_NAMES)
             .map(|name| format!("{{{name}}}"))
             .collect::<Vec<_>>()
             .join(", ");
+
         let outside = if found.starts_with('$') {
             "; a whole value from the environment is written { env = \"NAME\" }"
         } else {
             ""
         };
+
         r.problems
             .warning(
                 codes::UNKNOWN_NAME,
@@ -221,6 +233,7 @@ pub(super) fn value_template(
             )
             .help(format!("known are {known}{outside}"));
     }
+
     pattern::parse_value_template(text, path).inspect(|template| r.header_names.read_by(template))
 }
 
@@ -230,6 +243,7 @@ pub(super) fn editable(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Op
         Ok(header) => header,
         Err(error) => return error.report(name.at, name, r),
     };
+
     // The routes of objects share a service, which therefore cannot have the host of each.
     let is_host_of_object = r.is_for_object && header == http::header::HOST;
     if FORBIDDEN.contains(&header.as_str()) && !is_host_of_object
@@ -239,6 +253,7 @@ pub(super) fn editable(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Op
             "host" => "use `host` of the service",
             _ => "leave it out: shoal writes it itself",
         };
+
         r.problems
             .error(
                 codes::FORBIDDEN_HEADER,
@@ -248,5 +263,6 @@ pub(super) fn editable(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Op
             .help(help);
         return None;
     }
+
     Some(header)
 }

@@ -28,6 +28,7 @@ pub(super) fn health(
     if table.meta.has_valid(&["kind"]) {
         check_foreign_keys(table, r);
     }
+
     let probe = match table.kind.value {
         ProbeKeyword::Http => {
             if table.path.is_none()
@@ -42,6 +43,7 @@ pub(super) fn health(
                 problem
                     .help("add path = \"/healthz\", or kind = \"tcp\" to test only the connection");
             }
+
             ProbeKind::Http {
                 path: table.path.as_ref().map(|path| Arc::clone(&path.value.0))?,
                 host: table.host.as_ref().map(|host| host.value.0.clone()),
@@ -57,6 +59,7 @@ pub(super) fn health(
                 .map_or_else(|| "".into(), |name| Arc::clone(&name.value)),
         },
     };
+
     if let Some(body) = table.body.as_ref().filter(|body| body.is_empty()) {
         r.problems
             .error(
@@ -66,6 +69,7 @@ pub(super) fn health(
             )
             .help("remove it");
     }
+
     if table.interval.value < INTERVAL_MIN {
         let message = format!(
             "`interval` must be at least {}, not {}",
@@ -89,6 +93,7 @@ pub(super) fn health(
             .error(codes::CONTRADICTION, table.timeout.at, message)
             .help("shorten `timeout`, or lengthen `interval`");
     }
+
     Some(HealthPolicy {
         probe,
         port: table.port.map(|port| port.get()),
@@ -104,6 +109,7 @@ fn statuses(table: &HealthTable, r: &mut ConfigReader<'_>) -> Vec<StatusRange> {
     let Some(written) = &table.statuses else {
         return vec![StatusRangeValue::OK];
     };
+
     if written.is_empty() && table.meta.has_valid(&["statuses"]) {
         r.problems
             .error(
@@ -113,12 +119,14 @@ fn statuses(table: &HealthTable, r: &mut ConfigReader<'_>) -> Vec<StatusRange> {
             )
             .help("write statuses = [\"200-299\"]");
     }
+
     written.iter().map(|range| range.value.0).collect()
 }
 
 /// Reports keys that belong to another kind of probe and would have no effect.
 fn check_foreign_keys(table: &HealthTable, r: &mut ConfigReader<'_>) {
     const HTTP: &str = "http";
+
     let keys: [(&str, Option<Span>, &str); 5] = [
         ("path", table.path.as_ref().map(|it| it.at), HTTP),
         ("host", table.host.as_ref().map(|it| it.at), HTTP),
@@ -130,6 +138,7 @@ fn check_foreign_keys(table: &HealthTable, r: &mut ConfigReader<'_>) {
             "grpc",
         ),
     ];
+
     let kind = table.kind.value.as_str();
     for (key, at, of) in keys {
         if let Some(at) = at
@@ -164,6 +173,7 @@ pub(super) fn outlier(table: &OutlierTable, r: &mut ConfigReader<'_>) -> Option<
             .error(codes::CONTRADICTION, base.at, message)
             .help("make `max_ejection_time` the longer one");
     }
+
     let threshold = table.failure_percentage_threshold.as_ref();
     if let Some(zero) = threshold.filter(|threshold| threshold.value.0 == 0.0) {
         let message = "`failure_percentage_threshold` must be more than 0%, or it would eject \
@@ -172,6 +182,7 @@ pub(super) fn outlier(table: &OutlierTable, r: &mut ConfigReader<'_>) -> Option<
             .error(codes::OUT_OF_RANGE, zero.at, message)
             .help("remove it to turn it off");
     }
+
     table.enabled.value.then(|| OutlierPolicy {
         consecutive_5xx: table.consecutive_5xx.get(),
         consecutive_gateway_failure: table.consecutive_gateway_failure.get(),
@@ -208,6 +219,7 @@ pub(super) fn breaker(table: &BreakerTable, r: &mut ConfigReader<'_>) -> Breaker
             .error(codes::CONTRADICTION, open.at, message)
             .help("make `open_max` the longer one");
     }
+
     if let Some(zero) = table
         .error_ratio
         .as_ref()
@@ -219,9 +231,11 @@ pub(super) fn breaker(table: &BreakerTable, r: &mut ConfigReader<'_>) -> Breaker
             .error(codes::OUT_OF_RANGE, zero.at, message)
             .help("remove it to turn the breaker off");
     }
+
     if table.window.value > OUT_MAX {
         report_too_long("window", &table.window, r);
     }
+
     BreakerPolicy {
         max_requests: table.max_requests.map(|most| most.get()),
         max_requests_per_endpoint: table.max_requests_per_endpoint.map(|most| most.get()),

@@ -23,6 +23,7 @@ pub fn key_vault_access(path: &Path, source: &dyn ConfigSource) -> Option<KeyVau
     let mut roots = FileLoader::new(r, FileRole::KeyVaultAccess)
         .load(path, source.read(path))
         .roots;
+
     // A table that is lost in a damaged file would be taken for absent, and another identity for
     // the node's.
     let at = roots
@@ -39,6 +40,7 @@ pub fn key_vault_access(path: &Path, source: &dyn ConfigSource) -> Option<KeyVau
         at,
         r,
     );
+
     let node = node::node(
         single(
             roots
@@ -51,11 +53,13 @@ pub fn key_vault_access(path: &Path, source: &dyn ConfigSource) -> Option<KeyVau
         ),
         r,
     );
+
     let errors = r.problems.errors();
     let config = key_vault(&table, r)?;
     if !table.meta.is_valid() || r.texts.is_damaged(table.at) || r.problems.errors() != errors {
         return None;
     }
+
     Some(KeyVaultAccess {
         config,
         state_dir: node.state_dir,
@@ -77,6 +81,7 @@ pub(super) fn key_vault(
             "write \"1s\" or more; a vault refuses all its callers when it is asked too often",
         );
     }
+
     let identity = match &table.credentials {
         None => VaultIdentity::Found(identity_of_environment(r)),
         Some(written) => match credentials::credentials(written, r)? {
@@ -95,6 +100,7 @@ pub(super) fn key_vault(
             credentials => VaultIdentity::Written(credentials),
         },
     };
+
     Some(KeyVaultConfig {
         identity,
         ca: table.ca.as_ref().map(|file| file.value.0.clone()),
@@ -110,6 +116,7 @@ fn identity_of_environment(r: &ConfigReader<'_>) -> UpstreamCredentials {
             .filter(|value| !value.is_empty())
             .map(Arc::<str>::from)
     };
+
     let client_id = variable("AZURE_CLIENT_ID");
     if let (Some(tenant), Some(client_id), Some(file)) = (
         variable("AZURE_TENANT_ID"),
@@ -124,6 +131,7 @@ fn identity_of_environment(r: &ConfigReader<'_>) -> UpstreamCredentials {
         );
         return UpstreamCredentials::AzureWorkloadIdentity(identity);
     }
+
     let machine = VaultIdentity::of_machine(client_id);
     let header = variable("IDENTITY_HEADER").filter(|header| HeaderValue::from_str(header).is_ok());
     UpstreamCredentials::AzureManagedIdentity(match variable("IDENTITY_ENDPOINT").zip(header) {

@@ -38,6 +38,7 @@ pub(super) fn kubernetes(
             .map(|it| it.at)
             .or(table.ingress.as_ref().map(|it| it.at))
     });
+
     let mut named = BTreeSet::new();
     for (service, at) in services
         .all
@@ -56,6 +57,7 @@ pub(super) fn kubernetes(
             return None;
         }
     }
+
     let Some(user) = user else {
         // A document that needs the table may come at any time.
         if let Some(table) = table
@@ -72,12 +74,15 @@ pub(super) fn kubernetes(
                  or remove this",
             );
         }
+
         return None;
     };
+
     let table = table.map(|table| table.value);
     if table.as_ref().is_some_and(|table| !table.meta.is_valid()) {
         return None;
     }
+
     let (server, token, ca) = table.map_or((None, None, None), |table| {
         (table.server, table.token, table.ca)
     });
@@ -97,17 +102,21 @@ pub(super) fn kubernetes(
                 problem.help("write https://…; http:// is for this machine only");
                 return None;
             }
+
             server
         }
         None => server_of_pod(user, r)?,
     };
+
     let token = account_file(token, "token", user, r);
+
     // Without TLS there is nothing to verify.
     let ca = if server.starts_with("http:") {
         Some(PathBuf::new())
     } else {
         account_file(ca, "ca.crt", user, r)
     };
+
     Some(KubernetesConfig {
         server,
         token: token?,
@@ -119,6 +128,7 @@ fn server_of_pod(user: Span, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     if !r.has_external_values() {
         return Some("https://kubernetes.default.svc".into());
     }
+
     let host = r.implied_variable("KUBERNETES_SERVICE_HOST");
     let port = r.implied_variable("KUBERNETES_SERVICE_PORT");
     let Some(host) = host.filter(|host| !host.is_empty()) else {
@@ -131,11 +141,13 @@ fn server_of_pod(user: Span, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
         );
         return None;
     };
+
     let host = if host.contains(':') {
         format!("[{host}]")
     } else {
         host
     };
+
     Some(format!("https://{host}:{}", port.as_deref().unwrap_or("443")).into())
 }
 
@@ -150,6 +162,7 @@ fn account_file(
         if r.is_readable_now(&path) {
             return Some(path);
         }
+
         let message = format!(
             "pods and objects cannot be read from Kubernetes: there is no {}",
             path.display()
@@ -161,6 +174,7 @@ fn account_file(
         );
         return None;
     };
+
     r.check_readable_now(&written.value.0, written.at)
         .map(|()| written.value.0)
 }

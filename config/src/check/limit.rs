@@ -33,6 +33,7 @@ pub(super) fn named_limit(
     let at = table.at;
     let table = table.value;
     let errors = r.problems.errors();
+
     if table.key.0.is_empty() && table.meta.has_valid(&["key"]) {
         r.problems
             .error(
@@ -42,6 +43,7 @@ pub(super) fn named_limit(
             )
             .help("write key = \"client_ip\"");
     }
+
     for (index, part) in table.key.0.iter().enumerate() {
         check_header_key(part, part.at, r);
         if let Some(earlier) = table.key.0[..index]
@@ -54,12 +56,14 @@ pub(super) fn named_limit(
                 .also(earlier.at);
         }
     }
+
     let envoy = match &table.envoy {
         Some(envoy) => Some(Arc::new(super::envoy::envoy_match(envoy, &table, r)?)),
         // A limit whose `envoy` cannot be read may only seem to lack a rate.
         None if !table.meta.has_valid(&["envoy"]) && table.meta.has_valid(&[]) => return None,
         None => None,
     };
+
     if let (Some(when), Some(envoy)) = (&table.when, &table.envoy) {
         let problem = r.problems.error(
             codes::EXCLUSIVE_KEYS,
@@ -70,6 +74,7 @@ pub(super) fn named_limit(
             .help("remove it, and choose by `descriptor`")
             .also(envoy.at);
     }
+
     let is_fixed = envoy.as_ref().is_some_and(|envoy| envoy.verdict.is_some());
     let quota = table.quota.as_ref().map(|quota| quota.value);
     let concurrent = table.concurrent.as_ref().map(|places| places.get());
@@ -78,6 +83,7 @@ pub(super) fn named_limit(
     {
         return None;
     }
+
     let rate = match (table.rate, &table.quota) {
         (None, None) if concurrent.is_some() || is_fixed => Rate {
             count: concurrent.unwrap_or(1),
@@ -108,9 +114,11 @@ pub(super) fn named_limit(
                 problem
                     .help("write rate = \"100/s\", quota = \"100000/month\", or concurrent = 10");
             }
+
             return None;
         }
     };
+
     if let Some(quota) = &table.quota {
         check_quota_conflicts(
             quota.at,
@@ -120,6 +128,7 @@ pub(super) fn named_limit(
             &table.partitioned,
             r,
         );
+
         // In a cluster, the other nodes keep the usage.
         if !r.has_state_dir
             && !r.has_cluster
@@ -141,6 +150,7 @@ pub(super) fn named_limit(
             )
             .help("remove this, or write a `quota`");
     }
+
     let scope = scope(table.scope, r);
     let backend = backend(table.backend, r);
     let is_strict = table.strict.is_some();
@@ -150,6 +160,7 @@ pub(super) fn named_limit(
         scope == LimitScope::Cluster && backend == LimitBackend::Memory,
         r,
     );
+
     let limit = Limit {
         is_exact: false,
         name: LimitName::new(Arc::clone(name)),
@@ -184,6 +195,7 @@ pub(super) fn named_limit(
         envoy,
         place: place(at, r),
     };
+
     (r.problems.errors() == errors).then_some(limit)
 }
 
@@ -195,6 +207,7 @@ fn check_concurrent_conflicts(
 ) -> bool {
     const TWO_LIMITS: &str = "make two limits, and have routes name both";
     const NO_WAITING: &str = "no request waits for a slot: each node decides at once";
+
     let is_redis = table.backend.value == file::value::LimitBackendKeyword::Redis;
     let conflicts = [
         (
@@ -239,6 +252,7 @@ fn check_concurrent_conflicts(
             "remove `partitioned`",
         ),
     ];
+
     for (at, message, help) in conflicts {
         if let Some(at) = at {
             r.problems
@@ -247,6 +261,7 @@ fn check_concurrent_conflicts(
                 .also(concurrent);
         }
     }
+
     conflicts.iter().all(|(at, ..)| at.is_none())
 }
 
@@ -266,6 +281,7 @@ fn check_quota_conflicts(
             .help(help)
             .also(quota)
     };
+
     if let Some(burst) = burst {
         wrong(
             burst.at,
@@ -273,6 +289,7 @@ fn check_quota_conflicts(
             "remove `burst`, and add a second limit with a `rate` to the route",
         );
     }
+
     if let Some(strict) = strict {
         wrong(
             strict.at,
@@ -280,6 +297,7 @@ fn check_quota_conflicts(
             "remove `strict`",
         );
     }
+
     if backend.value == file::value::LimitBackendKeyword::Redis {
         wrong(
             backend.at,
@@ -287,6 +305,7 @@ fn check_quota_conflicts(
             "remove `backend`",
         );
     }
+
     if partitioned.value != PartitionPolicy::Share {
         wrong(
             partitioned.at,
@@ -304,11 +323,13 @@ fn backend(
     if written.value == file::value::LimitBackendKeyword::Memory {
         return LimitBackend::Memory;
     }
+
     if !r.has_redis {
         r.problems
             .error(codes::MISSING_KEY, written.at, "there is no [redis]")
             .help("add [redis] with address = \"HOST:6379\"");
     }
+
     LimitBackend::Redis
 }
 
@@ -331,8 +352,10 @@ fn strict(
                 "add `strict = \"region\"`, or remove this; for Redis, set `wait` in [redis]",
             );
         }
+
         return None;
     };
+
     let wait = wait.filter(|wait| is_wait_allowed(wait, r));
     if !shared {
         let problem = r.problems.warning(
@@ -343,10 +366,12 @@ fn strict(
         problem.help("remove it, or write scope = \"cluster\" and backend = \"memory\"");
         return None;
     }
+
     let usual = match within.value {
         StrictScope::Region => WAIT_REGION,
         StrictScope::Cluster => WAIT_CLUSTER,
     };
+
     Some(StrictMode {
         within: within.value,
         wait: wait.map_or(usual, |wait| wait.value),
@@ -366,6 +391,7 @@ pub(super) fn is_wait_allowed(wait: &Spanned<Duration>, r: &mut ConfigReader<'_>
             )
             .help("write `\"10s\"` or less");
     }
+
     allowed
 }
 
@@ -382,6 +408,7 @@ fn partitioned(
             .error(codes::BAD_KEY, written.at, message)
             .help("add `strict = \"region\"`, or choose another value");
     }
+
     written.value
 }
 
@@ -452,9 +479,11 @@ pub(super) fn route_limits(
                 .also(earlier.at);
             continue;
         }
+
         if *text.value == *NONE && written.len() == 1 && !known.limits.contains(text) {
             continue;
         }
+
         if is_inline_limit(text) {
             match parse_inline_limit(text, &mut r.header_names) {
                 Ok(limit) => {
@@ -463,6 +492,7 @@ pub(super) fn route_limits(
                         check_key_capture(part, at, path, r);
                         check_header_key(part, at, r);
                     }
+
                     // Names in files cannot contain `#`, so this name is unique.
                     let name = LimitName::new(format!("{id}#{}", index + 1));
                     limits.push(Arc::new(Limit {
@@ -480,8 +510,10 @@ pub(super) fn route_limits(
                     error.report::<()>(text.at, text, r);
                 }
             }
+
             continue;
         }
+
         for limit in known
             .limits
             .resolve_pattern(text, codes::UNKNOWN_LIMIT, r)
@@ -492,6 +524,7 @@ pub(super) fn route_limits(
             if written.len() > 1 && limits.iter().any(|earlier| Arc::ptr_eq(earlier, &limit)) {
                 continue;
             }
+
             if limit.envoy.is_some() {
                 let message = format!(
                     "limit `{}` counts Envoy descriptors, which the requests of a route do not \
@@ -502,12 +535,14 @@ pub(super) fn route_limits(
                     .error(codes::CONTRADICTION, text.at, message)
                     .help("give the route a limit without `envoy`");
             }
+
             for part in &limit.key {
                 check_key_capture(part, text.at, path, r);
             }
             limits.push(limit);
         }
     }
+
     (r.problems.errors() == errors).then_some(limits)
 }
 
@@ -520,6 +555,7 @@ pub(super) fn check_yielding(limits: &super::Definitions<Limit>, r: &mut ConfigR
             .iter()
             .filter_map(|definition| Some((definition.at, definition.value.as_deref()?)))
     };
+
     for (at, limit) in all().filter(|(_, limit)| limit.yields_to.is_some()) {
         if !all().any(|(_, other)| other.when.is_some() && limit.is_replaced_by(other)) {
             let message = format!(
@@ -543,6 +579,7 @@ pub(super) fn check_cost(cost: u64, at: Span, limits: &[Arc<Limit>], r: &mut Con
         );
         problem.help("add a limit with a `rate` or a `quota`, or remove this");
     }
+
     for limit in limits
         .iter()
         .filter(|limit| limit.concurrent.is_none() && limit.burst < cost)
@@ -552,11 +589,13 @@ pub(super) fn check_cost(cost: u64, at: Span, limits: &[Arc<Limit>], r: &mut Con
              than {}",
             limit.name, limit.burst
         );
+
         let wanted = if limit.quota.is_some() {
             "quota"
         } else {
             "burst"
         };
+
         r.problems
             .error(codes::OUT_OF_RANGE, at, message)
             .help(format!(
@@ -601,6 +640,7 @@ pub(super) fn check_capture(name: &str, at: Span, path: &PathPattern, r: &mut Co
     if path.capture_names().any(|known| known == name) {
         return;
     }
+
     let near = closest_match(name, path.capture_names())
         .map(|near| format!("; did you mean `{near}`?"))
         .unwrap_or_default();

@@ -47,6 +47,7 @@ impl Part {
             .iter()
             .map(|it| &it.name)
             .chain(self.limits.iter().map(|it| &it.name));
+
         let of_queues = self
             .queues
             .iter()
@@ -65,6 +66,7 @@ impl Part {
                 .cloned()
                 .map(Link::Uses),
         );
+
         links.extend(
             routes()
                 .filter_map(|route| route.numbered_id_base())
@@ -85,6 +87,7 @@ impl Part {
             (self.has_listed_definitions() || routes().any(|route| concerns_all(route)))
                 .then_some(Link::ConcernsAll),
         );
+
         Some(PartLinks {
             links,
             sizes: [self.services.len(), self.limits.len(), routes().count()],
@@ -95,6 +98,7 @@ impl Part {
         let is_special = |name: &str, limit: Option<&crate::Limit>| {
             name == limit::NONE || limit.is_some_and(|limit| limit.envoy.is_some())
         };
+
         !(self.providers.is_empty()
             && self.apis.is_empty()
             && self.queues.is_empty()

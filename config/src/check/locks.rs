@@ -47,6 +47,7 @@ pub(super) fn check_protection(
             .collect(),
         deny: Vec::new(),
     };
+
     // The route has the values of a locked `scopes`, `roles` or `claims`, because it cannot write
     // others.
     let broken_locks = |route: &Route| {
@@ -62,6 +63,7 @@ pub(super) fn check_protection(
             })
             .collect::<Vec<_>>()
     };
+
     let of_operations = route.inner_routes().filter_map(|inner| {
         let operation = inner.operation.as_ref()?.described();
         Some((
@@ -76,6 +78,7 @@ pub(super) fn check_protection(
                 .as_ref(),
         ))
     });
+
     for (inner, auth) in [(
         route,
         if table.meta.is_written("auth") {
@@ -125,8 +128,10 @@ pub(super) fn enforce(
     if !hold_for(route, defaults, r) {
         return false;
     }
+
     for lock in defaults.locked.iter() {
         let of_route = broken_by_route(lock.value, route, defaults);
+
         // An operation that the body chooses asks for these in addition to its route.
         let is_added = (route.mcp.value || route.operations_by.is_some())
             && matches!(lock.0, "scopes" | "roles" | "claims");
@@ -135,6 +140,7 @@ pub(super) fn enforce(
         } else {
             &route.operations.0[..]
         };
+
         let of_operations = operations
             .iter()
             .filter_map(|(_, operation)| broken_by_operation(lock.value, operation, defaults));
@@ -147,6 +153,7 @@ pub(super) fn enforce(
                 "max_body" => "remove it, or write a smaller size",
                 _ => "remove it, or ask the owners of [defaults] for a route in their document",
             };
+
             r.problems
                 .error(
                     codes::LOCKED,
@@ -157,6 +164,7 @@ pub(super) fn enforce(
                 .also(lock.at);
         }
     }
+
     true
 }
 
@@ -174,6 +182,7 @@ fn broken_by_route(
             .filter(|auth| is_open(auth))
             .map(|auth| auth.at)
     };
+
     match key {
         "limit" => {
             let turns_off = route.limit.0.iter().all(|name| *name.value == *limit::NONE);
@@ -182,6 +191,7 @@ fn broken_by_route(
                 defaults.limit.as_ref().map(|it| &it.0),
                 is_written,
             );
+
             if turns_off {
                 written(route.limit.at)
             } else {
@@ -204,6 +214,7 @@ fn broken_by_route(
                 defaults.process.as_ref().map(|it| &it.0),
                 is_written,
             );
+
             if turns_off {
                 written(route.process.at)
             } else {
@@ -256,6 +267,7 @@ fn broken_by_operation(
     fn at<T>(written: &Option<Spanned<T>>) -> Option<Span> {
         written.as_ref().map(|it| it.at)
     }
+
     let opens = || {
         operation
             .auth
@@ -263,6 +275,7 @@ fn broken_by_operation(
             .filter(|auth| is_open(auth))
             .map(|auth| auth.at)
     };
+
     match key {
         "max_body" => operation
             .max_body
@@ -347,16 +360,19 @@ pub(super) fn check_queues(
             ),
             QueueStore::Amqp(_) | QueueStore::Servicebus(_) => continue,
         };
+
         let Some((max, max_text, max_at)) = max else {
             continue;
         };
         if author(at, r) == author(defaults.meta.at, r) {
             continue;
         }
+
         let sum: &mut u64 = sums
             .entry((key, author(at, r).map(str::to_string)))
             .or_default();
         *sum += own;
+
         if *sum > max {
             let message = format!(
                 "with queue `{}`, the queues here have a `{key}` of more than {max_text} together",

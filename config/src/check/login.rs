@@ -45,6 +45,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
     );
     let issuer = issuer.and_then(|written| issuer_address(written, table, r));
     let client = client(table, r);
+
     if table.session.value > SESSION_MAX {
         let problem = r.problems.error(
             codes::OUT_OF_RANGE,
@@ -53,12 +54,14 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         );
         problem.help("the next login needs no password while the issuer's own session lasts");
     }
+
     let is_segment = |it: &str| {
         it.starts_with(|c: char| c != '.')
             && it
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
     };
+
     if !table
         .path
         .strip_prefix('/')
@@ -76,6 +79,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
             "write a path of letters, digits and `-` without a slash at its end, as in \"/login\"",
         );
     }
+
     for (name, _) in table
         .parameters
         .0
@@ -89,6 +93,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         );
         problem.help("shoal writes it; scopes belong in `scopes`");
     }
+
     let mut scopes: Vec<Arc<str>> = vec!["openid".into()];
     for scope in table
         .scopes
@@ -100,6 +105,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
             scopes.push(scope.into());
         }
     }
+
     let discovery = table.discovery.as_ref().and_then(|written| url(written, r));
     let key_set = table.jwks.as_ref().and_then(|written| url(written, r));
     let issuer = issuer?;
@@ -133,6 +139,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         },
         ca: path(table.ca.as_ref()),
     };
+
     Some(LoginPolicy {
         asks_userinfo: table
             .userinfo
@@ -174,6 +181,7 @@ fn issuer_address(
         }
         _ => return url(written, r),
     };
+
     r.problems
         .error(
             codes::BAD_URL,
@@ -181,6 +189,7 @@ fn issuer_address(
             format!("no token names `{}` as its issuer", written.value),
         )
         .help(help);
+
     None
 }
 
@@ -192,6 +201,7 @@ fn accepted_issuers(
     let Some(written) = &table.tenants else {
         return Some(TokenIssuer::Exact(issuer.clone()));
     };
+
     match entra_tenant(issuer) {
         Some((cloud, "common" | "organizations")) if issuer.ends_with("/v2.0") => {
             if written.0.is_empty() {
@@ -202,6 +212,7 @@ fn accepted_issuers(
                 );
                 problem.help("write the ids of your tenants, or [\"*\"] for all organisations");
             }
+
             Some(TokenIssuer::Entra(EntraPolicy {
                 cloud,
                 tenants: tenants(table, r)?,
@@ -217,6 +228,7 @@ fn accepted_issuers(
                 "write issuer = \"https://login.microsoftonline.com/organizations/v2.0\", \
                  or remove `tenants`",
             );
+
             None
         }
     }
@@ -233,6 +245,7 @@ pub(super) fn client(
         table,
         r,
     );
+
     Some(ClientRegistration {
         client_assertion: client_assertion(table, r),
         client_id: client_id?.value.clone(),
@@ -255,6 +268,7 @@ fn client_assertion(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<C
         workload,
     ];
     let mut proofs = proofs.into_iter().flatten();
+
     if let (Some(first), Some(second)) = (proofs.next(), proofs.next()) {
         let message =
             "a provider has one of `client_secret`, `client_certificate` and `workload_identity`";
@@ -263,6 +277,7 @@ fn client_assertion(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<C
             .help("keep the one that is registered at the issuer")
             .also(first);
     }
+
     if table.client_key.is_some() {
         required(
             table.client_certificate.as_ref(),
@@ -272,6 +287,7 @@ fn client_assertion(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<C
             r,
         );
     }
+
     if let Some(at) = workload {
         r.permit_identity(NodeIdentity::Azure, at)?;
         let named = r
@@ -281,6 +297,7 @@ fn client_assertion(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<C
             token_file: named.as_deref().unwrap_or(TOKEN_FILE).into(),
         });
     }
+
     let certificate = table.client_certificate.as_ref()?;
     Some(ClientAssertion::Certificate {
         cert: certificate.0.clone(),
@@ -296,6 +313,7 @@ fn logout(issuer: &str, table: &ProviderTable, r: &mut ConfigReader<'_>) -> Logo
             && !text[1..].starts_with(['/', '\\'])
             && text.bytes().all(|it| it.is_ascii_graphic())
     };
+
     if let Some(written) = table
         .logout_url
         .as_ref()
@@ -308,6 +326,7 @@ fn logout(issuer: &str, table: &ProviderTable, r: &mut ConfigReader<'_>) -> Logo
         );
         problem.help("write it as in https://login.example.com/logout");
     }
+
     if let Some(written) = &table.after_logout {
         let is_own_page = written
             .strip_prefix(&*table.path.value)
@@ -321,6 +340,7 @@ fn logout(issuer: &str, table: &ProviderTable, r: &mut ConfigReader<'_>) -> Logo
             problem.help("write the path or the address of a public page, as in \"/goodbye\"");
         }
     }
+
     for (_, value) in &table.logout_parameters.0 {
         for range in lookalikes(value, |name| name == "done") {
             let problem = r.problems.warning(
@@ -331,9 +351,11 @@ fn logout(issuer: &str, table: &ProviderTable, r: &mut ConfigReader<'_>) -> Logo
             problem.help(format!("the only placeholder here is {DONE_PLACEHOLDER}"));
         }
     }
+
     let is_okta = OKTA_DOMAINS
         .iter()
         .any(|domain| issuer_host(issuer).ends_with(domain));
+
     LogoutPolicy {
         url: table
             .logout_url

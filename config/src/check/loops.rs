@@ -32,6 +32,7 @@ pub(super) fn report(
         .iter()
         .filter_map(|definition| definition.value.as_ref())
         .collect();
+
     let suspects = services
         .all
         .iter()
@@ -39,10 +40,12 @@ pub(super) fn report(
     let suspects: Vec<_> = suspects
         .filter(|(_, service)| target_listener(service, &listeners).is_some())
         .collect();
+
     // Most configurations have no endpoint that is a listener.
     if suspects.is_empty() {
         return;
     }
+
     let by_service = routes_by_service(routes);
     for (definition, service) in suspects {
         let mut forwarding = by_service.get(service.name.as_str()).into_iter().flatten();
@@ -52,6 +55,7 @@ pub(super) fn report(
                 returning_listener(route, service, routes, &listeners)?,
             ))
         });
+
         if let Some((route, listener)) = looping {
             let message = format!(
                 "service `{}` leads back to this gateway: listener `{listener}` has route `{}` \
@@ -92,6 +96,7 @@ fn routes_by_service(routes: &RoutingTable) -> HashMap<&str, Vec<&Arc<Route>>, S
                 .push(route);
         }
     }
+
     by_service
 }
 
@@ -113,11 +118,13 @@ fn returning_listener(
         if route.index == start.index {
             return Some(listener.name.clone());
         }
+
         service = route
             .services()
             .into_iter()
             .find(|service| target_listener(service, listeners).is_some())?;
     }
+
     None
 }
 
@@ -130,6 +137,7 @@ fn target_listener<'l>(
         .endpoints
         .iter()
         .filter(|endpoint| endpoint.weight > 0 && !endpoint.drain);
+
     active
         .filter_map(|endpoint| Some((endpoint, address(endpoint)?)))
         .find_map(|(endpoint, address)| {
@@ -157,6 +165,7 @@ fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
             .eq_ignore_ascii_case("localhost")
             .then(|| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), endpoint.port))
     };
+
     endpoint.address().or_else(local)
 }
 
@@ -184,28 +193,33 @@ impl SampleRequest {
     /// expression, for which no example can be constructed.
     fn new(route: &Route) -> Option<Self> {
         const ANY: &str = "any";
+
         let matcher = &route.matcher;
         if matcher.path_regex.is_some() {
             return None;
         }
+
         let value = |wanted: &ValueMatch| match wanted {
             ValueMatch::Exact(exact) => Some(Some(exact.to_string())),
             ValueMatch::Present => Some(Some(ANY.to_string())),
             ValueMatch::Absent => Some(None),
             ValueMatch::Regex(_) => None,
         };
+
         let mut headers = HeaderMap::new();
         for (name, wanted) in &matcher.headers {
             if let Some(value) = value(wanted)? {
                 headers.append(name, HeaderValue::try_from(value).ok()?);
             }
         }
+
         let mut query = String::new();
         for (name, wanted) in &matcher.query {
             if let Some(value) = value(wanted)? {
                 query += &format!("&{name}={value}");
             }
         }
+
         let path = matcher.path.example(ANY);
         Some(Self {
             method: matcher.methods.first().cloned().unwrap_or(Method::GET),
@@ -233,11 +247,13 @@ impl SampleRequest {
                 .map(|fallback| &fallback.request)
                 .chain([&*route.request])
         });
+
         if rewrites.any(|rewrite| {
             rewrite.path.is_some() || !rewrite.headers.is_empty() || rewrite.has_query_edits()
         }) {
             return None;
         }
+
         let endpoint = service.endpoints.first()?;
         match &service.host {
             HostHeaderPolicy::Keep => {}
@@ -246,6 +262,7 @@ impl SampleRequest {
                 self.host = name.to_str().ok()?.split(':').next()?.to_string()
             }
         }
+
         Some(())
     }
 

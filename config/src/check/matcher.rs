@@ -39,6 +39,7 @@ pub(super) fn matcher(
                         .warning(codes::UNREACHABLE_ROUTE, name.at, message);
                     problem.help("write `auth` and `scopes` to say which clients may call");
                 }
+
                 headers.push((header, wanted.0.clone()));
             }
             Err(error) => {
@@ -46,6 +47,7 @@ pub(super) fn matcher(
             }
         }
     }
+
     let mut listeners = Vec::new();
     for name in table.listen.iter() {
         if !r.is_for_any_node && !r.is_for_object && r.closed_at(name.at).is_none() {
@@ -53,6 +55,7 @@ pub(super) fn matcher(
         }
         listeners.push(ListenerName::new(Arc::clone(&name.value)));
     }
+
     let written = table.r#match.as_ref()?;
     let valid = table.meta.has_valid(&[
         "match",
@@ -62,6 +65,7 @@ pub(super) fn matcher(
         "priority",
         "listen",
     ]) && r.problems.errors() == errors;
+
     let matcher = RouteMatcher {
         match_text: Arc::clone(&written.text),
         list: None,
@@ -85,9 +89,11 @@ pub(super) fn matcher(
         http_only_hosts: None,
         is_of_ingress: false,
     };
+
     if valid {
         check_matcher(&matcher, table, written.at, r);
     }
+
     valid.then_some((matcher, written.at))
 }
 
@@ -96,12 +102,14 @@ fn check_matcher(matcher: &RouteMatcher, table: &RouteTable, at: Span, r: &mut C
     if let Some(regex) = &table.path_regex {
         check_path_regex(regex, matcher, at, r);
     }
+
     let semicolon = |segment: &PathSegment| {
         matches!(
             segment,
             PathSegment::Literal(literal) if literal.contains(';') || literal.contains("%3B")
         )
     };
+
     if table.semicolon.value == KeepOrReject::Reject && matcher.path.segments.iter().any(semicolon)
     {
         let message = "this route can never match: a `;` in a path is refused";
@@ -109,6 +117,7 @@ fn check_matcher(matcher: &RouteMatcher, table: &RouteTable, at: Span, r: &mut C
             .warning(codes::UNREACHABLE_ROUTE, at, message)
             .help("add semicolon = \"keep\"");
     }
+
     // A host of digits and dots that is not an IPv4 address is a mistyped address.
     if let HostPattern::Exact(host) = &matcher.host
         && host.bytes().all(|b| b.is_ascii_digit() || b == b'.')
@@ -138,6 +147,7 @@ fn check_path_regex(
         .strip_prefix("^(?:")
         .and_then(|rest| rest.strip_suffix(")$"))
         .unwrap_or(whole);
+
     if path_regex::can_match(whole, &matcher.path) == Some(false) {
         let message = format!(
             "this route can never match: its `path_regex` fits no path of `{}`",
@@ -167,6 +177,7 @@ pub(super) fn literal_path(matcher: &RouteMatcher) -> Option<String> {
     if matcher.path.catch_all.is_some() {
         return None;
     }
+
     let mut path = String::new();
     for segment in &matcher.path.segments {
         match segment {
@@ -177,5 +188,6 @@ pub(super) fn literal_path(matcher: &RouteMatcher) -> Option<String> {
             PathSegment::Capture(_) => return None,
         }
     }
+
     Some(path)
 }

@@ -31,11 +31,13 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
         );
         problem.help("name the networks of the proxies in `trusted_proxies`");
     }
+
     let header = |name: &Spanned<Arc<str>>| {
         r.header_names
             .parse(name)
             .map_or_else(|error| error.report(name.at, name, r), Some)
     };
+
     let client_ip_headers = node.client_ip_headers.iter().filter_map(header).collect();
     NodeConfig {
         state_dir: state_dir(&node, r),
@@ -71,6 +73,7 @@ pub(super) fn state_dir(node: &NodeTable, r: &ConfigReader<'_>) -> Option<std::p
             .filter(|directory| !directory.is_empty())
             .map(Into::into)
     };
+
     node.state_dir
         .as_ref()
         .map(|directory| directory.value.0.clone())
@@ -87,11 +90,13 @@ pub(super) fn listener(
     let table = table.value;
     let bind = table.bind?;
     let errors = r.problems.errors();
+
     if bind.0.is_empty() && table.meta.has_valid(&["bind"]) {
         r.problems
             .error(codes::EMPTY, bind.at, "a listener needs an address")
             .help("write bind = \"127.0.0.1:8080\"");
     }
+
     if table.http.is_empty() && table.meta.has_valid(&["http"]) {
         r.problems
             .error(
@@ -101,6 +106,7 @@ pub(super) fn listener(
             )
             .help("write http = [\"h1\", \"h2\"]");
     }
+
     let has_protocol =
         |protocol: ListenerProtocol| table.http.iter().any(|written| written.value == protocol);
     let has_page = |part: BuiltinPath| table.serve.iter().any(|written| written.value == part);
@@ -123,9 +129,11 @@ pub(super) fn listener(
                      key = \"…\" }",
                 );
             }
+
             None
         }
     };
+
     if let Some(redirect) = table.redirect.as_ref()
         && tls.is_some()
     {
@@ -135,6 +143,7 @@ pub(super) fn listener(
             .warning(codes::NO_EFFECT, redirect.at, message)
             .help("move it to the listener without TLS");
     }
+
     let listener = ListenerConfig {
         name: ListenerName::new(Arc::clone(name)),
         bind: bind.0.iter().map(|address| address.value).collect(),
@@ -161,6 +170,7 @@ pub(super) fn listener(
         gateway_port: None,
         place: place(at, r),
     };
+
     if let Some(page) = table
         .serve
         .iter()
@@ -168,6 +178,7 @@ pub(super) fn listener(
     {
         super::envoy::check_listener(&listener, page.at, r);
     }
+
     (r.problems.errors() == errors).then_some(listener)
 }
 
@@ -199,9 +210,11 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
     } else {
         None
     };
+
     let ciphers = ciphers
         .map(|written| ciphers::ciphers(written, table.min.value, r))
         .unwrap_or_default();
+
     match (&table.cert, &table.key, &table.certificates) {
         (Some(cert), Some(key), None) => certificates.push(CertificateFiles {
             cert: cert.value.0.clone(),
@@ -235,12 +248,14 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
         }
         _ => {}
     }
+
     let asked = table.client_auth.map(|auth| auth.value);
     let client_auth = asked.unwrap_or(if table.client_ca.is_some() {
         ClientAuth::Required
     } else {
         ClientAuth::None
     });
+
     if client_auth != ClientAuth::None
         && table.client_ca.is_none()
         && table.meta.has_valid(&["client_ca"])
@@ -253,6 +268,7 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
         );
         problem.help("add client_ca = \"/path/to/authorities.pem\"");
     }
+
     if let Some(lists) = table.client_crl.as_ref()
         && client_auth == ClientAuth::None
         && table.meta.has_valid(&["client_ca"])
@@ -264,6 +280,7 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
         );
         problem.help("add `client_ca`, or remove `client_crl`");
     }
+
     let complete = r.problems.errors() == errors && !(certificates.is_empty() && acme.is_empty());
     complete.then(|| ListenerTls {
         certificates,
@@ -314,6 +331,7 @@ pub(super) fn check_address_conflicts(
                     earlier.value, address.value
                 )
             };
+
             let problem = r
                 .problems
                 .error(codes::DUPLICATE_ADDRESS, address.at, message);
@@ -349,6 +367,7 @@ pub(super) fn check_https_reachable(
         .all
         .iter()
         .all(|definition| definition.value.as_deref().is_some_and(redirects));
+
     let waiting = routes
         .iter()
         .find(|route| route.matcher.listeners.is_empty());
@@ -402,11 +421,13 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
                          fails",
                     );
                 }
+
                 (Some(tls(written, at, r)?), false)
             }
             Some((TlsChoice::None, _)) => (None, true),
             None => (None, false),
         };
+
     if table.enabled.value
         && !bind.ip().is_loopback()
         && table.meta.has_valid(&["token", "tls", "bind", "enabled"])
@@ -417,6 +438,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
             (true, None) => Some("`token`"),
             (true, Some(_)) => None,
         };
+
         if let Some(missing) = missing {
             let message = format!("the admin API can be reached from outside and lacks {missing}");
             let problem = r.problems.error(codes::ADMIN_EXPOSED, bind.at, message);
@@ -427,6 +449,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
             );
         }
     }
+
     let mut tokens = Vec::new();
     for (name, token) in &table.tokens.value.0 {
         // The audit log uses these names for the token of [admin] and for other nodes.
@@ -438,9 +461,11 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
             );
             problem.help("choose another name");
         }
+
         let (Some(secret), Some(roles)) = (&token.token, &token.roles) else {
             continue;
         };
+
         if roles.value.0.is_empty() {
             r.problems
                 .error(
@@ -450,6 +475,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
                 )
                 .help("write roles = \"viewer\"");
         }
+
         let roles: Vec<_> = roles.value.0.iter().map(|role| role.value).collect();
         let documents = operators::confinement(token.documents.as_ref(), &roles, &token.meta, r);
         tokens.push(AdminToken {
@@ -459,6 +485,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
             documents,
         });
     }
+
     let secrets: Vec<_> = table
         .token
         .iter()
@@ -471,6 +498,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
                 .filter_map(|(_, token)| token.token.as_ref()),
         )
         .collect();
+
     for (at, token) in secrets.iter().enumerate() {
         if let Some(earlier) = secrets[..at]
             .iter()
@@ -481,6 +509,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
                 .error(codes::SAME_TOKEN, token.at, "this token is used twice");
             problem.help("make one for each").also(earlier.at);
         }
+
         if token.reveal().len() < TOKEN_MIN {
             let message = format!("the token has fewer than {TOKEN_MIN} characters");
             r.problems
@@ -488,6 +517,7 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
                 .help("use 32 random characters");
         }
     }
+
     Some(AdminConfig {
         bind: table.enabled.value.then_some(bind.value),
         token: table.token.map(|token| token.value),
@@ -514,6 +544,7 @@ pub(super) fn telemetry(
             })
             .collect()
     };
+
     let headers = names(&log.headers, r);
     let mut redact = names(&log.redact, r);
     for always in AccessLogTable::ALWAYS_REDACTED {
@@ -522,6 +553,7 @@ pub(super) fn telemetry(
             redact.push(always);
         }
     }
+
     let access_log = AccessLogConfig {
         to: match &log.to.value {
             AccessLogChoice::Off => AccessLogTarget::Off,
@@ -536,6 +568,7 @@ pub(super) fn telemetry(
         credential_parameters: Vec::new(),
         format: super::access_log::format(log, r),
     };
+
     let recent = &telemetry.requests;
     let requests = RecentRequestsConfig {
         memory: recent.memory.value.0,
@@ -545,6 +578,7 @@ pub(super) fn telemetry(
     let otlp = otlp::otlp(&telemetry.otlp, r);
     let usage = telemetry.usage.enabled.value;
     let usage_addresses = telemetry.usage.addresses.value;
+
     Some(TelemetryConfig {
         access_log,
         requests,

@@ -53,6 +53,7 @@ fn read(path: &Path, with_authority: bool, r: &mut ConfigReader<'_>) -> Option<N
         r,
     )
     .value;
+
     let cluster = match first(
         files
             .roots
@@ -73,6 +74,7 @@ fn read(path: &Path, with_authority: bool, r: &mut ConfigReader<'_>) -> Option<N
         }
         None => None,
     };
+
     Some(NodeIdentity {
         state_dir: node::state_dir(&node, r),
         name: node.name.value.text,

@@ -75,6 +75,7 @@ impl NodeSections {
         for root in &mut roots {
             shared.take_from(root);
         }
+
         let listen: Vec<_> = roots
             .iter_mut()
             .flat_map(|root| std::mem::take(&mut root.listen.value.0))
@@ -90,30 +91,35 @@ impl NodeSections {
             at,
             r,
         );
+
         let telemetry = single(
             take(&mut roots, |root| root.telemetry.take()),
             "[telemetry]",
             at,
             r,
         );
+
         let drills = single(
             take(&mut roots, |root| root.drills.take()),
             "[drills]",
             at,
             r,
         );
+
         let cache = single(take(&mut roots, |root| root.cache.take()), "[cache]", at, r);
         let kubernetes = first(
             take(&mut roots, |root| root.kubernetes.take()),
             "[kubernetes]",
             r,
         );
+
         let key_vault = first(
             take(&mut roots, |root| root.key_vault.take()),
             "[key_vault]",
             r,
         )
         .and_then(|it| key_vault::key_vault(&it, r));
+
         let cluster = first(take(&mut roots, |root| root.cluster.take()), "[cluster]", r);
         r.has_cluster = cluster.is_some() || r.is_for_any_node;
         r.has_state_dir = node::state_dir(&node, r).is_some()
@@ -125,6 +131,7 @@ impl NodeSections {
             .iter()
             .map(|table| allowances::allowance(table, r))
             .collect();
+
         let config = config_settings::settings(&config, r);
         let cluster = cluster.map(|cluster| cluster::cluster(cluster, &node, r));
         let written_operators = admin.operators.value.clone();
@@ -132,6 +139,7 @@ impl NodeSections {
         let telemetry = node::telemetry(telemetry, r);
         let mut bound = node::bound_addresses(&listen);
         bound.extend(cluster.iter().flat_map(|(_, bind)| *bind));
+
         let mut listeners =
             Definitions::new("listener", "[listen.NAME]", listen, r, node::listener);
         let acme = first(take(&mut roots, |root| root.acme.take()), "[acme]", r);
@@ -151,10 +159,12 @@ impl NodeSections {
                     .iter()
                     .any(|rule| rule.auth.as_ref().is_some_and(|auth| *auth.value == *name))
             };
+
             let (named, others): (Vec<_>, Vec<_>) = shared
                 .auth
                 .into_iter()
                 .partition(|(name, _)| is_named(name));
+
             if config.source == ConfigOrigin::Cluster {
                 let providers = others.iter().map(|(name, _)| SharedSection {
                     name: "auth",
@@ -164,6 +174,7 @@ impl NodeSections {
                     section.report(r);
                 }
             }
+
             (
                 Operators::Own(operators::own_providers(
                     &written_operators,
@@ -174,6 +185,7 @@ impl NodeSections {
                 None,
             )
         };
+
         let mut sections = Self {
             at,
             node: node::node(node, r),
@@ -194,6 +206,7 @@ impl NodeSections {
             key_vault,
         };
         sections.objects = object_settings::settings(&mut sections, r);
+
         Some((sections, shared))
     }
 }

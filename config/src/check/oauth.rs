@@ -25,6 +25,7 @@ pub(super) fn check_route(
             .into_iter()
             .chain(route.inner_routes().map(|inner| &**inner))
     };
+
     if let Some((message, help)) = all().find_map(|it| {
         two_issuers(it)
             .or_else(|| nothing_to_exchange(it))
@@ -42,6 +43,7 @@ pub(super) fn check_route(
             .warning(codes::PASSED_SECRET, at, message)
             .help(help);
     }
+
     for mirror in route
         .mirrors()
         .iter()
@@ -65,6 +67,7 @@ fn token_of_service(route: &Route) -> Option<(String, &'static str)> {
         .providers
         .iter()
         .find(|it| it.introspection().is_some() && it.header == http::header::AUTHORIZATION)?;
+
     let service = route.providers.iter().find(|it| {
         matches!(it.method, AuthMethod::External(_)) && route.auth_rule != AuthRule::All
     })?;
@@ -72,6 +75,7 @@ fn token_of_service(route: &Route) -> Option<(String, &'static str)> {
         "`{}` and `{}` each get the tokens that are meant for the other",
         asking.name, service.name
     );
+
     Some((message, "give each a route of its own"))
 }
 
@@ -79,6 +83,7 @@ fn token_for_fallback(route: &Route) -> Option<(String, &'static str)> {
     route
         .sides()
         .find(|service| service.token_exchange().is_some())?;
+
     let provider = route.providers.iter().find(|it| {
         it.forwards_token() && !route.request.headers.removes_original(it.header.as_str())
     })?;
@@ -87,6 +92,7 @@ fn token_for_fallback(route: &Route) -> Option<(String, &'static str)> {
         .fallbacks()
         .iter()
         .filter(|fallback| !fallback.request.headers.removes_original(header));
+
     let service = &unedited
         .find(|it| {
             it.service
@@ -100,6 +106,7 @@ fn token_for_fallback(route: &Route) -> Option<(String, &'static str)> {
         "the fallback `{service}` gets the caller's own token, because `{}` has `forward`",
         provider.name
     );
+
     Some((
         message,
         "give it credentials, or write the header into `request.remove` of the fallback",
@@ -112,6 +119,7 @@ fn shared_cache(route: &Route) -> Option<(String, &'static str)> {
         .as_ref()
         .filter(|cache| cache.per != CacheSharing::Caller)?
         .per;
+
     let service = &route
         .sides()
         .find(|service| service.token_exchange().is_some())?
@@ -120,6 +128,7 @@ fn shared_cache(route: &Route) -> Option<(String, &'static str)> {
         "service `{service}` answers for one caller's token, and the cache shares that per \
          \"{per}\""
     );
+
     Some((
         message,
         "remove `per`, or give the service credentials of type `oauth2`",
@@ -144,6 +153,7 @@ fn two_issuers(route: &Route) -> Option<(String, &'static str)> {
     let message = format!(
         "an opaque token does not name its issuer, so those of `{one}` would be sent to `{other}`"
     );
+
     Some((
         message,
         "name one provider of type `introspection` in `auth`, and give the other a route of its \
@@ -161,6 +171,7 @@ fn nothing_to_exchange(route: &Route) -> Option<(String, &'static str)> {
         "service `{service}` exchanges the caller's token, and `{}` accepts none of that issuer",
         route.id
     );
+
     let help = "add a provider of tokens to `auth`; name it in `credentials.from` unless \
                 `token_url` begins with its `issuer`, and give a login forward = true";
     Some((message, help))
@@ -174,11 +185,13 @@ fn unbound_account(route: &Route) -> Option<(String, &'static str)> {
                 .token_policy()
                 .is_some_and(|policy| policy.issuer != TokenIssuer::Any)
     };
+
     let is_bound = route.auth_rule == AuthRule::Any
         && route.protection().needs_credentials()
         && route.providers.iter().all(knows_issuer);
     let help = "list in `auth` only providers of type `oidc`, `entra`, `introspection`, \
                 or `jwt` with the address of its `issuer`, none in shadow mode";
+
     (!is_bound).then(|| {
         (
             "an account belongs to one subject at one issuer, and this route accepts other callers"
@@ -219,6 +232,7 @@ pub(super) fn account(
             None
         }
     };
+
     let path: Option<String> = pattern.segments.iter().map(literal).collect();
     if path.is_none() || pattern.catch_all.is_none() || pattern.rest_begins.is_some() {
         let problem = r.problems.error(
@@ -228,9 +242,11 @@ pub(super) fn account(
         );
         problem.help("write match = \"/account/**\"");
     }
+
     let is_word = |text: &str, allows: fn(u8) -> bool| {
         (1..=64).contains(&text.len()) && text.bytes().all(allows)
     };
+
     for scope in table.scopes.0.iter().filter(|scope| {
         !is_word(scope, |byte| {
             byte.is_ascii_graphic() && !b"\"\\".contains(&byte)
@@ -244,6 +260,7 @@ pub(super) fn account(
              marks",
         );
     }
+
     if let Some(plan) = table.plan.as_ref().filter(|plan| {
         !is_word(plan, |byte| {
             byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)
@@ -253,6 +270,7 @@ pub(super) fn account(
             .error(codes::BAD_TEXT, plan.at, "a client cannot have this plan")
             .help("write up to 64 letters, digits, `-` and `_`");
     }
+
     Some(AccountPolicy {
         path: path?.into(),
         keys: table.keys.get(),
@@ -274,6 +292,7 @@ pub(super) fn warn_of_unknown_sources(known: &ConfigDefinitions, r: &mut ConfigR
             .iter()
             .filter_map(|service| service.token_exchange())
             .flat_map(|exchange| &exchange.from);
+
         for name in names.filter(|name| known.providers.get(name).is_none()) {
             let problem = r.problems.warning(
                 codes::NO_EFFECT,
@@ -303,6 +322,7 @@ pub(super) fn warn_of_shared_names(
     {
         return;
     }
+
     let mut counted: BTreeMap<&str, BTreeMap<&str, &AuthProvider>> = BTreeMap::new();
     for route in routes
         .iter()
@@ -322,6 +342,7 @@ pub(super) fn warn_of_shared_names(
                 .extend(naming.map(|provider| (provider.name.as_str(), &**provider)));
         }
     }
+
     for definition in &known.providers.all {
         let Some(own) = definition
             .value
@@ -330,6 +351,7 @@ pub(super) fn warn_of_shared_names(
         else {
             continue;
         };
+
         let mut limits = counted
             .iter()
             .filter(|(_, providers)| providers.contains_key(own.name.as_str()));
@@ -341,6 +363,7 @@ pub(super) fn warn_of_shared_names(
                     .find(|other| !have_one_issuer(own, other))?,
             ))
         });
+
         if let Some((limit, other)) = shared {
             let message = format!(
                 "callers of `{}` and `{}` with the same name share limit `{limit}` and their usage",

@@ -36,6 +36,7 @@ impl SharedDefinitions {
             .chain(known.processors.all.iter().map(|it| it.at))
             .chain(defaults.map(|it| it.at));
         let files: std::collections::BTreeSet<u32> = places.map(|at| at.file).collect();
+
         Self {
             limits: known.limits.all.clone(),
             providers: known.providers.all.clone(),
@@ -173,6 +174,7 @@ pub fn check_object_part(
     r.permissions.allowances = Arc::clone(allowances);
     r.carried = CarriedFiles::new(std::slice::from_ref(document));
     r.carried.of_objects = Arc::clone(files);
+
     let file = r.texts.add(
         &document_path(&document.name, &document.content.main),
         "\n".repeat(count).into(),
@@ -181,6 +183,7 @@ pub fn check_object_part(
     if let Some(mut root) = r.file::<Root>(file, &DeValue::Table(root)) {
         tables.take_from(&mut root);
     }
+
     let mut part = Part::new(tables, None, r);
     for service in part
         .services
@@ -189,6 +192,7 @@ pub fn check_object_part(
     {
         finish_service(Arc::make_mut(service));
     }
+
     let mut known = ConfigDefinitions {
         listeners: Definitions::joined("listener", "[listen.NAME]", [].iter(), r),
         services: Definitions::joined("service", "[service.NAME]", part.services.iter(), r),
@@ -213,6 +217,7 @@ pub fn check_object_part(
             r,
         ),
     };
+
     let ids = route_ids::ids(&part.wanted_ids.iter().collect::<Vec<_>>(), r);
     let mut routes = Vec::with_capacity(ids.len());
     let mut is_complete = ids.len() == extras.len();
@@ -222,15 +227,18 @@ pub fn check_object_part(
         } else {
             None
         };
+
         let at = table.at;
         if let Some(defaults) = defaults {
             locks::enforce(&mut table.value, defaults, r);
             apply_defaults(&mut table.value, defaults);
             is_complete &= defaults.meta.is_valid();
         }
+
         let mut checked = Vec::new();
         route::add_routes(&mut checked, table, id, defaults, &mut known, r);
         is_complete &= checked.iter().all(|checked| checked.route.is_some());
+
         let own = checked
             .into_iter()
             .filter_map(|CheckedRoute { route, .. }| route);
@@ -241,12 +249,14 @@ pub fn check_object_part(
                 .collect(),
         );
     }
+
     if !is_complete && r.problems.errors() == 0 {
         let message =
             "a provider, a limit or a default of the node that the route needs has errors";
         r.problems
             .error(codes::BAD_DOCUMENT, Span::new(0, 0..0), message);
     }
+
     if r.problems.errors() > 0 {
         return Err(std::mem::take(&mut r.problems)
             .into_problems(&r.texts)
@@ -254,6 +264,7 @@ pub fn check_object_part(
             .filter(ConfigProblem::is_error)
             .collect());
     }
+
     Ok(CheckedPart {
         routes,
         services: values(part.services),
@@ -282,12 +293,14 @@ fn with_extras(
         // A redirect of an HTTPRoute holds on a listener with TLS, too.
         matcher.http_only_hosts = None;
     }
+
     let begun = r.header_names.mark();
     r.header_names.include(&own.named_headers);
     let hash_by = extras
         .hash_by
         .as_ref()
         .and_then(|text| parse_value_template(text, &matcher.path));
+
     let redirect_edit = extras.redirect_edit.as_ref().map(|[from, to]| {
         RedirectEdit::new(from, to, |text| parse_value_template(text, &matcher.path))
     });
@@ -297,12 +310,14 @@ fn with_extras(
     {
         r.header_names.read_by(template);
     }
+
     let shares: Vec<_> = extras
         .shares
         .iter()
         .map(|draft| Arc::new(share(draft, at, r)))
         .collect();
     own.named_headers = r.header_names.since(begun);
+
     match &mut own.action {
         RouteAction::Forward(forward) if !shares.is_empty() => {
             let named = |name: &String| {
@@ -311,6 +326,7 @@ fn with_extras(
                     .iter()
                     .find(|(service, _)| service.name.as_str() == name)
             };
+
             let service = |draft: &ShareDraft| {
                 Arc::clone(
                     &draft
@@ -321,6 +337,7 @@ fn with_extras(
                         .0,
                 )
             };
+
             forward.split = extras
                 .shares
                 .iter()
@@ -330,11 +347,13 @@ fn with_extras(
         RouteAction::Redirect(redirect) if extras.keeps_port => redirect.port = None,
         _ => {}
     }
+
     if let Some(cors) = own.cors.as_mut()
         && extras.allows_each_origin
     {
         (cors.origins, cors.credentials) = (vec![CorsOrigin::Each], true);
     }
+
     if let Some(cors) = own.cors.as_mut()
         && extras.has_one_label_origins
     {
@@ -344,6 +363,7 @@ fn with_extras(
             }
         }
     }
+
     let error_service = extras.error_service.as_ref().map(|draft| ErrorService {
         service: ServiceName::new(draft.service.as_str()),
         statuses: draft.statuses.clone(),
@@ -359,6 +379,7 @@ fn with_extras(
             })
             .collect(),
     });
+
     let object = ObjectRules {
         refusal: extras.refusal.clone(),
         shares,
@@ -370,6 +391,7 @@ fn with_extras(
     if object != ObjectRules::default() {
         Arc::make_mut(own.rules.get_or_insert_default()).object = Some(Box::new(object));
     }
+
     route
 }
 
@@ -383,6 +405,7 @@ fn share(draft: &ShareDraft, at: Span, r: &mut ConfigReader<'_>) -> SplitShare {
             r,
         )
     };
+
     let mut edits = |all: &[(String, String)]| {
         let edit = |(header, text): &(String, String)| {
             let value = HeaderValue::from_bytes(text.as_bytes()).ok();
@@ -393,10 +416,13 @@ fn share(draft: &ShareDraft, at: Span, r: &mut ConfigReader<'_>) -> SplitShare {
                     format!("this cannot be the value of the header `{header}`"),
                 );
             }
+
             name(header, r).zip(value.map(HeaderEditValue::Fixed))
         };
+
         all.iter().filter_map(edit).collect()
     };
+
     let set = edits(&draft.set);
     let add = edits(&draft.add);
     let remove = draft
@@ -404,6 +430,7 @@ fn share(draft: &ShareDraft, at: Span, r: &mut ConfigReader<'_>) -> SplitShare {
         .iter()
         .filter_map(|header| name(header, r))
         .collect();
+
     SplitShare {
         is_refused: draft.service.is_none(),
         request: HeaderEdits { remove, set, add },

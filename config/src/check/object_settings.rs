@@ -49,10 +49,12 @@ pub(super) fn settings(own: &mut NodeSections, r: &mut ConfigReader<'_>) -> Opti
                 .help("name it in `listen` of [kubernetes.ingress]");
         }
     }
+
     let table = table
         .filter(|table| table.gateway.is_some() || table.ingress.is_some())?
         .value
         .clone();
+
     Some(ObjectSettings {
         gateway: table
             .gateway
@@ -89,17 +91,20 @@ fn gateway(
             "write one port from 1 to 64534 for all, as in [\"0.0.0.0:20000\", \"[::]:20000\"]",
         );
     }
+
     let listeners = own
         .listeners
         .all
         .iter()
         .flat_map(|listener| &listener.value)
         .flat_map(|listener| listener.bind.iter().copied());
+
     let others = own
         .admin
         .iter()
         .flat_map(|admin| admin.bind)
         .chain(own.cluster.iter().flatten().map(|cluster| cluster.bind));
+
     if let Some(taken) = listeners
         .chain(others)
         .find(|address| first > 0 && ports.contains(&address.port()))
@@ -111,6 +116,7 @@ fn gateway(
             .error(codes::DUPLICATE_ADDRESS, table.bind.at, message)
             .help("write another port into `bind`");
     }
+
     let service = table.service.as_ref()?;
     if !["LoadBalancer", "NodePort", "ClusterIP"].contains(&&*service.r#type.value) {
         let problem = r.problems.error(
@@ -120,6 +126,7 @@ fn gateway(
         );
         problem.help("write \"LoadBalancer\", \"NodePort\" or \"ClusterIP\"");
     }
+
     let selector = service.selector.as_ref()?;
     if selector.0.is_empty() {
         let problem = r.problems.error(
@@ -129,6 +136,7 @@ fn gateway(
         );
         problem.help("write the labels of shoal's pods, as in { app = \"shoal\" }");
     }
+
     let listener = ListenerConfig {
         name: ListenerName::new(OBJECT_PREFIX),
         bind: table.bind.0.iter().map(|address| address.value).collect(),
@@ -159,6 +167,7 @@ fn gateway(
         gateway_port: None,
         place: place(table.at, r),
     };
+
     Some(GatewayApiSettings {
         class: label(&table.class, r),
         namespaces: labels(&table.namespaces, r),
@@ -182,9 +191,11 @@ fn ingress(
             .error(codes::EMPTY, listen.at, "no listener serves Ingresses")
             .help("write listen = [\"http\", \"https\"]");
     }
+
     for name in listen.iter() {
         own.listeners.resolve(name, codes::UNKNOWN_LISTENER, r);
     }
+
     let service = table.service.as_ref().and_then(|written| {
         let service = parse_service(written);
         if service.is_none() {
@@ -195,8 +206,10 @@ fn ingress(
             );
             problem.help("write it as in \"shoal.gateway\"");
         }
+
         service
     });
+
     Some(IngressSettings {
         class: Arc::clone(&table.class),
         without_class: table.without_class.value,
@@ -223,6 +236,7 @@ fn label(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Arc<str> {
         );
         problem.help("write up to 63 lower-case letters, digits and `-`");
     }
+
     Arc::clone(written)
 }
 
@@ -256,6 +270,7 @@ pub(super) fn objects(
                 .iter()
                 .map(|route| (route.id.as_str(), crate::source_text::Span::new(0, 0..0))),
         );
+
     for (name, at) in names.filter(|(name, _)| name.starts_with(OBJECT_PREFIX)) {
         let message = format!(
             "`{name}` begins with `{OBJECT_PREFIX}`, as only the names of Kubernetes objects may"
@@ -264,10 +279,12 @@ pub(super) fn objects(
             .error(codes::BAD_NAME, at, message)
             .help("give it another name; a route takes one in `id`");
     }
+
     // An object that needs them may come at any time.
     known.limits.use_where(|_| true);
     known.providers.use_where(|_| true);
     known.processors.use_where(|_| true);
+
     ObjectsConfig {
         settings: Arc::new(settings),
         shared: Arc::new(SharedDefinitions::of(known, defaults, r)),

@@ -51,6 +51,7 @@ pub(super) fn operations(
         .map(|own| own.at)
         .or(table.r#match.as_ref().map(|written| written.at))
         .unwrap_or(table.meta.at);
+
     let first = route.sides().next()?;
     if let Some(other) = route
         .sides()
@@ -66,21 +67,25 @@ pub(super) fn operations(
             .help("give them the same, or write `openapi` into the route");
         return None;
     }
+
     let used = own.map_or(first.openapi.as_ref(), |own| own.0.as_ref())?;
     let reach = if own.is_some() {
         Reach::of_callers(route)
     } else {
         Reach::of_endpoints(route)
     };
+
     let operations = &used.document.operations;
     let is_reached = |base: &Segments, operation: &ApiOperation| {
         takes_method(route, &operation.method) && reach.includes(base, operation)
     };
+
     let of_service = if own.is_none() {
         first.base_path.as_deref().map(segments).unwrap_or_default()
     } else {
         Segments::new()
     };
+
     let bases = bases(used, route, &reach, own.is_some(), &of_service);
     let Some(base) = bases.iter().find(|base| {
         operations
@@ -90,6 +95,7 @@ pub(super) fn operations(
         report_unreached(used, &bases[0], at, r);
         return None;
     };
+
     if !of_service.is_empty()
         && base.is_empty()
         && operations
@@ -106,12 +112,14 @@ pub(super) fn operations(
             .warning(codes::NO_EFFECT, at, message)
             .help("take `base_path` out of the service, or move it into `servers` of the document");
     }
+
     let document = Arc::new(RouteDocument {
         used: used.clone(),
         is_of_service: own.is_none(),
         base: base.clone(),
         route: route.id.clone(),
     });
+
     let reached = operations
         .iter()
         .enumerate()
@@ -133,16 +141,19 @@ pub(super) fn operations(
             })),
             ..route.clone()
         };
+
         match settings {
             Some(settings) => with_settings(plain, settings, table, known, r).map(Arc::new),
             None => Some(Arc::new(plain)),
         }
     });
+
     // All are checked, also after an error.
     let routes = routes
         .collect::<Vec<_>>()
         .into_iter()
         .collect::<Option<_>>()?;
+
     Some(Box::new(RouteOperations { document, routes }))
 }
 
@@ -156,12 +167,14 @@ pub(super) fn service_document(route: &Route) -> Option<Arc<RouteDocument>> {
         .as_deref()
         .map(segments)
         .unwrap_or_default();
+
     let bases = bases(used, route, &Reach::of_endpoints(route), false, &of_service);
     let base = bases
         .iter()
         .find(|base| reaches_any(route, used, base))
         .unwrap_or(&bases[0])
         .clone();
+
     Some(Arc::new(RouteDocument {
         used: used.clone(),
         is_of_service: true,
@@ -191,6 +204,7 @@ pub(super) fn warn_of_unreached_documents(route: &Route, at: Span, r: &mut Confi
             route.id, document.used.document.file
         ))
     };
+
     let of_fallbacks = |route: &Route| {
         route
             .fallbacks()
@@ -198,6 +212,7 @@ pub(super) fn warn_of_unreached_documents(route: &Route, at: Span, r: &mut Confi
             .filter(|it| it.terms.document.is_some())
             .find_map(|it| unreached(&route.for_fallback(it)))
     };
+
     if let Some(message) = of_fallbacks(route).or_else(|| {
         route
             .inner_routes()
@@ -219,6 +234,7 @@ fn with_settings(
     let begun = r.header_names.mark();
     r.header_names.include(&route.named_headers);
     r.header_names.include(&settings.meta.header_names);
+
     let mut table = table.clone();
     if let Some(own) = &settings.auth {
         // What the route asks of its callers cannot be asked of those that need no credential.
@@ -229,11 +245,13 @@ fn with_settings(
         }
         table.auth = Some(own.clone());
     }
+
     table.scopes = settings.scopes.clone().unwrap_or(table.scopes);
     table.roles = settings.roles.clone().unwrap_or(table.roles);
     table.claims = settings.claims.clone().unwrap_or(table.claims);
     table.cache = settings.cache.clone().unwrap_or(table.cache);
     with_policies(&mut route, settings, &mut table, r)?;
+
     let own_limits = limit::route_limits(
         &settings.limit.0,
         &route.id,
@@ -241,16 +259,19 @@ fn with_settings(
         known,
         r,
     )?;
+
     route.providers = auth::route_providers(&table, known, r)?.into();
     route.auth_rule = auth::rule(&table);
     super::transparency::restrict_paths(&mut route, &table);
     route.access = Arc::new(auth::access_rules(&table, &route.providers, r));
+
     let inputs = RouteInputs {
         path: Some(&route.matcher.path),
         providers: Some(&route.providers),
         at: settings.meta.at,
     };
     let mut rules = route.rules.as_deref().cloned().unwrap_or_default();
+
     // The conditions of the route hold for an operation without credentials, too.
     if let Some((_, message, _)) = inputs.first_lacking(
         rules
@@ -269,9 +290,11 @@ fn with_settings(
              there",
         );
     }
+
     if let Some(own) = &settings.fallback {
         rules.fallbacks = route::fallbacks::read(own, Some(&route.matcher.path), known, r);
     }
+
     if let Some(service) = settings.service.as_ref()
         && route.operation.is_some()
     {
@@ -282,15 +305,18 @@ fn with_settings(
         );
         problem.help("write a route of its own for its path");
     }
+
     rules.require.extend(inputs.own(&settings.require.0, r));
     inputs.check_limits(&own_limits, settings.limit.at, r);
     route.rules = rules.unless_empty();
+
     let mut overrides = route::Overrides::of(&table, Some(settings));
     overrides.has_openapi |= route
         .operation
         .as_ref()
         .is_some_and(|operation| !operation.document.is_of_service);
     overrides.complete_fallbacks(&mut route, r);
+
     if settings.request.is_some() {
         // Reports credentials among the headers that a queue would store.
         drop(queue::enqueue(
@@ -302,10 +328,12 @@ fn with_settings(
             r,
         ));
     }
+
     route.cache = cache::policy(&table, &route.providers, Some(&route.request), r);
     auth::check_anonymous_limits(&own_limits, &route.providers, settings.limit.at, r);
     let mut written = cost::written_limits(&table.limit.0, &route.limits);
     written.extend(cost::written_limits(&settings.limit.0, &own_limits));
+
     let own_limits: Vec<_> = own_limits
         .into_iter()
         .filter(|own| route.limits.iter().all(|limit| limit.name != own.name))
@@ -314,6 +342,7 @@ fn with_settings(
     (route.cost, route.reported_cost) =
         cost::of_operation(settings.cost.as_ref(), &table, &route.limits, &written, r);
     route.named_headers = r.header_names.since(begun);
+
     Some(route)
 }
 
@@ -325,6 +354,7 @@ fn has_policies(it: &OperationTable) -> bool {
         it.importance.is_some(),
         it.websocket.is_some(),
     ];
+
     let of_requests = [
         it.request.is_some(),
         it.max_body.is_some(),
@@ -339,6 +369,7 @@ fn has_policies(it: &OperationTable) -> bool {
         it.compress.is_some(),
         it.errors.is_some(),
     ];
+
     [of_callers, of_requests, of_responses]
         .as_flattened()
         .contains(&true)
@@ -358,6 +389,7 @@ fn with_policies(
     let matcher = Arc::clone(&route.matcher);
     let sides: Vec<_> = route.sides().cloned().collect();
     let services: Vec<_> = sides.iter().collect();
+
     if let Some(request) = &own.request {
         if let Some(at) = request
             .path
@@ -374,6 +406,7 @@ fn with_policies(
             );
             problem.help("write this into `request` of the route");
         }
+
         route.request = Arc::new(route.request.then(route::request(
             request,
             Some(&matcher.path),
@@ -381,6 +414,7 @@ fn with_policies(
         )?));
         bodies::check_order(&route.request.body, request.at, r);
     }
+
     if let Some(response) = &own.response {
         route.response = Arc::new(route.response.then(route::response(
             response,
@@ -389,6 +423,7 @@ fn with_policies(
         )));
         bodies::check_order(&route.response.body, response.at, r);
     }
+
     if own.allow.is_some() || own.deny.is_some() {
         let [allow, deny] = [&own.allow, &own.deny].map(|it| {
             it.iter()
@@ -401,18 +436,22 @@ fn with_policies(
         } else {
             allow
         };
+
         route.networks = Arc::new(NetworkRules {
             allow,
             deny: [&route.networks.deny[..], &deny].concat(),
         });
     }
+
     if let Some(max_body) = &own.max_body {
         (route.max_body, route.is_max_body_written) = (max_body.0, true);
     }
+
     if let Some(purge) = &own.purge {
         table.purge = purge.clone();
         route.purge = cache::purged_tags(table, r).into();
     }
+
     route.read_only_post = own
         .read_only_post
         .map_or(route.read_only_post, |it| it.value);
@@ -421,6 +460,7 @@ fn with_policies(
         .as_ref()
         .map(|validate| Arc::new(validate.value.clone()))
         .or(route.validate.take());
+
     route.deadlines = own
         .deadlines
         .as_ref()
@@ -433,12 +473,14 @@ fn with_policies(
         .and_then(|written| route::retry(written, &services, r))
         .map(Box::new)
         .or(route.retry.take());
+
     route.importance = own
         .importance
         .as_ref()
         .map_or(Arc::clone(&route.importance), |importance| {
             Arc::new(importance.0.clone())
         });
+
     route.errors = own
         .errors
         .as_ref()
@@ -449,6 +491,7 @@ fn with_policies(
     route.websocket = own
         .websocket
         .map_or(route.websocket, |websocket| websocket.value);
+
     Some(())
 }
 
@@ -458,6 +501,7 @@ pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigR
     if table.operations_by.is_some() || table.mcp.value {
         return;
     }
+
     let operations = || {
         routes
             .iter()
@@ -465,6 +509,7 @@ pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigR
             .filter_map(|route| route.operation.as_deref())
             .map(RouteOperation::described)
     };
+
     for (index, (key, _)) in table.operations.0.iter().enumerate() {
         if let Some(operation) = operations().find(|operation| operation.is_named(key)) {
             if let Some((earlier, _)) = table.operations.0[..index]
@@ -509,6 +554,7 @@ pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigR
 
 fn takes_method(route: &Route, method: &Method) -> bool {
     let is_read = |method: &Method| matches!(*method, Method::GET | Method::HEAD);
+
     // The document of a service has the method that the route makes.
     route.matcher.methods.is_empty()
         || route.request.method.as_ref() == Some(method)
@@ -524,6 +570,7 @@ fn segments(path: &str) -> Segments {
         (!text.contains('{'))
             .then(|| String::from_utf8_lossy(&crate::percent::decode(text.as_bytes())).into())
     };
+
     path.split('/')
         .filter(|text| !text.is_empty() && *text != ".")
         .map(segment)
@@ -545,9 +592,11 @@ fn bases(
             .strip_prefix(&of_service[..])
             .map_or_else(|| segments(path), <[_]>::to_vec)
     };
+
     if let Some(written) = &used.base_path {
         return vec![rest(written)];
     }
+
     let mut server = rest(&used.document.server_path);
     let mut starts = vec![Vec::new()];
     match &route.request.path {
@@ -558,6 +607,7 @@ fn bases(
         }
         _ => {}
     }
+
     let mut bases: Vec<Segments> = [&server[..], &[]]
         .iter()
         .flat_map(|end| starts.iter().map(|start| [start, *end].concat()))
@@ -565,6 +615,7 @@ fn bases(
     if reach.is_open {
         bases.push(reach.segments.clone());
     }
+
     // A version in the path, before which the document's paths cannot begin.
     let is_version = |segment: &PathSegment| {
         matches!(
@@ -572,11 +623,13 @@ fn bases(
             PathSegment::Capture(name) if &**name == "version"
         )
     };
+
     if let Some(position) = route.matcher.path.segments.iter().position(is_version)
         && is_of_callers
     {
         bases.insert(1, reach.segments[..=position].to_vec());
     }
+
     bases
 }
 
@@ -590,6 +643,7 @@ fn report_unreached(used: &OpenApiUse, base: &Segments, at: Span, r: &mut Config
         "this route reaches no operation of `{}`, such as {} {base}{}",
         used.document.file, first.method, first.path.text
     );
+
     let help = "widen `match`, say by `base_path` in `openapi` where the document's paths begin, \
                 or write openapi = \"none\" into the route";
     r.problems
@@ -606,6 +660,7 @@ impl Reach {
                 None
             }
         };
+
         Self {
             segments: route.matcher.path.segments.iter().map(segment).collect(),
             is_open: route.matcher.path.catch_all.is_some(),
@@ -630,6 +685,7 @@ impl Reach {
                         .as_ref()
                         .is_some_and(|rest| *rest.0 == *name)
                 };
+
                 let mut text = String::new();
                 let mut is_open = false;
                 for part in &template.0 {
@@ -644,12 +700,14 @@ impl Reach {
                         }
                     }
                 }
+
                 reach = Self {
                     segments: segments(&text),
                     is_open,
                 };
             }
         }
+
         reach
     }
 
@@ -661,6 +719,7 @@ impl Reach {
             .iter()
             .map(Option::as_deref)
             .filter(|segment| *segment != Some(""));
+
         for wanted in base {
             match (own.next(), wanted) {
                 (None, _) => return self.is_open,
@@ -672,6 +731,7 @@ impl Reach {
                 _ => {}
             }
         }
+
         for wanted in operation
             .path
             .segments
@@ -685,6 +745,7 @@ impl Reach {
                 Some(_) => {}
             }
         }
+
         own.next().is_none()
     }
 }

@@ -34,6 +34,7 @@ pub(super) fn own_providers(
             rule.auth = renamed(&rule.auth);
         }
     }
+
     providers
         .into_values()
         .iter()
@@ -62,6 +63,7 @@ pub(super) fn rules(
         );
         problem.help("remove `enabled = false`, or the operators");
     }
+
     written
         .iter()
         .filter_map(|table| rule(table, providers, r))
@@ -85,6 +87,7 @@ fn rule(
                  \"platform\" } }",
             );
     }
+
     for (name, values) in table
         .claims
         .iter()
@@ -98,11 +101,13 @@ fn rule(
             "a token whose `{}` is a string with the word `{value}` makes an operator, too",
             name.value
         );
+
         let written = if values.0.values.len() == 1 {
             format!("\"{value}\"")
         } else {
             "…".to_string()
         };
+
         let help = format!(
             "write {} = {{ is = {written} }} to compare the whole text",
             name.value
@@ -111,6 +116,7 @@ fn rule(
             .warning(codes::CLAIM_BY_WORD, values.at, message)
             .help(help);
     }
+
     if let Some(roles) = table.roles.as_ref().filter(|roles| roles.0.is_empty()) {
         r.problems
             .error(
@@ -120,6 +126,7 @@ fn rule(
             )
             .help("write roles = \"viewer\"");
     }
+
     let auth = table.auth.as_ref()?;
     let provider = providers.resolve(auth, codes::UNKNOWN_PROVIDER, r)??;
     if !matches!(provider.method, AuthMethod::Token(_)) {
@@ -131,6 +138,7 @@ fn rule(
             .error(codes::CONTRADICTION, auth.at, message)
             .help("name one of type `jwt` or `entra`");
     }
+
     if provider.introspection().is_some() {
         let problem = r.problems.error(
             codes::CONTRADICTION,
@@ -139,6 +147,7 @@ fn rule(
         );
         problem.help("name a provider of type `jwt` or `entra`");
     }
+
     if matches!(
         &provider.method,
         AuthMethod::Token(policy) if policy.keys == TokenKeySource::Cluster
@@ -151,6 +160,7 @@ fn rule(
         );
         problem.help("give users an `--admin-role`: shoal users change NAME --admin-role viewer");
     }
+
     let roles: Vec<_> = table
         .roles
         .as_ref()?
@@ -158,6 +168,7 @@ fn rule(
         .iter()
         .map(|role| role.value)
         .collect();
+
     Some(OperatorRule {
         auth: provider.name.clone(),
         claims: table
@@ -186,6 +197,7 @@ pub(super) fn confinement(
         .iter()
         .map(|pattern| Arc::clone(&pattern.value))
         .collect();
+
     if let Err(why) = check_confinement(roles, &patterns)
         && table.has_valid(&["roles", "documents"])
     {
@@ -193,5 +205,6 @@ pub(super) fn confinement(
             .error(codes::BAD_CONFINEMENT, written.at, why)
             .help("write roles = \"config-admin\" and documents = [\"orders*\"]");
     }
+
     Some(patterns)
 }

@@ -61,6 +61,7 @@ struct WrittenCollector<'a> {
 /// sent.
 pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Option<OtlpConfig> {
     let errors = r.problems.errors();
+
     // Checked also where the table has no effect.
     let headers = table.headers.as_ref().map(|headers| {
         headers
@@ -69,15 +70,18 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
             .filter_map(|(name, value)| header(name, value, r))
             .collect()
     });
+
     let tls = match &table.tls {
         Some(tls) => Some(service::endpoint_tls(tls, tls.at, r)?),
         None => None,
     };
+
     let log_format = table
         .log_format
         .as_ref()
         .and_then(|text| access_log::line(text, text.at, r))
         .map(AccessLogFormat::Line);
+
     let log_fields = table
         .log_fields
         .as_ref()
@@ -86,6 +90,7 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
         .span_attributes
         .as_ref()
         .map(|fields| AccessLogFormat::Fields(access_log::fields(fields, false, r)));
+
     let is_valid = table.meta.is_valid() && r.problems.errors() == errors;
     let are_traces_meant =
         headers.is_some() || tls.is_some() || table.sample.is_some() || span_attributes.is_some();
@@ -94,6 +99,7 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
         headers,
         tls,
     };
+
     let mut variables = Variables {
         r,
         at: table.at,
@@ -104,12 +110,14 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
         .logs
         .as_ref()
         .map_or_else(|| variables.sends_logs(), |logs| logs.value);
+
     let traces = collector(
         Signal::Traces,
         &written,
         are_traces_meant && is_valid,
         &mut variables,
     );
+
     let logs = if sends_logs {
         collector(
             Signal::Logs,
@@ -120,6 +128,7 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
     } else {
         None
     };
+
     let unused = table
         .log_format
         .as_ref()
@@ -132,9 +141,11 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
             .warning(codes::NO_EFFECT, at, "the collector gets no log")
             .help("add `logs = true`");
     }
+
     if traces.is_none() && logs.is_none() {
         return None;
     }
+
     Some(OtlpConfig {
         sample: match &table.sample {
             Some(sample) => sample.value,
@@ -170,6 +181,7 @@ fn collector(
         Some(written) => Some(signal_url(&written.value.0, signal, protocol)),
         None => variables.endpoint(signal, protocol),
     };
+
     let Some(endpoint) = endpoint else {
         if is_meant {
             let message = format!("{}: there is no `endpoint`", signal.absence());
@@ -181,8 +193,10 @@ fn collector(
                 "add endpoint = \"http://collector:4318\", or set OTEL_EXPORTER_OTLP_ENDPOINT",
             );
         }
+
         return None;
     };
+
     if variables.is_disabled(signal) {
         if let Some(written) = &table.endpoint {
             let message = format!(
@@ -196,8 +210,10 @@ fn collector(
                 .warning(codes::NO_EFFECT, written.at, message)
                 .help("unset the variable");
         }
+
         return None;
     }
+
     Some(OtlpCollector {
         endpoint,
         protocol,
@@ -230,6 +246,7 @@ fn signal_url(base: &str, signal: Signal, protocol: OtlpProtocol) -> Arc<str> {
     if protocol == OtlpProtocol::Grpc {
         return base.into();
     }
+
     // Some write the whole address of one signal.
     let base = [Signal::Traces, Signal::Logs]
         .into_iter()
@@ -310,6 +327,7 @@ impl Variables<'_, '_> {
             self.ignored(&name, "it is not an address such as http://collector:4318");
             return None;
         }
+
         Some(if name.contains(signal.variable()) {
             value.into()
         } else {
@@ -325,6 +343,7 @@ impl Variables<'_, '_> {
             HeaderValue::from_str(&value).ok()?;
             Some((self.r.header_names.parse(&name).ok()?, Secret::new(value)))
         };
+
         let headers = pairs(&value).and_then(|pairs| pairs.into_iter().map(read).collect());
         headers.unwrap_or_else(|| {
             self.ignored(&name, "it is not a list such as name=value,other=value");
@@ -339,12 +358,15 @@ impl Variables<'_, '_> {
             if self.r.is_readable_now(&path) {
                 return Some(path);
             }
+
             self.ignored(&name, "its file cannot be read");
             None
         };
+
         let identity = file("CLIENT_CERTIFICATE")
             .zip(file("CLIENT_KEY"))
             .map(|(cert, key)| ClientCertificateFiles { cert, key });
+
         EndpointTls {
             ca: file("CERTIFICATE"),
             identity,
@@ -357,6 +379,7 @@ impl Variables<'_, '_> {
         let Some((name, value)) = self.exporter(signal, "TIMEOUT") else {
             return TIMEOUT;
         };
+
         match value.parse() {
             Ok(millis @ 1..) => Duration::from_millis(millis),
             _ => {
@@ -369,6 +392,7 @@ impl Variables<'_, '_> {
     fn sample(&mut self) -> Ratio {
         const SAMPLER: &str = "OTEL_TRACES_SAMPLER";
         const ARGUMENT: &str = "OTEL_TRACES_SAMPLER_ARG";
+
         match self
             .get(SAMPLER)
             .as_deref()
@@ -380,6 +404,7 @@ impl Variables<'_, '_> {
                 let Some(argument) = self.get(ARGUMENT) else {
                     return Ratio(1.0);
                 };
+
                 let share = argument
                     .parse()
                     .ok()
@@ -403,6 +428,7 @@ impl Variables<'_, '_> {
     fn resource(&mut self) -> Vec<(Arc<str>, Arc<str>)> {
         const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
         const SERVICE_NAME: &str = "service.name";
+
         let mut attributes = self
             .get(ATTRIBUTES)
             .map_or(Some(Vec::new()), |value| pairs(&value))
@@ -413,13 +439,16 @@ impl Variables<'_, '_> {
                 );
                 Vec::new()
             });
+
         if let Some(name) = self.get("OTEL_SERVICE_NAME") {
             attributes.retain(|(key, _)| &**key != SERVICE_NAME);
             attributes.push((SERVICE_NAME.into(), name.into()));
         }
+
         if !attributes.iter().any(|(key, _)| &**key == SERVICE_NAME) {
             attributes.push((SERVICE_NAME.into(), "shoal".into()));
         }
+
         attributes
     }
 }
@@ -440,8 +469,10 @@ fn pairs(text: &str) -> Option<Vec<(Arc<str>, Arc<str>)>> {
         if name.is_empty() {
             return None;
         }
+
         pairs.retain(|(known, _)| *known != name);
         pairs.push((name, value));
     }
+
     Some(pairs)
 }

@@ -48,6 +48,7 @@ pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> V
                 .push(index);
         }
     }
+
     let names = |index: usize, method: Method| drafts[index].matcher.methods.contains(&method);
     let mut takes_head: Vec<bool> = (0..drafts.len())
         .map(|index| names(index, Method::GET) && !names(index, Method::HEAD))
@@ -58,6 +59,7 @@ pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> V
             .copied()
             .filter(|index| names(*index, Method::HEAD))
             .collect();
+
         let mut earlier = RoutesByValue::default();
         for index in &group {
             let draft = drafts[*index];
@@ -68,6 +70,7 @@ pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> V
                     .map(|other| drafts[group[other]]),
                 r,
             );
+
             earlier.add(&draft.matcher);
             takes_head[*index] = takes_head[*index]
                 && with_head
@@ -75,6 +78,7 @@ pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> V
                     .all(|other| differ_in_case(&draft.matcher, &drafts[*other].matcher));
         }
     }
+
     takes_head
 }
 
@@ -134,10 +138,12 @@ fn compare<'d>(
 ) {
     for other in earlier {
         let (a, b) = (&draft.matcher, &other.matcher);
+
         // A duplicate id has already been reported.
         if draft.id == other.id || are_disjoint(a, b) {
             continue;
         }
+
         let decided = (a.priority.is_some() || b.priority.is_some())
             && a.priority.unwrap_or(0) != b.priority.unwrap_or(0);
         if !decided && routing_table::specificity(a) == routing_table::specificity(b) {
@@ -151,12 +157,14 @@ fn compare<'d>(
                 .also(other.at);
             return;
         }
+
         let (first, second) =
             if routing_table::predicate_precedence(a) < routing_table::predicate_precedence(b) {
                 (draft, other)
             } else {
                 (other, draft)
             };
+
         if covers(&first.matcher, &second.matcher) {
             let message = format!(
                 "route `{}` can never match: route `{}` takes all of its requests",
@@ -190,12 +198,14 @@ pub(super) fn check_plaintext_routes(
         .into_iter()
         .filter(|listener| listener.tls.is_none() && listener.redirect.is_none())
         .collect();
+
     let everything = |draft: &&RouteDraft| {
         draft.matcher.http_only_hosts.is_some()
             && draft.matcher.path.segments.is_empty()
             && draft.matcher.path.catch_all.is_some()
             && draft.matcher.path.rest_begins.is_none()
     };
+
     for all in drafts.iter().copied().filter(everything) {
         let on = |listener: &&&ListenerConfig| {
             all.matcher.listeners.is_empty() || all.matcher.listeners.contains(&listener.name)
@@ -203,6 +213,7 @@ pub(super) fn check_plaintext_routes(
         let Some(listener) = plain.iter().find(on) else {
             continue;
         };
+
         let within = |host: &HostPattern| match (&all.matcher.host, host) {
             (HostPattern::Any, _) => true,
             (
@@ -216,6 +227,7 @@ pub(super) fn check_plaintext_routes(
             }
             (outer, inner) => outer == inner,
         };
+
         let mut exposed = drafts.iter().filter(|other| {
             !other.redirects && other.matcher.listeners.is_empty() && within(&other.matcher.host)
         });
@@ -224,11 +236,13 @@ pub(super) fn check_plaintext_routes(
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
+
             let message = format!(
                 "not everything is redirected: route `{}`{more} answers in plaintext on listener \
                  `{}`",
                 first.id, listener.name
             );
+
             let help = format!(
                 "write redirect = \"https\" into [listen.{}] instead of this route",
                 listener.name
@@ -257,6 +271,7 @@ fn are_disjoint(a: &RouteMatcher, b: &RouteMatcher) -> bool {
             .listeners
             .iter()
             .any(|listener| b.listeners.contains(listener));
+
     let methods = !a.methods.is_empty()
         && !b.methods.is_empty()
         && !a.methods.iter().any(|method| b.methods.contains(method));
@@ -269,6 +284,7 @@ fn are_disjoint(a: &RouteMatcher, b: &RouteMatcher) -> bool {
 
 fn are_exclusive<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
     use ValueMatch::{Absent, Exact, Present, Regex};
+
     a.iter().any(|(name, one)| {
         b.iter().any(|(other_name, other)| {
             name == other_name
@@ -292,6 +308,7 @@ fn covers(a: &RouteMatcher, b: &RouteMatcher) -> bool {
             && b.listeners
                 .iter()
                 .all(|listener| a.listeners.contains(listener));
+
     let methods = a.methods.is_empty()
         || !b.methods.is_empty() && b.methods.iter().all(|method| a.methods.contains(method));
     let regex = match (&a.path_regex, &b.path_regex) {
@@ -299,6 +316,7 @@ fn covers(a: &RouteMatcher, b: &RouteMatcher) -> bool {
         (Some(a), Some(b)) if a.as_str() == b.as_str() => true,
         (Some(a), _) => literal_path(b).is_some_and(|path| a.is_match(&path)),
     };
+
     (a.http_only_hosts.is_none() || b.http_only_hosts.is_some())
         && listeners
         && methods

@@ -71,6 +71,7 @@ impl Part {
         r: &mut ConfigReader<'_>,
     ) -> Self {
         r.has_redis |= !tables.redis.is_empty();
+
         Self {
             services: Definitions::new(
                 "service",
@@ -152,12 +153,15 @@ impl Part {
         for service in &mut self.services {
             service.value = None;
         }
+
         for api in &mut self.apis {
             api.value = None;
         }
+
         for queue in &mut self.queues {
             queue.value = None;
         }
+
         for processor in &mut self.processors {
             processor.value = None;
         }
@@ -176,6 +180,7 @@ impl Part {
             r.in_document(&document.name, |r| SharedTables::read(document, r))
                 .route
         };
+
         self.route_tables.take().unwrap_or_else(read)
     }
 }
@@ -218,9 +223,11 @@ impl SharedTables {
             up_to_defaults: loaded.up_to_defaults,
             ..Self::default()
         };
+
         for mut root in loaded.roots {
             tables.take_from(&mut root);
         }
+
         tables
     }
 
@@ -234,10 +241,12 @@ impl SharedTables {
         self.queue.append(&mut root.queue.value.0);
         self.processor.append(&mut root.processor.value.0);
         self.ban.append(&mut root.ban.value.0);
+
         // Ten thousand tables take tens of megabytes, and most are in one file.
         if self.route.is_empty() {
             std::mem::swap(&mut self.route, &mut root.route.value);
         }
+
         self.route.append(&mut root.route.value);
         self.defaults.extend(root.defaults.take());
         self.tokens.extend(root.tokens.take());

@@ -97,6 +97,7 @@ pub(super) fn can_match(regex: &str, pattern: &PathPattern) -> Option<bool> {
         .syntax(syntax::Config::new())
         .build(regex)
         .ok()?;
+
     let mut cache = dfa.create_cache();
     let start = dfa
         .start_state_forward(&mut cache, &Input::new("").anchored(Anchored::Yes))
@@ -108,11 +109,13 @@ pub(super) fn can_match(regex: &str, pattern: &PathPattern) -> Option<bool> {
         if at.is_whole(pattern) && dfa.next_eoi_state(&mut cache, state).ok()?.is_match() {
             return Some(true);
         }
+
         // All other bytes are percent-encoded in paths.
         for byte in (b'!'..=b'~').filter(|byte| !matches!(byte, b'?' | b'#')) {
             let Some(at) = at.step(byte, pattern) else {
                 continue;
             };
+
             let next = dfa.next_state(&mut cache, state, byte).ok()?;
             if next.is_quit() || seen.len() > PAIRS_MAX {
                 return None;
@@ -122,6 +125,7 @@ pub(super) fn can_match(regex: &str, pattern: &PathPattern) -> Option<bool> {
             }
         }
     }
+
     Some(false)
 }
 
@@ -140,6 +144,7 @@ mod tests {
                 "{path} {regex}"
             );
         };
+
         check("/**", "/v[0-9]+/.*", true);
         check("/**", "v[0-9]+/.*", false);
         check("/**", "^/api", true);

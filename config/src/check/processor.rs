@@ -26,6 +26,7 @@ pub(super) fn processor(
     if !table.meta.is_valid() {
         return None;
     }
+
     let service = table.service.clone()?;
     for timeout in [table.timeout]
         .into_iter()
@@ -40,6 +41,7 @@ pub(super) fn processor(
             )
             .help("write `\"1m\"` or less");
     }
+
     if let Some(written) = table.timeout_max
         && table.protocol.value == ProcessorProtocol::Http
     {
@@ -51,6 +53,7 @@ pub(super) fn processor(
             )
             .help("remove it");
     }
+
     if table.protocol.value == ProcessorProtocol::Http && table.response.value != ShownPart::None {
         let problem = r.problems.error(
             codes::CONTRADICTION,
@@ -67,6 +70,7 @@ pub(super) fn processor(
             )
             .help("write request = \"head\"");
     }
+
     let config = ProcessorConfig {
         name: Arc::clone(name),
         service: Arc::clone(&service.value),
@@ -81,6 +85,7 @@ pub(super) fn processor(
         mode: table.mode.value,
         place: place(table.at, r),
     };
+
     (r.problems.errors() == errors).then(|| ProcessorDefinition {
         config: Arc::new(config),
         service,
@@ -104,6 +109,7 @@ pub(super) fn of_route(
             )
             .help("join some of them");
     }
+
     for (index, name) in names.iter().enumerate() {
         if let Some(earlier) = names[..index]
             .iter()
@@ -115,14 +121,17 @@ pub(super) fn of_route(
                 .help("once is enough")
                 .also(earlier.at);
         }
+
         let Some(Some(processor)) = known.processors.resolve(name, codes::UNKNOWN_PROCESSOR, r)
         else {
             continue;
         };
+
         let config = &processor.config;
         if let Some(service) = known.services.get(&config.service) {
             r.note_use(service.at);
         }
+
         let streams = if config.request == ShownPart::Body
             && route.max_body.0.is_none_or(|max| max.0 > WHOLE_BODY_MAX)
         {
@@ -137,17 +146,20 @@ pub(super) fn of_route(
         } else {
             continue;
         };
+
         let at = route.r#match.as_ref().map_or(name.at, |written| written.at);
         let message = format!(
             "processor `{}` is shown whole bodies, so {streams} on this route",
             name.value
         );
+
         if !services.is_empty() {
             r.problems
                 .warning(codes::WHOLE_BODIES, at, message)
                 .help("give this route a processor that is shown only heads");
         }
     }
+
     names.iter().map(|name| Arc::clone(&name.value)).collect()
 }
 
@@ -174,6 +186,7 @@ pub(super) fn with_routes(
             || service.pods.iter().any(|pods| !pods.tls);
         let is_h1 = service.protocol == EndpointProtocol::H1
             || service.protocol == EndpointProtocol::Auto && is_plain;
+
         // A check without the node's variables has made up the scheme.
         if config.protocol == ProcessorProtocol::ExtProc && is_h1 && r.has_external_values() {
             let message = format!(
@@ -184,6 +197,7 @@ pub(super) fn with_routes(
                 .error(codes::CONTRADICTION, name.at, message)
                 .help("write its endpoints with h2c://, or give it protocol = \"h2\"");
         }
+
         // The processor's `timeout` comes first. Its stream stays open for as long as the route's
         // endpoint takes.
         let wait = 2 * (config.timeout + config.timeout_max);
@@ -198,6 +212,7 @@ pub(super) fn with_routes(
             service,
             config.place.clone(),
         );
+
         all.push(ProcessorWithRoute {
             config: Arc::clone(config),
             route: Arc::new(Route {
@@ -206,5 +221,6 @@ pub(super) fn with_routes(
             }),
         });
     }
+
     all
 }

@@ -43,10 +43,12 @@ pub(super) fn provider(
         );
         problem.help("choose another name");
     }
+
     let header = match &table.header {
         Some(written) => Some(header_name(written, r)?),
         None => None,
     };
+
     let kind = table.r#type.as_ref()?.value;
     let errors = r.problems.errors();
     check_keys(&table, kind, r);
@@ -58,6 +60,7 @@ pub(super) fn provider(
         // Its issuer can act as any client.
         r.permit_identity(NodeIdentity::Clients, clients.at);
     }
+
     let method =
         match kind {
             ProviderKind::ApiKey => {
@@ -70,6 +73,7 @@ pub(super) fn provider(
                     );
                     problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
                 }
+
                 Some(AuthMethod::ApiKey)
             }
             ProviderKind::Oidc => {
@@ -81,6 +85,7 @@ pub(super) fn provider(
                     );
                     problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
                 }
+
                 login::policy(&table, r).map(|policy| AuthMethod::Login(Arc::new(policy)))
             }
             ProviderKind::Jwt => token_policy(&table, jwt_issuer, r)
@@ -110,6 +115,7 @@ pub(super) fn provider(
                 &table, r,
             )))),
         };
+
     let method = match method {
         Some(AuthMethod::ApiKey) if r.closed_at(at).is_some() => AuthMethod::ApiKey,
         // No route asks it, and this method needs nothing of the node.
@@ -119,6 +125,7 @@ pub(super) fn provider(
         Some(method) if r.problems.errors() == errors => method,
         _ => return None,
     };
+
     let default = match &method {
         AuthMethod::ApiKey => HeaderName::from_static("x-api-key"),
         AuthMethod::Webhook(policy) => policy.sender.header(),
@@ -128,6 +135,7 @@ pub(super) fn provider(
         | AuthMethod::Certificate(_)
         | AuthMethod::Login(_) => AUTHORIZATION,
     };
+
     Some(AuthProvider {
         name: ProviderName::new(name.clone()),
         header: header.unwrap_or_else(|| r.header_names.implied(default)),
@@ -161,6 +169,7 @@ fn certificate_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Certif
         );
         problem.help("remove it to accept every certificate that the listener verifies");
     }
+
     let written = || table.names.iter().flat_map(|names| &names.0);
     for name in written().filter(|name| {
         client_name == CertificateNameKind::CommonName
@@ -173,6 +182,7 @@ fn certificate_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Certif
         );
         problem.help("write the name without `CN=`, or client_name = \"uri\" for a URI");
     }
+
     let normal = |name: &Arc<str>| {
         if client_name == CertificateNameKind::Dns {
             name.to_ascii_lowercase().into()
@@ -180,6 +190,7 @@ fn certificate_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Certif
             name.clone()
         }
     };
+
     CertificatePolicy {
         client_name,
         names: written().map(|name| normal(name)).collect(),
@@ -193,12 +204,14 @@ fn check_places(table: &ProviderTable, r: &mut ConfigReader<'_>) {
             .warning(codes::NO_EFFECT, query.at, "`query` is empty")
             .help("write the name of a parameter, such as access_token");
     }
+
     let is_name = |name: &str| {
         !name.is_empty()
             && name
                 .bytes()
                 .all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
     };
+
     if let Some(cookie) = table.cookie.as_ref().filter(|cookie| !is_name(cookie)) {
         let problem = r.problems.error(
             codes::BAD_TEXT,
@@ -255,6 +268,7 @@ fn jwt_issuer(
         );
         problem.help("remove `secret_encoding`");
     }
+
     if let Some(secrets) = table.secret.as_ref().filter(|secrets| secrets.0.len() != 1) {
         let problem = r.problems.error(
             codes::CONTRADICTION,
@@ -264,12 +278,14 @@ fn jwt_issuer(
         problem.help("write a provider for each; a route can name several");
         return None;
     }
+
     let secret = table.secret.as_ref().map(|secrets| &secrets.0[0]);
     let secret_source = if is_base64 {
         TokenKeySource::Base64Secret
     } else {
         TokenKeySource::Secret
     };
+
     let sources = [
         table.jwks.as_ref().map(|jwks| (jwks.at, key_set(jwks, r))),
         table
@@ -291,6 +307,7 @@ fn jwt_issuer(
             .also(*first);
         return None;
     }
+
     let bytes = |text: &str| {
         if is_base64 {
             text.trim_end_matches('=').len() * 3 / 4
@@ -298,6 +315,7 @@ fn jwt_issuer(
             text.len()
         }
     };
+
     if let Some(secret) =
         secret.filter(|secret| r.has_external_values() && bytes(secret.reveal()) < SECRET_MIN)
     {
@@ -308,6 +326,7 @@ fn jwt_issuer(
             .warning(codes::SHORT_TOKEN, secret.at, message)
             .help("make a longer one: openssl rand -hex 32");
     }
+
     if let Some(issuer) = table
         .issuer
         .as_ref()
@@ -322,6 +341,7 @@ fn jwt_issuer(
             problem.help("remove this").also(issuer.at);
             return None;
         }
+
         if let Some(clients) = &table.clients {
             let problem = r.problems.error(
                 codes::CONTRADICTION,
@@ -330,14 +350,17 @@ fn jwt_issuer(
             );
             problem.help("remove `clients`");
         }
+
         return Some((TokenIssuer::Any, TokenKeySource::Cluster));
     }
+
     let exact = table.issuer.as_ref().map_or(TokenIssuer::Any, |issuer| {
         TokenIssuer::Exact(issuer.value.clone())
     });
     if let Some((_, source)) = source {
         return Some((exact, source?));
     }
+
     let Some(issuer) = &table.issuer else {
         if table.meta.is_valid() {
             r.problems
@@ -351,8 +374,10 @@ fn jwt_issuer(
                      `public_key` or `secret`",
                 );
         }
+
         return None;
     };
+
     if !issuer.value.contains("://") {
         r.problems
             .error(
@@ -369,6 +394,7 @@ fn jwt_issuer(
             );
         return None;
     }
+
     url(issuer, r).map(|address| (exact, TokenKeySource::Discovery(address)))
 }
 
@@ -385,6 +411,7 @@ fn asked_issuer(
         table,
         r,
     )?;
+
     let address = url(table.url.as_ref().unwrap_or(issuer), r)?;
     let policy = IntrospectionPolicy {
         issuer: issuer.value.clone(),
@@ -397,6 +424,7 @@ fn asked_issuer(
             Duration::from_secs(5)
         },
     };
+
     Some((
         TokenIssuer::Exact(issuer.value.clone()),
         TokenKeySource::Introspection(Arc::new(policy)),
@@ -417,6 +445,7 @@ fn answer_cache(
         );
         problem.help("write the time alone, as in cache = \"5s\"");
     }
+
     Some(cache.0.clone())
 }
 
@@ -430,6 +459,7 @@ pub(super) fn tenants(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option
         table,
         r,
     )?;
+
     let is_id = |text: &str| {
         text.len() == 36
             && text.char_indices().all(|(at, c)| {
@@ -440,6 +470,7 @@ pub(super) fn tenants(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option
                 }
             })
     };
+
     let any = tenants.0.iter().any(|tenant| &*tenant.value == "*");
     for tenant in tenants
         .0
@@ -457,6 +488,7 @@ pub(super) fn tenants(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option
                  the overview of your directory shows it",
             );
     }
+
     Some(if any {
         Vec::new()
     } else {
@@ -482,11 +514,13 @@ fn entra_issuer(
             } else {
                 "common"
             };
+
             TokenKeySource::Url(
                 format!("https://{}/{tenant}/discovery/v2.0/keys", cloud.authority()).into(),
             )
         }
     };
+
     Some((TokenIssuer::Entra(EntraPolicy { cloud, tenants }), keys))
 }
 
@@ -501,6 +535,7 @@ fn audiences(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<
         .is_some_and(|issuer| *issuer.value == *CLUSTER)
         && table.url.is_none();
     let is_own_key = table.secret.is_some() || table.public_key.is_some() || is_of_cluster;
+
     let Some(written) = table.audiences.as_ref() else {
         if !is_own_key {
             required(
@@ -511,8 +546,10 @@ fn audiences(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<
                 r,
             )?;
         }
+
         return Some(Vec::new());
     };
+
     if written.0.is_empty() {
         r.problems
             .error(
@@ -523,6 +560,7 @@ fn audiences(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<
             .help("write [\"*\"] to accept any");
         return None;
     }
+
     let any = written.0.iter().any(|audience| &*audience.value == "*");
     Some(if any {
         Vec::new()
@@ -544,6 +582,7 @@ fn algorithms(
         keys,
         TokenKeySource::Secret(_) | TokenKeySource::Base64Secret(_)
     );
+
     let Some(written) = &table.algorithms else {
         let public = [
             TokenAlgorithm::Rs256,
@@ -557,10 +596,12 @@ fn algorithms(
             public.to_vec()
         });
     };
+
     if written.0.is_empty() {
         if !table.meta.has_valid(&["algorithms"]) {
             return None;
         }
+
         r.problems
             .error(
                 codes::EMPTY,
@@ -570,6 +611,7 @@ fn algorithms(
             .help("remove it for the usual ones");
         return None;
     }
+
     if let Some(wrong) = written
         .0
         .iter()
@@ -580,6 +622,7 @@ fn algorithms(
         } else {
             "HMAC algorithms need a `secret`"
         };
+
         let help =
             "a public key is not a secret: with HMAC, everybody who knows it could sign tokens";
         r.problems
@@ -587,6 +630,7 @@ fn algorithms(
             .help(help);
         return None;
     }
+
     Some(written.0.iter().map(|algorithm| algorithm.value).collect())
 }
 
@@ -599,6 +643,7 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         .chain(renamed.iter().map(|(name, _)| name))
         .map(|it| editable(it, r))
         .collect();
+
     let renamed_headers = renamed.iter().filter_map(|(name, source)| {
         Some((name.to_ascii_lowercase(), editable(source, r)?.to_string()))
     });
@@ -610,11 +655,13 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         table,
         r,
     )?;
+
     let protocol = table.protocol.value;
     let is_by_status = matches!(
         protocol,
         ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp
     );
+
     if let Some(login) = table.login.as_ref()
         && !is_by_status
     {
@@ -625,12 +672,14 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         );
         problem.help("a gRPC service or an OPA rule returns the redirect itself");
     }
+
     if !renamed.is_empty() && !is_by_status {
         let message = "`renamed_headers` is for the protocols `http` and `envoy_http`";
         r.problems
             .error(codes::CONTRADICTION, table.renamed_headers.at, message)
             .help("a gRPC service or an OPA rule names headers itself");
     }
+
     if let Some(token) = &table.token {
         if protocol != ExternalAuthProtocol::Opa {
             let problem = r.problems.error(
@@ -649,6 +698,7 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
                 .help("leave out spaces and line breaks");
         }
     }
+
     if written
         .split('/')
         .nth(2)
@@ -664,15 +714,18 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
             .help("OPA's token belongs in `token`");
         return None;
     }
+
     check_service_path(written, protocol, r);
     let login = match &table.login {
         Some(written) => Some(login(written, r)?),
         None => None,
     };
+
     // Requests with the same cookies go to endpoints on the same network, so http:// is nothing to
     // warn of.
     let url = address(written, r)?;
     r.permit_url(written, written.at)?;
+
     Some(ExternalAuthPolicy {
         protocol,
         url: url.0,
@@ -696,6 +749,7 @@ fn check_service_path(
 ) {
     let Ok(uri) = url.parse::<Uri>() else { return };
     let has = |part: &str| format!("{}/", uri.path()).contains(part);
+
     match protocol {
         ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp
             if has("/v1/data/") || has("/v0/data/") =>
@@ -751,6 +805,7 @@ pub(super) fn url(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Opti
             )
             .help("use https://, and `ca` if its certificate is your own");
     }
+
     Some(url)
 }
 
@@ -760,6 +815,7 @@ fn login(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<st
     if &*written.value == "{location}" {
         return Some(written.value.clone());
     }
+
     let is_place = ["/", "http://", "https://"]
         .iter()
         .any(|start| written.value.starts_with(start));
@@ -771,14 +827,17 @@ fn login(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<st
                 .warning(codes::UNKNOWN_NAME, at, message)
                 .help("known are {path}, {url} and {method}");
         }
+
         return Some(written.value.clone());
     }
+
     let problem = r.problems.error(
         codes::BAD_TEXT,
         written.at,
         format!("a browser cannot be sent to `{}`", written.value),
     );
     problem.help("write a path or an address, as in \"/oauth2/sign_in?rd={path}\"");
+
     None
 }
 
@@ -804,6 +863,7 @@ pub(super) fn address(
             return None;
         }
     };
+
     Some((written.value.clone(), is_exposed))
 }
 
@@ -823,6 +883,7 @@ pub(super) fn required<'t, T>(
             )
             .help(format!("add `{key} = …`: {what}"));
     }
+
     value
 }
 
@@ -853,5 +914,6 @@ fn realm(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
             .error(codes::BAD_TEXT, written.at, "this cannot be a realm");
         problem.help("write up to 256 printable ASCII characters, without quotes and backslashes");
     }
+
     Some(Arc::clone(&written.value))
 }

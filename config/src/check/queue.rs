@@ -56,6 +56,7 @@ pub(super) fn queue(
     if !table.meta.is_valid() || table.deliver.iter().any(|deliver| !deliver.meta.is_valid()) {
         return None;
     }
+
     if table.wait.value > WAIT_MAX {
         r.problems
             .error(
@@ -65,6 +66,7 @@ pub(super) fn queue(
             )
             .help("write `\"1m\"` or less");
     }
+
     for secret in table
         .secret
         .0
@@ -78,6 +80,7 @@ pub(super) fn queue(
         );
         problem.help("`openssl rand -hex 32` makes one");
     }
+
     let store = store::store(name, &table, r);
     let (deliver, service) = match &table.deliver {
         Some(deliver) => (
@@ -86,6 +89,7 @@ pub(super) fn queue(
         ),
         None => (None, QueueService::Unserved(unserved(name, table.at, r)?)),
     };
+
     let secrets = table
         .secret
         .0
@@ -100,6 +104,7 @@ pub(super) fn queue(
         deliver,
         place: place(table.at, r),
     };
+
     (r.problems.errors() == errors).then(|| QueueDefinition {
         config: Arc::new(config),
         service,
@@ -116,6 +121,7 @@ fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDeliv
         );
         problem.help("write `\"1h\"` or less");
     }
+
     if !table.path.starts_with('/') || table.path.parse::<PathAndQuery>().is_err() {
         r.problems
             .error(
@@ -125,6 +131,7 @@ fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDeliv
             )
             .help("write path = \"/messages\"");
     }
+
     Some(QueueDelivery {
         service: Arc::clone(&table.service.as_ref()?.value),
         at_once: table.at_once.get(),
@@ -190,6 +197,7 @@ pub(super) fn use_redis(
     let in_redis: Vec<_> = queues
         .filter(|queue| matches!(queue.config.store, QueueStore::Redis { .. }))
         .collect();
+
     if !has_redis {
         for queue in &in_redis {
             let problem = r.problems.error(
@@ -200,6 +208,7 @@ pub(super) fn use_redis(
             problem.help("add [redis] with address = \"redis.internal:6379\"");
         }
     }
+
     if let Some(queue) = in_redis.first()
         && has_responses
     {
@@ -212,6 +221,7 @@ pub(super) fn use_redis(
                  of Redis",
             );
     }
+
     !in_redis.is_empty()
 }
 
@@ -234,6 +244,7 @@ pub(super) fn enqueue(
             .as_ref()
             .map_or("NAME", |deliver| &deliver.service)
     );
+
     if queue.store.is_broker()
         && queue.deliver.is_some()
         && queue.secrets.is_empty()
@@ -246,6 +257,7 @@ pub(super) fn enqueue(
             .warning(codes::UNSIGNED_MESSAGES, choice.at, message)
             .help(format!("add a `secret` to [queue.{}]", queue.name));
     }
+
     for (key, at) in [
         ("deadlines", route.deadlines.as_ref().map(|it| it.at)),
         ("retry", route.retry.as_ref().map(|it| it.at)),
@@ -262,12 +274,14 @@ pub(super) fn enqueue(
             problem.help(format!("write it into {service}"));
         }
     }
+
     let is_credential = |name| {
         Enqueue::is_credential(name)
             || providers
                 .iter()
                 .any(|provider| !provider.is_webhook() && provider.header == name)
     };
+
     let mut report_credential = |name: &str, at| {
         let problem = r.problems.error(
             codes::FORBIDDEN_HEADER,
@@ -278,6 +292,7 @@ pub(super) fn enqueue(
             "give {service} `credentials`, which each delivery gets"
         ));
     };
+
     for (name, value) in request
         .iter()
         .flat_map(|request| request.headers.set.iter().chain(&request.headers.add))
@@ -286,15 +301,18 @@ pub(super) fn enqueue(
             HeaderEditValue::Fixed(value) => value.is_sensitive(),
             HeaderEditValue::Template { sensitive, .. } => *sensitive,
         };
+
         if is_secret || is_credential(name) {
             report_credential(name.as_str(), route.request.at);
         }
     }
+
     let status_path = if is_on_request && queue.deliver.is_some() {
         path.map(|path| status_route::status_path(id, path))
     } else {
         None
     };
+
     let plain = Enqueue {
         queue,
         group: None,
@@ -308,6 +326,7 @@ pub(super) fn enqueue(
     let Some(table) = &choice.table else {
         return Some(Arc::new(plain));
     };
+
     let mut headers = Vec::new();
     for written in &table.headers.0 {
         match r.header_names.parse(written) {
@@ -331,9 +350,11 @@ pub(super) fn enqueue(
             Err(error) => _ = error.report::<()>(written.at, written, r),
         }
     }
+
     if let Some(part) = table.group.as_ref() {
         limit::check_key_capture(part, part.at, path, r);
     }
+
     let mut id = None;
     let mut id_in_body = None;
     match table
@@ -359,6 +380,7 @@ pub(super) fn enqueue(
         Some((MessageIdSource::Body(field), _)) => id_in_body = Some(field.clone()),
         None => {}
     }
+
     let status: u16 = table.status.get();
     if status == 201 {
         r.problems
@@ -369,6 +391,7 @@ pub(super) fn enqueue(
             )
             .help("write 200 or 202");
     }
+
     if let Some(group) = table.group.as_ref()
         && r.has_cluster
         && plain.queue.deliver.is_some()
@@ -383,6 +406,7 @@ pub(super) fn enqueue(
              their order",
         );
     }
+
     let group = table.group.as_ref().map(|part| part.value.clone());
     Some(Arc::new(Enqueue {
         group,
@@ -419,9 +443,11 @@ pub(super) fn with_routes(
                 (Some(Arc::clone(service)), Some(Arc::clone(service)))
             }
         };
+
         if let (Some(service), QueueService::Named(name)) = (&service, &queue.service) {
             super::oauth::check_without_caller(service, "a delivery from a queue", name.at, r);
         }
+
         let route = service.map(|service| Arc::new(delivery_route(&queue.config, service, r)));
         queues.extend(route.map(|route| QueueWithRoute {
             config: Arc::clone(&queue.config),
@@ -429,6 +455,7 @@ pub(super) fn with_routes(
             unserved,
         }));
     }
+
     queues
 }
 
@@ -445,6 +472,7 @@ fn delivery_route(
         place: queue.place.clone(),
         ..Limit::new(LimitName::new(format!("{id}#{key}")), rate, burst)
     };
+
     let limits = queue
         .deliver
         .iter()
@@ -457,6 +485,7 @@ fn delivery_route(
                 },
                 at_once,
             );
+
             let rate = rate.map(|rate| limit("rate", rate, limit::one_second_of(rate)));
             [Limit {
                 concurrent: Some(at_once),
@@ -466,6 +495,7 @@ fn delivery_route(
             .into_iter()
             .chain(rate)
         });
+
     Route {
         limits: limits.map(Arc::new).collect(),
         ..own_route(id.clone(), service, queue.place.clone())
@@ -495,10 +525,12 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
         http_only_hosts: None,
         is_of_ingress: false,
     };
+
     let action = RouteAction::Forward(ForwardAction {
         split: vec![(service, 1)],
         sticky: None,
     });
+
     plain_route(id, matcher, action, place)
 }
 

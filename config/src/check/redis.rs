@@ -25,13 +25,16 @@ fn server(address: &Spanned<Arc<str>>, default_port: u16, r: &mut ConfigReader<'
             )
             .help("write it as \"redis.internal:6379\"");
     }
+
     let (host, port) = match written.rsplit_once(':') {
         Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
             (host, port.parse().unwrap_or(default_port))
         }
         _ => (written, default_port),
     };
+
     let host = host.trim_matches(['[', ']']).into();
+
     // A refusal is among the errors that the caller counts.
     let _ = r.permit_address(&host, port, address.at);
     RedisServer { host, port }
@@ -49,6 +52,7 @@ fn token_credentials(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<Ups
         );
         problem.help("remove one of them").also(password.at);
     }
+
     let kind = written.r#type.as_ref()?;
     if matches!(kind.value, CredentialsKind::Basic | CredentialsKind::Header) {
         let message = format!(
@@ -60,16 +64,19 @@ fn token_credentials(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<Ups
             .help("write `user` and `password` into [redis] itself");
         return None;
     }
+
     credentials::credentials(written, r)
 }
 
 fn sentinel(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<RedisSentinel> {
     const HELP: &str =
         "write the name from `sentinel monitor` in sentinel.conf, as in sentinel = \"mymaster\"";
+
     let (user, password) = (
         table.sentinel_user.as_ref(),
         table.sentinel_password.as_ref(),
     );
+
     let Some(name) = &table.sentinel else {
         if let Some(at) = password.map(|it| it.at).or(user.map(|it| it.at))
             && table.meta.has_valid(&["sentinel"])
@@ -78,8 +85,10 @@ fn sentinel(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<RedisSentine
                 .error(codes::MISSING_KEY, at, "`sentinel` is missing")
                 .help(HELP);
         }
+
         return None;
     };
+
     if name.value.is_empty() || name.value.contains(char::is_whitespace) {
         r.problems
             .error(
@@ -89,6 +98,7 @@ fn sentinel(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<RedisSentine
             )
             .help(HELP);
     }
+
     if let (Some(user), None) = (user, password) {
         r.problems
             .warning(
@@ -98,6 +108,7 @@ fn sentinel(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<RedisSentine
             )
             .help("add `sentinel_password`");
     }
+
     Some(RedisSentinel {
         name: name.value.clone(),
         user: user.map(|it| it.value.clone()),
@@ -115,6 +126,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
         readable.then_some(at),
         r,
     );
+
     let credentials = token_credentials(&table, r);
     let sentinel = sentinel(&table, r);
     let address = table.address?;
@@ -123,6 +135,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
             .error(codes::EMPTY, address.at, "there is no address")
             .help("write address = \"redis.internal:6379\"");
     }
+
     let servers = address
         .value
         .0
@@ -139,6 +152,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
             )
         })
         .collect();
+
     if table.prefix.value.is_empty() || table.prefix.value.contains(['{', '}']) {
         let message = "a prefix cannot be empty or contain braces, by which a Redis Cluster \
                        distributes its keys";
@@ -146,6 +160,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
             .error(codes::BAD_TEXT, table.prefix.at, message)
             .help("write prefix = \"shoal\"");
     }
+
     if let Some(at) = table
         .ca
         .as_ref()
@@ -161,6 +176,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
             )
             .help("write `tls = true`");
     }
+
     if let Some(user) = table.user.as_ref()
         && table.password.is_none()
         && table.credentials.is_none()
@@ -173,6 +189,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
             )
             .help("add its `password`");
     }
+
     limit::is_wait_allowed(&table.wait, r);
     let token_ca = table
         .credentials
@@ -181,6 +198,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
     let carried = r
         .carried
         .only(table.ca.iter().chain(token_ca).map(|file| &file.value.0));
+
     (r.problems.errors() == errors).then(|| RedisConfig {
         carried,
         servers,

@@ -68,6 +68,7 @@ pub(super) fn add_routes(
             .iter()
             .map(|(table, list)| route(table, list.clone(), id.clone(), defaults, known, r)),
     );
+
     let routes: Vec<&Route> = all[first..]
         .iter()
         .filter_map(|checked| checked.route.as_deref())
@@ -97,6 +98,7 @@ fn route(
     if let Some(defaults) = defaults {
         r.header_names.include(&defaults.meta.header_names);
     }
+
     let matched = matcher(table, known, r);
     let path = table.r#match.as_ref().map(|written| &written.parsed.path);
 
@@ -107,6 +109,7 @@ fn route(
             .map(|found| (name.clone(), found)),
         None => None,
     };
+
     let action = action(table, at, path, known, r);
     answers::check(table, r);
     let limits = limit::route_limits(&table.limit.0, &id, path, known, r);
@@ -115,6 +118,7 @@ fn route(
     if let (Some(limits), Some(providers)) = (&limits, &providers) {
         auth::check_anonymous_limits(limits, providers, table.limit.at, r);
     }
+
     // A route without `auth` lacks the providers that have errors.
     let are_all_known = table.auth.is_some()
         || known
@@ -134,6 +138,7 @@ fn route(
     let inputs_at = inputs.at;
     let rules = conditions::rules(table, defaults, inputs, r);
     inputs.check_limits(limits.as_deref().unwrap_or_default(), inputs.at, r);
+
     if table.meta.is_written("importance")
         && !table.importance.0.plans.is_empty()
         && providers.as_ref().is_some_and(Vec::is_empty)
@@ -143,6 +148,7 @@ fn route(
             .warning(codes::NO_EFFECT, table.importance.at, message)
             .help("add [auth.NAME], or write one importance for all callers");
     }
+
     let (cost, reported_cost) = cost::of_route(table, limits.as_deref(), r);
     let services: Vec<&Arc<ServiceConfig>> = match &action {
         Some(RouteAction::Forward(forward)) => {
@@ -150,6 +156,7 @@ fn route(
         }
         _ => Vec::new(),
     };
+
     let processors = processor::of_route(table, &services, known, r);
     let rules = RouteRules {
         processors,
@@ -157,6 +164,7 @@ fn route(
         is_unlogged: !table.access_log.value,
         ..rules
     };
+
     let rules = RouteRules {
         fallbacks: fallbacks::read(&table.fallback, path, known, r),
         is_mcp: table.mcp.value,
@@ -166,10 +174,12 @@ fn route(
         .deadlines
         .as_ref()
         .and_then(|written| deadlines(written, &services, r));
+
     let retry = table
         .retry
         .as_ref()
         .and_then(|written| retry(written, &services, r));
+
     if matches!(
         action,
         Some(
@@ -193,15 +203,18 @@ fn route(
             }
         }
     }
+
     let cors = match table.cors.as_ref().map(|choice| &choice.value) {
         Some(CorsChoice::Pages(table)) => cors::cors(table, r),
         Some(CorsChoice::None) | None => None,
     };
+
     let request = request(&table.request, path, r);
     let response = response(&table.response, path, r);
     let cache = providers
         .as_ref()
         .and_then(|providers| cache::policy(table, providers, request.as_ref(), r));
+
     let enqueue = queue::enqueue(
         &id,
         table,
@@ -210,16 +223,19 @@ fn route(
         known,
         r,
     );
+
     let networks = NetworkRules {
         allow: table.allow.iter().map(|network| network.value).collect(),
         deny: table.deny.iter().map(|network| network.value).collect(),
     };
     let purge = cache::purged_tags(table, r);
+
     let matched = matched.map(|(matcher, at)| {
         let http_only = match &action {
             Some(RouteAction::Redirect(redirect)) => redirect.https_upgrade_hosts(),
             _ => None,
         };
+
         (
             Arc::new(RouteMatcher {
                 http_only_hosts: http_only.map(Box::new),
@@ -229,6 +245,7 @@ fn route(
             at,
         )
     });
+
     let redirects = matches!(action, Some(RouteAction::Redirect(_)));
     let draft = matched.as_ref().map(|(matcher, at)| RouteDraft {
         id: id.clone(),
@@ -254,6 +271,7 @@ fn route(
     } else {
         None
     };
+
     let mut route = parts.map(
         |(((((matcher, _), action), limits), providers), request)| Route {
             index: crate::routing_table::NO_SLOT,
@@ -310,6 +328,7 @@ fn route(
             place: place(at, r),
         },
     );
+
     if let Some(base) = &mut route {
         transparency::apply(base, table, defaults, r);
         Overrides::of(table, None).complete_fallbacks(base, r);
@@ -323,20 +342,24 @@ fn route(
                     operations::operations(base, table, table.openapi.as_ref(), known, r)
             }
         }
+
         operations::by_body::add(base, table, known, r);
         fallbacks::check(base, inputs_at, r);
         if are_all_known {
             identity::check_providers(base, inputs_at, r);
         }
+
         oauth::check_route(base, inputs_at, known, r);
         passed_secrets::warn(base, table, inputs_at, r);
         operations::warn_of_unreached_documents(base, inputs_at, r);
         if base.inner_routes().next().is_some() {
             base.named_headers = r.header_names.since(begun);
         }
+
         bodies::check_without_service(base, table, r);
         super::locks::check_protection(base, table, defaults, r);
     }
+
     if let Some(mut remains) = remains {
         remains.limits.extend(
             route
@@ -344,6 +367,7 @@ fn route(
                 .flat_map(Route::inner_routes)
                 .flat_map(|inner| inner.limits.iter().cloned()),
         );
+
         if let Some(document) = closed::cause(table, at, &remains.limits, known, r) {
             r.problems.truncate(problems);
             return CheckedRoute {
@@ -352,6 +376,7 @@ fn route(
             };
         }
     }
+
     CheckedRoute {
         route: route.map(Arc::new),
         draft,
@@ -368,6 +393,7 @@ fn action(
     const KEYS: [&str; 8] = [
         "service", "split", "api", "enqueue", "files", "redirect", "respond", "account",
     ];
+
     let places = [
         table.service.as_ref().map(|it| it.at),
         table.split.as_ref().map(|it| it.at),
@@ -386,6 +412,7 @@ fn action(
         table.respond.as_ref().map(|it| it.at),
         table.account.as_ref().map(|it| it.at),
     ];
+
     let mut present = places
         .iter()
         .zip(KEYS)
@@ -399,6 +426,7 @@ fn action(
             .also(first_at);
         return None;
     }
+
     if first.is_none() {
         if table.meta.has_valid(&KEYS) && !r.texts.is_damaged(at) {
             let message = "this route has no action";
@@ -407,8 +435,10 @@ fn action(
                  `respond`",
             );
         }
+
         return None;
     }
+
     if let Some(sticky) = &table.sticky {
         limit::check_key_capture(sticky, sticky.at, path, r);
         if table.split.is_none() && table.meta.has_valid(&["split"]) {
@@ -418,12 +448,14 @@ fn action(
                 .help("remove it, or write `split` instead of `service`");
         }
     }
+
     if let Some(name) = &table.service {
         if let Some(enqueue) = &table.enqueue {
             known
                 .queues
                 .resolve(&enqueue.queue, codes::UNKNOWN_QUEUE, r);
         }
+
         let service = known.services.resolve(name, codes::UNKNOWN_SERVICE, r)??;
         check_balance_capture(&service, name.at, path, r);
         return Some(RouteAction::Forward(ForwardAction {
@@ -431,6 +463,7 @@ fn action(
             sticky: None,
         }));
     }
+
     if let Some(name) = &table.api {
         let api = known.apis.resolve(name, codes::UNKNOWN_API, r)??;
         let service =
@@ -442,12 +475,14 @@ fn action(
             sticky: None,
         }));
     }
+
     if let Some(enqueue) = &table.enqueue {
         return Some(RouteAction::Forward(ForwardAction {
             split: vec![(queue::service(&enqueue.queue, known, r)?, 1)],
             sticky: None,
         }));
     }
+
     if let Some(split) = &table.split {
         let sticky = table
             .sticky
@@ -456,19 +491,23 @@ fn action(
         let split = self::split(split, table.meta.has_valid(&["split"]), path, known, r)?;
         return Some(RouteAction::Forward(ForwardAction { split, sticky }));
     }
+
     if let Some(table) = &table.redirect {
         return redirect(table, path, r)
             .map(Box::new)
             .map(RouteAction::Redirect);
     }
+
     if let Some(table) = &table.account {
         return oauth::account(table, path?, r)
             .map(Arc::new)
             .map(RouteAction::Account);
     }
+
     if table.files.is_some() {
         return Some(RouteAction::Files);
     }
+
     table
         .respond
         .as_ref()
@@ -524,6 +563,7 @@ fn split(
             )
             .help("give one of them a weight");
     }
+
     let mut split = Vec::with_capacity(written.len());
     let mut complete = valid;
     let mut seen: HashMap<&str, Span> = HashMap::new();
@@ -532,6 +572,7 @@ fn split(
             complete = false;
             continue;
         };
+
         if let Some(earlier) = seen.insert(&name.value, name.at) {
             let problem = r.problems.error(
                 codes::DUPLICATE_NAME,
@@ -540,6 +581,7 @@ fn split(
             );
             problem.help("add the weights up").also(earlier);
         }
+
         match known.services.resolve(name, codes::UNKNOWN_SERVICE, r) {
             Some(Some(service)) => {
                 check_balance_capture(&service, name.at, path, r);
@@ -548,6 +590,7 @@ fn split(
             _ => complete = false,
         }
     }
+
     complete.then_some(split)
 }
 
@@ -576,12 +619,14 @@ fn redirect(
                 .also(to.at);
             return None;
         }
+
         if to.has_query && keep_query {
             let message = "the location has a query of its own, and the caller's is kept too";
             r.problems
                 .error(codes::CONTRADICTION, to.at, message)
                 .help("add query = \"drop\"");
         }
+
         check_captures(&to.uses, path, r);
         let to = &to.value;
         return Some(RedirectAction {
@@ -593,6 +638,7 @@ fn redirect(
             keep_query,
         });
     }
+
     if part.is_none() {
         if table
             .meta
@@ -606,11 +652,14 @@ fn redirect(
             );
             problem.help("add `to`, or some of `scheme`, `host`, `port` and `path`");
         }
+
         return None;
     }
+
     if let Some(written) = &table.path {
         check_captures(&written.uses, path, r);
     }
+
     Some(RedirectAction {
         status: table.status.0,
         scheme: table
@@ -646,9 +695,11 @@ pub(super) fn request(
         problem.help("remove one of them").also(to.at);
         return None;
     }
+
     if let (Some(strip), Some(path)) = (&table.strip_prefix, path) {
         check_strip_prefix(strip, path, r);
     }
+
     let rewrite = match (&table.path, &table.strip_prefix) {
         (Some(to), _) => Some(PathRewrite::To(identity::path_template(to, path, r))),
         (None, Some(strip)) => Some(PathRewrite::StripPrefix(
@@ -661,6 +712,7 @@ pub(super) fn request(
         )),
         (None, None) => None,
     };
+
     let mut query_set = Vec::new();
     let mut query_templates = Vec::new();
     for (name, value) in &table.query.set.0 {
@@ -675,11 +727,13 @@ pub(super) fn request(
             },
         }
     }
+
     let listed = table
         .query
         .remove
         .iter()
         .chain(table.query.keep.iter().flat_map(|kept| kept.iter()));
+
     for name in listed.filter(|name| name.strip_suffix('*').unwrap_or(&name.value).contains('*')) {
         let message = format!(
             "`*` is a wildcard only at the end of a name, so `{}` needs a parameter with a `*` in \
@@ -690,6 +744,7 @@ pub(super) fn request(
             .warning(codes::NO_EFFECT, name.at, message)
             .help("write the start of the names and `*`, as in \"utm_*\"");
     }
+
     let keep = table.keep.as_ref().map(|names| kept_headers(names, r));
     let method = table.method.as_ref().and_then(|written| method(written, r));
     let masked = table
@@ -698,6 +753,7 @@ pub(super) fn request(
         .0
         .iter()
         .filter(|(_, value)| r.texts.is_external(value.text_at()));
+
     Some(RequestRewrite {
         headers,
         keep,
@@ -731,6 +787,7 @@ fn method(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<http:
     } else {
         None
     };
+
     if method.is_none() {
         let problem = r.problems.error(
             codes::BAD_TEXT,
@@ -741,6 +798,7 @@ fn method(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<http:
             "write a method in capitals, such as \"POST\", other than HEAD, CONNECT and TRACE",
         );
     }
+
     method
 }
 
@@ -773,6 +831,7 @@ fn check_strip_prefix(strip: &Spanned<PathPrefix>, path: &PathPattern, r: &mut C
                 PathSegment::Literal(literal) if literal == wanted
             )
         });
+
     if !begins {
         let message = "the paths of this match do not all begin with the prefix";
         r.problems
@@ -798,6 +857,7 @@ pub(super) fn deadlines(
         idle: written.idle.map_or(base.idle, |it| it.timeout()),
         is_idle_written: written.idle.is_some() || base.is_idle_written,
     };
+
     let first = over(services.first()?.deadlines);
     let differs = |own: Deadlines| {
         Deadlines {
@@ -805,12 +865,14 @@ pub(super) fn deadlines(
             ..own
         } != first
     };
+
     if let Some(other) = services
         .iter()
         .find(|service| differs(over(service.deadlines)))
     {
         warn_mixed_split("deadlines", written.at, services[0], other, r);
     }
+
     Some(first)
 }
 
@@ -831,6 +893,7 @@ pub(super) fn retry(
         backoff_min: written.backoff_min.map_or(base.backoff_min, |it| it.0),
         backoff_max: written.backoff_max.map_or(base.backoff_max, |it| it.0),
     };
+
     let first = over(&services.first()?.retry);
     if let Some(other) = services
         .iter()
@@ -838,6 +901,7 @@ pub(super) fn retry(
     {
         warn_mixed_split("retry", written.at, services[0], other, r);
     }
+
     service::check_backoff(&first, written.at, written.meta.is_valid(), r);
     Some(first)
 }

@@ -42,6 +42,7 @@ pub(super) fn ids(wanted: &[&WantedId], r: &mut ConfigReader<'_>) -> Vec<RouteId
         let WantedId::Written(id) = wanted else {
             continue;
         };
+
         if let Some(earlier) = taken
             .entry(id)
             .or_insert(Some(id.at))
@@ -54,6 +55,7 @@ pub(super) fn ids(wanted: &[&WantedId], r: &mut ConfigReader<'_>) -> Vec<RouteId
                 .also(earlier);
         }
     }
+
     let mut numbered: HashSet<Arc<str>> = HashSet::new();
     let mut numbers: HashMap<&str, u32> = HashMap::new();
     let mut ids = Vec::with_capacity(wanted.len());
@@ -74,5 +76,6 @@ pub(super) fn ids(wanted: &[&WantedId], r: &mut ConfigReader<'_>) -> Vec<RouteId
             },
         }));
     }
+
     ids
 }

@@ -39,6 +39,7 @@ pub(super) fn routes(
             .collect::<Vec<_>>(),
         r,
     );
+
     let in_effect = match defaults {
         None => DefaultsInEffect::None,
         Some(_) => parts
@@ -46,8 +47,10 @@ pub(super) fn routes(
             .find_map(|part| part.defaults_identity.clone())
             .map_or(DefaultsInEffect::Unknown, DefaultsInEffect::Known),
     };
+
     // What operators use is no input of routes.
     known.providers.take_uses();
+
     // A warning about `[defaults]` may name the route or its limit, so that it is not the same for
     // each.
     let mut warned = BTreeSet::new();
@@ -58,6 +61,7 @@ pub(super) fn routes(
             .split_off(..part.wanted_ids.len())
             .expect("each route has an id");
         let before = r.problems.count();
+
         all.push(
             match part
                 .built
@@ -80,19 +84,23 @@ pub(super) fn routes(
         .zip(takes_head)
         .filter_map(|(checked, takes_head)| with_head(checked, takes_head))
         .collect();
+
     // A slot that is free among some documents may be taken among all, so it is given to a copy and
     // not kept.
     if !r.has_only_some {
         assign_slots(placed.iter_mut().map(|route| &mut **route));
     }
+
     let mut routes: Vec<Arc<Route>> = placed.into_iter().map(|route| Arc::clone(route)).collect();
     if r.has_only_some {
         assign_slots(routes.iter_mut());
     }
+
     let drafts = drafts(&all);
     if !all.iter().any(|built| built.has_cors) {
         cors::check_missing_cors(&routes, &drafts, r);
     }
+
     operations::warn_of_taken_requests(&routes, &drafts, r);
     overlap::check_plaintext_routes(&drafts, &known.listeners, r);
 
@@ -107,6 +115,7 @@ pub(super) fn routes(
         part.built.reserve_exact(1);
         part.built.insert(0, built);
     }
+
     routes
 }
 
@@ -129,6 +138,7 @@ fn build(
     let mut has_cors = false;
     let (routes, findings) = Findings::of(r, |r| {
         let mut warned = BTreeSet::new();
+
         // Collecting would keep the memory of the tables.
         let mut routes = Vec::with_capacity(ids.len());
         for (mut table, id) in tables.into_iter().zip(ids) {
@@ -138,18 +148,22 @@ fn build(
                     | apply_defaults(&mut table.value, it)
                     | !it.meta.is_valid()
             });
+
             has_cors |= table.cors.is_some();
             r.closing.needed = if needs_defaults {
                 defaults.and_then(|defaults| r.closed_at(defaults.meta.at))
             } else {
                 None
             };
+
             let before = r.problems.count();
             route::add_routes(&mut routes, table, id, defaults, known, r);
             r.problems.drop_repeated_warnings(before, &mut warned);
         }
+
         routes
     });
+
     BuiltRoutes {
         routes,
         has_cors,
@@ -172,5 +186,6 @@ fn with_head(checked: &mut CheckedRoute, takes_head: bool) -> Option<&mut Arc<Ro
             .collect();
         route.build = RouteBuild::default();
     }
+
     Some(route)
 }

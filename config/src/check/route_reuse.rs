@@ -97,6 +97,7 @@ impl BuiltRoutes {
                 .iter()
                 .all(|definition| definition.value.is_some())
         }
+
         let RouteInputs {
             defaults,
             services,
@@ -107,6 +108,7 @@ impl BuiltRoutes {
             processors,
             has_limit_none: _,
         } = &self.inputs;
+
         !self.findings.has_errors()
             && self.routes.iter().all(|checked| checked.route.is_some())
             && !matches!(defaults, DefaultsInEffect::Unknown)
@@ -136,15 +138,18 @@ impl BuiltRoutes {
             processors,
             has_limit_none,
         } = &self.inputs;
+
         let same_defaults = match (before, defaults) {
             (DefaultsInEffect::None, DefaultsInEffect::None) => true,
             (DefaultsInEffect::Known(before), DefaultsInEffect::Known(now)) => before == now,
             _ => false,
         };
+
         let drafts = self
             .routes
             .iter()
             .filter_map(|checked| checked.draft.as_ref());
+
         same_defaults
             && *has_limit_none == known.limits.contains(limit::NONE)
             && drafts.filter(|draft| draft.matcher.position() == 0).map(|draft| &draft.id).eq(ids)
@@ -174,6 +179,7 @@ impl BuiltRoutes {
             processors,
             ..
         } = &mut self.inputs;
+
         if !(are_same(services, &known.services)
             && are_same(limits, &known.limits)
             && are_same(providers, &known.providers))
@@ -186,6 +192,7 @@ impl BuiltRoutes {
                 refer_to_current(route, known);
             }
         }
+
         known.services.use_again(services);
         known.limits.use_again(limits);
         known.providers.use_again(providers);
@@ -194,6 +201,7 @@ impl BuiltRoutes {
         known.processors.use_again(processors);
         self.inputs.defaults = defaults.clone();
         self.findings.add_to(r);
+
         self
     }
 }
@@ -211,12 +219,14 @@ fn are_alike<T>(uses: &Uses<T>, known: &Definitions<T>, is_alike: fn(&T, &T) -> 
             .zip(now.and_then(|now| now.value.as_ref()));
         values.is_some_and(|(before, now)| Arc::ptr_eq(before, now) || is_alike(before, now))
     };
+
     let same_names = || {
         uses.definitions
             .iter()
             .map(|it| &it.name)
             .eq(known.all.iter().map(|it| &it.name))
     };
+
     uses.definitions.iter().all(fits) && (!uses.are_all || same_names())
 }
 
@@ -243,29 +253,36 @@ fn refer_to_current(route: &mut Arc<Route>, known: &ConfigDefinitions) {
             *definition = Arc::clone(current);
         }
     }
+
     if !is_outdated(route, known) {
         return;
     }
+
     let route = Arc::make_mut(route);
     for service in route.own_services_mut() {
         replace(service, |it| it.name.as_str(), &known.services);
     }
+
     for limit in &mut route.limits {
         replace(limit, |it| it.name.as_str(), &known.limits);
     }
+
     for provider in &mut route.providers {
         replace(provider, |it| it.name.as_str(), &known.providers);
     }
+
     if let Some(versions) = &mut route.versions {
         for route in &mut versions.routes {
             refer_to_current(route, known);
         }
     }
+
     if let Some(operations) = &mut route.operations {
         for route in &mut operations.routes {
             refer_to_current(route, known);
         }
     }
+
     if let Some(rules) = route
         .rules
         .as_mut()

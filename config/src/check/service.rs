@@ -33,6 +33,7 @@ pub(super) fn service(
     {
         check_endpoints(name, &endpoints.value, endpoints.at, r);
     }
+
     let protocol = protocol(&table, r);
     let tls = table.tls.as_ref().map(|tls| (&tls.value, tls.at));
     if let (
@@ -55,15 +56,18 @@ pub(super) fn service(
         );
         problem.help("write its endpoints as https://…, or remove `tls`");
     }
+
     let tls = match tls {
         Some((tls, at)) => endpoint_tls(tls, at, r),
         None => Some(EndpointTls::default()),
     };
+
     let grpc = table.grpc.as_ref().map(|grpc| grpc::grpc(grpc, &table, r));
     let credentials = table
         .credentials
         .as_ref()
         .and_then(|table| credentials::of_service(table, r));
+
     let retry = retry(&table.retry);
     check_backoff(
         &retry,
@@ -71,6 +75,7 @@ pub(super) fn service(
         table.retry.meta.has_valid(&["backoff_min", "backoff_max"]),
         r,
     );
+
     let pool = pool(&table.pool, r);
     let base_path = base_path(&table, r);
     if let Some(version) = table.proxy_protocol.as_ref()
@@ -83,16 +88,19 @@ pub(super) fn service(
             .help("remove `warm`")
             .also(version.at);
     }
+
     let spread = spread(&table);
     let EndpointSources {
         endpoints,
         pods,
         discovery,
     } = sources?;
+
     let health = table
         .health
         .as_ref()
         .and_then(|health| health::health(health, r));
+
     if let Some(port) = table.health.as_ref().and_then(|health| health.port) {
         if endpoints.iter().any(|endpoint| endpoint.socket().is_some()) {
             r.problems
@@ -103,10 +111,12 @@ pub(super) fn service(
                 )
                 .help("remove `port`");
         }
+
         endpoints
             .iter()
             .try_for_each(|endpoint| r.permit_address(&endpoint.host, port.get(), port.at))?;
     }
+
     let outlier = health::outlier(&table.outlier, r);
     let breaker = health::breaker(&table.breaker, r);
     if table
@@ -122,6 +132,7 @@ pub(super) fn service(
         );
         problem.help("write a `latency` well below `deadlines.first_byte`, or leave it out");
     }
+
     let service = ServiceConfig {
         name: ServiceName::new(Arc::clone(name)),
         endpoints,
@@ -165,6 +176,7 @@ pub(super) fn service(
         proxy_protocol: table.proxy_protocol.map(|version| version.value),
         place: place(at, r),
     };
+
     (r.problems.errors() == errors).then_some(service)
 }
 
@@ -189,6 +201,7 @@ fn keyed_balance(table: BalanceTable, r: &mut ConfigReader<'_>) -> Option<Balanc
                 );
                 problem.help("write letters, digits, `-`, `_` and `.`, such as \"shop_endpoint\"");
             }
+
             return Some(BalancePolicy::Cookie {
                 name: name.value,
                 max_age_s: table.max_age.map(|age| age.as_secs().max(1)),
@@ -207,6 +220,7 @@ fn keyed_balance(table: BalanceTable, r: &mut ConfigReader<'_>) -> Option<Balanc
         }
         _ => {}
     }
+
     None
 }
 
@@ -217,6 +231,7 @@ fn base_path(table: &ServiceTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>>
         .base_path
         .as_ref()
         .filter(|path| &*path.value != "/")?;
+
     if let Some(grpc) = &table.grpc {
         let problem = r.problems.error(
             codes::CONTRADICTION,
@@ -225,12 +240,14 @@ fn base_path(table: &ServiceTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>>
         );
         problem.help("remove `base_path`").also(grpc.at);
     }
+
     let is_escape = |after: &str| {
         after
             .as_bytes()
             .first_chunk::<2>()
             .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
     };
+
     let is_segment = |segment: &str| {
         !matches!(segment, "" | "." | "..")
             && segment
@@ -238,6 +255,7 @@ fn base_path(table: &ServiceTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>>
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@%".contains(&byte))
             && segment.split('%').skip(1).all(is_escape)
     };
+
     if !written.strip_prefix('/').is_some_and(|rest| {
         rest.strip_suffix('/')
             .unwrap_or(rest)
@@ -254,6 +272,7 @@ fn base_path(table: &ServiceTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>>
              escape other characters as in %20",
         );
     }
+
     Some(written.value.clone())
 }
 
@@ -282,10 +301,12 @@ fn check_endpoints(
         );
         problem.help("leave one of them in, or remove the service");
     }
+
     let places = endpoints
         .iter()
         .flat_map(|endpoint| [&endpoint.region, &endpoint.zone])
         .flatten();
+
     for empty in places.filter(|place| place.is_empty()) {
         r.problems
             .error(
@@ -295,6 +316,7 @@ fn check_endpoints(
             )
             .help("leave it out to use that of the node");
     }
+
     for (index, endpoint) in endpoints.iter().enumerate() {
         let same = |earlier: &&Spanned<EndpointChoice>| earlier.url.is_same(&endpoint.url);
         if let Some(earlier) = endpoints[..index].iter().find(same) {
@@ -316,6 +338,7 @@ fn protocol(table: &ServiceTable, r: &mut ConfigReader<'_>) -> EndpointProtocol 
         .discovery
         .as_ref()
         .and_then(|discovery| discovery.scheme.as_ref());
+
     if let Some(scheme) = scheme.filter(|scheme| scheme.value == EndpointScheme::H2c) {
         if table.protocol.value == EndpointProtocol::H1 {
             let problem = r.problems.error(
@@ -327,25 +350,31 @@ fn protocol(table: &ServiceTable, r: &mut ConfigReader<'_>) -> EndpointProtocol 
                 .help("write scheme = \"http\", or remove `protocol`")
                 .also(table.protocol.at);
         }
+
         return EndpointProtocol::H2;
     }
+
     if table.grpc.is_some() {
         return EndpointProtocol::H2;
     }
+
     let endpoints = table
         .endpoints
         .as_ref()
         .map(|endpoints| &endpoints.value[..])
         .unwrap_or_default();
+
     let h2c = |endpoint: &&Spanned<EndpointChoice>| endpoint.url.is_h2c();
     let Some(first) = endpoints.iter().find(h2c) else {
         return table.protocol.value;
     };
+
     let other = if table.protocol.value == EndpointProtocol::H2 {
         None
     } else {
         endpoints.iter().find(|endpoint| !h2c(endpoint))
     };
+
     if table.protocol.value == EndpointProtocol::H1 {
         let problem = r.problems.error(
             codes::MIXED_PROTOCOLS,
@@ -367,6 +396,7 @@ fn protocol(table: &ServiceTable, r: &mut ConfigReader<'_>) -> EndpointProtocol 
             .help("write h2c://… for all of them, or set protocol = \"h2\"")
             .also(first.at);
     }
+
     EndpointProtocol::H2
 }
 
@@ -382,10 +412,12 @@ pub(super) fn endpoint_tls(
         readable.then_some(at),
         r,
     );
+
     let server_name = table
         .server_name
         .as_ref()
         .map(|name| Arc::clone(&name.value.0));
+
     Some(EndpointTls {
         ca: table.ca.as_ref().map(|file| file.value.0.clone()),
         identity,
@@ -408,6 +440,7 @@ pub(super) fn client_identity(
             key: key.value.0.clone(),
         });
     }
+
     if let Some(at) = at
         && (cert.is_some() || key.is_some())
     {
@@ -418,6 +451,7 @@ pub(super) fn client_identity(
         );
         problem.help("add the one that is missing");
     }
+
     None
 }
 
@@ -458,6 +492,7 @@ fn pool(table: &PoolTable, r: &mut ConfigReader<'_>) -> PoolPolicy {
             .error(codes::CONTRADICTION, table.warm.at, message)
             .help("raise `max_idle` and `max_connections`, or lower `warm`");
     }
+
     pool
 }
 

@@ -22,12 +22,14 @@ pub(super) fn tokens(
     let Some(table) = table.map(|table| table.value) else {
         return TokensConfig::default();
     };
+
     let path = &table.path;
     let parsed = if path.value.starts_with('/') {
         parse_path(&path.value).ok()
     } else {
         None
     };
+
     let is_plain = parsed.is_some_and(|path| {
         path.catch_all.is_none()
             && path
@@ -35,6 +37,7 @@ pub(super) fn tokens(
                 .iter()
                 .all(|segment| matches!(segment, PathSegment::Literal(text) if !text.is_empty()))
     });
+
     if !is_plain {
         let problem = r.problems.error(
             codes::BAD_PATH,
@@ -47,6 +50,7 @@ pub(super) fn tokens(
         problem
             .help("write a path without captures and without a slash at its end, as in \"/auth\"");
     }
+
     if let Some(issuer) = &table.issuer {
         let is_address = address(issuer, r).is_some();
         if is_address && (issuer.value.contains(['?', '#']) || issuer.value.ends_with('/')) {
@@ -58,6 +62,7 @@ pub(super) fn tokens(
             problem.help("remove the query, the fragment and the last slash (RFC 8414, section 2)");
         }
     }
+
     let lifetime = table.lifetime.value;
     if !(LIFETIME_MIN..=LIFETIME_MAX).contains(&lifetime) {
         let problem = r.problems.error(
@@ -67,6 +72,7 @@ pub(super) fn tokens(
         );
         problem.help("clients get a new token whenever they need one");
     }
+
     let text = |value: Option<Spanned<Arc<str>>>| value.map(|value| value.value);
     TokensConfig {
         path: table.path.value,
@@ -95,6 +101,7 @@ pub(super) fn check_use(
         else {
             continue;
         };
+
         if !r.has_state_dir && !r.has_cluster {
             let problem = r.problems.warning(
                 codes::NO_STATE_DIR,
@@ -103,11 +110,13 @@ pub(super) fn check_use(
             );
             problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
         }
+
         let is_plain = listener.tls.is_none()
             && !listener
                 .bind
                 .iter()
                 .all(|address| address.ip().is_loopback());
+
         if is_plain && node.trusted_proxies.is_empty() {
             let message = format!(
                 "`{}` refuses every secret on listener `{}`, because others could read it",
@@ -119,10 +128,12 @@ pub(super) fn check_use(
             );
         }
     }
+
     let is_issued = listeners
         .all
         .iter()
         .any(|definition| definition.value.as_deref().is_some_and(issues));
+
     let audience = tokens.audience.as_ref().or(tokens.issuer.as_ref());
     for definition in &providers.all {
         let Some(AuthMethod::Token(policy)) =
@@ -130,9 +141,11 @@ pub(super) fn check_use(
         else {
             continue;
         };
+
         if policy.keys != TokenKeySource::Cluster {
             continue;
         }
+
         if !is_issued && !r.has_cluster {
             let problem = r.problems.warning(
                 codes::NO_EFFECT,
@@ -141,10 +154,12 @@ pub(super) fn check_use(
             );
             problem.help("write serve = [\"auth\"] into a listener");
         }
+
         // Without settings, the audience is the address that the caller has used.
         let fits = |named: &Arc<str>| {
             audience.map_or_else(|| named.contains("://"), |audience| audience == named)
         };
+
         if !policy.audiences.is_empty() && !policy.audiences.iter().any(fits) {
             let message = "the cluster's tokens have another audience, so none is accepted";
             let problem = r.problems.warning(codes::NO_EFFECT, definition.at, message);
@@ -166,10 +181,12 @@ pub(super) fn check_routes(
             .chain([&JWKS_PATH])
             .map(|path| (*path).to_string())
     };
+
     for definition in &listeners.all {
         let Some(listener) = definition.value.as_deref() else {
             continue;
         };
+
         let mut answered: Vec<String> = Vec::new();
         if listener.serve_auth {
             answered.extend([
@@ -178,12 +195,15 @@ pub(super) fn check_routes(
                 tokens.introspection_path(),
             ]);
         }
+
         if listener.serve_auth || listener.serve_jwks {
             answered.extend(documents());
         }
+
         let is_served = |route: &&Arc<Route>| {
             route.matcher.listeners.is_empty() || route.matcher.listeners.contains(&listener.name)
         };
+
         for route in routes.iter().filter(is_served) {
             let path = &route.matcher.path;
             if path.catch_all.is_none()

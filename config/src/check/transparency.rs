@@ -29,6 +29,7 @@ pub(super) fn apply(
     if !table.transparent.value {
         return;
     }
+
     if !matches!(route.action, RouteAction::Forward(_)) || route.enqueue.is_some() {
         if table.meta.is_written("transparent") {
             let what = if route.enqueue.is_some() {
@@ -36,21 +37,26 @@ pub(super) fn apply(
             } else {
                 "without a service"
             };
+
             let message = format!("`transparent` has no effect on a route {what}");
             r.problems
                 .warning(codes::NO_EFFECT, table.transparent.at, message)
                 .help("remove it");
         }
+
         return;
     }
+
     let is_default = |key: &str, is_in_defaults: fn(&DefaultsTable) -> bool| {
         !table.meta.is_written(key)
             && !defaults.is_some_and(|defaults| is_in_defaults(defaults) || defaults.locks(key))
     };
+
     route.transparent = true;
     if is_default("max_body", |it| it.max_body.is_some()) {
         route.max_body = None;
     }
+
     route.encoded_slash |= is_default("encoded_slash", |it| it.encoded_slash.is_some());
     route.semicolon |= is_default("semicolon", |it| it.semicolon.is_some());
     route.double_slash |= is_default("double_slash", |it| it.double_slash.is_some());
@@ -77,6 +83,7 @@ pub(super) fn of_listener(table: &ListenTable) -> TransparentListener {
     } else {
         UnderscoreRule::Keep
     };
+
     TransparentListener {
         bounds: bounds(&table.bounds),
         underscores,
@@ -92,6 +99,7 @@ pub(super) fn bounds(table: &BoundsTable) -> ListenerBounds {
     if is_default("head_size") {
         bounds.head_size = HEAD_SIZE;
     }
+
     if is_default("body_idle") {
         bounds.body_idle = TRANSPARENT_TIMEOUT;
     }
@@ -101,5 +109,6 @@ pub(super) fn bounds(table: &BoundsTable) -> ListenerBounds {
     if is_default("write_stall") {
         bounds.write_stall = TRANSPARENT_TIMEOUT;
     }
+
     bounds
 }

@@ -23,6 +23,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         table,
         r,
     );
+
     let written = required(
         table.secret.as_ref(),
         "secret",
@@ -30,6 +31,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         table,
         r,
     );
+
     let sender = sender?.value;
     let written = written?;
     if written.0.is_empty() {
@@ -40,6 +42,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         );
         problem.help("write { env = \"NAME\" } or { file = \"/path\" }");
     }
+
     if matches!(sender, WebhookSender::GitHub | WebhookSender::Shopify)
         && table.meta.is_written("tolerance")
     {
@@ -49,6 +52,7 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
             .error(codes::CONTRADICTION, table.tolerance.at, message);
         problem.help("remove it; the service has to recognise a request that it has had before");
     }
+
     if let Some(header) = table.header.as_ref()
         && sender == WebhookSender::Standard
     {
@@ -59,17 +63,20 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         );
         problem.help("remove `header`: `webhook-*` and `svix-*` are both read");
     }
+
     let is_base64 = if table.meta.is_written("secret_encoding") {
         table.secret_encoding.value == SecretEncoding::Base64
     } else {
         sender == WebhookSender::Standard
     };
+
     let is_from_stripe = sender == WebhookSender::Stripe && table.header.is_none();
     let secret = |secret: &Spanned<Secret>| match is_base64 {
         _ if !r.has_external_values() => secret.value.clone(),
         true => base64_secret(secret, r),
         false => text_secret(secret, is_from_stripe, r),
     };
+
     Some(WebhookPolicy {
         sender,
         secrets: written.0.iter().map(secret).collect(),
@@ -104,6 +111,7 @@ fn text_secret(secret: &Spanned<Secret>, is_from_stripe: bool, r: &mut ConfigRea
     } else {
         check_length(text.len(), secret, r);
     }
+
     secret.value.clone()
 }
 
@@ -111,12 +119,14 @@ fn text_secret(secret: &Spanned<Secret>, is_from_stripe: bool, r: &mut ConfigRea
 /// unknown characters would turn a mistyped secret into a short key.
 fn base64_secret(secret: &Spanned<Secret>, r: &mut ConfigReader<'_>) -> Secret {
     let text = secret.reveal().trim();
+
     // Supabase shows its secrets with the version of the signature before them.
     let text = text.strip_prefix("v1,").unwrap_or(text);
     let digits = text
         .strip_prefix(SECRET_PREFIX)
         .unwrap_or(text)
         .trim_end_matches('=');
+
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || b"+/-_".contains(&byte);
     if text.starts_with("whpk_") || text.starts_with("whsk_") {
         let problem = r.problems.error(
@@ -138,6 +148,7 @@ fn base64_secret(secret: &Spanned<Secret>, r: &mut ConfigReader<'_>) -> Secret {
     } else {
         check_length(digits.len() * 3 / 4, secret, r);
     }
+
     Secret::new(digits)
 }
 
@@ -168,6 +179,7 @@ pub(super) fn check_route(
     else {
         return;
     };
+
     let has_others = !providers.iter().all(|provider| provider.is_webhook());
     if let Some(auth) = table.auth.as_ref()
         && rule == AuthRule::Optional
@@ -181,6 +193,7 @@ pub(super) fn check_route(
                 "to try it out, write mode = \"shadow\" into [auth.{name}]"
             ));
     }
+
     if !has_others && !table.scopes.0.values.is_empty() {
         let message =
             format!("`scopes` are in keys and tokens, and the signatures of `{name}` have none");
@@ -188,6 +201,7 @@ pub(super) fn check_route(
             .error(codes::CONTRADICTION, table.scopes.at, message)
             .help("remove `scopes`, or write scopes = []");
     }
+
     if (!has_others || rule == AuthRule::All)
         && table.websocket.value
         && table.meta.is_written("websocket")

@@ -14,12 +14,14 @@ impl ConfigDiff {
                 .map(|name| &**name)
                 .collect::<BTreeSet<_>>()
         });
+
         let has_changed_service = |route: &Route| {
             route
                 .services()
                 .iter()
                 .any(|service| services.contains(service.name.as_str()))
         };
+
         let processors = new.processors.iter().filter(|it| {
             self.processors.changed.contains(&it.config.name) || has_changed_service(&it.route)
         });
@@ -35,6 +37,7 @@ impl ConfigDiff {
                     .iter()
                     .any(|name| processors.contains(&name))
         };
+
         let mut affected: Vec<_> = self
             .routes
             .added
@@ -42,6 +45,7 @@ impl ConfigDiff {
             .chain(&self.routes.changed)
             .filter_map(|id| new.routes.get(id))
             .collect();
+
         if !(services.is_empty() && limits.is_empty() && processors.is_empty()) {
             affected.extend(
                 new.routes
@@ -49,6 +53,7 @@ impl ConfigDiff {
                     .filter(|route| uses_changed(route) || route.inner_routes().any(uses_changed)),
             );
         }
+
         affected
     }
 }

@@ -52,6 +52,7 @@ pub(super) fn weakened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Ve
 
 fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
     let Judge { old, new, .. } = judge;
+
     // A route loses a guard with a processor that goes into shadow mode or a listener that drops
     // its list, and is still the same route.
     let is_same =
@@ -65,16 +66,19 @@ fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
             .map(|(name, tls)| (name, tls.client_auth, tls.client_crl.is_some()))
             .collect::<Vec<_>>()
     };
+
     let are_alike =
         || old.processors.iter().zip(&new.processors).all(is_same) && lists(old) == lists(new);
     let (old_routes, new_routes) = match judge.loss == Loss::Weakened && !are_alike() {
         true => (old.routes.as_slice(), new.routes.as_slice()),
         false => super::routes_that_may_differ(old, new),
     };
+
     let by_id: HashMap<&str, &Arc<Route>> = new_routes
         .iter()
         .map(|route| (route.id.as_str(), route))
         .collect();
+
     // A match that has left a list is like a route that is gone.
     let is_dropped = |was: &Route| {
         was.matcher.list.is_some()
@@ -84,6 +88,7 @@ fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
                 .iter()
                 .all(|is| is.matcher.match_text != was.matcher.match_text)
     };
+
     let opened = |was: &Arc<Route>| match by_id.get(was.id.as_str()) {
         Some(is) if judge.is_loss(was, is) => Some(judge.text(was, is)),
         Some(_) if !is_dropped(was) => None,
@@ -91,27 +96,32 @@ fn of_routes(judge: Judge<'_>) -> Vec<Arc<str>> {
             .filter(|is| is.has_content() && judge.is_loss(was, is))
             .map(|is| judge.text(was, is)),
     };
+
     let same_match = |was: &Route| {
         new.routes
             .with_id(was.id.as_str())
             .iter()
             .find(|is| is.matcher.match_text == was.matcher.match_text)
     };
+
     let counterpart = |was: &Route| {
         by_id
             .get(was.id.as_str())
             .map(|is| same_match(was).unwrap_or(is))
     };
+
     let operations = old_routes
         .iter()
         .filter_map(|was| Some(of_operations(judge, was, counterpart(was)?)))
         .flatten();
+
     let mut named = HashSet::new();
     let all = old_routes
         .iter()
         .filter(|was| judge.can_lose(was))
         .filter_map(opened)
         .chain(operations);
+
     all.filter(|id| named.insert(Arc::clone(id))).collect()
 }
 
@@ -126,6 +136,7 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
             .map(|inner| (inner.id.as_str(), &**inner))
             .collect()
     }
+
     fn for_others(route: &Route) -> Option<&Route> {
         Some(
             route
@@ -133,17 +144,21 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
                 .get(route.body_operations()?.position(None)?)?,
         )
     }
+
     if judge.is_loss_of_all(was, is) {
         return Vec::new();
     }
+
     let before = by_id(was);
     let after = by_id(is);
+
     // An operation that has left an enforced document is refused.
     let refuses_others = after
         .values()
         .filter_map(|route| route.operation.as_ref())
         .any(|it| it.document.used.mode == LimitMode::Enforce)
         || is.body_operations().is_some_and(BodyOperations::is_closed);
+
     // Each version has its own list of operations.
     let versions = was.versions.iter().flat_map(|versions| &versions.routes);
     let versions = versions.filter_map(|was| {
@@ -156,6 +171,7 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
                 .find(|is| is.id == was.id)?,
         ))
     });
+
     let of_versions = versions
         .filter(|(was, is)| judge.is_loss(was, is))
         .map(|(was, is)| judge.text(was, is));
@@ -164,6 +180,7 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
     if !refuses_others {
         ids.extend(before.keys().copied());
     }
+
     let of_id = |id: &str| {
         let (was, is) = (
             *before.get(id).unwrap_or(&was),
@@ -177,6 +194,7 @@ fn of_operations(judge: Judge<'_>, was: &Route, is: &Route) -> Vec<Arc<str>> {
             }
         })
     };
+
     of_versions
         .chain(ids.into_iter().filter_map(of_id))
         .collect()
@@ -193,6 +211,7 @@ fn of_change(judge: Judge<'_>) -> Vec<Arc<str>> {
         );
         return all;
     };
+
     let mut named: HashSet<Arc<str>> = all.iter().cloned().collect();
     all.extend(
         moves
@@ -201,6 +220,7 @@ fn of_change(judge: Judge<'_>) -> Vec<Arc<str>> {
             .map(|(was, is)| judge.text(was, is))
             .filter(|text| named.insert(Arc::clone(text))),
     );
+
     all
 }
 
@@ -211,6 +231,7 @@ fn for_typical_requests(judge: Judge<'_>) -> Vec<Arc<str>> {
     let Judge { old, new, .. } = judge;
     let takes_protected = |is: &Arc<Route>| {
         let was = successor(is, old).filter(|was| was.id != is.id && judge.is_loss(was, is))?;
+
         // An example may not meet a regular expression, so a route that the old configuration has
         // as it is takes nothing.
         let is_new = old
@@ -220,6 +241,7 @@ fn for_typical_requests(judge: Judge<'_>) -> Vec<Arc<str>> {
             .all(|before| !before.eq_ignoring_place(is));
         (is_new && new.routes.get(was.id.as_str()).is_some()).then(|| judge.text(was, is))
     };
+
     let (_, new_routes) = super::routes_that_may_differ(old, new);
     of_routes(judge)
         .into_iter()
@@ -243,6 +265,7 @@ fn successor<'g>(gone: &Route, new: &'g GatewayConfig) -> Option<&'g Arc<Route>>
         ValueMatch::Present | ValueMatch::Regex(_) => Some("0".to_string()),
         ValueMatch::Absent => None,
     };
+
     let headers = matcher
         .headers
         .iter()
@@ -251,6 +274,7 @@ fn successor<'g>(gone: &Route, new: &'g GatewayConfig) -> Option<&'g Arc<Route>>
         .query
         .iter()
         .filter_map(|(name, wanted)| Some(format!("{name}={}", example(wanted)?)));
+
     let any_listener = ListenerName::new("");
     let request = RoutingRequest {
         listener: matcher
@@ -266,5 +290,6 @@ fn successor<'g>(gone: &Route, new: &'g GatewayConfig) -> Option<&'g Arc<Route>>
         https: true,
         explicit_listener_only: false,
     };
+
     new.routes.find(&request, &mut ())
 }

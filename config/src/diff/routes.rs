@@ -18,6 +18,7 @@ pub(super) fn route_changes(old: &GatewayConfig, new: &GatewayConfig) -> Resourc
             .cloned()
             .collect::<Vec<_>>()
     };
+
     let (before, after) = routes_that_may_differ(old, new);
     let mut found = changes(
         &firsts(before),
@@ -25,10 +26,12 @@ pub(super) fn route_changes(old: &GatewayConfig, new: &GatewayConfig) -> Resourc
         |it| it.id.as_str(),
         |a, b| a.is_copy_of(b) || a.eq_ignoring_place(b),
     );
+
     if old.routes.default_errors() != new.routes.default_errors()
         || old.routes.default_error_headers() != new.routes.default_error_headers()
     {
         found.changed.push(DEFAULTS.into());
     }
+
     found
 }

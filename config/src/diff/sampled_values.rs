@@ -18,6 +18,7 @@ pub fn asks_about_values<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) -> 
             .flat_map(|route| questions(route))
             .collect::<HashSet<_>>()
     });
+
     changed
         .iter()
         .find(|route| {
@@ -38,6 +39,7 @@ fn questions(route: &Route) -> Vec<String> {
         .map(|it| format!("{it:?}"))
         .chain(matcher.query.iter().map(|it| format!("{it:?}")))
         .collect();
+
     for versions in route.versions.iter().filter(|versions| {
         versions
             .sources
@@ -52,6 +54,7 @@ fn questions(route: &Route) -> Vec<String> {
                 .map(|version| format!("{:?} {}", versions.sources, version.name)),
         );
     }
+
     for route in [route]
         .into_iter()
         .chain(route.inner_routes().map(|inner| &**inner))
@@ -68,6 +71,7 @@ fn questions(route: &Route) -> Vec<String> {
                 .map(|expression| expression.written().to_string()),
         );
         all.extend(route.access.claims.iter().map(|claim| format!("{claim:?}")));
+
         // The impact says whether the endpoint gets another query.
         all.extend(
             route
@@ -76,12 +80,14 @@ fn questions(route: &Route) -> Vec<String> {
                 .iter()
                 .map(|(name, template)| format!("{name}={template}")),
         );
+
         let operation = route.body_operation().map(|operation| &operation.name);
         all.extend(
             route
                 .choosing_values()
                 .map(|value| format!("{value} {operation:?} {:?}", route.request.path)),
         );
+
         let parameters = route
             .operation
             .iter()
@@ -89,6 +95,7 @@ fn questions(route: &Route) -> Vec<String> {
         let checked = parameters
             .filter(|it| it.place != ParameterPlace::Path)
             .filter_map(|it| Some((it, it.schema.as_ref()?)));
+
         all.extend(checked.map(|(parameter, schema)| {
             format!(
                 "{} {} {}",
@@ -98,5 +105,6 @@ fn questions(route: &Route) -> Vec<String> {
             )
         }));
     }
+
     all
 }

@@ -12,6 +12,7 @@ pub fn taken_ids(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ConfigProblem>
     let is_it = |a: &Route, b: &Route| {
         a.place.document() == b.place.document() && is_same(&a.matcher, &b.matcher)
     };
+
     let taken = |older: &Route| {
         if old
             .routes
@@ -20,6 +21,7 @@ pub fn taken_ids(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ConfigProblem>
         {
             return None;
         }
+
         let base = route_id_from_match(&older.matcher.match_text);
         let ids = [base.clone()]
             .into_iter()
@@ -27,6 +29,7 @@ pub fn taken_ids(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ConfigProblem>
         let before = ids
             .map_while(|id| old.routes.get(&id))
             .find(|before| is_it(before, older))?;
+
         // Where a route is removed, those after it move up. That is not held against the one that
         // removes it.
         let taker = new
@@ -37,6 +40,7 @@ pub fn taken_ids(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ConfigProblem>
             "this route would take the id `{}` from an older one, with its counts and usage",
             before.id
         );
+
         let help = "give it an `id` that no route has";
         Some(ConfigProblem::error_beside(
             codes::DUPLICATE_NAME,
@@ -46,10 +50,12 @@ pub fn taken_ids(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ConfigProblem>
             help,
         ))
     };
+
     let changed = super::routes_that_may_differ(old, new)
         .1
         .iter()
         .map(|route| &**route);
+
     changed
         .filter(|route| route.matcher.position() == 0 && route.numbered_id_base().is_some())
         .filter_map(taken)

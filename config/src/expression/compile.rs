@@ -61,6 +61,7 @@ impl Expression {
                 help,
             ));
         }
+
         let parser = LIBRARY
             .parser()
             .enable_ident_escape_syntax(true)
@@ -76,12 +77,14 @@ impl Expression {
             locals: Vec::new(),
             depth: 0,
         };
+
         let found = compiler.check(&mut tree)?;
         let inner = if let ValueType::Optional(inner) = &found {
             inner
         } else {
             &found
         };
+
         let (fits, message, help) = match wanted {
             Wanted::Condition => (
                 found.may_be(&["bool"]),
@@ -97,6 +100,7 @@ impl Expression {
                 )
             }
         };
+
         if !fits {
             return Err(PatternError::new(
                 codes::EXPRESSION_TYPE,
@@ -105,6 +109,7 @@ impl Expression {
                 help,
             ));
         }
+
         Ok(Self {
             text: text.into(),
             is_masked,
@@ -126,12 +131,14 @@ fn syntax_error(text: &str, errors: &ParseErrors, is_masked: bool) -> PatternErr
         .take(usize::try_from(line - 1).unwrap_or(0))
         .map(str::len)
         .sum();
+
     let at = text[before..]
         .char_indices()
         .nth(usize::try_from(column - 1).unwrap_or(0));
     let range = at.map_or(0..text.len(), |(at, found)| {
         before + at..before + at + found.len_utf8()
     });
+
     let is_too_deep = detail.to_ascii_lowercase().contains("recursion");
     let help = if detail.contains("has()") {
         "write has(query.name), or 'x-name' in headers for a name with a hyphen"
@@ -141,6 +148,7 @@ fn syntax_error(text: &str, errors: &ParseErrors, is_masked: bool) -> PatternErr
         "it is written in CEL, with ==, !=, &&, || and !, and with strings in quotes: \
          method == 'GET' && has(query.id)"
     };
+
     // The parser lists all tokens that could follow.
     let detail = detail
         .trim_start_matches("Syntax error: ")
@@ -152,6 +160,7 @@ fn syntax_error(text: &str, errors: &ParseErrors, is_masked: bool) -> PatternErr
     } else {
         format!(": {}", detail.escape_debug()).replace("\\'", "'")
     };
+
     PatternError::new(
         codes::BAD_EXPRESSION,
         range,
@@ -212,9 +221,11 @@ impl Compiler<'_> {
                 "write several in a list",
             );
         }
+
         self.depth += 1;
         let found = self.check_node(node);
         self.depth -= 1;
+
         found
     }
 
@@ -224,6 +235,7 @@ impl Compiler<'_> {
             let (Expr::Ident(group_name), at) = (&group.expr, group.id) else {
                 unreachable!("a group is a name")
             };
+
             return match Input::member(group_name, name) {
                 Ok(input) => Ok(self.read(node, input, form, at)),
                 Err(help) => self.error(
@@ -234,6 +246,7 @@ impl Compiler<'_> {
                 ),
             };
         }
+
         match &mut node.expr {
             Expr::Literal(literal) => Ok(ValueType::of(literal.to_val().get_type())),
             Expr::Ident(name) => {
@@ -264,6 +277,7 @@ impl Compiler<'_> {
                 } else {
                     None
                 };
+
                 Ok(ValueType::List(Box::new(entry.unwrap_or(ValueType::Any))))
             }
             Expr::Map(map) => {
@@ -273,6 +287,7 @@ impl Compiler<'_> {
                         self.check(&mut entry.value)?;
                     }
                 }
+
                 Ok(ValueType::named("map"))
             }
             Expr::Comprehension(each) => self.check_loop(each, id),
@@ -313,6 +328,7 @@ impl Compiler<'_> {
             },
             _ => return None,
         };
+
         matches!(
             &group.expr,
             Expr::Ident(it) if GROUPS.contains(&&**it) && self.local(it).is_none()
@@ -326,12 +342,14 @@ impl Compiler<'_> {
             Input::Scopes | Input::Roles => ValueType::List(Box::new(ValueType::named("string"))),
             _ => ValueType::named("string"),
         };
+
         node.expr = Expr::Ident(format!("{}{}", library::INPUT, self.reads.len()));
         self.reads.push(InputRead {
             input,
             form,
             range: self.range(at),
         });
+
         match form {
             InputForm::Value => found,
             InputForm::Presence => ValueType::named("bool"),
@@ -346,18 +364,21 @@ impl Compiler<'_> {
             }
             return Ok(found);
         }
+
         if let Some(input) = Input::named(name) {
             return Ok(self.read(node, input, InputForm::Value, node.id));
         }
         if LIBRARY.types().find_type(name).is_some() {
             return Ok(ValueType::named("type"));
         }
+
         if GROUPS.contains(&name) {
             let whole = if name == "path" {
                 "; the whole path is url_path"
             } else {
                 ""
             };
+
             let help = format!("write {name}.name, {name}['a-name'] or 'a-name' in {name}{whole}");
             return self.error(
                 codes::EXPRESSION_NAME,
@@ -366,6 +387,7 @@ impl Compiler<'_> {
                 help,
             );
         }
+
         let plain = PLAIN.map(|(name, _)| name);
         let near = closest_match(name, plain.into_iter().chain(GROUPS))
             .map(|near| format!("; did you mean `{near}`?"))
@@ -375,6 +397,7 @@ impl Compiler<'_> {
             plain.join(", "),
             GROUPS.join(", ")
         );
+
         self.error(
             codes::EXPRESSION_NAME,
             node.id,
@@ -393,17 +416,20 @@ impl Compiler<'_> {
                 "make a list of a string with .split(',')",
             );
         };
+
         let start = self.check(&mut each.accu_init)?;
         let outer = self.locals.len();
         self.locals.extend([
             (each.accu_var.clone(), start),
             (each.iter_var.clone(), entry),
         ]);
+
         self.check(&mut each.loop_cond)?;
         self.check(&mut each.loop_step)?;
         self.locals.pop();
         let result = self.check(&mut each.result);
         self.locals.truncate(outer);
+
         result
     }
 
@@ -411,6 +437,7 @@ impl Compiler<'_> {
         let (id, Expr::Call(call)) = (node.id, &mut node.expr) else {
             unreachable!("it is a call")
         };
+
         if let Some(Expr::Ident(space)) = call.target.as_deref().map(|target| &target.expr)
             && LIBRARY
                 .function(&format!("{space}.{}", call.func_name))
@@ -418,11 +445,13 @@ impl Compiler<'_> {
         {
             (call.func_name, call.target) = (format!("{space}.{}", call.func_name), None);
         }
+
         let name = call.func_name.clone();
         let is_member = call.target.is_some();
         if MULTIPLYING.contains(&&*name) || ["cidr", "ip"].contains(&&*name) {
             self.check_fixed_arguments(call, id)?;
         }
+
         let all = call.target.as_deref_mut().into_iter().chain(&mut call.args);
         let args = all
             .map(|arg| self.check(arg))
@@ -431,9 +460,11 @@ impl Compiler<'_> {
             return value_type::of_operator(&name, &args)
                 .map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
         }
+
         if name == "matches" {
             return self.check_matches(call, &args, id);
         }
+
         match value_type::of_function(&name, is_member, &args) {
             // A text of a few bytes can ask `format` for a billion digits.
             Ok(_) if name == "format" => self.error(
@@ -526,6 +557,7 @@ impl Compiler<'_> {
                 help,
             );
         }
+
         Ok(())
     }
 
@@ -536,6 +568,7 @@ impl Compiler<'_> {
         } else {
             None
         };
+
         let Some((at, pattern)) = written
             .as_ref()
             .and_then(|written| Some((written.id, literal_text(written)?)))
@@ -549,6 +582,7 @@ impl Compiler<'_> {
                 "write url_path.matches('^/a/[0-9]+$')",
             );
         };
+
         let regex = match regex::RegexBuilder::new(pattern)
             .size_limit(PATTERN_SIZE_MAX)
             .build()
@@ -562,6 +596,7 @@ impl Compiler<'_> {
                     .unwrap_or_default()
                     .trim_start_matches("error: ")
                     .to_string();
+
                 let help = "the syntax is that of RE2, without look-around; r'…' keeps backslashes \
                             as they are";
                 return self.error(
@@ -572,16 +607,19 @@ impl Compiler<'_> {
                 );
             }
         };
+
         let pattern = IdedExpr {
             id,
             expr: Expr::Ident(format!("{}{}", library::PATTERN, self.patterns.len())),
         };
         self.patterns.push(Pattern(regex));
+
         let text = call.target.take().map(|target| *target).or(call.args.pop());
         (call.func_name, call.args) = (
             library::MATCHES.into(),
             text.into_iter().chain([pattern]).collect(),
         );
+
         Ok(ValueType::named("bool"))
     }
 }

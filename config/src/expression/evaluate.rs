@@ -58,10 +58,12 @@ impl Expression {
         let mut scope = ROOT.new_inner_scope();
         scope.set_variable_resolver(&names);
         let result = Value::resolve(&self.tree, &scope);
+
         // `||` and `&&` may have passed over this error.
         if names.work.is_exceeded() {
             return Err(format!("it works on more than {} KiB", WORK_MAX >> 10));
         }
+
         result.map_err(|error| names.sentence(&error))
     }
 }
@@ -79,9 +81,11 @@ impl VariableResolver for Names<'_> {
             let value = (!self.work.is_exceeded()).then(|| self.value(read))??;
             return self.work.add(&*value).then_some(CowVal::Owned(value));
         }
+
         if name == library::WORK {
             return Some(CowVal::Borrowed(&self.work));
         }
+
         Some(CowVal::Borrowed(self.expression.patterns.get(
             name.strip_prefix(library::PATTERN)?.parse::<usize>().ok()?,
         )?))
@@ -118,6 +122,7 @@ impl Names<'_> {
             ),
             (InputValue::Json(json), _) => of_json(json),
         };
+
         Some(if read.form == InputForm::Optional {
             Box::new(CelOptional::of(value))
         } else {
@@ -130,6 +135,7 @@ impl Names<'_> {
     fn sentence(&self, error: &ExecutionError) -> String {
         let is_written =
             |name: &str| !self.expression.is_masked && self.expression.text.contains(name);
+
         match error {
             ExecutionError::UndeclaredReference(name) => {
                 match self

@@ -39,6 +39,7 @@ const ENTRY_SIZE: usize = 16;
 pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
     let mut env = Env::stdlib();
     env.set_options(RuntimeOptions::default().with_max_iterations(TURNS_MAX));
+
     let added = [
         env.add_extension(extensions::strings),
         env.add_extension(extensions::network),
@@ -49,6 +50,7 @@ pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
         added.iter().all(Result::is_ok),
         "no function is declared twice"
     );
+
     Arc::new(env)
 });
 

@@ -50,6 +50,7 @@ impl ValueType {
 
     fn may_equal(&self, other: &Self) -> bool {
         const NUMBERS: [&str; 3] = ["int", "uint", "double"];
+
         match (self, other) {
             (List(a), List(b)) | (Optional(a), Optional(b)) => a.may_equal(b),
             _ => {
@@ -104,6 +105,7 @@ pub(super) fn of_operator(name: &str, args: &[ValueType]) -> Option<ValueType> {
         (a.fits(b) && a.may_be(names) && b.may_be(names))
             .then(|| if *a == Any { b.clone() } else { a.clone() })
     };
+
     match (name, args) {
         (operators::CONDITIONAL, [condition, a, b]) => {
             condition.may_be(&["bool"]).then(|| a.clone().or(b.clone()))
@@ -167,6 +169,7 @@ pub(super) fn of_function(
             .cloned()
             .fold(ValueType::clone(inner), ValueType::or));
     }
+
     let mut results = Vec::new();
     let mut forms = Vec::new();
     for overload in LIBRARY
@@ -181,8 +184,10 @@ pub(super) fn of_function(
         {
             results.push(ValueType::of(overload.result_type()));
         }
+
         forms.push(call_text(name, overload.is_member_function(), &declared));
     }
+
     results.into_iter().reduce(ValueType::or).ok_or(forms)
 }
 
@@ -194,6 +199,7 @@ pub(super) fn call_text(name: &str, is_member: bool, args: &[ValueType]) -> Stri
             .collect::<Vec<_>>()
             .join(", ")
     };
+
     match args {
         [target, rest @ ..] if is_member => format!("{target}.{name}({})", listed(rest)),
         _ => format!("{name}({})", listed(args)),

@@ -75,6 +75,7 @@ impl ConfigValue for AllowedPath {
             );
             return None;
         }
+
         r.node_path(path, node.at).map(Self)
     }
 }
@@ -98,6 +99,7 @@ impl ConfigValue for AllowedAddress {
                  addresses that it has",
             );
         }
+
         address
     }
 }

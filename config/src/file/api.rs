@@ -88,6 +88,7 @@ impl ConfigValue for VersionSource {
             Some(("query", name)) if !name.is_empty() => Some(Self::Query(name.into())),
             _ => None,
         };
+
         if source.is_none() {
             let message = format!("`{text}` is not a location for a version");
             let right = "use path, header:NAME, query:NAME or media_type";
@@ -95,6 +96,7 @@ impl ConfigValue for VersionSource {
                 .error(codes::BAD_TEXT, node.at, message)
                 .help(right);
         }
+
         source
     }
 }
@@ -113,11 +115,13 @@ impl ConfigValue for Moment {
             DeValue::Datetime(date) => date.to_string(),
             _ => r.text(node, &Self::schema())?.trim().to_string(),
         };
+
         let day = |text: &str| {
             TimeZone::UTC
                 .to_timestamp(text.parse::<Date>().ok()?.at(0, 0, 0, 0))
                 .ok()
         };
+
         // A time without a zone would be parsed as its day alone.
         let is_day = !text.contains(['T', 't', ':', ' ']);
         let moment = if is_day {
@@ -125,12 +129,14 @@ impl ConfigValue for Moment {
         } else {
             text.parse().ok()
         };
+
         if moment.is_none() {
             let message = format!("`{text}` is not a date");
             r.problems
                 .error(codes::BAD_TEXT, node.at, message)
                 .help("write it as 2026-09-01, or as 2026-09-01T12:00:00Z");
         }
+
         moment.map(Self)
     }
 }
@@ -159,6 +165,7 @@ impl ConfigValue for LinkTarget {
                 .help(right);
             return None;
         }
+
         Some(Self(text.into()))
     }
 }

@@ -249,6 +249,7 @@ impl ConfigValue for AnswerCacheChoice {
                 without: Vec::new(),
             }
         };
+
         if cache.ttl > Duration::from_secs(60 * 60) {
             let problem = r.problems.error(
                 codes::OUT_OF_RANGE,
@@ -259,6 +260,7 @@ impl ConfigValue for AnswerCacheChoice {
                 "write the time for which a revoked credential may still pass, such as \"30s\"",
             );
         }
+
         Some(Self(cache))
     }
 }
@@ -307,12 +309,14 @@ impl ConfigValue for RequiredValuesChoice {
                 .map(|value| value.value)
                 .collect::<Vec<_>>()
         };
+
         let (values, any) = match node.value {
             DeValue::String(text) => (vec![Arc::from(&**text)], false),
             DeValue::Array(_) => (plain(SpannedList::read(node, r)?), false),
             DeValue::Table(_) => (plain(AnyOfTable::read(node, r)?.any?.value), true),
             _ => return r.wrong_type(node, &Self::schema()),
         };
+
         if any && values.is_empty() {
             r.problems
                 .error(
@@ -323,6 +327,7 @@ impl ConfigValue for RequiredValuesChoice {
                 .help("name the values, or remove it");
             return None;
         }
+
         if let Some(value) = values.iter().find(|value| {
             lookalikes(value, |_| false)
                 .iter()
@@ -333,6 +338,7 @@ impl ConfigValue for RequiredValuesChoice {
                 .warning(codes::UNKNOWN_NAME, node.at, message)
                 .help("write the value itself, or have an external service compare them");
         }
+
         Some(Self(RequiredValues {
             values,
             any,
@@ -371,6 +377,7 @@ impl ConfigValue for ClaimChoice {
         if !node.value.is_table() {
             return RequiredValuesChoice::read(node, r).map(|choice| Self(choice.0));
         }
+
         let table = ClaimTable::read(node, r)?;
         match (table.is, table.any) {
             _ if !table.meta.is_valid() => None,
@@ -441,6 +448,7 @@ impl ConfigValue for AuthChoice {
                 exempt: Vec::new(),
             });
         }
+
         let table = AuthTable::read(node, r)?;
         let (names, rule) = match (table.any, table.all, table.optional) {
             _ if !table.meta.is_valid() => return None,
@@ -457,6 +465,7 @@ impl ConfigValue for AuthChoice {
                 return None;
             }
         };
+
         if rule == AuthRule::Optional && !table.except.is_empty() {
             let problem = r.problems.error(
                 codes::CONTRADICTION,
@@ -465,6 +474,7 @@ impl ConfigValue for AuthChoice {
             );
             problem.help("write `any` in place of `optional`");
         }
+
         Some(Self {
             names: names.value.0,
             rule,

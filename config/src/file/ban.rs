@@ -67,6 +67,7 @@ impl ConfigValue for BanCause {
                          the caller's, as in \"E4011\"",
                     );
                 }
+
                 cause
             }
             _ => r.wrong_type(node, &Self::schema()),

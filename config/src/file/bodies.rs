@@ -166,6 +166,7 @@ impl<T: ConfigValue> ConfigValue for ByJsonPath<T> {
         let DeValue::Table(table) = node.value else {
             return r.wrong_type(node, &Self::schema());
         };
+
         let mut entries = Self(Vec::new());
         entries.add(&[], table, r);
         entries.0.sort_by_key(|(path, _)| path.at);
@@ -186,6 +187,7 @@ impl<T: ConfigValue> ByJsonPath<T> {
             else {
                 continue;
             };
+
             let steps = [before, &path.0].concat();
             match node.value {
                 DeValue::Table(inner) if !inner.is_empty() && !is_reference(inner) => {
@@ -257,11 +259,13 @@ impl ConfigValue for WrittenJson {
                 .and_then(serde_json::Number::from_f64)
                 .map(|number| number.to_string()),
         };
+
         if number.is_none() {
             r.problems
                 .error(codes::OUT_OF_RANGE, node.at, "JSON cannot have this number")
                 .help("write it as a string");
         }
+
         number.map(Self::Fixed)
     }
 }
@@ -289,6 +293,7 @@ impl ConfigValue for TemplateFile {
             problem.help("move it into a file next to this one");
             return None;
         }
+
         let path = r.resolve_public(written, node.at)?;
         let content = r.read_if_available(&path, node.at)?;
         Some(Self {

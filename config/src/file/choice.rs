@@ -103,6 +103,7 @@ impl ConfigValue for CorsChoice {
                     "write cors = { origins = \"https://app.example.com\" } to allow a site, \
                      or cors = \"none\"",
                 );
+
                 None
             }
             _ => r.wrong_type(node, &Self::schema()),

@@ -87,6 +87,7 @@ impl ConfigValue for ClusterName {
                 .help("write up to 63 lower-case letters, digits and `-`, as in \"shop\"");
             return None;
         }
+
         Some(Self(text.into()))
     }
 }
@@ -114,18 +115,21 @@ impl ConfigValue for AdvertisedAddress {
                 port: None,
             });
         }
+
         let bare = text
             .trim_start_matches('[')
             .trim_end_matches(']')
             .parse::<IpAddr>()
             .ok()
             .map(|ip| Self { ip, port: None });
+
         let whole = || {
             text.parse::<SocketAddr>().ok().map(|address| Self {
                 ip: address.ip(),
                 port: Some(address.port()),
             })
         };
+
         let read = bare.or_else(whole).filter(|read| read.port != Some(0));
         if read.is_none() {
             r.problems
@@ -139,6 +143,7 @@ impl ConfigValue for AdvertisedAddress {
                      up here",
                 );
         }
+
         read
     }
 }
@@ -153,6 +158,7 @@ impl SeedAddress {
         if let Some(name) = text.strip_prefix("srv:") {
             return LookupName::is_valid(name).then(|| Self::Srv { name: name.into() });
         }
+
         let (dns, rest) = text
             .strip_prefix("dns:")
             .map_or((false, text), |rest| (true, rest));
@@ -161,12 +167,14 @@ impl SeedAddress {
             .parse::<u16>()
             .ok()
             .filter(|port| *port > 0 && digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+
         if dns {
             return LookupName::is_valid(host).then(|| Self::Dns {
                 name: host.into(),
                 port,
             });
         }
+
         let bracketed = host.starts_with('[') && host.ends_with(']');
         let usable = is_host(host) && (bracketed || !host.contains(':'));
         usable.then(|| Self::Host {
@@ -196,6 +204,7 @@ impl ConfigValue for SeedAddressValue {
                      or \"srv:_name._tcp.domain\"",
                 );
         }
+
         seed.map(Self)
     }
 }

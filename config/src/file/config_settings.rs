@@ -51,6 +51,7 @@ impl ConfigValue for TrialStage {
                 duration: parse_duration(duration).ok()?,
             })
         });
+
         let Some(stage) = stage else {
             let problem = r.problems.error(
                 codes::BAD_TEXT,
@@ -60,6 +61,7 @@ impl ConfigValue for TrialStage {
             problem.help("write `node` or `region` and a duration, as in \"node 10s\"");
             return None;
         };
+
         if !(TRIAL_MIN..=TRIAL_MAX).contains(&stage.duration) {
             let problem = r.problems.error(
                 codes::OUT_OF_RANGE,
@@ -69,6 +71,7 @@ impl ConfigValue for TrialStage {
             problem.help("write a duration between these, or trial = [] for no trial");
             return None;
         }
+
         Some(stage)
     }
 }

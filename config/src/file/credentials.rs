@@ -141,6 +141,7 @@ impl HttpUrl {
             .parse::<http::Uri>()
             .ok()
             .filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+
         // A fragment would be left out silently.
         uri.and_then(|uri| uri.into_parts().authority)
             .is_some_and(|host| !host.as_str().contains('@'))
@@ -158,6 +159,7 @@ impl ConfigValue for HttpUrl {
         if is_external && !r.has_external_values() {
             return Some(Self(format!("https://{text}").into()));
         }
+
         let key = r.current_key();
         if Self::is_valid(&text) {
             // The default of a managed identity is allowed with that identity.
@@ -166,10 +168,12 @@ impl ConfigValue for HttpUrl {
             }
             return Some(Self(text));
         }
+
         // An address may contain a password, and one from the environment may be anything.
         if text.contains('@') {
             r.texts.mark_secret(node.at);
         }
+
         r.problems
             .error(
                 codes::BAD_TEXT,
@@ -177,6 +181,7 @@ impl ConfigValue for HttpUrl {
                 format!("`{key}` is not the URL of a web service"),
             )
             .help("write https://host/path, without a user, a password and `#`");
+
         None
     }
 }

@@ -144,10 +144,12 @@ impl ConfigValue for LockedKey {
             } else {
                 format!("these can: {}", LOCKABLE.join(", "))
             };
+
             r.problems
                 .error(codes::LOCKED, node.at, format!("`{text}` cannot be locked"))
                 .help(help);
         }
+
         key.copied().map(Self)
     }
 }

@@ -47,6 +47,7 @@ impl EndpointUrl {
             "h2c" => (EndpointScheme::H2c, 80),
             _ => return Err((0..scheme.len(), FORM)),
         };
+
         let at = text.len() - rest.len();
         let (text, rest) = text
             .strip_suffix('/')
@@ -59,12 +60,14 @@ impl EndpointUrl {
                  route's `request.set`",
             ));
         }
+
         if let Some(slash) = rest.find(['/', '?', '#']) {
             return Err((
                 at + slash..text.len(),
                 "an endpoint has no path; write it as the service's `base_path`",
             ));
         }
+
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, _)) if host.contains(':') && !host.ends_with(']') => (rest, port),
             Some((host, digits)) => {
@@ -82,16 +85,19 @@ impl EndpointUrl {
             }
             None => (rest, port),
         };
+
         if !is_host(host) {
             return Err((
                 at..at + host.len(),
                 "a host is a name, an IPv4 address, or an IPv6 address in brackets",
             ));
         }
+
         let host = host
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_ascii_lowercase();
+
         Ok(Self {
             scheme,
             host: host.into(),
@@ -113,6 +119,7 @@ pub(crate) enum EndpointTarget {
 impl EndpointTarget {
     fn parse(text: &str) -> Result<Self, (Range<usize>, &'static str)> {
         const SCHEME: &str = "k8s://";
+
         if let Some(written) = text.strip_prefix("unix:") {
             let path = written.strip_prefix("//").unwrap_or(written);
             let is_valid = path.starts_with('/')
@@ -124,9 +131,11 @@ impl EndpointTarget {
                 .then(|| Self::Socket(path.into()))
                 .ok_or((0..text.len(), right));
         }
+
         let Some(rest) = text.strip_prefix(SCHEME) else {
             return EndpointUrl::parse(text).map(Self::Url);
         };
+
         let (name, port) = rest.split_once(':').unwrap_or((rest, "80"));
         let at = SCHEME.len();
         let service = parse_service(name).ok_or((
@@ -134,12 +143,14 @@ impl EndpointTarget {
             "pods are written k8s://name.namespace:port, with the name of a Service and its \
              namespace",
         ))?;
+
         let wrong_port = || {
             (
                 text.len() - port.len()..text.len(),
                 "write the number or the name of a port of the Service",
             )
         };
+
         Ok(Self::Pods(
             service,
             PortChoice::parse(port).ok_or_else(wrong_port)?.0,
@@ -199,6 +210,7 @@ impl ConfigValue for EndpointTarget {
                 } else {
                     format!("`{}` cannot stand in an endpoint", &text[range])
                 };
+
                 r.problems
                     .error(codes::BAD_ENDPOINT, at, message)
                     .help(right);
@@ -302,6 +314,7 @@ impl ConfigValue for HostChoice {
                         .warning(codes::UNKNOWN_NAME, node.at, message)
                         .help(help);
                 }
+
                 HeaderValue::from_str(text).ok().map(Self::Name)
             }
             text => {
@@ -350,6 +363,7 @@ impl LookupName {
                 && !label.starts_with('-')
                 && !label.ends_with('-')
         };
+
         // A trailing dot means that no search list applies.
         let name = text.strip_suffix('.').unwrap_or(text);
         name.len() <= 253 && name.split('.').all(label)
@@ -370,6 +384,7 @@ impl ConfigValue for LookupName {
         } else {
             "write a name such as \"orders.shop.internal\", without a scheme or a port"
         };
+
         r.problems
             .error(
                 codes::BAD_HOST,
@@ -377,6 +392,7 @@ impl ConfigValue for LookupName {
                 format!("`{text}` is not a name to look up"),
             )
             .help(help);
+
         None
     }
 }
@@ -398,6 +414,7 @@ impl ConfigValue for ServerName {
                 .help("write a name such as \"shop.example.com\"");
             return None;
         }
+
         Some(Self(
             text.strip_suffix('.')
                 .unwrap_or(text)
@@ -445,6 +462,7 @@ mod tests {
             };
             assert_eq!(found, expected, "{text}");
         };
+
         check("http://127.0.0.1:3000", "Http 127.0.0.1 3000");
         check("http://Example.com", "Http example.com 80");
         check(

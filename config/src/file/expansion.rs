@@ -23,6 +23,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
     let wrong = |range: Range<usize>, message: &str| {
         PatternError::new(codes::BAD_TEXT, range, message, FORM)
     };
+
     let begins_name = |text: &str| text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let (mut pieces, mut next) = (Vec::new(), 0);
     while let Some(dollar) = text[next..].find('$').map(|found| next + found) {
@@ -36,9 +37,11 @@ pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
             next = dollar + 1 + usize::from(after.starts_with('$'));
             continue;
         };
+
         let inner = &inner[..closing_brace(inner)
             .ok_or_else(|| wrong(dollar..text.len(), "a variable is not closed"))?];
         next = dollar + inner.len() + 3;
+
         let (name, default) = inner
             .split_once(":-")
             .map_or((inner, None), |(name, default)| (name, Some(default)));
@@ -48,18 +51,21 @@ pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
                 "the name of a variable has only letters, digits and `_`",
             ));
         }
+
         if default.is_some_and(|default| default.contains("${")) {
             return Err(wrong(
                 dollar..next,
                 "a default cannot have a variable in it",
             ));
         }
+
         pieces.push(Piece::Variable {
             name,
             default,
             at: dollar..next,
         });
     }
+
     pieces.push(Piece::Text(&text[next..]));
     if !pieces
         .iter()
@@ -67,6 +73,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
     {
         return Err(wrong(0..text.len(), "`expand` names no variable"));
     }
+
     Ok(pieces)
 }
 
@@ -91,6 +98,7 @@ mod tests {
                 format!("<{name}|{}>", default.unwrap_or("none"))
             }
         };
+
         Some(parse(text).ok()?.into_iter().map(show).collect())
     }
 

@@ -48,6 +48,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
         } else {
             Wanted::Text
         };
+
         let expression = match Expression::compile(
             text,
             wanted,
@@ -57,6 +58,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
             Ok(expression) => expression,
             Err(error) => return error.report(node.at, text, r),
         };
+
         if expression.has_backspace_in_pattern() {
             let message = "`\\b` is a backspace here, so this regular expression does not match \
                            the boundary of a word";
@@ -64,6 +66,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
                 r#"write a raw text within TOML's single quotes: 'url_path.matches(r"\badmin\b")'"#,
             );
         }
+
         let written = Spanned {
             value: Self {
                 expression: Arc::new(expression),
@@ -72,12 +75,14 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
             at: node.at,
         };
         let errors = r.problems.errors();
+
         for read in written.expression.reads() {
             match &read.input {
                 Input::Claim(name) => r.header_names.read_claim(ClaimRead::Named(name.clone())),
                 Input::Roles => r.header_names.read_claim(ClaimRead::Roles),
                 _ => {}
             }
+
             let Input::Sent(sent) = &read.input else {
                 continue;
             };
@@ -85,6 +90,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
             let (SentValue::Header(name), at) = (sent, written.place_of(read, r)) else {
                 continue;
             };
+
             if let Err(error) = r.header_names.parse(name) {
                 error.report::<()>(at, "", r);
             } else if is_identity_header(name) {
@@ -96,6 +102,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
                     .help("write client, key or scopes");
             }
         }
+
         (r.problems.errors() == errors).then_some(written.value)
     }
 }
@@ -137,6 +144,7 @@ impl<T: ConfigValue> ConfigValue for OrExpression<T> {
             ValueSchema::Any(forms) => forms,
             one => vec![one],
         };
+
         ValueSchema::Any(
             forms
                 .into_iter()
@@ -153,6 +161,7 @@ impl<T: ConfigValue> ConfigValue for OrExpression<T> {
         {
             return ExpressionTable::read(node, r)?.expr.map(Self::Computed);
         }
+
         variables::read(node, r).map(Self::Written)
     }
 }

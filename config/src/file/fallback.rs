@@ -40,14 +40,17 @@ impl ConfigValue for FallbackChoice {
         if node.value.is_table() {
             return FallbackTable::read(node, r).map(|table| Self(Box::new(table)));
         }
+
         let service = Some(Spanned {
             value: SharedStr::read(node, r)?,
             at: node.at,
         });
         let errors = r.problems.count();
         let defaults = r.read_empty_table(node.at);
+
         // An empty table lacks `service`.
         r.problems.truncate(errors);
+
         Some(Self(Box::new(FallbackTable {
             service,
             ..defaults

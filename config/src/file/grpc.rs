@@ -67,6 +67,7 @@ impl ConfigValue for Directory {
                 .help("write \".\" for the directory of this file");
             return None;
         }
+
         r.resolve_public(path, node.at).map(Self)
     }
 }

@@ -171,6 +171,7 @@ impl ConfigValue for ProbePath {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
+
         // hyper would silently drop a fragment.
         if !text.starts_with('/')
             || text.contains('#')
@@ -182,6 +183,7 @@ impl ConfigValue for ProbePath {
                 .help("a path begins with a slash, and may have a query: \"/healthz?deep=no\"");
             return None;
         }
+
         Some(Self(text.into()))
     }
 }
@@ -202,11 +204,13 @@ impl ConfigValue for ProbeHost {
         } else {
             None
         };
+
         if host.is_none() {
             r.problems
                 .error(codes::BAD_HOST, node.at, format!("`{text}` is not a host"))
                 .help("write a name such as \"shop.example.com\"");
         }
+
         host.map(Self)
     }
 }
@@ -230,6 +234,7 @@ impl StatusRangeValue {
                 None
             }
         };
+
         let (first, last) = (number(first)?, number(last)?);
         ((100..=last).contains(&first) && last <= 599).then_some(StatusRange { first, last })
     }
@@ -268,6 +273,7 @@ impl ConfigValue for StatusRangeValue {
                     problem
                         .help("write the first and the last one, as in \"200-299\", or a number");
                 }
+
                 range.map(Self)
             }
             _ => r.wrong_type(node, &Self::schema()),

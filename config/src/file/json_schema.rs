@@ -19,11 +19,13 @@ pub fn json_schema() -> Value {
         "$schema".to_string(),
         json!("https://json-schema.org/draft/2020-12/schema"),
     );
+
     root.insert("title".to_string(), json!("shoal configuration"));
     root.insert(
         "$defs".to_string(),
         json!({ "variable": schema_of(&VariableTable::schema()) }),
     );
+
     schema
 }
 
@@ -80,6 +82,7 @@ fn table_schema(table: &TableSchema) -> Value {
         .filter(|key| key.required)
         .map(|key| key.name)
         .collect();
+
     let properties: Map<String, Value> = keys
         .iter()
         .map(|key| (key.name.to_string(), key_schema(key)))
@@ -90,9 +93,11 @@ fn table_schema(table: &TableSchema) -> Value {
         "properties": properties,
         "additionalProperties": false,
     });
+
     if !required.is_empty() {
         schema["required"] = json!(required);
     }
+
     schema
 }
 

@@ -43,6 +43,7 @@ impl ConfigValue for VaultSecret {
             problem.help("write { env = \"NAME\" } or { file = \"/path\" }");
             return None;
         }
+
         let secret = Self::parse(text).map_err(|why| {
             r.problems
                 .error(
@@ -81,11 +82,13 @@ impl ConfigValue for VaultPattern {
                 if plain.without_version() != plain.as_str() {
                     return None;
                 }
+
                 let (directory, _) = plain.as_str().rsplit_once('/')?;
                 Some(Self(
                     format!("{directory}/{}", name.to_ascii_lowercase()).into(),
                 ))
             });
+
         if pattern.is_none() {
             let problem = r.problems.error(
                 codes::BAD_TEXT,
@@ -97,6 +100,7 @@ impl ConfigValue for VaultPattern {
                  and without a version",
             );
         }
+
         pattern
     }
 }

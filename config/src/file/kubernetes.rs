@@ -166,6 +166,7 @@ impl ConfigValue for PortChoice {
             },
             _ => return r.wrong_type(node, &Self::schema()),
         };
+
         if found.is_none() {
             let key = r.current_key();
             r.problems.error(
@@ -174,6 +175,7 @@ impl ConfigValue for PortChoice {
                 format!("`{key}` must be {}", Self::schema().expected()),
             );
         }
+
         found.map(|port| Self(KubernetesServicePort::Number(port)))
     }
 }

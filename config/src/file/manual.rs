@@ -17,6 +17,7 @@ pub fn manual() -> String {
     let ValueSchema::Table(root) = Root::schema() else {
         unreachable!("a file is a table")
     };
+
     let mut page = INTRODUCTION.to_string();
     page += "\n## Top level\n";
     let keys = (root.keys)();
@@ -26,15 +27,18 @@ pub fn manual() -> String {
         .map(|key| row(key, key.name.to_string()))
         .collect();
     page += &markdown_table(&plain);
+
     // A nested table is listed once, and readers look for it under the route first.
     let mut sections: Vec<_> = keys.iter().enumerate().collect();
     sections.sort_by_key(|(_, key)| key.name != "route");
+
     let mut listed = Vec::new();
     let mut texts = BTreeMap::new();
     for (position, key) in sections {
         let Some(table) = key.schema.table() else {
             continue;
         };
+
         let header = table_header(key.name, &key.schema);
         let rows = markdown_table(&section_rows(&table, "", &header, &mut listed));
         texts.insert(
@@ -42,6 +46,7 @@ pub fn manual() -> String {
             format!("\n## `{header}`\n\n{}\n{rows}", join_doc_lines(key.doc)),
         );
     }
+
     page.extend(texts.into_values());
     page
 }
@@ -87,6 +92,7 @@ fn section_rows(
     listed: &mut Vec<ListedTable>,
 ) -> Vec<ManualRow> {
     let mut rows = Vec::new();
+
     // These keys repeat tables of their route. They come last, so that the rows are `cache.ttl` and
     // not `operations.NAME.cache.ttl`.
     let (last, first): (Vec<_>, Vec<_>) = (table.keys)().into_iter().partition(|key| {
@@ -99,6 +105,7 @@ fn section_rows(
             rows.push(own);
             continue;
         };
+
         let inner_rows = all_rows(&inner, "");
         if let Some(earlier) = listed.iter().find(|earlier| earlier.rows == inner_rows) {
             let place = if earlier.section == section {
@@ -114,6 +121,7 @@ fn section_rows(
                 section: section.to_string(),
                 key: name.clone(),
             });
+
             rows.push(own);
             rows.extend(section_rows(
                 &inner,
@@ -123,6 +131,7 @@ fn section_rows(
             ));
         }
     }
+
     rows
 }
 
@@ -136,6 +145,7 @@ fn all_rows(table: &TableSchema, prefix: &str) -> Vec<ManualRow> {
             rows.extend(all_rows(&inner, &nested_prefix(&name, &key.schema)));
         }
     }
+
     rows
 }
 
@@ -158,6 +168,7 @@ fn nested_prefix(name: &str, schema: &ValueSchema) -> String {
         }
         _ => ".",
     };
+
     format!("{name}{step}")
 }
 
@@ -179,6 +190,7 @@ fn row(key: &KeySchema, name: String) -> ManualRow {
         (Some("{}"), _) | (None, _) => "–".to_string(),
         (Some(default), _) => format!("`{default}`"),
     };
+
     ManualRow {
         name,
         kind: type_text(&key.schema),
@@ -205,6 +217,7 @@ fn markdown_table(rows: &[ManualRow]) -> String {
         "\n| key | type | default | description |\n| --- | --- | --- | --- |\n".to_string();
     for row in rows {
         let cell = |text: &str| text.replace('|', "\\|");
+
         // Writing to a string cannot fail.
         let _ = writeln!(
             table,
@@ -215,6 +228,7 @@ fn markdown_table(rows: &[ManualRow]) -> String {
             cell(&row.description)
         );
     }
+
     table
 }
 
@@ -263,6 +277,7 @@ fn type_text(schema: &ValueSchema) -> String {
                     format!("{one}, or a list")
                 };
             }
+
             let mut kinds: Vec<String> = schemas.iter().map(type_text).collect();
             kinds.dedup();
             kinds.join(", or ")

@@ -46,9 +46,11 @@ impl ConfigReader<'_> {
             self.permissions.own.push(OwnResource { keys, resource });
             return Some(());
         };
+
         if self.is_for_any_node {
             return Some(());
         }
+
         let Err(refusal) = self
             .permissions
             .allowances
@@ -56,6 +58,7 @@ impl ConfigReader<'_> {
         else {
             return Some(());
         };
+
         let code = match resource {
             _ if refusal.is_final => codes::NEVER_ALLOWED,
             NodeResource::Address(..) => codes::ADDRESS_NOT_ALLOWED,
@@ -64,9 +67,11 @@ impl ConfigReader<'_> {
             | NodeResource::Secret(_)
             | NodeResource::Identity(_) => codes::NOT_ALLOWED,
         };
+
         self.problems
             .error(code, at, refusal.message)
             .help(refusal.help);
+
         None
     }
 
@@ -76,18 +81,21 @@ impl ConfigReader<'_> {
         if self.carried.of_objects.contains_key(Path::new(written)) {
             return Some(written.into());
         }
+
         let path = self.resolve_from(at.file, written);
         let path = if self.is_in_document(at) {
             without_dots(&path)
         } else {
             path
         };
+
         // A file on the node must not be taken for one of a document, or for a secret of Key Vault.
         let path = if self.carried.covers(&path) || path.starts_with("https:") {
             Path::new(".").join(path)
         } else {
             path
         };
+
         self.permit(NodeResource::Path(path.clone()), at)
             .map(|()| path)
     }
@@ -122,6 +130,7 @@ impl ConfigReader<'_> {
         let Ok(url) = url.parse::<Uri>() else {
             return Some(());
         };
+
         let port = url
             .port_u16()
             .unwrap_or(if url.scheme_str() == Some("https") {
@@ -129,6 +138,7 @@ impl ConfigReader<'_> {
             } else {
                 80
             });
+
         url.host()
             .map_or(Some(()), |host| self.permit_address(&host.into(), port, at))
     }

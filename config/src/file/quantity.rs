@@ -28,6 +28,7 @@ impl<const MIN: i64, const MAX: i64> ConfigValue for BoundedInt<MIN, MAX> {
         let DeValue::Integer(number) = node.value else {
             return r.wrong_type(node, &Self::schema());
         };
+
         match i64::from_str_radix(number.as_str(), number.radix()) {
             Ok(value) if (MIN..=MAX).contains(&value) => Some(Self(value)),
             _ => {
@@ -40,6 +41,7 @@ impl<const MIN: i64, const MAX: i64> ConfigValue for BoundedInt<MIN, MAX> {
                         Self::schema().expected()
                     ),
                 );
+
                 None
             }
         }
@@ -67,6 +69,7 @@ impl ConfigValue for LoadFactor {
                 .map(|number| number as f64),
             _ => return r.wrong_type(node, &Self::schema()),
         };
+
         let valid = number.filter(|number| (1.0..=100.0).contains(number));
         if valid.is_none() {
             let key = r.current_key();
@@ -76,6 +79,7 @@ impl ConfigValue for LoadFactor {
                 format!("`{key}` must be {}", Self::schema().expected()),
             );
         }
+
         valid.map(Self)
     }
 }
@@ -137,6 +141,7 @@ impl ConfigValue for Duration {
             );
             return None;
         }
+
         Some(duration)
     }
 }
@@ -202,6 +207,7 @@ impl<const MIN: u64, const MAX: u64> ConfigValue for BoundedSize<MIN, MAX> {
             );
             return None;
         }
+
         Some(Self(size))
     }
 }

@@ -160,6 +160,7 @@ impl ConfigValue for EnqueueChoice {
                 table: None,
             });
         }
+
         let table = EnqueueTable::read(node, r).filter(|table| table.meta.is_valid())?;
         Some(Self {
             queue: table.queue.clone()?,

@@ -110,6 +110,7 @@ impl<'s> ConfigReader<'s> {
                     .into_inner(),
             )
         };
+
         let parsed = Rc::clone(self.defaults.entry(default).or_insert_with(parse));
         self.as_if_at(at, |r| T::read(TomlNode { value: &parsed, at }, r))
     }
@@ -192,12 +193,14 @@ impl<'s> ConfigReader<'s> {
             DeValue::Array(_) => "a list",
             DeValue::Table(_) => "a table",
         };
+
         let key = self.current_key();
         self.problems.error(
             codes::WRONG_TYPE,
             node.at,
             format!("`{key}` must be {}, not {found}", expected.expected()),
         );
+
         None
     }
 
@@ -223,6 +226,7 @@ impl<'s> ConfigReader<'s> {
             }
             Some(section) => (format!("[{section}]"), 1),
         };
+
         if self.path.len() > len {
             format!("`{}` of {header}", self.path[len..].join("."))
         } else {
@@ -294,6 +298,7 @@ impl<'s> ConfigReader<'s> {
         } else {
             file
         };
+
         self.texts
             .path(file)
             .parent()
@@ -310,11 +315,13 @@ impl<'s> ConfigReader<'s> {
         if self.texts.document_of(at.file).is_some() {
             return self.resolve_in_document(path, at);
         }
+
         let path = self.resolve_from(at.file, path);
         self.relative_public_paths.push(Spanned {
             value: path.clone(),
             at,
         });
+
         Some(path)
     }
 
@@ -328,6 +335,7 @@ impl<'s> ConfigReader<'s> {
         if resolved.is_none() {
             self.report_outside_document(Path::new(path), at);
         }
+
         resolved
     }
 
@@ -336,6 +344,7 @@ impl<'s> ConfigReader<'s> {
             "`{}` is outside the directory of the document",
             path.display()
         );
+
         let help = "move it into the directory of the main file, or below; a public file that is \
                     on each node has an absolute path";
         self.problems
@@ -387,6 +396,7 @@ impl<'s> ConfigReader<'s> {
                 })
                 .ok()?,
         };
+
         self.keep_text(path, &content, at);
         Some(content)
     }
@@ -397,6 +407,7 @@ impl<'s> ConfigReader<'s> {
         if !self.carried.covers(path) {
             self.texts.mark_external(at);
         }
+
         if !self.is_in_document(at) && !self.compiled.texts.contains_key(path) {
             self.compiled.texts.extend(
                 str::from_utf8(content)
@@ -418,6 +429,7 @@ impl<'s> ConfigReader<'s> {
                 )
                 .help("save it as UTF-8")
         };
+
         str::from_utf8(content).map_err(report).ok()
     }
 
@@ -455,6 +467,7 @@ impl<'s> ConfigReader<'s> {
         } else {
             io_error_text(error)
         };
+
         let help = match self.texts.document_of(at.file) {
             _ if is_in_vault && error.kind() == io::ErrorKind::PermissionDenied => {
                 "the secret has to be enabled, and the node needs the role Key Vault Secrets User"
@@ -472,6 +485,7 @@ impl<'s> ConfigReader<'s> {
                  node's own file"
             }
         };
+
         self.problems
             .error(
                 codes::UNREADABLE_FILE,
@@ -479,6 +493,7 @@ impl<'s> ConfigReader<'s> {
                 format!("`{}` cannot be read: {reason}", path.display()),
             )
             .help(help);
+
         None
     }
 }
@@ -587,12 +602,14 @@ impl<'v> TableReader<'v> {
         let Some(value) = self.table.get(key) else {
             return;
         };
+
         let node = TomlNode {
             value: value.get_ref(),
             at: r.span(value.span()),
         };
         let errors = r.problems.errors();
         let has_value = r.with_key(key, |r| read(node, r));
+
         if r.problems.errors() > errors {
             self.meta.bad.push(key);
         } else if !has_value && variables::is_variable(node, schema) {
@@ -616,11 +633,13 @@ impl<'v> TableReader<'v> {
     ) -> Option<Spanned<T>> {
         if !self.table.contains_key(strip_raw_prefix(key)) {
             self.meta.bad.push(strip_raw_prefix(key));
+
             // A misspelt key and a syntax error have already been reported.
             let misspelt = self
                 .unknown(r)
                 .iter()
                 .any(|(unknown, _)| closest_match(unknown, [strip_raw_prefix(key)]).is_some());
+
             if !misspelt && !r.texts.is_damaged(self.meta.at) {
                 let table = r.table_name();
                 let key = strip_raw_prefix(key);
@@ -632,8 +651,10 @@ impl<'v> TableReader<'v> {
                     )
                     .help(format!("add `{key} = …`: {}", T::schema().expected()));
             }
+
             return None;
         }
+
         let value = self.optional(key, r);
         if let Some(written) = self.table.get(strip_raw_prefix(key))
             && !self.meta.is_written(strip_raw_prefix(key))
@@ -647,6 +668,7 @@ impl<'v> TableReader<'v> {
                 .error(codes::MISSING_ENV, r.span(written.span()), message)
                 .help("set it, or give it a default that is not empty");
         }
+
         value
     }
 
@@ -665,6 +687,7 @@ impl<'v> TableReader<'v> {
         if !self.table.contains_key(strip_raw_prefix(key)) {
             self.meta.absent.push(strip_raw_prefix(key));
         }
+
         let at = self.meta.at;
         Spanned {
             value: r
@@ -686,6 +709,7 @@ impl<'v> TableReader<'v> {
                 r.problems.error(codes::UNKNOWN_KEY, at, message);
                 continue;
             }
+
             let similar = closest_match(&key, known.clone())
                 .map(|similar| format!("; did you mean `{similar}`?"))
                 .unwrap_or_default();
@@ -694,6 +718,7 @@ impl<'v> TableReader<'v> {
                 [] => format!("the keys here are {}", known.collect::<Vec<_>>().join(", ")),
                 tables => format!("`{key}` is a key of {}", tables.join(", ")),
             };
+
             r.problems
                 .error(
                     codes::UNKNOWN_KEY,
@@ -702,6 +727,7 @@ impl<'v> TableReader<'v> {
                 )
                 .help(help);
         }
+
         self.meta.header_names = r.header_names.since(self.opened);
         self.meta
     }

@@ -76,6 +76,7 @@ impl Reference {
                     if is_secret && let Some(default) = &self.default {
                         r.texts.mark_secret(default.at);
                     }
+
                     r.problems
                     .error(
                         codes::EXCLUSIVE_KEYS,
@@ -93,9 +94,11 @@ impl Reference {
                     return None;
                 }
             };
+
         if is_secret {
             refuse_default(default_at, r)?;
         }
+
         Some(expanded?.text())
     }
 }
@@ -111,6 +114,7 @@ fn refuse_default(at: Option<Span>, r: &mut ConfigReader<'_>) -> Option<()> {
             .help("remove it, and set the variable on each node");
         return None;
     }
+
     Some(())
 }
 
@@ -122,6 +126,7 @@ fn text_of_file(
     if !r.has_external_values() {
         return Some(variables::placeholder(written));
     }
+
     match String::from_utf8(r.read_file(path, written.at)?) {
         Ok(text) => Some(strip_bom(&text).trim_end_matches(['\n', '\r']).to_string()),
         Err(_) => {
@@ -135,6 +140,7 @@ fn text_of_file(
                     "save it as UTF-8; the `secret` of tokens may be bytes in base64, \
                      with secret_encoding = \"base64\"",
                 );
+
             None
         }
     }
@@ -171,6 +177,7 @@ impl ConfigValue for ExternalText {
                 if r.has_external_values() {
                     r.texts.mark_external(node.at);
                 }
+
                 Some(Self {
                     text: text.into(),
                     is_external: true,
@@ -205,6 +212,7 @@ impl ConfigValue for Secret {
                 .help("write { env = \"NAME\" } or { file = \"/path\" }");
             return None;
         }
+
         let secret = Reference::read(node, r)?.resolve(node.at, true, r)?;
         if secret.is_empty() {
             let key = r.current_key();
@@ -212,6 +220,7 @@ impl ConfigValue for Secret {
                 .error(codes::EMPTY_SECRET, node.at, format!("`{key}` is empty"));
             return None;
         }
+
         Some(Self::new(secret))
     }
 }
@@ -296,6 +305,7 @@ fn readable_path<'s>(
                     } else {
                         codes::MISSING_KEY
                     };
+
                     let problem = r.problems.error(
                         code,
                         node.at,
@@ -306,11 +316,13 @@ fn readable_path<'s>(
                          \"https://NAME.vault.azure.net/secrets/NAME\" }",
                     );
                 }
+
                 return None;
             }
         },
         _ => return r.wrong_type(node, &InputFile::schema()),
     };
+
     r.check_readable(&path, at).map(|()| path)
 }
 
@@ -331,6 +343,7 @@ impl ConfigValue for OutputPath {
                 .error(codes::EMPTY, node.at, format!("`{key}` is empty"));
             return None;
         }
+
         r.node_path(path, node.at).map(Self)
     }
 }

@@ -37,6 +37,7 @@ fn with_ascii_classes(text: &str) -> String {
                 part.replace(class, ascii)
             })
     };
+
     text.split(r"\\")
         .map(replaced)
         .collect::<Vec<_>>()
@@ -50,6 +51,7 @@ impl ConfigValue for FullMatchRegex {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
+
         // Compiled without the anchors first: `a)(b` is invalid, but would be valid between `(?:`
         // and `)`.
         let compile = |text: &str| {
@@ -59,10 +61,12 @@ impl ConfigValue for FullMatchRegex {
                     .build()
             })
         };
+
         let compiled = match compile(text) {
             Err(regex::Error::CompiledTooBig(_)) => compile(&with_ascii_classes(text)),
             compiled => compiled,
         };
+
         match compiled {
             Ok(regex) => Some(Self(regex)),
             Err(error) => {
@@ -76,6 +80,7 @@ impl ConfigValue for FullMatchRegex {
                         .trim_start_matches("error: ")
                         .to_string(),
                 };
+
                 r.problems.error(
                     codes::BAD_REGEX,
                     node.at,
@@ -111,6 +116,7 @@ impl ConfigValue for ValueChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         use crate::ValueMatch::{Absent, Exact, Present, Regex};
+
         match node.value {
             DeValue::String(text) => Some(Self(Exact(Arc::from(&**text)))),
             DeValue::Table(_) => {
@@ -156,6 +162,7 @@ impl ConfigValue for MatchText {
         let DeValue::Array(written) = node.value else {
             return SingleMatch::read(node, r).map(|only| only.0);
         };
+
         if !(1..=MATCHES_MAX).contains(&written.len()) {
             let message = format!(
                 "a route has 1 to {MATCHES_MAX} matches, and this one has {}",
@@ -166,6 +173,7 @@ impl ConfigValue for MatchText {
                 .help("write match = [\"a.example.com/**\", \"b.example.com/**\"]");
             return None;
         }
+
         let list: Vec<_> = OneOrMany::<SingleMatch>::read(node, r)?
             .0
             .into_iter()
@@ -174,6 +182,7 @@ impl ConfigValue for MatchText {
                 at: one.at,
             })
             .collect();
+
         for (index, one) in list.iter().enumerate() {
             if let Some(earlier) = list[..index]
                 .iter()
@@ -185,6 +194,7 @@ impl ConfigValue for MatchText {
                     .also(earlier.at);
             }
         }
+
         let first = list.first()?.value.clone();
         Some(if list.len() > 1 {
             Self { list, ..first }
@@ -232,6 +242,7 @@ fn capture_uses(
         r.texts
             .subspan(at, text, range.start + offset..range.end + offset)
     };
+
     parsed
         .captures
         .iter()
@@ -310,6 +321,7 @@ impl ConfigValue for RedirectTarget {
             uses: Vec::new(),
             has_query: text.contains('?'),
         };
+
         let mut path = text;
         if let Some((scheme, rest)) = text.split_once("://") {
             let slash = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -325,19 +337,23 @@ impl ConfigValue for RedirectTarget {
                     .help(right);
                 return None;
             }
+
             let (host, port) = match authority.rsplit_once(':') {
                 Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()),
                 _ => (authority, None),
             };
+
             target.scheme = Some(scheme.into());
             target.host = Some(host.to_ascii_lowercase().into());
             target.port = port;
             path = &rest[slash..];
         }
+
         if path.is_empty() {
             return Some(target);
         }
         let offset = text.len() - path.len();
+
         match pattern::parse_path_template(path, true) {
             Ok(written) => {
                 warn_of_lookalikes(text, node.at, r);
@@ -371,6 +387,7 @@ impl ConfigValue for PathPrefix {
                 .help("a prefix begins with a slash and ends without one: \"/api\"");
             return None;
         }
+
         match pattern::parse_path(text) {
             Ok(path) if path.catch_all.is_none() && path.capture_names().next().is_none() => {
                 let literal = |segment| match segment {
@@ -412,6 +429,7 @@ impl ConfigValue for HeaderValueText {
                 )
                 .help("leave out control characters");
         }
+
         value.map(Self)
     }
 }
@@ -442,6 +460,7 @@ fn status(
     let DeValue::Integer(number) = node.value else {
         return r.wrong_type(node, schema);
     };
+
     let status = u16::from_str_radix(number.as_str(), number.radix())
         .ok()
         .filter(|status| valid(*status));
@@ -453,6 +472,7 @@ fn status(
             format!("`{key}` must be {expected}, not {number}"),
         );
     }
+
     status
 }
 

@@ -39,6 +39,7 @@ impl SentText<'_> {
         if !self.text.contains(['{', '$', '%']) {
             return;
         }
+
         let all = pattern::lookalikes(self.text, |name| filled.contains(&name));
         let Some(range) = all
             .into_iter()
@@ -46,15 +47,18 @@ impl SentText<'_> {
         else {
             return;
         };
+
         let message = format!(
             "`{}` is not replaced here, and is used as it is written",
             &self.text[range.clone()]
         );
+
         let at = if self.is_file {
             self.at
         } else {
             r.texts.subspan(self.at, self.text, range)
         };
+
         r.problems
             .warning(codes::UNKNOWN_NAME, at, message)
             .help(help);
@@ -70,6 +74,7 @@ impl SentText<'_> {
         if self.is_file {
             return is_known && name.contains(['.', '_']);
         }
+
         is_known
             || pattern::meant_placeholder(found).is_some()
             || self
@@ -89,6 +94,7 @@ pub(super) fn check_key(
     if OWN_SYNTAX.contains(&key) || matches!((table, key), ("request" | "redirect", "path")) {
         return;
     }
+
     let items: Vec<_> = match value {
         DeValue::Array(items) => items
             .iter()
@@ -101,6 +107,7 @@ pub(super) fn check_key(
             .collect(),
         _ => vec![(value, at)],
     };
+
     for (item, at) in items {
         if let DeValue::String(text) = item {
             let help = "placeholders work in `request.path`, in headers, queries and JSON that a \
@@ -124,6 +131,7 @@ pub(super) fn may_have_any(value: &DeValue<'_>) -> bool {
             DeValue::String(text) if text.contains(['{', '$', '%'])
         )
     };
+
     match value {
         DeValue::Array(items) => items.iter().any(|item| has_mark(item.get_ref())),
         DeValue::Table(entries) => entries.iter().any(|(_, item)| has_mark(item.get_ref())),

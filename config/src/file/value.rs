@@ -107,6 +107,7 @@ pub(crate) fn unknown_word<T>(
         at,
         format!("`{key}` must be {expected}, not \"{text}\"{near}"),
     );
+
     None
 }
 
@@ -366,6 +367,7 @@ impl ConfigValue for IpNet {
             .parse::<Self>()
             .ok()
             .or_else(|| text.parse::<IpAddr>().ok().map(Self::from));
+
         match parsed {
             Some(network) if network.trunc() == network => Some(network),
             Some(network) => {
@@ -380,6 +382,7 @@ impl ConfigValue for IpNet {
                         network.trunc(),
                         network.addr()
                     ));
+
                 None
             }
             None => {
@@ -393,6 +396,7 @@ impl ConfigValue for IpNet {
                         "a network is an address and the length of its prefix, as in 10.0.0.0/8 or \
                          2001:db8::/32",
                     );
+
                 None
             }
         }
@@ -409,6 +413,7 @@ impl ConfigValue for SocketAddr {
         if let Ok(address) = text.parse() {
             return Some(address);
         }
+
         let port = text
             .rsplit_once(':')
             .and_then(|(_, port)| port.parse::<u16>().ok());
@@ -423,6 +428,7 @@ impl ConfigValue for SocketAddr {
                 "write 127.0.0.1:{port} for this machine alone, 0.0.0.0:{port} for everyone, \
                  [::]:{port} for everyone by IPv6"
             ));
+
         None
     }
 }
@@ -456,6 +462,7 @@ impl ConfigValue for DnsServer {
                      names are not looked up here",
                 );
         }
+
         usable.map(Self)
     }
 }
@@ -491,6 +498,7 @@ impl<T: ConfigValue> ConfigValue for SpannedList<T> {
         let DeValue::Array(entries) = node.value else {
             return r.wrong_type(node, &Self::schema());
         };
+
         let mut list = Vec::with_capacity(entries.len());
         for entry in entries {
             let at = r.span(entry.span());
@@ -505,6 +513,7 @@ impl<T: ConfigValue> ConfigValue for SpannedList<T> {
                 .map(|value| Spanned { value, at }),
             );
         }
+
         Some(list)
     }
 }
@@ -539,12 +548,14 @@ impl<T: ConfigValue> ConfigValue for SpannedMap<T> {
         let DeValue::Table(table) = node.value else {
             return r.wrong_type(node, &Self::schema());
         };
+
         let mut named = Vec::with_capacity(table.len());
         for (key, value) in table {
             let name = Spanned {
                 value: Arc::from(&**key.get_ref()),
                 at: r.span(key.span()),
             };
+
             let at = r.span(value.span());
             let value = r.with_key(&name, |r| {
                 variables::read::<T>(
@@ -557,6 +568,7 @@ impl<T: ConfigValue> ConfigValue for SpannedMap<T> {
             });
             named.extend(value.map(|value| (name, Spanned { value, at })));
         }
+
         named.sort_by_key(|(name, _)| name.at);
         Some(Self(named))
     }

@@ -110,6 +110,7 @@ impl Expanded {
                 name.value
             ));
         }
+
         self.empty.is_empty().then_some(self)
     }
 
@@ -132,6 +133,7 @@ impl Expanded {
                 }
             }
         }
+
         let expanded = expanded.without_empty_variables(r);
         if is_whole { expanded } else { None }
     }
@@ -150,6 +152,7 @@ impl Expanded {
         if default.is_none() && value.as_ref().is_some_and(|value| value.trim().is_empty()) {
             self.empty.push(name.clone());
         }
+
         self.parts
             .push(match value.or(default.map(str::to_string)) {
                 Some(value) => Part::Known(value),
@@ -165,8 +168,10 @@ impl Expanded {
                     return None;
                 }
             });
+
         self.names.push(Arc::clone(name));
         self.has_default |= default.is_some();
+
         Some(())
     }
 
@@ -178,6 +183,7 @@ impl Expanded {
                 .iter()
                 .any(|name| before.ends_with(&placeholder(name)))
         };
+
         self.joined(|name, before| match before {
             _ if before.ends_with(':') => number_placeholder(name),
             _ if is_after_unknown(before) => format!("/{}", placeholder(name)),
@@ -241,6 +247,7 @@ impl Expanded {
                 number,
             ],
         };
+
         texts.push(self.joined(|_, _| "1".to_string()));
         texts.extend(forms(schema).into_iter().filter_map(example));
         texts
@@ -300,6 +307,7 @@ pub(super) fn takes_variable(schema: &ValueSchema) -> bool {
         ValueSchema::Table(table) => (table.keys)().iter().any(|key| key.name == "env"),
         _ => false,
     };
+
     let forms = forms(schema);
     !forms.iter().any(has_own_meaning) && forms.iter().any(|form| example(form).is_some())
 }
@@ -318,6 +326,7 @@ pub(super) fn read<T: ConfigValue>(node: TomlNode<'_>, r: &mut ConfigReader<'_>)
     if !is_variable(node, T::schema) {
         return T::read(node, r);
     }
+
     let mut value = None;
     read_from_environment(node, &T::schema(), r, &mut |node, r| {
         value = T::read(node, r)
@@ -344,11 +353,13 @@ fn read_from_environment(
         (None, None, Some(text)) => Expanded::of_text(text, r)?,
         _ => return report_mixed(node.at, r),
     };
+
     let expanded = expanded.without_line_ends();
     let is_known = expanded
         .parts
         .iter()
         .all(|part| matches!(part, Part::Known(_)));
+
     if matches!(
         r.current_keys().first().map(String::as_str),
         Some("route" | "defaults" | "auth")
@@ -358,15 +369,18 @@ fn read_from_environment(
             is_lacking: !is_known,
         });
     }
+
     let texts = if is_known {
         vec![expanded.text()]
     } else {
         expanded.stand_ins(r.current_keys(), schema)
     };
+
     texts.first().filter(|text| !text.trim().is_empty())?;
     if r.has_external_values() {
         r.texts.mark_external(node.at);
     }
+
     let count = r.problems.count();
     let errors = r.problems.errors();
     for text in &texts {
@@ -380,10 +394,12 @@ fn read_from_environment(
                 r,
             )
         });
+
         if r.problems.errors() == errors {
             break;
         }
     }
+
     let names: Vec<String> = expanded
         .names
         .iter()
@@ -391,6 +407,7 @@ fn read_from_environment(
         .collect();
     r.problems
         .add_to_messages(count, &format!(" (from {})", names.join(", ")));
+
     Some(())
 }
 
@@ -423,6 +440,7 @@ fn toml_value<'t>(text: &'t str, schema: &ValueSchema) -> DeValue<'t> {
             } else {
                 0
             };
+
             DeValue::parse(&text[zeros..])
                 .ok()
                 .map(toml::Spanned::into_inner)
@@ -449,6 +467,7 @@ fn toml_value<'t>(text: &'t str, schema: &ValueSchema) -> DeValue<'t> {
                     }
                 })
                 .map(str::trim);
+
             let entries = entries
                 .filter(|entry| !entry.is_empty())
                 .map(|entry| toml::Spanned::new(0..0, toml_value(entry, of)));
@@ -456,6 +475,7 @@ fn toml_value<'t>(text: &'t str, schema: &ValueSchema) -> DeValue<'t> {
         }
         _ => None,
     });
+
     fitting.unwrap_or(DeValue::String(text.into()))
 }
 

@@ -121,6 +121,7 @@ pub(crate) fn check_document_pattern(pattern: &str) -> Result<(), String> {
     if (1..=PATTERN_LENGTH_MAX).contains(&pattern.len()) && pattern.bytes().all(is_plain) {
         return Ok(());
     }
+
     Err(format!(
         "an entry of `documents` is a name in which `*` stands for any characters, \
          as in \"orders*\", not {pattern:?}"
@@ -137,17 +138,20 @@ pub fn check_confinement(roles: &[AdminRole], documents: &[Arc<str>]) -> Result<
                 .into(),
         );
     }
+
     if !roles.contains(&AdminRole::ConfigAdmin) {
         return Err(
             "`documents` confines the role `config-admin`; add that role, or leave `documents` out"
                 .into(),
         );
     }
+
     if !(1..=PATTERNS_MAX).contains(&documents.len()) {
         return Err(format!(
             "`documents` has 1 to {PATTERNS_MAX} entries; leave it out to allow all documents"
         ));
     }
+
     documents
         .iter()
         .try_for_each(|pattern| check_document_pattern(pattern))

@@ -121,10 +121,12 @@ impl RequestRewrite {
         for edits in [&mut headers.set, &mut headers.add] {
             edits.retain(|(name, _)| !later.headers.removes_original(name.as_str()));
         }
+
         query_set.retain(|(name, _)| !later.replaces_parameter(name.as_bytes()));
         query_templates.retain(|(name, _)| !later.replaces_parameter(name.as_bytes()));
         let mut query_masked = self.query_masked.clone();
         query_masked.retain(|name| !later.replaces_parameter(name.as_bytes()));
+
         Self {
             headers: headers.then(later.headers),
             path: later.path.or_else(|| self.path.clone()),
@@ -165,12 +167,14 @@ fn kept_by_both(
     let (Some(first), Some(later)) = (first, &later) else {
         return later.or_else(|| first.clone());
     };
+
     let within = |list: &[Arc<str>], other| {
         list.iter()
             .filter(|name| RequestRewrite::names_parameter(other, name.as_bytes()))
             .cloned()
             .collect::<Vec<_>>()
     };
+
     Some([within(first, later), within(later, first)].concat())
 }
 

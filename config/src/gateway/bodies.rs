@@ -191,11 +191,13 @@ impl Route {
             .into_iter()
             .chain((described.method == Method::GET).then_some(Method::HEAD))
             .collect();
+
         matcher.methods.retain(|method| {
             self.matcher.methods.is_empty()
                 || self.matcher.methods.contains(method)
                 || method == described.method
         });
+
         let prefix = match &self.request.path {
             _ if !document.is_of_service => Vec::new(),
             Some(PathRewrite::To(_)) => return Some(matcher),
@@ -206,7 +208,9 @@ impl Route {
                 .collect(),
             None => Vec::new(),
         };
+
         let any = || PathSegment::Capture("".into());
+
         // A route has its literals with escapes, and a document without.
         let literal = |text: &str| {
             let is_plain = text
@@ -218,10 +222,12 @@ impl Route {
                 any()
             }
         };
+
         let base = document
             .base
             .iter()
             .map(|segment| segment.as_deref().map_or_else(any, literal));
+
         let own = described.path.segments.iter().map(|segment| {
             if let ApiSegment::Literal(text) = segment {
                 literal(text)
@@ -229,6 +235,7 @@ impl Route {
                 any()
             }
         });
+
         let catch_all = matches!(described.path.segments.last(), Some(ApiSegment::Rest(_)))
             .then(|| CatchAll("".into()));
         let path = PathPattern {
@@ -237,11 +244,13 @@ impl Route {
             rest_begins: None,
             groups: None,
         };
+
         // The route may have only some of the operation's paths.
         let whole = RouteMatcher {
             path,
             ..matcher.clone()
         };
+
         Some(
             CommonRequests::of(&whole, &self.matcher).map_or(matcher.clone(), |common| {
                 RouteMatcher {

@@ -26,10 +26,12 @@ impl<'a> CommonRequests<'a> {
         if are_exclusive(&a.headers, &b.headers) || are_exclusive(&a.query, &b.query) {
             return None;
         }
+
         let (methods, listeners) = (
             common(&a.methods, &b.methods)?,
             common(&a.listeners, &b.listeners)?,
         );
+
         // One route that ignores case is enough: it takes or closes the other spellings of both.
         let in_any_case = a.ignores_case || b.ignores_case;
         let path = common_path(&a.path, &b.path, in_any_case)?;
@@ -42,6 +44,7 @@ impl<'a> CommonRequests<'a> {
         } else {
             None
         };
+
         let mut regexes = a.path_regex.iter().chain(&b.path_regex);
         if only_path
             .as_ref()
@@ -49,6 +52,7 @@ impl<'a> CommonRequests<'a> {
         {
             return None;
         }
+
         Some(Self {
             both: [a, b],
             path,
@@ -75,6 +79,7 @@ impl<'a> CommonRequests<'a> {
 
     fn meet_all_but_methods(&self, route: &RouteMatcher) -> bool {
         let either = |holds: &dyn Fn(&RouteMatcher) -> bool| self.both.iter().any(|one| holds(one));
+
         // A listener that redirects serves only the routes that name it, so naming none does not
         // include naming some.
         let listeners = if route.listeners.is_empty() {
@@ -86,6 +91,7 @@ impl<'a> CommonRequests<'a> {
                     .iter()
                     .all(|listener| route.listeners.contains(listener))
         };
+
         let regex = route.path_regex.as_ref().is_none_or(|regex| {
             either(&|one| {
                 one.path_regex
@@ -96,11 +102,13 @@ impl<'a> CommonRequests<'a> {
                 .as_ref()
                 .is_some_and(|path| regex.is_match(path))
         });
+
         let path = if route.ignores_case || !either(&|one| one.ignores_case) {
             includes(&route.path, &self.path, route.ignores_case)
         } else {
             either(&|one| !one.ignores_case && includes(&route.path, &one.path, false))
         };
+
         listeners
             && regex
             && path
@@ -132,10 +140,12 @@ fn common_path(a: &PathPattern, b: &PathPattern, in_any_case: bool) -> Option<Pa
     } else {
         (b, a)
     };
+
     let is_longer = long.segments.len() > short.segments.len();
     if is_longer && short.catch_all.is_none() {
         return None;
     }
+
     let fits = |begins: &str, text: &str| has_beginning(text, begins, in_any_case);
     let mut rest_begins = long.rest_begins.clone();
     if let Some(begins) = &short.rest_begins {
@@ -151,9 +161,11 @@ fn common_path(a: &PathPattern, b: &PathPattern, in_any_case: bool) -> Option<Pa
             _ => return None,
         }
     }
+
     if rest_begins.is_some() && short.catch_all.is_none() {
         return None;
     }
+
     let mut segments = long.segments.clone();
     for (kept, other) in segments.iter_mut().zip(&short.segments) {
         if segment_includes(kept, other, in_any_case) {
@@ -162,6 +174,7 @@ fn common_path(a: &PathPattern, b: &PathPattern, in_any_case: bool) -> Option<Pa
             return None;
         }
     }
+
     Some(PathPattern {
         segments,
         catch_all: if short.catch_all.is_some() {
@@ -185,6 +198,7 @@ fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool
         Some(_) => outer.segments.len() <= inner.segments.len(),
         None => outer.segments.len() == inner.segments.len() && inner.catch_all.is_none(),
     };
+
     let next = inner
         .segments
         .get(outer.segments.len())
@@ -195,6 +209,7 @@ fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool
         .rest_begins
         .as_ref()
         .is_none_or(|begins| next.is_some_and(|text| has_beginning(text, begins, in_any_case)));
+
     length
         && begins
         && outer

@@ -65,6 +65,7 @@ impl TokenExchange {
         else {
             return false;
         };
+
         match &policy.issuer {
             _ if !self.from.is_empty() => self
                 .from

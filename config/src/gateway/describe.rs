@@ -101,12 +101,14 @@ impl Route {
             named_headers: _,
         } = self;
         let NetworkRules { allow, deny } = &**networks;
+
         let AccessRules {
             scopes,
             roles,
             claims,
             exempt,
         } = &**access;
+
         let RequestRewrite {
             headers: request_headers,
             keep,
@@ -119,6 +121,7 @@ impl Route {
             query_keep,
             body: request_body,
         } = &**request;
+
         let ResponseRewrite {
             headers: response_headers,
             always,
@@ -128,9 +131,11 @@ impl Route {
             links,
             cookies,
         } = &**response;
+
         let mut route = matcher.describe();
         route["id"] = json!(id);
         route["place"] = json!(place);
+
         match action {
             RouteAction::Forward(ForwardAction { split, sticky }) => {
                 match &split[..] {
@@ -147,6 +152,7 @@ impl Route {
                             .collect();
                     }
                 }
+
                 if let Some(sticky) = sticky {
                     route["sticky"] = json!(sticky);
                 }
@@ -160,6 +166,7 @@ impl Route {
                     path,
                     keep_query,
                 } = &**redirect;
+
                 route["redirect"] = json!({
                     "status": status,
                     "scheme": scheme,
@@ -183,11 +190,13 @@ impl Route {
                     "content_type": header_text(content_type),
                     "body": body,
                 });
+
                 if let Some(template) = template {
                     route["respond"]["template"] = json!(template);
                 }
             }
         }
+
         if let Some(RouteVersions {
             api,
             sources,
@@ -197,6 +206,7 @@ impl Route {
             route["api"] = json!(api.name);
             route["version_from"] = json!(sources);
             route["version_default"] = json!(api.default.map(|index| &api.versions[index].name));
+
             // The routes of the versions have the same keys, so only what differs is shown.
             let shown = routes.iter().zip(&api.versions).map(|(route, version)| {
                 let described = route.describe();
@@ -204,21 +214,25 @@ impl Route {
                 for key in ["id", "request", "response"] {
                     shown[key] = described[key].clone();
                 }
+
                 for key in ["validate", "openapi"] {
                     if let Some(value) = described.get(key) {
                         shown[key] = value.clone();
                     }
                 }
+
                 shown
             });
             route["versions"] = shown.collect();
         }
+
         if let Some(object) = place.object() {
             route["object"] = json!(object);
         }
         if let Some(rules) = self.object_rules() {
             rules.describe(&mut route);
         }
+
         route["limits"] = json!(limits);
         route["cost"] = reported_cost
             .as_ref()
@@ -229,6 +243,7 @@ impl Route {
             .map(|provider| json!(provider.name))
             .collect();
         route["scopes"] = json!(scopes);
+
         // Left out where there are none: nodes compare a hash of this, and older ones do not write
         // them.
         if !roles.values.is_empty() {
@@ -240,6 +255,7 @@ impl Route {
         if !exempt.is_empty() {
             route["auth_except"] = exempt.iter().map(ToString::to_string).collect();
         }
+
         if !claims.is_empty() {
             route["claims"] = claims
                 .iter()
@@ -247,12 +263,14 @@ impl Route {
                 .collect::<Map<_, _>>()
                 .into();
         }
+
         if !self.conditions().is_empty() {
             route["require"] = json!(self.conditions());
         }
         if !self.processors().is_empty() {
             route["process"] = json!(self.processors());
         }
+
         if !self.fallbacks().is_empty() {
             let describe = |it: &crate::Fallback| {
                 let request = self.for_fallback(it).describe()["request"].take();
@@ -264,20 +282,25 @@ impl Route {
                 if let Some(statuses) = &it.statuses {
                     fallback["statuses"] = json!(statuses);
                 }
+
                 fallback
             };
+
             route["fallback"] = self.fallbacks().iter().map(describe).collect();
         }
+
         if let Some(operations) = self.body_operations() {
             operations.describe(&mut route);
         }
         if !self.mirrors().is_empty() {
             route["mirror"] = json!(self.mirrors());
         }
+
         route["cors"] = json!(cors);
         route["allow"] = json!(allow);
         route["deny"] = json!(deny);
         route["request"] = describe_edits(request_headers);
+
         match path {
             Some(PathRewrite::To(template)) => {
                 route["request"]["path"] = json!(template.to_string())
@@ -287,6 +310,7 @@ impl Route {
             }
             None => {}
         }
+
         let set = query_set
             .iter()
             .map(|(name, value)| (name.to_string(), json!(value)));
@@ -295,6 +319,7 @@ impl Route {
                 .iter()
                 .map(|(name, value)| (name.to_string(), json!(value.to_string()))),
         );
+
         let set = set.chain(
             query_masked
                 .iter()
@@ -306,63 +331,74 @@ impl Route {
             route["request"]["query"]["keep"] = json!(kept);
         }
         route["response"] = describe_edits(response_headers);
+
         // Left out like `roles`.
         if **importance != RouteImportance::default() {
             route["importance"] = json!(importance);
         }
+
         for (side, steps) in [("request", request_body), ("response", response_body)]
             .into_iter()
             .filter(|(_, steps)| !steps.is_empty())
         {
             route[side]["body"] = json!(steps);
         }
+
         if let Some(size) = response_max {
             route["response"]["max_body"] = json!(size);
         }
         if *always == Some(true) {
             route["response"]["always"] = json!(true);
         }
+
         match links {
             Some(LinkRewrite::All) => route["response"]["links"] = json!("rewrite"),
             Some(LinkRewrite::Redirects) => route["response"]["links"] = json!("redirects"),
             Some(LinkRewrite::Keep) | None => {}
         }
+
         if let Some(on_success) = on_success {
             route["response"]["on_success"] = describe_edits(on_success);
         }
         if let Some(keep) = keep {
             route["request"]["keep"] = json!(keep);
         }
+
         if let Some(method) = method {
             route["request"]["method"] = json!(method.as_str());
         }
         if !self.has_access_log() {
             route["access_log"] = json!(false);
         }
+
         if let Some(cookies) = cookies {
             route["response"]["cookies"] = json!(cookies);
         }
         if let Some(files) = files {
             route["files"] = json!(files);
         }
+
         if let Some(errors) = errors {
             route["errors"] = json!(errors);
         }
         if let Some(validate) = validate {
             route["validate"] = json!(validate);
         }
+
         if let Some(enqueue) = enqueue {
             route["enqueue"] = json!(enqueue);
         }
         if let Some(operations) = operations {
             route["openapi"] = operations.describe();
         }
+
         if *compress {
             route["compress"] = json!(true);
         }
         if let Some(cache) = cache {
             route["cache"] = json!(cache);
         }
+
         if *read_only_post {
             route["read_only_post"] = json!(true);
         }
@@ -372,6 +408,7 @@ impl Route {
         if *transparent {
             route["transparent"] = json!(true);
         }
+
         route["max_body"] = max_body.map_or(json!("unlimited"), |size| json!(size));
         route["deadlines"] = json!(deadlines.as_deref().map(|written| self.in_effect(*written)));
         route["retry"] = json!(retry);
@@ -382,13 +419,16 @@ impl Route {
         if *buffers_uploads {
             route["buffer_uploads"] = json!(true);
         }
+
         if *refuses_above_root {
             route["above_root"] = json!("reject");
         }
+
         route["websocket"] = json!(websocket);
         let version_routes = versions
             .as_ref()
             .map_or(&[][..], |versions| &versions.routes);
+
         (
             route,
             UndescribedKeys {
@@ -420,12 +460,14 @@ impl RouteOperations {
         described["of_service"] = json!(self.document.is_of_service);
         described["base"] = json!(self.document.base);
         described["operations"] = json!(self.routes.len());
+
         let with_settings = self
             .routes
             .iter()
             .filter(|route| route.operation.as_ref().is_some_and(|it| it.has_settings));
         let settings = with_settings.map(|route| {
             let all = route.describe();
+
             // The revision of a configuration without these stays what earlier releases have made
             // of it.
             let has_policies = route.operation.as_ref().is_some_and(|it| it.has_policies);
@@ -442,6 +484,7 @@ impl RouteOperations {
             ]
             .into_iter()
             .chain(policies.iter().copied());
+
             (
                 route.id.to_string(),
                 keys.filter_map(|key| Some((key, all.get(key)?.clone())))
@@ -449,6 +492,7 @@ impl RouteOperations {
             )
         });
         described["settings"] = settings.collect();
+
         described
     }
 }
@@ -469,6 +513,7 @@ impl crate::BodyOperations {
             }
             OperationSelector::Tool => route["mcp"] = json!(true),
         }
+
         let settings = self.names().zip(&self.routes).map(|(name, route)| {
             let all = route.describe();
             let keys = ["service", "fallback", "limits", "cost", "scopes", "roles"]
@@ -497,12 +542,14 @@ impl ObjectRules {
         if let Some(attributes) = cookie_attributes {
             route["affinity_cookie"] = json!(attributes);
         }
+
         if let Some(edit) = redirect_edit {
             route["redirects"] = json!({ "from": edit.from, "to": edit.to });
         }
         if let Some(RouteRefusal::InvalidRule(why) | RouteRefusal::InvalidIngress(why)) = refusal {
             route["closed"] = json!(why);
         }
+
         if !shares.is_empty() {
             route["shares"] = shares
                 .iter()
@@ -514,9 +561,11 @@ impl ObjectRules {
                 })
                 .collect();
         }
+
         if let Some(template) = hash_by {
             route["hash_by"] = json!(template);
         }
+
         if let Some(errors) = error_service {
             route["error_service"] = json!({
                 "service": errors.service,
@@ -548,6 +597,7 @@ impl RouteMatcher {
         let headers = headers
             .iter()
             .map(|(name, wanted)| (name.to_string(), condition(wanted)));
+
         let query = query
             .iter()
             .map(|(name, wanted)| (name.to_string(), condition(wanted)));
@@ -562,12 +612,14 @@ impl RouteMatcher {
             "priority": priority,
             "listen": listeners,
         });
+
         if let Some(list) = list {
             described["matches"] = json!(list.texts);
         }
         if *ignores_case {
             described["path_case"] = json!("ignore");
         }
+
         described
     }
 }
@@ -589,6 +641,7 @@ pub(crate) fn describe_edits(HeaderEdits { remove, set, add }: &HeaderEdits) -> 
         } => MASKED.to_string(),
         HeaderEditValue::Template { template, .. } => template.to_string(),
     };
+
     let pairs = |pairs: &[(HeaderName, HeaderEditValue)]| -> Value {
         pairs
             .iter()
@@ -596,6 +649,7 @@ pub(crate) fn describe_edits(HeaderEdits { remove, set, add }: &HeaderEdits) -> 
             .collect::<Map<_, _>>()
             .into()
     };
+
     json!({
         "set": pairs(set),
         "add": pairs(add),

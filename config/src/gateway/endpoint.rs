@@ -75,6 +75,7 @@ impl Endpoint {
         let same = |place: &Option<Arc<str>>, of_node: &Arc<str>| {
             place.as_ref().is_none_or(|place| place == of_node)
         };
+
         match (
             same(&self.region, &node.region),
             same(&self.zone, &node.zone),
@@ -91,6 +92,7 @@ impl Endpoint {
         if self.socket().is_some() {
             return format!("unix:{}", self.host);
         }
+
         let host = self.host.strip_suffix('.').unwrap_or(&self.host);
         if host.contains(':') {
             format!("[{host}]:{}", self.port)

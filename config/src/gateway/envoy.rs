@@ -98,6 +98,7 @@ impl EnvoyRate {
             (Month, 30 * DAY),
             (Year, 365 * DAY),
         ];
+
         let (count, unit) = match limit
             .quota
             .map(|quota| (u128::from(quota.count), quota.window))
@@ -119,6 +120,7 @@ impl EnvoyRate {
                 )
             }
         };
+
         Self {
             count: u32::try_from(count).unwrap_or(u32::MAX),
             unit,

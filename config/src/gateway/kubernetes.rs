@@ -111,6 +111,7 @@ impl ObjectSettings {
                 .as_ref()
                 .map(|service| &service.namespace)
         };
+
         self.gateway
             .as_ref()
             .map(|gateway| &gateway.service_namespace)

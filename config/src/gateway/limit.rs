@@ -64,6 +64,7 @@ impl Limit {
                 .strip_suffix('*')
                 .map_or(**pattern == *name, |start| name.starts_with(start))
         };
+
         self.yields_to.as_ref().is_some_and(names)
             && self.name != other.name
             && self.place.file == other.place.file
@@ -110,6 +111,7 @@ impl Limit {
         if let Some(verdict) = self.fixed_verdict() {
             return verdict.allows().into();
         }
+
         match (self.quota, self.concurrent) {
             (Some(quota), _) => quota.to_string(),
             (None, Some(places)) => format!("{places} at once"),

@@ -139,6 +139,7 @@ impl LoginPolicy {
             .parameters
             .get("prompt")
             .is_some_and(|prompt| prompt.contains("consent"));
+
         match issuer_host(&self.issuer) {
             "accounts.google.com" if asks_consent => "consent select_account",
             "accounts.google.com" => "select_account",
@@ -157,6 +158,7 @@ impl LoginPolicy {
             .into_iter()
             .flatten()
             .map(|name| ClaimUse::whole(name));
+
         let read = route
             .named_headers
             .claims()
@@ -166,6 +168,7 @@ impl LoginPolicy {
                 ClaimRead::Roles => ClaimUse::whole(roles),
                 ClaimRead::All => ClaimUse::ALL,
             });
+
         // The session is checked before the body names its operation.
         let of_operations = route
             .body_operations()
@@ -179,22 +182,26 @@ impl LoginPolicy {
                 .map(|(name, values)| (&**name, values))
                 .chain([(roles, &it.roles)])
         });
+
         let compared = required.flat_map(|(name, required)| {
             required.values.iter().map(move |value| ClaimUse {
                 name,
                 value: Some(value),
             })
         });
+
         let is_opa = |provider: &Arc<AuthProvider>| {
             matches!(
                 &provider.method,
                 AuthMethod::External(it) if it.protocol == ExternalAuthProtocol::Opa
             )
         };
+
         let of_account = route
             .account()
             .into_iter()
             .flat_map(|_| ACCOUNT_NAME_CLAIMS.map(ClaimUse::whole));
+
         of_identity
             .chain(of_account)
             .chain(read)

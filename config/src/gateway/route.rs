@@ -208,6 +208,7 @@ impl Route {
                 .into_iter()
                 .chain(self.fallbacks().iter().map(|fallback| &fallback.request))
         };
+
         let of_query = requests()
             .flat_map(|request| &request.query_templates)
             .map(|(_, template)| ("request", template));
@@ -220,6 +221,7 @@ impl Route {
                 .as_deref()
                 .map(|edits| ("response", edits)),
         );
+
         let of_headers = sides.flat_map(|(key, edits)| {
             let values = edits.set.iter().chain(&edits.add);
             values.filter_map(move |(_, it)| {
@@ -230,6 +232,7 @@ impl Route {
                 }
             })
         });
+
         of_query.chain(of_headers).filter_map(|(key, it)| {
             if let [ValueTemplatePart::Computed(it)] = &it.0[..] {
                 Some((key, it))
@@ -342,6 +345,7 @@ impl ValueMatch {
     /// Whether a request that meets this condition is known to meet `wanted`, for the same name.
     pub(crate) fn implies(&self, wanted: &Self) -> bool {
         use ValueMatch::{Absent, Exact, Present, Regex};
+
         match (wanted, self) {
             (Present, Present | Exact(_) | Regex(_)) | (Absent, Absent) => true,
             (Exact(wanted), Exact(given)) => wanted == given,
@@ -429,15 +433,18 @@ impl NetworkRules {
             Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0),
             3,
         ));
+
         let Some(halvings) = networks.len().checked_ilog2() else {
             return false;
         };
+
         // So few networks that are all so small cannot add up to that, which saves merging them.
         if networks.iter().all(|network| {
             u32::from(network.prefix_len()) > u32::from(PUBLIC_V6.prefix_len()) + halvings
         }) {
             return true;
         }
+
         !IpNet::aggregate(&networks.to_vec())
             .iter()
             .any(|network| network.prefix_len() == 0 || network.contains(&PUBLIC_V6))

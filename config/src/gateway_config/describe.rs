@@ -31,24 +31,28 @@ impl GatewayConfig {
             "drills": self.drills,
             "files": self.files,
         });
+
         if let Some(acme) = &self.acme {
             described["acme"] = json!(acme);
         }
         if let Some(objects) = &self.objects {
             described["kubernetes"]["objects"] = json!(objects.settings);
         }
+
         if let Some(key_vault) = &self.key_vault {
             described["key_vault"] = json!(key_vault);
         }
         if !self.apis.is_empty() {
             described["apis"] = json!(self.apis);
         }
+
         if let Some(errors) = self.routes.default_errors() {
             described["default_errors"] = json!(errors);
         }
         if let Some(headers) = self.routes.default_error_headers() {
             described["default_error_headers"] = describe_edits(headers);
         }
+
         if !self.queues.is_empty() {
             described["queues"] = self
                 .queues
@@ -56,6 +60,7 @@ impl GatewayConfig {
                 .map(|queue| json!(queue.config))
                 .collect();
         }
+
         if !self.processors.is_empty() {
             described["processors"] = self
                 .processors
@@ -63,9 +68,11 @@ impl GatewayConfig {
                 .map(|processor| json!(processor.config))
                 .collect();
         }
+
         if !self.bans.is_empty() {
             described["bans"] = json!(self.bans);
         }
+
         described
     }
 
@@ -88,10 +95,12 @@ impl GatewayConfig {
                 remove_locations(&mut part);
                 part.to_string()
             };
+
             let mut parts: Vec<String> = parts.map(text).collect();
             parts.sort();
             parts.into()
         }
+
         let mut common = json!({
             "services": sorted(
                 self.services
@@ -102,6 +111,7 @@ impl GatewayConfig {
             "auth": sorted(self.providers.iter().map(|provider| json!(provider))),
             "routes": sorted(self.routes.iter().map(|route| route.describe())),
         });
+
         // Nodes of earlier versions compute the same hash as long as nothing about it is set.
         if self.tokens != TokensConfig::default() {
             common["tokens"] = json!(self.tokens);
@@ -109,6 +119,7 @@ impl GatewayConfig {
         if !self.queues.is_empty() {
             common["queues"] = sorted(self.queues.iter().map(|queue| json!(queue.config)));
         }
+
         if !self.processors.is_empty() {
             common["processors"] = sorted(
                 self.processors
@@ -116,6 +127,7 @@ impl GatewayConfig {
                     .map(|processor| json!(processor.config)),
             );
         }
+
         if !self.bans.is_empty() {
             common["bans"] = sorted(self.bans.iter().map(|rule| json!(rule)));
         }
@@ -125,6 +137,7 @@ impl GatewayConfig {
         if let Some(headers) = self.routes.default_error_headers() {
             common["error_headers"] = describe_edits(headers);
         }
+
         Revision::from_texts(std::iter::once(common.to_string().as_str()))
     }
 }

@@ -3,6 +3,7 @@
 /// Returns the names of the imported files. Mistakes in the file are left to the compiler.
 pub(super) fn imports(text: &str) -> Vec<String> {
     let mut found = Vec::new();
+
     // The name so far, while an import is read. Adjacent strings are joined.
     let mut import: Option<String> = None;
     let mut rest = text.trim_start();
@@ -24,6 +25,7 @@ pub(super) fn imports(text: &str) -> Vec<String> {
                     "public" | "weak" | "option" => {}
                     _ => import = None,
                 }
+
                 word.len()
             }
             _ => {
@@ -35,8 +37,10 @@ pub(super) fn imports(text: &str) -> Vec<String> {
                 first.len_utf8()
             }
         };
+
         rest = rest[length..].trim_start();
     }
+
     found
 }
 

@@ -26,12 +26,14 @@ impl PathGroups {
             RequestVariable::from_name(name).is_none_or(RequestVariable::yields_to_groups)
                 && !path.capture_names().any(|own| own == *name)
         };
+
         let names: Vec<Arc<str>> = regex
             .capture_names()
             .flatten()
             .filter(is_free)
             .map(Arc::from)
             .collect();
+
         (!names.is_empty()).then(|| Self {
             regex: regex.clone(),
             names,
@@ -51,10 +53,12 @@ impl PathGroups {
                     .map_or("", |group| group.as_str()),
             );
         }
+
         let (matched, offsets) = as_matched(path);
         let Some(group) = self.regex.captures(&matched)?.name(name) else {
             return Some("");
         };
+
         path.get(offsets[group.start()]?..offsets[group.end()]?)
     }
 }
@@ -84,19 +88,23 @@ fn as_matched(path: &str) -> (String, Vec<Option<usize>>) {
         } else {
             None
         };
+
         let length = if escaped.is_some() {
             3
         } else {
             next.len_utf8()
         };
+
         offsets.push(Some(at));
         match escaped.filter(|byte| MATCHED_UNESCAPED.contains(byte)) {
             Some(byte) => matched.push(char::from(byte)),
             None => matched.push_str(&path[at..at + length]),
         }
+
         offsets.resize(matched.len(), None);
         at += length;
     }
+
     offsets.push(Some(at));
     (matched, offsets)
 }
@@ -127,6 +135,7 @@ mod tests {
             rest_begins: None,
             groups: None,
         };
+
         for (regex, path, expected) in [
             ("^/(?<a>.+)/$", "/x/y/", Some("x/y")),
             ("^/@(?<a>.+)$", "/%40me%3Ay%20z", Some("me%3Ay%20z")),

@@ -29,20 +29,24 @@ pub fn parse_inline_limit(
 ) -> Result<InlineLimit, PatternError> {
     const FORM: &str = "a limit is the name of a [limit.NAME], or RATE[ burst N] per KEY[,KEY], \
                         as in `10/s burst 20 per client_ip`";
+
     let wrong = |range: Range<usize>, message: String| {
         Err(PatternError::new(codes::BAD_LIMIT, range, message, FORM))
     };
+
     let mut words = Vec::new();
     let mut at = 0;
     for word in text.split(' ') {
         words.push((word, at..at + word.len()));
         at += word.len() + 1;
     }
+
     let (rate, burst, per) = match &words[..] {
         [rate, (word, _), burst, rest @ ..] if *word == "burst" => (rate, Some(burst), rest),
         [rate, rest @ ..] => (rate, None, rest),
         [] => unreachable!("splitting a text gives at least one piece"),
     };
+
     let rate = Rate::parse(rate.0).map_err(|error| {
         PatternError::new(
             codes::BAD_QUANTITY,
@@ -51,6 +55,7 @@ pub fn parse_inline_limit(
             error.0,
         )
     })?;
+
     let burst = match burst {
         None => None,
         Some((number, range)) => match number.parse::<u64>() {
@@ -63,6 +68,7 @@ pub fn parse_inline_limit(
             }
         },
     };
+
     let (keys, range) = match per {
         [(word, _), keys] if *word == "per" => keys,
         [] => return wrong(0..text.len(), "this limit has no key".to_string()),
@@ -81,6 +87,7 @@ pub fn parse_inline_limit(
         }
         _ => return wrong(0..text.len(), "this is not a limit".to_string()),
     };
+
     let mut key = Vec::new();
     let mut at = range.start;
     for word in keys.split(',') {
@@ -89,12 +96,15 @@ pub fn parse_inline_limit(
         } else {
             parse_key_part(word, header_names).map_err(|error| error.shifted(at))?
         };
+
         if key.iter().any(|(earlier, _)| *earlier == part) {
             return wrong(at..at + word.len(), format!("`{word}` is named twice"));
         }
+
         key.push((part, at..at + word.len()));
         at += word.len() + 1;
     }
+
     Ok(InlineLimit { rate, burst, key })
 }
 
@@ -107,6 +117,7 @@ pub fn parse_key_part(
 ) -> Result<KeyPart, PatternError> {
     const FORM: &str = "a key is client_ip, client, api_key, claim:NAME, header:NAME, cookie:NAME, \
                         path:CAPTURE, host or route; a limit also takes all";
+
     let all = 0..text.len();
     let wrong = |message: String| {
         Err(PatternError::new(
@@ -116,6 +127,7 @@ pub fn parse_key_part(
             FORM,
         ))
     };
+
     match text.split_once(':') {
         None => match text {
             "client_ip" => Ok(KeyPart::ClientIp),
@@ -210,6 +222,7 @@ mod tests {
             };
             assert_eq!(found, expected, "{text}");
         };
+
         check("10/s per client_ip", "10/s None [\"client_ip\"]");
         check(
             "5/min burst 20 per header:x-a,path:id",

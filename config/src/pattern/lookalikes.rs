@@ -35,12 +35,14 @@ pub(crate) fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<
             .and_then(|rest| rest.strip_suffix('}'))
             .is_some_and(&is_replaced)
     };
+
     let is_hash = text.starts_with('$')
         && text.matches('$').count() >= 3
         && !text.contains([' ', '/', '_', ':']);
     if is_hash {
         return Vec::new();
     }
+
     LOOKALIKE
         .find_iter(text)
         .filter(|found| !is_real(found.as_str()))
@@ -66,6 +68,7 @@ pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
     if let Some(prefix) = prefixes.iter().find(|prefix| lower.starts_with(**prefix)) {
         return Some(format!("{{claim.{}}}", &name[prefix.len()..]));
     }
+
     let sent = [
         (
             "header",
@@ -87,6 +90,7 @@ pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
             &["http.request.uri.query.", "query_params.", "query:", "arg_"],
         ),
     ];
+
     if lower != "http_host" {
         for (kind, prefixes) in sent {
             if let Some(prefix) = prefixes.iter().find(|prefix| lower.starts_with(**prefix)) {
@@ -102,6 +106,7 @@ pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
             }
         }
     }
+
     let meant = match lower.as_str() {
         "ssl_client_s_dn" | "downstream_peer_subject" => "cert.subject",
         "ssl_client_i_dn" | "downstream_peer_issuer" => "cert.issuer",
@@ -116,6 +121,7 @@ pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
         "request_id" | "req_id" => "request_id",
         _ => return None,
     };
+
     Some(format!("{{{meant}}}"))
 }
 
@@ -154,6 +160,7 @@ mod tests {
         ] {
             check(text, &[text]);
         }
+
         check("$scheme://$host/{client}", &["$scheme", "$host"]);
         check("/v2/$1", &["$1"]);
     }
@@ -182,6 +189,7 @@ mod tests {
         ] {
             assert_eq!(meant_placeholder(text).as_deref(), Some(meant));
         }
+
         for (text, meant) in [
             ("$http_x_user", "{header.x-user}"),
             ("%REQ(accept)%", "{header.accept}"),
@@ -189,6 +197,7 @@ mod tests {
         ] {
             assert_eq!(meant_placeholder(text).as_deref(), Some(meant));
         }
+
         assert_eq!(meant_placeholder("$scheme"), None);
     }
 }

@@ -21,6 +21,7 @@ pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
         } else {
             "callers never send a fragment"
         };
+
         return Err(PatternError::new(
             codes::BAD_PATH,
             at..text.len(),
@@ -28,12 +29,14 @@ pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
             help,
         ));
     }
+
     let mut pattern = PathPattern {
         segments: Vec::new(),
         catch_all: None,
         rest_begins: None,
         groups: None,
     };
+
     let mut at = 1;
     let mut left = text[1..].split('/').peekable();
     while let Some(segment) = left.next() {
@@ -50,6 +53,7 @@ pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
                     help,
                 ));
             }
+
             check_unique_capture(&pattern, &name, &range)?;
             pattern.catch_all = Some(CatchAll(name));
         } else if let Some((begins, name)) = split_beginning(segment)
@@ -71,8 +75,10 @@ pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
             }
             pattern.segments.push(segment);
         }
+
         at = range.end + 1;
     }
+
     if pattern.segments.len() > SEGMENTS_MAX {
         let help = format!("shorten it to {SEGMENTS_MAX} segments, or end it with `**`");
         return Err(PatternError::new(
@@ -82,6 +88,7 @@ pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
             help,
         ));
     }
+
     Ok(pattern)
 }
 
@@ -93,6 +100,7 @@ fn check_unique_capture(
     if name.is_empty() || !pattern.capture_names().any(|earlier| earlier == name) {
         return Ok(());
     }
+
     Err(PatternError::new(
         codes::BAD_CAPTURE,
         range.clone(),
@@ -128,6 +136,7 @@ fn split_beginning(segment: &str) -> Option<(&str, Option<&str>)> {
             .map(|(begins, name)| (begins, Some(name)))?,
         None => (segment.strip_suffix('*')?, None),
     };
+
     (!begins.contains(['*', '{', '}']) && !begins.starts_with(':')).then_some((begins, name))
 }
 
@@ -135,11 +144,13 @@ fn capture_name(name: &str, at: usize) -> Result<Arc<str>, PatternError> {
     if is_capture_name(name) {
         return Ok(name.into());
     }
+
     let message = if name.is_empty() {
         "a capture needs a name".to_string()
     } else {
         format!("`{name}` cannot name a capture")
     };
+
     let help =
         "names of captures consist of letters, digits and `_`, and begin with a letter: `{name}`";
     Err(PatternError::new(
@@ -158,6 +169,7 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
     if let Some(name) = whole.filter(|name| !name.contains(['{', '}'])) {
         return capture_name(name, 1).map(PathSegment::Capture);
     }
+
     if text.contains(['{', '}']) {
         return Err(PatternError::new(
             codes::BAD_CAPTURE,
@@ -166,6 +178,7 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
             "a capture is a whole segment: `/{name}/`",
         ));
     }
+
     if text.contains('*') {
         let help = "one segment is written `{name}`, everything that is left `**`, \
                     and all paths with one beginning `/TEXT*`";
@@ -176,6 +189,7 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
             help,
         ));
     }
+
     if let Some(name) = text.strip_prefix(':') {
         return Err(PatternError::new(
             codes::BAD_CAPTURE,
@@ -184,6 +198,7 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
             format!("write `{{{name}}}`"),
         ));
     }
+
     if text.is_empty() && !last {
         return Err(PatternError::new(
             codes::BAD_PATH,
@@ -192,6 +207,7 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
             "write one: doubled slashes are merged before matching",
         ));
     }
+
     let literal = normalise(text, is_segment_byte, SEGMENT_DECODED)?;
     if literal == "." || literal == ".." {
         return Err(PatternError::new(
@@ -201,6 +217,7 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
             "write the path that it leads to",
         ));
     }
+
     Ok(PathSegment::Literal(literal.into()))
 }
 
@@ -226,6 +243,7 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
                     "write %25 for the sign itself",
                 ));
             };
+
             let code = &text[at + 1..at + 3];
             match escaped {
                 b'/' | b'\\' | 0..=31 | 127 => {
@@ -245,6 +263,7 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
                     literal.push_str(&code.to_ascii_uppercase());
                 }
             }
+
             at += 3;
         } else if !byte.is_ascii() {
             literal.push_str(&format!("%{byte:02X}"));
@@ -265,6 +284,7 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
             ));
         }
     }
+
     Ok(literal)
 }
 
@@ -288,6 +308,7 @@ pub(crate) fn parse_path_template(
             format!("write /{text}"),
         ));
     }
+
     let mut parts = Vec::new();
     let mut captures = Vec::new();
     let mut at = 0;
@@ -302,6 +323,7 @@ pub(crate) fn parse_path_template(
                     "add `}`",
                 ));
             };
+
             // The check of the route finds out which names are values of the caller, and whether
             // they are allowed.
             let name = &inner[..end];
@@ -316,11 +338,13 @@ pub(crate) fn parse_path_template(
                     format!("write {meant}"),
                 ));
             }
+
             let name = if crate::ValueTemplatePart::of_prefixed_name(name).is_some() {
                 name.into()
             } else {
                 capture_name(name, at + 1)?
             };
+
             captures.push((Arc::clone(&name), at..at + end + 2));
             parts.push(PathTemplatePart::Capture(name));
             at += end + 2;
@@ -336,6 +360,7 @@ pub(crate) fn parse_path_template(
                     help,
                 ));
             }
+
             let allowed = |byte: u8| byte == b'/' || is_segment_byte(byte);
             let allowed_with_query =
                 |byte: u8| byte == b'?' || byte == b'/' || is_segment_byte(byte);
@@ -349,6 +374,7 @@ pub(crate) fn parse_path_template(
             at += end;
         }
     }
+
     Ok(ParsedPathTemplate {
         template: crate::PathTemplate(parts),
         captures,
@@ -431,6 +457,7 @@ mod tests {
             };
             assert_eq!(found, expected, "{text}");
         };
+
         check(
             "/v2/{a}.x",
             r#"[Literal("/v2/"), Capture("a"), Literal(".x")]"#,
@@ -449,6 +476,7 @@ mod tests {
             for text in [format!("/{text}"), format!("/{tail}")] {
                 let _ = (parse_path(&text), parse_path_template(&text, true));
             }
+
             let _ = (
                 super::super::parse_match(&text),
                 super::super::parse_match(&tail),

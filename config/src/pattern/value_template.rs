@@ -10,6 +10,7 @@ use crate::{
 /// Parses a value with placeholders into a template. `None` if it has no placeholder.
 pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<ValueTemplate> {
     let mut parts = Vec::new();
+
     // End of the text that is already in `parts`.
     let mut done = 0;
     for (open, _) in text.match_indices('{') {
@@ -20,18 +21,22 @@ pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<Val
         let Some(known) = placeholder(name, path) else {
             continue;
         };
+
         if done < open {
             parts.push(ValueTemplatePart::Literal(text[done..open].into()));
         }
+
         parts.push(known);
         done = open + name.len() + 2;
     }
+
     if parts.is_empty() {
         return None;
     }
     if done < text.len() {
         parts.push(ValueTemplatePart::Literal(text[done..].into()));
     }
+
     Some(ValueTemplate(parts))
 }
 
@@ -54,6 +59,7 @@ impl ValueTemplatePart {
         let (prefix, name) = name
             .split_once('.')
             .filter(|(_, name)| is_claim_name(name.trim_start_matches(crate::ANY_CASE)))?;
+
         match prefix {
             "claim" => Some(Self::Claim(name.into())),
             "client" if is_attribute_name(name) => Some(Self::Attribute(name.into())),

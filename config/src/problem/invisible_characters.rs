@@ -9,6 +9,7 @@ pub(super) fn describe(line: &str, column: u32) -> Option<String> {
             .zip(1..)
             .filter_map(|(character, at)| Some((at, character, name(character)?)))
     };
+
     let (at, character, name) = found()
         .find(|(at, ..)| *at >= column)
         .or_else(|| found().next())?;

@@ -14,9 +14,11 @@ pub(super) fn first_mismatch(
     } else {
         matcher.listeners.contains(request.listener)
     };
+
     if !served {
         return Some(RouteMismatch::Listener);
     }
+
     if matcher.is_of_ingress
         && let HostPattern::Wildcard(suffix) = &matcher.host
         && request
@@ -26,16 +28,19 @@ pub(super) fn first_mismatch(
     {
         return Some(RouteMismatch::Host);
     }
+
     let circular = |hosts: &HostPattern| match hosts {
         HostPattern::Exact(host) => **host == *request.host,
         HostPattern::Any | HostPattern::Wildcard(_) | HostPattern::Leading(_) => true,
     };
+
     if request.https && matcher.http_only_hosts.as_deref().is_some_and(circular) {
         return Some(RouteMismatch::Https);
     }
     if !matcher.methods.is_empty() && !matcher.methods.contains(request.method) {
         return Some(RouteMismatch::Method);
     }
+
     let header = |(name, wanted): &(http::HeaderName, ValueMatch)| {
         let values = request
             .headers
@@ -44,15 +49,19 @@ pub(super) fn first_mismatch(
             .map(|value| RequestValue::Header(value.as_bytes()));
         !meets(wanted, values)
     };
+
     if let Some(index) = matcher.headers.iter().position(header) {
         return Some(RouteMismatch::Header(index));
     }
+
     let parameter = |(name, wanted): &(std::sync::Arc<str>, ValueMatch)| {
         !meets(wanted, parameters(request.query, name))
     };
+
     if let Some(index) = matcher.query.iter().position(parameter) {
         return Some(RouteMismatch::Query(index));
     }
+
     matcher
         .path_regex
         .as_ref()

@@ -43,6 +43,7 @@ impl MixedCase {
             search.is_closed |= mismatch.is_none() && search.is_misspelt;
             return mismatch.or(search.is_closed.then_some(RouteMismatch::CaseOfOther));
         }
+
         let is_misspelt = match mismatch {
             None => !is_spelt_alike(route, request.path),
             Some(RouteMismatch::PathRegex) => self
@@ -51,7 +52,9 @@ impl MixedCase {
                 .is_some_and(|regex| regex.is_match(request.path)),
             Some(_) => false,
         };
+
         search.is_misspelt |= is_misspelt;
+
         if is_misspelt {
             Some(RouteMismatch::Case)
         } else {

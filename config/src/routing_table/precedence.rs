@@ -66,6 +66,7 @@ pub(crate) fn specificity(matcher: &RouteMatcher) -> (bool, Reverse<usize>, Reve
     if matcher.is_of_ingress {
         return (true, Reverse(0), Reverse(0), matcher.path_regex.is_none());
     }
+
     (
         matcher.methods.is_empty(),
         Reverse(matcher.headers.len()),
@@ -87,6 +88,7 @@ fn segment(path: &PathPattern, index: usize) -> (u8, Reverse<usize>) {
         (None, Some(begins)) => (2, begins.len()),
         (None, None) => (if path.catch_all.is_some() { 3 } else { 0 }, 0),
     };
+
     (rank, Reverse(length))
 }
 
@@ -104,6 +106,7 @@ pub(crate) fn precedence_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
 pub(super) fn precedence_reason(winner: &RouteMatcher, loser: &RouteMatcher) -> PrecedenceReason {
     let segments = winner.path.segments.len().max(loser.path.segments.len());
     let parted = |index: &usize| segment(&winner.path, *index) != segment(&loser.path, *index);
+
     if host(&winner.host) != host(&loser.host) {
         PrecedenceReason::Host
     } else if let Some(index) = (0..=segments).find(parted) {

@@ -17,6 +17,7 @@ pub fn assign_slots<'r>(routes: impl Iterator<Item = &'r mut Arc<Route>>) {
         if route.index != NO_SLOT && is_taken.len() <= route.index {
             is_taken.resize(route.index + 1, false);
         }
+
         if is_taken
             .get_mut(route.index)
             .is_none_or(|is_taken| std::mem::replace(is_taken, true))
@@ -24,6 +25,7 @@ pub fn assign_slots<'r>(routes: impl Iterator<Item = &'r mut Arc<Route>>) {
             homeless.push(route);
         }
     }
+
     let free = (0..).filter(|slot| is_taken.get(*slot) != Some(&true));
     for (route, slot) in homeless.into_iter().zip(free) {
         Arc::make_mut(route).index = slot;

@@ -57,11 +57,13 @@ impl Trie {
                 }
                 PathSegment::Capture(_) => *node.capture.get_or_insert(next),
             };
+
             if child == next {
                 self.nodes.push(TrieNode::default());
             }
             at = child as usize;
         }
+
         let node = &mut self.nodes[at];
         if let Some(begins) = &path.rest_begins {
             return node.beginnings.push((
@@ -73,11 +75,13 @@ impl Trie {
                 position,
             ));
         }
+
         let routes = if path.catch_all.is_some() {
             &mut node.catch_alls
         } else {
             &mut node.ends
         };
+
         // Most paths have one route.
         if routes.is_empty() {
             routes.reserve_exact(1);
@@ -97,8 +101,10 @@ impl Trie {
                 PathSegment::Literal(literal) => *node.literals.get(literal)?,
                 PathSegment::Capture(_) => node.capture?,
             };
+
             node = &self.nodes[child as usize];
         }
+
         Some(if path.catch_all.is_some() {
             &node.catch_alls
         } else {
@@ -116,11 +122,13 @@ impl Trie {
                 });
                 routes.shrink_to_fit();
             }
+
             let precedence =
                 |position: u32| precedence::predicate_precedence(&all[position as usize].matcher);
             node.beginnings
                 .sort_by_key(|(begins, position)| (Reverse(begins.len()), precedence(*position)));
         }
+
         // The allocator ignores `shrink_to_fit` while more than half of a block is used.
         let mut exact = Vec::with_capacity(self.nodes.len());
         exact.append(&mut self.nodes);
@@ -160,10 +168,12 @@ impl Trie {
                 .chain(&node.capture)
                 .any(|child| self.depends_on_rest(all, *child, tail)),
         };
+
         let begun = node
             .beginnings
             .iter()
             .filter(|(begins, _)| prefix.is_some_and(|rest| rest.starts_with(&**begins)));
+
         is_deeper
             || begun
                 .map(|(_, position)| position)
@@ -191,11 +201,13 @@ impl Trie {
                 if let Some(child) = node.literals.get(segment) {
                     self.descend(all, *child, tail, visit)?;
                 }
+
                 if let Some(child) = node.capture
                     && !segment.is_empty()
                 {
                     self.descend(all, child, tail, visit)?;
                 }
+
                 let mut begun = node
                     .beginnings
                     .iter()
@@ -203,9 +215,11 @@ impl Trie {
                 begun.try_for_each(|(_, position)| visit(&all[*position as usize]))?;
             }
         }
+
         node.catch_alls
             .iter()
             .try_for_each(|position| visit(&all[*position as usize]))?;
+
         Continue(())
     }
 }
@@ -225,6 +239,7 @@ impl Hasher for SegmentHasher {
                 chunk.try_into().expect("a chunk has eight bytes"),
             ));
         }
+
         let mut last = [0; 8];
         let rest = chunks.remainder();
         last[..rest.len()].copy_from_slice(rest);

@@ -51,6 +51,7 @@ impl RecoveredToml {
             }
             parsed.record_fault(text, error);
         }
+
         parsed
     }
 
@@ -70,6 +71,7 @@ impl RecoveredToml {
                 ..inner
             })
         };
+
         let error = separate_error.unwrap_or(error);
 
         // Something missing at the end is reported directly after the last character of the
@@ -87,11 +89,13 @@ impl RecoveredToml {
         } else {
             None
         };
+
         let blanked = if kind == Some(StatementKind::Header) {
             byte_range(&lines, &section)
         } else {
             statement
         };
+
         self.lost_header |= kind == Some(StatementKind::Header) && !error.is_duplicate();
         self.faults
             .push(error.fault(at, &self.text, first_occurrence));
@@ -140,6 +144,7 @@ impl TomlError {
         } else {
             (self.message.clone(), None)
         };
+
         SyntaxFault {
             at,
             message,
@@ -176,6 +181,7 @@ fn kind(line: &str) -> Option<StatementKind> {
     if line.starts_with('[') && !line.contains(',') && inside.next().is_some_and(name) {
         return Some(StatementKind::Header);
     }
+
     let (key, _) = line.split_once('=')?;
     let key = key.trim();
     (!key.is_empty() && key.chars().all(|c| name(c) || c == '.')).then_some(StatementKind::Key)
@@ -194,6 +200,7 @@ fn lines(text: &str) -> Vec<Range<usize>> {
     if lines.is_empty() {
         lines.push(0..0);
     }
+
     lines
 }
 
@@ -216,6 +223,7 @@ fn faulty_lines(text: &str, lines: &[Range<usize>], error: &TomlError) -> Range<
             .find(|line| kind_of(*line).is_some())
             .unwrap_or(lines.len());
         let end = start + statement_length(&text[byte_range(lines, &(start..next))]);
+
         // A line after the end of a statement that begins none is a statement of its own.
         if line < end {
             start..end
@@ -223,17 +231,20 @@ fn faulty_lines(text: &str, lines: &[Range<usize>], error: &TomlError) -> Range<
             line..line + 1
         }
     };
+
     let has_error = |range: &Range<usize>| first_error(&text[byte_range(lines, range)]).is_some();
 
     let here = statement(line);
     if error.is_duplicate() {
         return here;
     }
+
     // An error at the start of a statement is usually caused by the one above, which does not end.
     let beginning = lines[here.start].start
         + text[lines[here.start].clone()]
             .find(['=', ']'])
             .unwrap_or(0);
+
     let above = (here.start > 0).then(|| statement(here.start - 1));
     if let Some(above) = above
         && error.at.start <= beginning
@@ -241,9 +252,11 @@ fn faulty_lines(text: &str, lines: &[Range<usize>], error: &TomlError) -> Range<
     {
         return above;
     }
+
     if has_error(&here) {
         return here;
     }
+
     let mut before = here.start;
     while before > 0 {
         let statement = statement(before - 1);
@@ -252,6 +265,7 @@ fn faulty_lines(text: &str, lines: &[Range<usize>], error: &TomlError) -> Range<
         }
         before = statement.start;
     }
+
     here
 }
 
@@ -284,12 +298,15 @@ fn statement_length(text: &str) -> usize {
                     _ => {}
                 }
             }
+
             rest = &rest[step..];
         }
+
         if depth == 0 && block.is_none() {
             return index + 1;
         }
     }
+
     text.lines().count()
 }
 
@@ -322,16 +339,19 @@ fn first_occurrence(
                 .trim_matches(['[', ']']),
             _ => line.split('=').next().unwrap_or_default(),
         };
+
         name.chars()
             .filter(|c| !c.is_whitespace() && !matches!(c, '"' | '\''))
             .collect()
     };
+
     let wanted = name(&lines[faulty_lines.start]);
     let from = if kind_of == Some(StatementKind::Header) {
         0
     } else {
         section.start
     };
+
     let line = (from..faulty_lines.start).find(|line| {
         kind(&text[lines[*line].clone()]) == kind_of && name(&lines[*line]) == wanted
     })?;
@@ -364,6 +384,7 @@ mod tests {
             .collect();
         assert_eq!(found, faults, "{text}");
         assert!(DeTable::parse(&parsed.text).is_ok(), "{text}");
+
         let remaining: Vec<&str> = parsed
             .text
             .lines()
@@ -446,6 +467,7 @@ mod tests {
             &["3:1 `a` is written twice", "5:2 `\"s\"` is written twice"],
             &["[ s ]", "a = 1", "[t]"],
         );
+
         let first_occurrence: Vec<_> = RecoveredToml::new(text)
             .faults
             .into_iter()

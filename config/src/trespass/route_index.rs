@@ -39,6 +39,7 @@ impl<'a> RouteIndex<'a> {
                     .or_insert(next);
                 nodes.resize_with(next.max(at + 1), IndexNode::default);
             }
+
             if route.matcher.path.catch_all.is_some() {
                 &mut nodes[at].catch_alls
             } else {
@@ -46,10 +47,12 @@ impl<'a> RouteIndex<'a> {
             }
             .push(route);
         }
+
         let leading = routes
             .iter()
             .map(|route| &route.matcher.host)
             .filter(|host| matches!(host, HostPattern::Leading(_)));
+
         Self {
             leading: leading.map(|host| hosts[host]).collect(),
             hosts,
@@ -100,6 +103,7 @@ impl<'a> RouteIndex<'a> {
             let node = &self.nodes[at];
             let below = |child: &usize| (*child, depth + 1);
             found.extend(&node.catch_alls);
+
             match path.segments.get(depth).map(literal) {
                 Some(Some(text)) => {
                     let children: &BTreeMap<Option<Cow<'_, str>>, usize> = &node.children;
@@ -119,6 +123,7 @@ impl<'a> RouteIndex<'a> {
                 }
             }
         }
+
         *steps += found.len();
         found
     }
@@ -131,11 +136,13 @@ fn covering(host: &HostPattern) -> impl Iterator<Item = HostPattern> {
         HostPattern::Exact(name) => (&**name, true),
         HostPattern::Wildcard(name) | HostPattern::Leading(name) => (&**name, false),
     };
+
     let dots = move |counts: bool| {
         name.match_indices('.')
             .map(|(at, _)| at)
             .filter(move |_| counts || is_whole)
     };
+
     let wildcards = dots(matches!(host, HostPattern::Wildcard(_)))
         .map(move |at| HostPattern::Wildcard(name[at + 1..].into()));
     let leading = dots(matches!(host, HostPattern::Leading(_)))

@@ -44,6 +44,7 @@ fn node(own: &str) -> Files {
         ("/etc/shoal/shoal.toml", own),
         ("/etc/shoal/more.toml", "[drills]"),
     ]);
+
     Files::new(&files)
         .env("SHOP_KEY", secret)
         .env("SHOP_ADMIN", &secret[1..])
@@ -90,6 +91,7 @@ fn a_document_names_only_the_files_that_are_allowed() {
     let file = |allow: &str, path: &str, expected| {
         check(allow, &sending(&format!("file = \"{path}\"")), expected)
     };
+
     file("", "/run/shop/key", &["E3021"]);
     file("files = \"/run/shop\"", "/run/shop/key", &[]);
     file("files = \"/run/shop/key\"", "/run/shop/key", &[]);
@@ -124,9 +126,11 @@ fn no_problem_of_a_document_quotes_a_variable_or_a_file_of_the_node() {
              service = \"a\"\n{line}\n"
         )
     };
+
     let with_id = |path: &str| {
         format!("[[route]]\nid = {{ env = \"SHOP_KEY\" }}\nmatch = \"{path}\"\nrespond = {{}}\n")
     };
+
     for text in [
         route("max_body = { env = \"SHOP_KEY\" }"),
         route("limit = [{ expand = \"x${SHOP_KEY}\" }]"),
@@ -172,6 +176,7 @@ fn a_refusal_says_what_to_write_and_not_whether_the_file_exists() {
     };
     let shown = refusal("/run/shop/key");
     assert_eq!(shown, refusal("/run/shop/not"));
+
     let help = "add [[config.allow]] with documents = [\"orders\"] and files = [\"PATH\"] to \
                 /etc/shoal/shoal.toml of each node";
     assert!(shown.contains(help), "{shown}");
@@ -193,6 +198,7 @@ secret = { env = "SHOP_HS" }
 name = "shop"
 bind = "127.0.0.1:7900"
 token = { file = "/run/shop/join" }"#;
+
     for path in [
         "/var/lib/shoal/records",
         "shoal.toml",
@@ -210,6 +216,7 @@ token = { file = "/run/shop/join" }"#;
             &["E3022"],
         );
     }
+
     for name in ["SHOP_ADMIN", "SHOP_HS", "SHOAL_JOIN_TOKEN"] {
         check(allow, &sending(&format!("env = \"{name}\"")), &["E3022"]);
         check(
@@ -218,6 +225,7 @@ token = { file = "/run/shop/join" }"#;
             &["E3022"],
         );
     }
+
     check(allow, &sending("file = \"/run/shop/ca\""), &[]);
     check(allow, &sending("env = \"SHOP_KEY\""), &[]);
     check(
@@ -245,6 +253,7 @@ fn the_nodes_identities_have_to_be_allowed() {
             "endpoints = [\"http://a\"]\ncredentials = {{ {table} }}"
         ))
     };
+
     let managed = "type = \"azure_managed_identity\", resource = \"r\"";
     let workload =
         "type = \"azure_workload_identity\", tenant = \"t\", client_id = \"c\", scopes = \"s\"";
@@ -256,12 +265,14 @@ fn the_nodes_identities_have_to_be_allowed() {
         );
         check("identities = \"azure\"", &credentials(table), &[]);
     }
+
     let azure =
         |table: String, expected| check("identities = \"azure\"", &credentials(&table), expected);
     azure(
         format!("{workload}, token_file = \"/run/shop/key\""),
         &["E3021"],
     );
+
     azure(
         format!(
             "{managed}, endpoint = \"{}\"",
@@ -273,6 +284,7 @@ fn the_nodes_identities_have_to_be_allowed() {
         format!("{managed}, endpoint = \"http://169.254.169.254/other\""),
         &["E3023"],
     );
+
     for pods in [
         "endpoints = [\"k8s://a.b:80\"]",
         "discovery = { kind = \"kubernetes\", name = \"a.b\", port = 80 }",
@@ -296,6 +308,7 @@ fn own_ports_and_metadata_services_have_to_be_allowed() {
             expected,
         )
     };
+
     for host in [
         "127.0.0.1:9901",
         "localhost:9901",
@@ -306,6 +319,7 @@ fn own_ports_and_metadata_services_have_to_be_allowed() {
     ] {
         endpoint("", host, &["E3023"]);
     }
+
     endpoint("", "127.0.0.1:3000", &[]);
     endpoint("", "10.0.0.1:9901", &[]);
     endpoint("addresses = \"127.0.0.1:9901\"", "localhost:9901", &[]);
@@ -340,6 +354,7 @@ fn a_draft_may_name_what_the_file_that_is_served_names() {
         "[listen.main]\nbind = \"127.0.0.1:8080\"\n\
          tls = {{ cert = \"/run/shop/ca\", key = \"/run/shop/tls\" }}\n{shared}"
     );
+
     let served = node(&own).load("/etc/shoal/shoal.toml").gateway;
     let draft = assembled(&own, "main", &shared).gateway;
     assert!(!shoal_config::diff(&served.expect("no error"), &draft.expect("no error")).config);
@@ -351,6 +366,7 @@ fn a_draft_may_name_what_the_file_that_is_served_names() {
         )),
         ["E3021"]
     );
+
     assert_eq!(
         errors(&assembled(
             &own,
@@ -399,6 +415,7 @@ fn a_link_counts_as_what_it_leads_to() {
     let link =
         |path: &str, target: &str| std::os::unix::fs::symlink(target, at(path)).expect("a link");
     std::fs::create_dir_all(at("mount/..2026")).expect("a folder");
+
     let own = format!(
         "{OWN}[[config.allow]]\nfiles = \"secrets\"\n[admin]\ntoken = {{ file = \"mount/admin\" }}"
     );
@@ -410,6 +427,7 @@ fn a_link_counts_as_what_it_leads_to() {
     ] {
         std::fs::write(at(path), text).expect("a file");
     }
+
     // As Kubernetes mounts a secret.
     for (path, target) in [
         ("secrets", "mount"),
@@ -419,20 +437,24 @@ fn a_link_counts_as_what_it_leads_to() {
     ] {
         link(path, target);
     }
+
     link("mount/out", "../outside");
     link("mount/nowhere", "../missing");
     link("mount/circle", "circle");
+
     let source = OsSource::default();
     let mut assembler = Assembler::default();
     let mut check = |document: &Document, expected: &[&str]| {
         let loaded = assembler.assemble(&at("shoal.toml"), &source, std::slice::from_ref(document));
         assert_eq!(errors(&loaded), expected, "{:#?}", loaded.problems);
     };
+
     let naming = |path: &str| document("a", &sending(&format!("file = \"{path}\"")));
     check(&naming("secrets/..data/admin"), &["E3022"]);
     for path in ["secrets/out", "secrets/nowhere", "secrets/circle"] {
         check(&naming(path), &["E3021"]);
     }
+
     let key = naming("secrets/key");
     check(&key, &[]);
     std::fs::remove_file(at("mount/key")).expect("a link");

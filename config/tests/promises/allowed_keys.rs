@@ -241,6 +241,7 @@ fn collect(schema: &Value, key: &[&str], found: &mut Vec<(String, Vec<Value>)>) 
                 "169.254.169.254:80",
                 "metadata.google.internal",
             ];
+
             let references = [
                 "${FORBIDDEN}",
                 "https://forbidden.vault.azure.net/secrets/a",
@@ -289,12 +290,14 @@ fn is_refused(key: &str, value: &Value) -> bool {
         &node,
         &[document("main", &text)],
     );
+
     // The reader turns a panic into a problem.
     assert!(
         !errors(&loaded).contains(&"E1006"),
         "`{key}` goes around file/permission.rs: {:?}",
         loaded.problems
     );
+
     errors(&loaded)
         .iter()
         .any(|code| ["E3007", "E3021", "E3023"].contains(code))
@@ -309,11 +312,13 @@ fn every_key_is_checked_or_names_nothing_of_the_node() {
             .iter()
             .any(|section| key.split('.').next() == Some(section))
     });
+
     // The `default` of a reference is the value itself.
     let is_default = |key: &str| {
         key.strip_suffix(".default")
             .is_some_and(|table| keys.iter().any(|(key, _)| *key == format!("{table}.env")))
     };
+
     let unchecked = keys.iter().filter(|(key, values)| {
         !is_default(key) && values.iter().filter(|value| is_refused(key, value)).count() == 0
     });
@@ -322,6 +327,7 @@ fn every_key_is_checked_or_names_nothing_of_the_node() {
         .collect();
     unchecked.sort_unstable();
     unchecked.dedup();
+
     let listed: Vec<&str> = PLAIN_KEYS.split_whitespace().collect();
     let new: Vec<_> = unchecked
         .iter()
@@ -332,6 +338,7 @@ fn every_key_is_checked_or_names_nothing_of_the_node() {
         "read these through file/permission.rs, or add them to PLAIN_KEYS if they name nothing of \
          the node: {new:?}"
     );
+
     let stale: Vec<_> = listed
         .iter()
         .filter(|key| !unchecked.contains(key))

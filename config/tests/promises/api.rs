@@ -15,6 +15,7 @@ fn problems(path: &str, api: &str) -> Vec<String> {
             .iter()
             .any(|problem| problem.code.starts_with('E'))
     );
+
     loaded.problems.iter().map(ConfigProblem::render).collect()
 }
 
@@ -111,6 +112,7 @@ fn dates_are_written_as_dates_or_texts() {
             .iter()
             .find_map(|route| route.versions.as_ref())
             .expect("a route with versions");
+
         let headers: Vec<_> = route.routes[0]
             .announcements
             .iter()

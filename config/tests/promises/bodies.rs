@@ -107,6 +107,7 @@ fn a_schema_or_document_that_cannot_be_used_is_an_error_and_nothing_is_fetched()
         "{\"type\": \"object\",\n}",
         &["f:2:1 E3011"],
     );
+
     for schema in [
         "type: thing",
         "$ref: https://schemas.example/a.json",
@@ -116,6 +117,7 @@ fn a_schema_or_document_that_cannot_be_used_is_an_error_and_nothing_is_fetched()
     ] {
         check("validate = 'f'", schema, &["shoal.toml:18:12 E3011"]);
     }
+
     for document in [
         "swagger: '2.0'",
         "type: object",
@@ -164,6 +166,7 @@ fn the_paths_of_a_document_begin_where_the_route_reaches_them() {
             "{matched}"
         );
     }
+
     let of_service = "request.strip_prefix = '/v1'\nservice = 'b'\n[service.b]\n\
                       endpoints = ['http://b']\nopenapi = 'api.yaml'\n[[route]]\nmatch = '/c'";
     let gateway = load("/v1/**", &format!("id = 'stripping'\n{of_service}"), &[])
@@ -174,6 +177,7 @@ fn the_paths_of_a_document_begin_where_the_route_reaches_them() {
         .get("stripping")
         .and_then(|route| route.operations.as_ref())
         .expect("its operations");
+
     assert_eq!(
         operations.document.below_base("/a"),
         Some("/a"),
@@ -204,6 +208,7 @@ fn a_change_of_a_file_or_of_an_operation_is_a_change_of_the_route() {
             "include = ['auth.toml']\n{BASE}[[route]]\nid = 'r'\nmatch = '/**'\nservice = 'hello'\n\
              openapi = 'api.yaml'\n{settings}"
         );
+
         let loaded = Files::new(
             &[
                 &[
@@ -217,13 +222,16 @@ fn a_change_of_a_file_or_of_an_operation_is_a_change_of_the_route() {
         )
         .load("shoal.toml");
         assert!(loaded.files.contains(&"c.json".into()), "it is watched");
+
         loaded.gateway.expect("it has no errors")
     };
+
     assert_eq!(
         with("", "{}").body_files.len(),
         3,
         "they are saved with the last good configuration"
     );
+
     let (plain, opened) = (with("", "{}"), with("operations.showA.auth = 'none'", "{}"));
     assert!(diff(&plain, &with("", "{}")).is_empty() && !diff(&plain, &opened).is_empty());
     assert_ne!(plain.revision, with("", "{\"type\":\"object\"}").revision);
@@ -252,6 +260,7 @@ fn referenced_files_travel_in_a_document_and_cannot_name_those_of_the_node() {
             .expect("a document")
             .content;
         assert_eq!(content.files.len(), 5);
+
         let node = Files::new(&[
             ("/etc/shoal.toml", super::allowances::OWN),
             ("/etc/secret.json", "{}"),
@@ -265,6 +274,7 @@ fn referenced_files_travel_in_a_document_and_cannot_name_those_of_the_node() {
             }],
         )
     };
+
     let served = assemble("{\"$ref\":\"gone.json\"}");
     assert!(
         served.gateway.is_some()

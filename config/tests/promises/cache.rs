@@ -13,6 +13,7 @@ fn responses_belong_to_their_caller_wherever_a_route_knows_it() {
             .iter()
             .find_map(|route| Some(route.cache.as_ref()?.per.clone()))
     };
+
     assert_eq!(per("cache = true"), Some(CacheSharing::Anonymous));
     assert_eq!(
         per(&format!("cache = true{KEYS}")),

@@ -12,6 +12,7 @@ fn load(listener: &str, text: &str) -> LoadResult {
          [[route]]\nid = 'base'\nmatch = '/base'\nservice = 's'\nauth = ['one', 'two']\n[[route]]\n\
          id = 'r'\n{text}"
     );
+
     Files::new(&[
         ("shoal.toml", &whole),
         ("pem", ""),
@@ -143,6 +144,7 @@ fn a_listener_that_drops_its_revocation_list_weakens_its_routes() {
             "match = '/'\nauth = 'none'\nservice = 's'",
         )
     };
+
     assert_eq!(
         weakened(with(", client_crl = 'pem'"), with("")),
         ["base in `client_crl`", "r in `client_crl`"]
@@ -172,6 +174,7 @@ fn longer_lives_for_the_keys_of_an_account_weaken_a_route() {
             &format!("match = '/account/**'\nauth = 'one'\naccount.expires = '{life}'"),
         )
     };
+
     assert_eq!(weakened(with("1d"), with("90d")), ["r in `account`"]);
     assert_eq!(weakened(with("90d"), with("1d")), [""; 0]);
 }
@@ -187,6 +190,7 @@ fn a_capture_in_place_of_the_callers_value_weakens_a_route() {
             ),
         )
     };
+
     assert_eq!(
         weakened(with("claim.sub"), with("id")),
         ["r in `request.path`"]

@@ -26,6 +26,7 @@ fn equivalent_files_have_the_same_revision() {
     let base = revision(BASE);
     let second = "[service.second]\nendpoints = [\"http://127.0.0.1:3002\"]\n[[route]]\n\
                   match = \"/second\"\nservice = \"second\"\n";
+
     for same in [
         BASE.replace(" = ", "  =\t"),
         BASE.replace('\n', "\r\n"),
@@ -41,10 +42,12 @@ fn equivalent_files_have_the_same_revision() {
     ] {
         assert_eq!(revision(&same), base, "{same}");
     }
+
     assert_eq!(
         revision(&format!("{second}{BASE}")),
         revision(&format!("{BASE}{second}"))
     );
+
     for other in [
         BASE.replace("1/min", "2/min"),
         BASE.replace(":3000", ":3001"),
@@ -96,6 +99,7 @@ fn changes_are_counted_for_each_kind_of_part() {
         &BASE.replace("id = \"base\"", "id = \"other\""),
         "routes +1 -1",
     );
+
     check(
         BASE,
         &format!(
@@ -113,6 +117,7 @@ fn a_description_has_places_and_defaults() {
     assert_eq!(all["services"][0]["deadlines"]["total"], "none");
     assert_eq!(all["listeners"][0]["bounds"]["head_size"], "32KiB");
     assert_eq!(all["limits"][0]["rate"], "1/min");
+
     let route = gateway
         .routes
         .get("base")

@@ -16,6 +16,7 @@ fn check(lines: &str, expected: &[&str]) {
         ("ring", "x"),
         ("token", "y"),
     ];
+
     let text = format!("{NODE}[cluster]\n{lines}\n{BASE}");
     let loaded = Files::new(&[&files[..], &[("shoal.toml", &text)]].concat()).load("shoal.toml");
     let found: Vec<String> = shorts(&loaded)
@@ -48,10 +49,12 @@ fn all_forms_of_node_addresses_are_read() {
     );
     assert_eq!(cluster.advertise.to_string(), "192.0.2.7:7900");
     assert!(!cluster.is_loopback_only());
+
     let host = |host: &str, port| SeedAddress::Host {
         host: host.into(),
         port,
     };
+
     let expected = [
         host("192.0.2.8", 7900),
         host("2001:db8::1", 7900),
@@ -74,6 +77,7 @@ fn an_advertised_address_may_come_from_the_environment_with_its_port() {
         "{NODE}[cluster]\nname = \"shop\"\nbind = \"0.0.0.0:7900\"\n\
          advertise = {{ env = \"IP\" }}\n{BASE}"
     );
+
     for (ip, expected) in [
         ("192.0.2.7", "192.0.2.7:7900"),
         ("192.0.2.7:1", "192.0.2.7:1"),
@@ -123,6 +127,7 @@ fn mistakes_in_the_cluster_section_are_reported() {
         "name = \"shop\"\nbind = \"127.0.0.1:9901\"\n",
         &["8:8 E2012"],
     );
+
     for seed in [
         "west-1",
         "west-1:0",
@@ -134,11 +139,13 @@ fn mistakes_in_the_cluster_section_are_reported() {
     ] {
         check(&format!("{good}join = [\"{seed}\"]\n"), &["9:9 E1121"]);
     }
+
     check(&format!("{good}token = \"abc\"\n"), &["9:9 E3004"]);
     check(
         &format!("{good}secrets = {{ file = \"ring\" }}\n"),
         &["9:11 E1118"],
     );
+
     let tls = "tls = { cert = \"cert.pem\", key = \"key.pem\", ca = \"ca.pem\" }\n";
     check(&format!("{good}{tls}"), &["9:7 E1102"]);
     check(
@@ -193,6 +200,7 @@ fn a_node_of_a_cluster_needs_a_name_and_a_state_dir() {
             .into_iter()
             .map(|problem| problem.replace("shoal.toml:", ""))
             .collect();
+
         // Without [node], the problem is reported at the start of the file.
         let expected: Vec<String> = expected
             .into_iter()
@@ -214,6 +222,7 @@ fn a_configuration_has_one_cluster_section() {
         "include = [\"more.toml\"]\n{NODE}[cluster]\nname = \"shop\"\nbind = \"127.0.0.1:7900\"\n\
          {BASE}"
     );
+
     let more = "[cluster]\nname = \"shop\"\nbind = \"127.0.0.1:7901\"\n";
     assert_eq!(
         shorts(&Files::new(&[("shoal.toml", &main), ("more.toml", more)]).load("shoal.toml")),
@@ -254,6 +263,7 @@ fn the_shared_revision_ignores_settings_of_the_node() {
         ))
         .shared_revision()
     };
+
     let routes =
         "[[route]]\nmatch = \"/a\"\nrespond = { status = 204 }\nlimit = \"1/s per client_ip\"\n";
     let ours = of("one", "127.0.0.1:1", routes);
@@ -262,6 +272,7 @@ fn the_shared_revision_ignores_settings_of_the_node() {
         of("one", "127.0.0.1:1", &format!("# further down\n\n{routes}")),
         ours
     );
+
     assert_ne!(
         of("one", "127.0.0.1:1", &routes.replace("204", "200")),
         ours

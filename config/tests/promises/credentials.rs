@@ -34,6 +34,7 @@ fn credentials(lines: &str) -> UpstreamCredentials {
         !gateway.describe().to_string().contains(SECRET)
             && !format!("{service:?}").contains(SECRET)
     );
+
     *service.credentials.clone().expect("it has credentials")
 }
 
@@ -56,6 +57,7 @@ fn few_keys_are_enough() {
     let UpstreamCredentials::Oauth2(client) = credentials(OAUTH) else {
         panic!("another type")
     };
+
     assert_eq!(
         (
             client.client_secret.reveal(),
@@ -80,6 +82,7 @@ fn few_keys_are_enough() {
     let UpstreamCredentials::AzureWorkloadIdentity(identity) = credentials(pod) else {
         panic!("another type")
     };
+
     assert_eq!(&*identity.authority, "https://login.microsoftonline.com");
     assert_eq!(
         identity.token_file,
@@ -125,10 +128,12 @@ fn further_parameters_keep_their_secrets_and_repeat_no_key() {
     let UpstreamCredentials::Oauth2(client) = credentials(&lines) else {
         panic!("another type")
     };
+
     assert_eq!(
         (client.resource.as_deref(), client.parameters.len()),
         (Some("r"), 2)
     );
+
     check(
         &format!("{OAUTH}\nparameters = {{ client_secret = \"{SECRET}\" }}"),
         &["6:16 E1118"],
@@ -137,6 +142,7 @@ fn further_parameters_keep_their_secrets_and_repeat_no_key() {
         "type = \"azure_managed_identity\"\nresource = \"r\"\nparameters = { a = \"b\" }",
         &["4:14 E1118"],
     );
+
     let described = load(OAUTH)
         .gateway
         .expect("it is valid")
@@ -153,6 +159,7 @@ fn values_that_cannot_be_sent_are_errors() {
     let header = |name: &str, variable: &str| {
         format!("type = \"header\"\nname = \"{name}\"\nvalue = {{ env = \"{variable}\" }}")
     };
+
     check(&header("x-functions-key", "SECRET"), &[]);
     check(&header("x-functions-key", "LINES"), &["4:9 E1120"]);
     check(&header("connection", "SECRET"), &["3:8 E1112"]);

@@ -83,6 +83,7 @@ fn a_key_of_the_route_replaces_the_whole_default() {
         json!({ "x-other": "1" }),
     );
     check("max_body = \"1MiB\"\n", "/max_body", json!("1MiB"));
+
     // `set`, `add` and `remove` are separate keys.
     check(
         "request.strip_prefix = \"/x\"\n",
@@ -98,6 +99,7 @@ fn an_empty_key_turns_the_default_off() {
     check("limit_headers = []\n", "/limit_headers", json!([]));
     check("cors = \"none\"\n", "/cors", Value::Null);
     assert!(route("compress = false\n").get("compress").is_none());
+
     check("deadlines = {}\n", "/deadlines/total", json!("none"));
     check("request.set = {}\n", "/request/set", json!({}));
     check("response.remove = []\n", "/response/remove", json!([]));
@@ -136,6 +138,7 @@ fn defaults_in_an_included_file_apply_to_all_routes() {
             ("b.toml", b),
         ])
     };
+
     let loaded = files("# nothing yet\n").load("shoal.toml");
     assert_eq!(
         loaded

@@ -45,6 +45,7 @@ fn load(own: &str) -> LoadResult {
 fn the_file_of_a_node_with_documents_has_no_routes_and_no_warning() {
     let loaded = load(&format!("{OWN}[kubernetes]\n"));
     assert_eq!(shorts(&loaded), [""; 0]);
+
     let gateway = loaded.gateway.expect("no error");
     assert!(gateway.routes.is_empty() && gateway.config.source == ConfigOrigin::Cluster);
     assert_eq!(
@@ -119,6 +120,7 @@ fn providers_of_operators_have_nothing_to_do_with_documents() {
             .iter()
             .all(|route| !route.protection().is_protected())
     );
+
     assert_eq!(gateway.revision, served(OWN, &documents).revision);
     assert_eq!(
         shorts(&assemble(
@@ -135,6 +137,7 @@ fn providers_of_operators_have_nothing_to_do_with_documents() {
             &format!("{SERVICE}{ROUTE}[auth.staff]\ntype = \"api_key\""),
         )],
     );
+
     let of_operators = gateway
         .providers
         .iter()
@@ -170,6 +173,7 @@ fn a_document_has_only_the_sections_that_are_its_own() {
             .gateway
             .is_some_and(|gateway| gateway.listeners.len() == 1 && gateway.admin.token.is_none())
     );
+
     for section in ["defaults", "auth.keys", "tokens", "redis"] {
         assert_eq!(
             shorts(&assemble(OWN, &[one("a", &format!("[{section}]"))])),
@@ -193,6 +197,7 @@ fn a_problem_names_document_file_and_line() {
         (problem.place.document(), problem.place.file_in_document()),
         (Some("team/shop"), Some("routes.d/a.toml"))
     );
+
     let rendered = problem.render();
     assert!(
         rendered.starts_with("document[team/shop]/routes.d/a.toml:2:9  E2041"),
@@ -217,10 +222,12 @@ fn public_files_with_a_relative_path_are_in_the_document_and_all_others_on_the_n
             ],
         )]
     };
+
     let gateway = served(
         &own,
         &with("ca = \"sub/../ca.pem\", cert = \"ca.pem\", key = \"secret\""),
     );
+
     let tls = &gateway.services[0].tls;
     assert_eq!(
         tls.ca.as_ref().and_then(|ca| gateway.carried_file(ca)),
@@ -281,6 +288,7 @@ fn the_check_for_all_nodes_needs_no_listener_and_no_secret() {
         "{ROUTE}listen = [\"inner\"]\n\
          request.set = {{ x-a = {{ env = \"A\" }}, x-b = {{ file = \"/run/b\" }} }}"
     );
+
     let check = |documents: &[Document]| shorts(&Assembler::default().check_documents(documents));
     assert_eq!(check(&[one("a", &route), one("b", SERVICE)]), [""; 0]);
     assert_eq!(
@@ -318,6 +326,7 @@ fn every_route_can_give_its_name_to_a_document() {
     ] {
         assert_eq!(check_document_name(name), Ok(()));
     }
+
     for name in ["", "..", "/a", "a/", "a/../b", "a b", "a*"] {
         assert!(check_document_name(name).is_err(), "{name}");
     }

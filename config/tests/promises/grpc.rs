@@ -94,6 +94,7 @@ fn services_are_part_of_the_revision_only_where_they_are_listed() {
                 .find_map(|service| service.grpc.as_ref())
         )
     };
+
     assert_eq!(described("{ reflection = true }").get("services"), None);
     assert_eq!(
         described("{ reflection = true, services = \"shop.Orders\" }")["services"][0],
@@ -109,6 +110,7 @@ fn writing_the_default_max_body_changes_a_route_to_grpc_and_not_the_revision() {
             .gateway
             .expect("it is good")
     };
+
     let (default, written) = (gateway(""), gateway("max_body = \"1MiB\""));
     assert_eq!(default.revision, written.revision);
     assert_eq!(

@@ -15,6 +15,7 @@ fn gateway(service: &str, route: &str) -> GatewayConfig {
             "[[route]]\nid = \"{id}\"\nmatch = \"/{id}\"\nservice = \"plain\"\nauth = \"none\"\n"
         )
     };
+
     let text = format!(
         "[listen.main]\nbind = \"127.0.0.1:1\"\n[service.plain]\n\
          endpoints = [\"http://127.0.0.1:4\"]\n\
@@ -23,6 +24,7 @@ fn gateway(service: &str, route: &str) -> GatewayConfig {
         plain("before"),
         plain("after")
     );
+
     let loaded = Files::new(&[("shoal.toml", &text.replace("NAME", "X-Tenant"))])
         .env("SECRET", "a long secret")
         .load("shoal.toml");
@@ -92,6 +94,7 @@ fn every_place_that_can_name_a_header_is_looked_at() {
                 route.id
             );
         }
+
         assert!(
             !names(route(&gateway, "before"), "x-tenant")
                 && !names(route(&gateway, "after"), "x-tenant"),
@@ -114,6 +117,7 @@ fn a_route_names_what_it_takes_from_the_defaults() {
                  {defaults}"
             ),
         );
+
         let it = route(&gateway, "it");
         assert!(
             names(it, "x-tenant")
@@ -134,6 +138,7 @@ fn a_version_names_the_headers_of_its_route_and_of_its_own_service() {
         "balance = { hash = \"header:NAME\" }",
         &format!("api = \"o\"\nrequest.remove = [\"x-old\"]\n{versions}"),
     );
+
     let it = route(&gateway, "it");
     let versions = &it.versions.as_ref().expect("it has an API").routes;
     assert_eq!(
@@ -147,6 +152,7 @@ fn a_version_names_the_headers_of_its_route_and_of_its_own_service() {
 fn a_provider_names_its_default_header_and_an_external_one_names_all() {
     let keys = gateway("", &format!("{TO_A}[auth.k]\ntype = \"api_key\""));
     assert!(names(route(&keys, "it"), "x-api-key"));
+
     let external = gateway(
         "",
         &format!("{TO_A}[auth.sso]\ntype = \"external\"\nurl = \"http://127.0.0.1:4180/auth\""),
@@ -183,6 +189,7 @@ fn only_one_function_makes_a_header_name_from_a_text() {
                     || line.contains("HeaderName")
                         && (line.contains(".parse()") || line.contains(".try_into()"))
             };
+
             assert_eq!(
                 with_joined_chains(&text).lines().find(converts),
                 None,
@@ -202,5 +209,6 @@ fn with_joined_chains(source: &str) -> String {
         }
         joined.push_str(line);
     }
+
     joined
 }

@@ -35,6 +35,7 @@ fn check(lines: &str, expected: &[&str]) {
 fn by_default_endpoints_are_ejected_but_not_probed() {
     let silent = service("");
     assert_eq!(silent.health, None);
+
     let outlier = silent.outlier.expect("ejection is on");
     assert_eq!(
         (
@@ -53,6 +54,7 @@ fn by_default_endpoints_are_ejected_but_not_probed() {
         (Ratio(0.5), Ratio(0.1), 1)
     );
     assert_eq!(outlier.failure_percentage_threshold, None);
+
     let breaker = silent.breaker;
     assert_eq!(
         (
@@ -75,6 +77,7 @@ outlier = { consecutive_5xx = 0, failure_percentage_threshold = "85%", base_ejec
 breaker = { max_requests = 1000, max_requests_per_endpoint = 10, max_waiting = 0, error_ratio = "40%", window = "5s", min_requests = 7, open = "1s", open_max = "8s", half_open = 1 }
 "#,
     );
+
     let health = all.health.as_ref().expect("it is probed");
     let ProbeKind::Http {
         path,
@@ -85,6 +88,7 @@ breaker = { max_requests = 1000, max_requests_per_endpoint = 10, max_waiting = 0
     else {
         panic!("{health:?}")
     };
+
     assert_eq!(
         (
             &**path,
@@ -117,6 +121,7 @@ breaker = { max_requests = 1000, max_requests_per_endpoint = 10, max_waiting = 0
         ),
         ("2s".to_string(), "500ms".to_string())
     );
+
     let outlier = all.outlier.as_ref().expect("ejection is on");
     assert_eq!(
         (
@@ -126,6 +131,7 @@ breaker = { max_requests = 1000, max_requests_per_endpoint = 10, max_waiting = 0
         ),
         (0, Some(Ratio(0.85)), 1500)
     );
+
     let errors = all.breaker.errors.as_ref().expect("the breaker is on");
     assert_eq!(
         (
@@ -144,6 +150,7 @@ breaker = { max_requests = 1000, max_requests_per_endpoint = 10, max_waiting = 0
         ),
         (Some(1000), Some(10), 0)
     );
+
     let described = serde_json::to_value(&all).expect("a service is JSON");
     assert_eq!(
         described["health"]["probe"]["http"]["statuses"],
@@ -160,6 +167,7 @@ fn tcp_and_grpc_probes_have_no_http_settings() {
             .map(|health| health.probe),
         Some(ProbeKind::Tcp)
     );
+
     let grpc = service("health = { kind = \"grpc\", grpc_service = \"orders.v1\" }")
         .health
         .map(|health| health.probe);
@@ -169,6 +177,7 @@ fn tcp_and_grpc_probes_have_no_http_settings() {
             service: "orders.v1".into()
         })
     );
+
     let whole = service("health = { kind = \"grpc\" }")
         .health
         .map(|health| health.probe);

@@ -89,6 +89,7 @@ fn at_a_start_the_routes_of_a_document_without_its_secret_are_closed_and_so_are_
         route("a", "service = 'shop'\nlimit = 'plan'"),
         route("b", "")
     );
+
     let queue =
         "[queue.q]\ndeliver.service = 'shop'\n[service.own]\nendpoints = ['http://10.0.0.2']\n";
     let others = [
@@ -97,6 +98,7 @@ fn at_a_start_the_routes_of_a_document_without_its_secret_are_closed_and_so_are_
         route("e", "service = 'own'\nenqueue = 'q'"),
         route("f", ""),
     ];
+
     let gateway = serve(
         None,
         &[],
@@ -128,6 +130,7 @@ fn without_the_secret_of_a_provider_no_route_opens_and_its_cookie_is_still_known
         route("c", "auth = 'none'"),
     ]
     .concat();
+
     for (defaults, expected) in [
         ("", &["a", "b"][..]),
         ("[defaults]\nauth = 'staff'\n", &["a", "b"]),
@@ -160,6 +163,7 @@ fn a_protected_route_whose_place_is_unknown_closes_the_open_routes_that_could_ge
         &route("guarded", "service = 'shop'"),
     ]
     .concat();
+
     let team = |keys: &str| {
         format!("[[route]]\nmatch = {{ env = 'TEAM_PATH' }}\nservice = 'shop'\n{keys}\n")
     };
@@ -175,6 +179,7 @@ fn a_protected_route_whose_place_is_unknown_closes_the_open_routes_that_could_ge
         )),
         [""; 0]
     );
+
     let running = serve(None, &[], &[("main", &main)]);
     assert_eq!(
         closed(&serve(
@@ -185,6 +190,7 @@ fn a_protected_route_whose_place_is_unknown_closes_the_open_routes_that_could_ge
         [""; 0],
         "it has never had those requests"
     );
+
     let elsewhere = serve(
         None,
         &[],
@@ -210,6 +216,7 @@ fn a_running_node_keeps_a_document_with_its_secret_while_the_others_change() {
         );
         assert_eq!(served.services[0].credentials, credentials);
     }
+
     let with_change = |changed| {
         assemble(
             Some(&served),
@@ -220,6 +227,7 @@ fn a_running_node_keeps_a_document_with_its_secret_while_the_others_change() {
         .gateway
         .is_some()
     };
+
     assert_eq!((with_change("a"), with_change("b")), (false, true));
     assert!(
         serve(Some(&served), &[SECRET], &[("a", &shop)])
@@ -236,6 +244,7 @@ fn an_older_version_serves_no_request_that_the_current_one_protects_in_another_w
             route("a", &format!("service = 'shop'\n{keys}"))
         )
     };
+
     let open = "auth = 'none'";
     let narrower = |keys: &str| format!("auth = 'none'\n[[route]]\nmatch = '/a/admin'\n{keys}");
     for (before, now, refused) in [
@@ -264,6 +273,7 @@ fn an_older_version_serves_no_request_that_the_current_one_protects_in_another_w
         assert!(
             served.held.is("team", HeldState::Kept) && served.files.contains(&"/secrets/a".into())
         );
+
         let closes = |current: Option<&[Document]>, path| {
             let listener = &ListenerName::new("main");
             let headers = &HeaderMap::new();
@@ -277,6 +287,7 @@ fn an_older_version_serves_no_request_that_the_current_one_protects_in_another_w
                 https: true,
                 explicit_listener_only: false,
             };
+
             let newer = Assembler::default().newer_protection(
                 &served,
                 ["team".into()].into(),
@@ -288,6 +299,7 @@ fn an_older_version_serves_no_request_that_the_current_one_protects_in_another_w
                 &request,
             )
         };
+
         assert_eq!(
             ["/a/x", "/a/admin"].map(|path| closes(Some(&documents(&current)), path)),
             refused,

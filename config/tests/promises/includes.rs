@@ -17,6 +17,7 @@ fn includes_are_read_in_the_order_of_their_names_and_only_if_they_match() {
     ])
     .load("/etc/shoal/shoal.toml");
     assert_eq!(shorts(&loaded), [""; 0]);
+
     let gateway = loaded.gateway.expect("there is no problem");
     let ids: Vec<&str> = gateway
         .routes
@@ -24,8 +25,10 @@ fn includes_are_read_in_the_order_of_their_names_and_only_if_they_match() {
         .map(|route| route.id.as_str())
         .collect();
     assert_eq!(ids, ["base", "a", "b", "one"]);
+
     let place = &gateway.routes.get("b").expect("b is a route").place;
     assert_eq!(place.to_string(), "/etc/shoal/routes.d/b.toml:1:1");
+
     let files: Vec<&Path> = loaded.files.iter().map(|file| file.as_path()).collect();
     assert_eq!(
         files,
@@ -102,6 +105,7 @@ fn a_duplicate_in_another_file_is_reported_with_both_places() {
             "one.toml:8:6 E2011"
         ]
     );
+
     let also: Vec<String> = loaded
         .problems
         .iter()
@@ -142,6 +146,7 @@ fn relative_paths_start_at_the_file_that_names_them() {
     ])
     .load("/etc/shoal.toml");
     assert_eq!(shorts(&loaded), [""; 0]);
+
     let gateway = loaded.gateway.expect("there is no problem");
     let tls = gateway.listeners[1]
         .tls
@@ -157,6 +162,7 @@ fn an_unreadable_file_is_reported_once() {
         shorts(&Files::default().load("shoal.toml")),
         ["shoal.toml:1:1 E3001"]
     );
+
     let mut files = Files::default();
     files
         .files
@@ -186,6 +192,7 @@ fn files_of_the_operating_system_can_be_loaded() {
     let write = |name: &str, text: &str| {
         std::fs::write(folder.path().join(name), text).expect("the folder can be written")
     };
+
     write(
         "shoal.toml",
         &format!("include = [\"r-*.toml\"]\n[node]\nname = {{ env = \"NAME\" }}\n{BASE}"),
@@ -194,9 +201,11 @@ fn files_of_the_operating_system_can_be_loaded() {
         "r-1.toml",
         "[[route]]\nmatch = \"/x\"\nservice = \"hello\"\n",
     );
+
     let source = shoal_config::OsSource::new([("NAME".to_string(), "west-1".to_string())]);
     let loaded = shoal_config::load(&folder.path().join("shoal.toml"), &source);
     assert_eq!(shorts(&loaded), [""; 0]);
+
     let gateway = loaded.gateway.expect("there is no problem");
     assert_eq!((gateway.routes.len(), &*gateway.node.name), (2, "west-1"));
 }

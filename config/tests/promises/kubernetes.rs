@@ -43,6 +43,7 @@ fn a_pod_finds_the_api_server_without_any_setting() {
             Some(format!("{ACCOUNT}/token").as_str())
         )
     );
+
     let account = |path: &std::path::PathBuf| path.starts_with(ACCOUNT);
     assert!(
         !gateway.files.iter().any(account),
@@ -70,6 +71,7 @@ fn pods_can_be_written_in_both_ways_and_beside_other_endpoints() {
         "endpoints = [\"http://127.0.0.1:1\", { url = \"k8s://orders.shop:http\", weight = 3, \
          priority = 1 }]",
     );
+
     assert_eq!(
         (
             mixed.endpoints.len(),
@@ -83,6 +85,7 @@ fn pods_can_be_written_in_both_ways_and_beside_other_endpoints() {
         mixed.pods[0].port,
         KubernetesServicePort::Name("http".into())
     );
+
     let tls = service(
         "discovery = { kind = \"kubernetes\", name = \"orders.shop\", port = 8443, \
          scheme = \"https\" }",
@@ -91,6 +94,7 @@ fn pods_can_be_written_in_both_ways_and_beside_other_endpoints() {
         (tls.pods[0].service.to_string().as_str(), tls.pods[0].tls),
         ("orders.shop", true)
     );
+
     let named = service(
         "discovery = { kind = \"kubernetes\", name = \"orders.shop\", port = \"grpc\", \
          scheme = \"h2c\" }",
@@ -110,6 +114,7 @@ fn outside_of_kubernetes_the_pods_are_unknown_unless_secrets_are_left_out() {
         loaded.problems.iter().map(short).collect::<Vec<_>>(),
         ["shoal.toml:5:10 E3002"]
     );
+
     assert!(
         loaded.problems[0]
             .render()
@@ -117,6 +122,7 @@ fn outside_of_kubernetes_the_pods_are_unknown_unless_secrets_are_left_out() {
         "{}",
         loaded.problems[0].render()
     );
+
     files.without_secrets = true;
     assert!(files.load("shoal.toml").gateway.is_some());
 }
@@ -131,6 +137,7 @@ fn mistakes_are_reported_at_their_place() {
             .collect();
         assert_eq!(found, expected, "{text}");
     };
+
     check(&text("endpoints = [\"k8s://orders:80\"]"), &["6:21 E1109"]);
     check(
         &text("endpoints = [\"k8s://orders.shop:80\", \"k8s://orders.shop:80\"]"),
@@ -152,6 +159,7 @@ fn mistakes_are_reported_at_their_place() {
         &text("discovery = { name = \"orders.shop\", port = 0 }"),
         &["6:44 E1105"],
     );
+
     check(
         &format!(
             "[kubernetes]\nserver = \"http://api.example\"\n{}",

@@ -57,6 +57,7 @@ fn a_session_holds_each_claim_that_its_route_can_read() {
             .login()
             .expect("a login")
             .claims_for(&gateway.routes.as_slice()[0]);
+
         let uses: BTreeSet<_> = uses
             .map(|it| {
                 it.value
@@ -137,6 +138,7 @@ fn settings_that_would_not_do_what_they_seem_to_are_warned_of() {
             &format!("{START}issuer = 'https://id.test'\n{keys}"),
         )])
         .load("shoal.toml");
+
         let said: Vec<_> = loaded
             .problems
             .iter()

@@ -15,6 +15,7 @@ fn the_configuration_page_is_current() {
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(Path::new(PATH), &manual).expect("the page can be written");
     }
+
     let page = std::fs::read_to_string(PATH).unwrap_or_default();
     assert!(
         page == manual,
@@ -28,11 +29,13 @@ fn keys(schema: &Value, visit: &mut impl FnMut(&str, &Value)) {
         visit(name, key);
         keys(key, visit);
     }
+
     for inner in ["items", "additionalProperties"] {
         if schema[inner].is_object() {
             keys(&schema[inner], visit);
         }
     }
+
     schema["anyOf"]
         .as_array()
         .into_iter()
@@ -52,10 +55,12 @@ fn every_key_and_every_default_is_in_the_manual() {
                 .is_some_and(|text| text.ends_with(['.', ')', '`'])),
             "{name}: {key}"
         );
+
         // References to environment variables and files are described once for all keys.
         if ["env", "file", "default", "expand", "key_vault"].contains(&name) {
             return;
         }
+
         let row = manual.lines().any(|line| {
             line.contains(&format!("{name}` |"))
                 || line == format!("## `[{name}]`")
@@ -63,6 +68,7 @@ fn every_key_and_every_default_is_in_the_manual() {
                 || line == format!("## `[{name}.NAME]`")
         });
         assert!(row, "{name} is not in the manual");
+
         if let Some(default) = key
             .get("default")
             .filter(|default| ![serde_json::json!({}), serde_json::json!([])].contains(default))
@@ -77,6 +83,7 @@ fn every_key_and_every_default_is_in_the_manual() {
             );
         }
     });
+
     assert!(count > 120, "only {count} keys");
 }
 
@@ -86,12 +93,14 @@ fn the_schema_rejects_unknown_keys_in_every_table() {
         if schema["properties"].is_object() {
             assert_eq!(schema["additionalProperties"], false, "{schema}");
         }
+
         match schema {
             Value::Object(object) => object.values().for_each(check),
             Value::Array(array) => array.iter().for_each(check),
             _ => {}
         }
     }
+
     let schema = shoal_config::json_schema();
     check(&schema);
     assert_eq!(

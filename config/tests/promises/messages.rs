@@ -49,6 +49,7 @@ fn a_mistake_in_the_defaults_is_reported_once() {
             "{mistake}"
         );
     }
+
     let text = format!(
         "[listen.main]\nbind = \"127.0.0.1:1\"\n[defaults]\nlimit = [\"1/s per client\"]\n{routes}"
     );

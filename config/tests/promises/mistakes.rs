@@ -48,6 +48,7 @@ fn a_cost_above_the_burst_is_an_error() {
             "match = \"/x\"\nservice = \"hello\"\n{limit}cost = {cost}\n"
         ))
     };
+
     check(&costs("limit = \"9/h burst 5 per client_ip\"\n", 5), &[]);
     check(
         &costs("limit = \"9/h burst 5 per client_ip\"\n", 6),
@@ -132,15 +133,18 @@ fn headers_that_callers_can_forge_are_reported() {
             "match = \"/x\"\nservice = \"hello\"\nheaders = {{ {headers} }}\n"
         ))
     };
+
     check(&asks("x-shoal-client = \"acme\""), &["4:13 W4003"]);
     check(&asks("X-JWT-Sub = { present = true }"), &["4:13 W4003"]);
     check(&asks("x-shoal-client = { present = false }"), &[]);
     check(&asks("x-forwarded-proto = \"https\""), &[]);
+
     let counts = |key: &str| {
         route(&format!(
             "match = \"/x\"\nservice = \"hello\"\nlimit = \"1/s per {key}\"\n"
         ))
     };
+
     check(&counts("header:x-forwarded-for"), &["4:18 W4010"]);
     check(&counts("client_ip,header:forwarded"), &["4:28 W4010"]);
     check(&counts("header:x-shoal-client"), &["4:18 W4006"]);
@@ -155,11 +159,14 @@ fn a_routing_loop_is_reported() {
              service = \"back\"\n{keys}\n"
         )
     };
+
     for url in ["http://127.0.0.1:8080", "http://localhost:8080"] {
         check(&service(url, ""), &["1:10 W4011"]);
     }
+
     check(&service("http://127.0.0.1:8081", ""), &[]);
     check(&service("https://127.0.0.1:8080", ""), &[]);
+
     // A changed request may match another route when it returns, so this is not reported.
     check(
         &service(
@@ -168,6 +175,7 @@ fn a_routing_loop_is_reported() {
         ),
         &[],
     );
+
     let side = "[listen.side]\nbind = \"0.0.0.0:8082\"\ntls = \"none\"\n";
     check(
         &(service("http://127.0.0.1:8082", "listen = [\"main\"]") + side),
@@ -188,6 +196,7 @@ fn routes_that_bypass_a_redirect_to_https_are_reported() {
     };
     check(&all(""), &["2:9 W4012"]);
     check(&all("listen = [\"main\"]\n"), &["2:9 W4012"]);
+
     // The route of `BASE` is for any host, so it does not bypass a redirect for one host.
     check(&all("").replace("/**", "shop.example.com/**"), &[]);
     check(&all("").replace("/**", "/old/**"), &[]);
@@ -203,6 +212,7 @@ fn a_route_with_api_keys_and_without_cors_is_reported() {
             "{auth}[[route]]\nmatch = \"POST /x\"\nservice = \"hello\"\nauth = \"keys\"\n{keys}"
         )
     };
+
     check(&asks(""), &["6:9 W4013"]);
     check(&asks("cors = \"none\"\n"), &[]);
     check(
@@ -219,6 +229,7 @@ fn unknown_names_in_braces_are_reported() {
             "match = \"/x/{{id}}\"\nservice = \"hello\"\n{edits}\n"
         ))
     };
+
     check(
         &sets("request = { set = { x-user = \"{id} {client}\" } }"),
         &[],
@@ -258,6 +269,7 @@ fn a_redirect_to_https_without_an_https_listener_is_reported() {
             "{more}"
         );
     };
+
     check("", &["shoal.toml:2:9 W4003"]);
     check("[node]\ntrusted_proxies = [\"10.0.0.0/8\"]\n", &[]);
     check("[listen.other]\nbind = \"127.0.0.1:8081\"\n", &[]);
@@ -325,10 +337,12 @@ fn keys_that_make_no_sense_with_concurrent_are_reported() {
              limit = \"x\"\n"
         )
     };
+
     check(
         &limit("key = \"host\"\nmode = \"shadow\"\nmissing = \"skip\"\nscope = \"node\""),
         &[],
     );
+
     for key in [
         "rate = \"1/s\"",
         "quota = \"1/day\"",
@@ -564,6 +578,7 @@ fn headers_that_cannot_be_changed_are_reported() {
         ),
         &["4:21 E1112", "4:33 E1111", "4:56 E1112", "4:70 E1112"],
     );
+
     check(
         &route(
             "match = \"/x\"\nservice = \"hello\"\n\
@@ -598,6 +613,7 @@ fn exclusive_keys_are_reported() {
         &route("match = \"/x\"\nredirect = { to = \"/y?z=1\" }\n"),
         &["3:19 E2023"],
     );
+
     check(
         &route(
             "match = \"/x/**\"\nservice = \"hello\"\n\
@@ -638,6 +654,7 @@ fn contradictions_are_reported() {
         &format!("[service.x]\nendpoints = [\"http://a\", \"http://a:80\"]\n{used}"),
         &["2:26 E2011"],
     );
+
     check(
         &format!(
             "[service.x]\nendpoints = [\"http://a\"]\nretry = {{ backoff_min = \"1s\" }}\n{used}"
@@ -649,6 +666,7 @@ fn contradictions_are_reported() {
         &["3:9 E2021"],
     );
     check("[admin]\nbind = \"0.0.0.0:9901\"\n", &["2:8 E2051"]);
+
     let meant = "[admin]\nbind = \"0.0.0.0:9901\"\ntls = \"none\"\n";
     check(meant, &["2:8 E2051"]);
     let token = Files::new(&[(
@@ -657,6 +675,7 @@ fn contradictions_are_reported() {
     )])
     .env("TOKEN", "0123456789abcdef0123456789abcdef");
     assert_eq!(shorts(&token.load("shoal.toml")), [""; 0]);
+
     check(
         "[service.\"a b\"]\nendpoints = [\"http://a\"]\n[[route]]\nmatch = \"/x\"\n\
          service = \"a b\"\n",
@@ -821,6 +840,7 @@ fn keys_of_other_gateways_are_translated() {
             .collect::<Vec<_>>()
             .join("\n")
     };
+
     for (text, ours) in [
         ("[[route]]\npath = \"/x\"\nservice = \"hello\"\n", "`match`"),
         (
@@ -836,6 +856,7 @@ fn keys_of_other_gateways_are_translated() {
             "{said}"
         );
     }
+
     // A key without an equivalent gets the most similar key as a suggestion.
     assert!(
         message("[[route]]\nmatch = \"/x\"\nsevrice = \"hello\"\n")
@@ -867,6 +888,7 @@ fn limits_that_exempt_clients_without_a_plan_are_reported() {
              {provider}{gold}{BASE}{route}"
         )
     };
+
     let found = |text: &str| shorts(&Files::new(&[("shoal.toml", text)]).load("shoal.toml"));
     assert_eq!(found(&text("", "\"gold\"")), ["shoal.toml:3:7 W4016"]);
     assert_eq!(found(&text("plan = \"gold\"\n", "\"gold\"")), [""; 0]);
@@ -905,6 +927,7 @@ max_body = 1
 allow = ["10.0.0.0/8", "x"]
 service = "b"
 "#;
+
     check(
         snippet,
         &[
@@ -980,6 +1003,7 @@ proptest::proptest! {
             let end = (at + cut).min(text.len());
             text.splice(at..end, put.chars());
         }
+
         let text: String = text.into_iter().collect();
         let lines: Vec<&str> = text.split('\n').collect();
         let loaded = Files::new(&[
@@ -989,6 +1013,7 @@ proptest::proptest! {
             ("t", "0123456789abcdef"),
         ])
         .load("shoal.toml");
+
         for problem in &loaded.problems {
             let line = lines
                 .get(problem.place.line as usize - 1)
@@ -999,9 +1024,11 @@ proptest::proptest! {
                 problem.render(),
                 text
             );
+
             problem.to_json();
             proptest::prop_assert!(shoal_config::explain_code(problem.code).is_some());
         }
+
         proptest::prop_assert_eq!(
             loaded.gateway.is_none(),
             loaded.problems.iter().any(|problem| problem.is_error())

@@ -48,6 +48,7 @@ fn a_change_that_opens_requests_of_an_operation_is_found_however_it_is_made() {
             ),
         )
     };
+
     for (before, after, opens) in [
         (
             guarded.clone(),
@@ -129,6 +130,7 @@ fn check_warns_of_a_route_that_takes_requests_from_an_operation_with_rules_of_it
             .iter()
             .any(|problem| problem.code == "W4031")
     };
+
     assert!(
         warns("{ auth = 'keys' }", "/shop/export/**")
             && warns("{ limit = '1/s per route' }", "GET /shop/export/7")
@@ -148,6 +150,7 @@ fn each_policy_of_an_operation_is_a_change_of_its_route() {
             &format!("{GUARDED}\noperations.items = {{ compress = false, {keys} }}"),
         ))
     };
+
     let plain = with("cost = 1");
     for keys in [
         "allow = ['10.0.0.0/8']",
@@ -164,6 +167,7 @@ fn each_policy_of_an_operation_is_a_change_of_its_route() {
     ] {
         assert_eq!(diff(&plain, &with(keys)).to_string(), "routes ~1", "{keys}");
     }
+
     let moved = check(&route(
         "/shop/**",
         "openapi = 'api.json'\noperations.items.request.path = '/a'",

@@ -14,6 +14,7 @@ fn check(admin: &str, operator: &str, problems: &[&str]) {
          state_dir = \"/s\"\n{providers}{BASE}"
     );
     let mut found = shorts(&Files::new(&[("shoal.toml", &text)]).load("shoal.toml"));
+
     // No route uses the other provider.
     found.retain(|problem| !problem.ends_with("W4004"));
     assert_eq!(found, problems, "{text}");
@@ -37,6 +38,7 @@ fn operators_need_a_provider_for_tokens_a_claim_and_a_role() {
         "auth = \"nobody\"\nclaims = { groups = { is = \"platform\" } }\nroles = \"viewer\"",
         &["shoal.toml:6:8 E2004"],
     );
+
     // Client-admins choose what is in these tokens.
     check(
         "",
@@ -72,6 +74,7 @@ fn a_claim_that_a_word_of_a_text_would_fit_is_warned_of() {
         "auth = \"staff\"\nclaims = { groups = { any = [\"a\", \"b\"] } }\nroles = \"viewer\"",
         &["shoal.toml:7:21 W4021"],
     );
+
     check(
         "",
         "auth = \"staff\"\nclaims = { groups = { is = { any = [\"a\", \"b\"] } } }\n\
@@ -89,6 +92,7 @@ fn only_a_config_admin_is_confined_to_documents() {
             problems,
         )
     };
+
     confined(
         "roles = \"config-admin\"\ndocuments = [\"orders*\", \"route/orders-*\"]",
         &[],

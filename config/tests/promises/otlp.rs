@@ -13,6 +13,7 @@ fn otlp(keys: &str, variables: &[(&str, &str)]) -> (Option<OtlpConfig>, Vec<Stri
     } else {
         format!("[telemetry.otlp]\n{keys}\n")
     };
+
     let files = Files::new(&[("shoal.toml", &format!("{table}{BASE}"))]);
     let loaded = variables
         .iter()
@@ -46,6 +47,7 @@ fn endpoint(collector: Option<OtlpCollector>) -> String {
 fn traces_are_on_if_there_is_an_address() {
     const GENERAL: &str = "OTEL_EXPORTER_OTLP_ENDPOINT";
     const TRACES: &str = "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT";
+
     check_endpoint("", &[], "off");
     check_endpoint("", &[(GENERAL, "")], "off");
     check_endpoint(
@@ -88,6 +90,7 @@ fn traces_are_on_if_there_is_an_address() {
 #[test]
 fn the_access_log_is_sent_by_choice_only() {
     const GENERAL: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "http://a:4318");
+
     for (keys, variables, traces, logs) in [
         ("", &[GENERAL][..], "http://a:4318/v1/traces", "off"),
         (
@@ -179,6 +182,7 @@ fn variables_are_defaults_for_what_is_not_written() {
     let (found, problems) = otlp("", &variables);
     let found = found.expect("there is an address");
     assert_eq!(problems, Vec::<String>::new());
+
     let traces = found.traces.expect("they are on");
     assert_eq!(
         (&*traces.endpoint, traces.protocol),
@@ -188,6 +192,7 @@ fn variables_are_defaults_for_what_is_not_written() {
         (traces.timeout, found.sample.0),
         (Duration::from_millis(2_500), 0.25)
     );
+
     let headers: Vec<_> = traces
         .headers
         .iter()
@@ -197,6 +202,7 @@ fn variables_are_defaults_for_what_is_not_written() {
         headers,
         [("authorization", "Basic YTpi"), ("x-tenant", "shop")]
     );
+
     let resource: Vec<_> = found
         .resource
         .iter()
@@ -219,6 +225,7 @@ fn variables_are_defaults_for_what_is_not_written() {
             .expect("it is JSON")
             .contains("YTpi")
     );
+
     let traces = written.traces.expect("they are on");
     assert_eq!(
         (traces.protocol, written.sample.0, traces.timeout),

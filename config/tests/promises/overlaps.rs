@@ -11,6 +11,7 @@ fn check(routes: &[&str], expected: &[&str]) {
     for route in routes {
         text += &format!("[[route]]\nrespond = {{}}\n{route}\n");
     }
+
     let loaded = Files::new(&[("shoal.toml", &text)]).load("shoal.toml");
     let found: Vec<&str> = loaded.problems.iter().map(|problem| problem.code).collect();
     assert_eq!(found, expected, "{text}\n{:?}", shorts(&loaded));
@@ -36,6 +37,7 @@ fn equally_specific_routes_are_ambiguous() {
         ],
         &["E2041"],
     );
+
     check(
         &[
             "match = \"/a\"\npath_regex = \"/.\"",
@@ -61,6 +63,7 @@ fn a_more_specific_route_is_not_ambiguous() {
         ],
         &[],
     );
+
     check(
         &["match = \"/a\"", "match = \"/{x}\"", "match = \"/**\""],
         &[],
@@ -90,6 +93,7 @@ fn routes_that_exclude_each_other_are_not_ambiguous() {
         ],
         &[],
     );
+
     check(
         &[
             "match = \"/a\"\nheaders = { b = \"1\" }",
@@ -104,6 +108,7 @@ fn routes_that_exclude_each_other_are_not_ambiguous() {
         ],
         &[],
     );
+
     check(
         &[
             "match = \"/a\"\nheaders = { b = { present = true } }",
@@ -152,6 +157,7 @@ fn a_route_that_can_never_match_is_reported() {
         &["match = \"GET,PUT /a\"", "match = \"GET /a\"\npriority = 1"],
         &[],
     );
+
     check(
         &[
             "match = \"/a\"\nheaders = { b = \"1\" }",
@@ -163,6 +169,7 @@ fn a_route_that_can_never_match_is_reported() {
         &["match = \"/a\"\npath_regex = \"/.*\"", "match = \"/a\""],
         &["W4003"],
     );
+
     check(
         &[
             "match = \"/a\"\npriority = 1\nlisten = [\"b\"]",

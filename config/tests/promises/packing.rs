@@ -23,11 +23,13 @@ fn includes_and_public_files_travel_and_secrets_do_not() {
         [listen.main]
         tls = { cert = "cert.pem", key = "key.pem", client_ca = "clients.pem" }
     "#;
+
     let service = r#"
         [service.a]
         tls = { ca = "../ca.pem", cert = "../cert.pem", key = "../key.pem" }
         grpc = { proto = "a.proto", include = "../lib" }
     "#;
+
     let mut files = vec![("shop/shop.toml", main), ("shop/more/a.toml", service)];
     files.push((
         "shop/more/a.proto",
@@ -37,6 +39,7 @@ fn includes_and_public_files_travel_and_secrets_do_not() {
         ("shop/more/../lib/x/b.proto", "import \"c.proto\";"),
         ("shop/more/c.proto", "import \"a.proto\";"),
     ]);
+
     let others = [
         "keys.json",
         "public.pem",
@@ -50,6 +53,7 @@ fn includes_and_public_files_travel_and_secrets_do_not() {
     ];
     let others = others.map(|name| format!("shop/{name}"));
     files.extend(others.iter().map(|path| (path.as_str(), "text")));
+
     let packed = pack(&files).expect("a document");
     assert_eq!(
         packed
@@ -82,6 +86,7 @@ fn the_sections_of_a_node_are_blanked_out_and_lines_keep_their_numbers() {
                 [admin]\r\ntoken = \"\"\"\n[secret]\n\"\"\"\n[listen.a]\n[service.a] #\n\
                 [listen.b]\nbind = 1";
     let packed = pack(&[("a.toml", text)]).expect("a document");
+
     let expected: Vec<&str> = text
         .split('\n')
         .map(|line| if line.ends_with('#') { line } else { "" })
@@ -124,6 +129,7 @@ fn only_what_cannot_travel_keeps_a_file_from_being_packed() {
             "{text}"
         );
     }
+
     assert_eq!(
         pack_document(Path::new("a.toml"), &Files::default())
             .err()
@@ -155,6 +161,7 @@ fn every_example_gives_the_same_from_a_file_and_as_a_document() {
         without_secrets: true,
         ..Files::default()
     };
+
     for folder in ["examples", "examples/bodies"].map(Path::new) {
         for entry in std::fs::read_dir(
             Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -170,12 +177,14 @@ fn every_example_gives_the_same_from_a_file_and_as_a_document() {
             );
         }
     }
+
     let examples: Vec<_> = files
         .files
         .keys()
         .filter(|path| path.extension().is_some_and(|it| it == "toml"))
         .collect();
     assert!(examples.len() > 5);
+
     for path in examples {
         let from_file = shoal_config::load(path, &files)
             .gateway
@@ -186,6 +195,7 @@ fn every_example_gives_the_same_from_a_file_and_as_a_document() {
             content: packed.content.into(),
         }];
         let loaded = Assembler::default().assemble(path, &files, &documents);
+
         let from_document = loaded
             .gateway
             .unwrap_or_else(|| panic!("{:#?}", loaded.problems));

@@ -6,6 +6,7 @@ use super::{BASE, Files};
 fn warnings(lines: &str) -> Vec<String> {
     let loaded = Files::new(&[("shoal.toml", &format!("{BASE}{lines}\n"))]).load("shoal.toml");
     assert!(loaded.gateway.is_some(), "{:?}", loaded.problems);
+
     loaded
         .problems
         .iter()
@@ -50,6 +51,7 @@ fn what_looks_like_a_placeholder_is_warned_of_wherever_placeholders_work() {
             "{lines}: {warnings:?}"
         );
     }
+
     assert_eq!(
         warnings(r#"request.set = { x-user = "{claim.sub} {client}", nel = '{"max_age":1}' }"#),
         [""; 0]
@@ -102,6 +104,7 @@ fn a_placeholder_in_text_that_is_sent_as_written_is_warned_of() {
             "{lines}: {warnings:?}"
         );
     }
+
     assert_eq!(
         warnings("errors.403.body = '{\"a\":{\"b\":1}} p{color:red} `${total}` $5 {code}'"),
         [""; 0]

@@ -42,6 +42,7 @@ fn one_condition_is_not_the_equal_of_another() {
             "{of_rest}"
         );
     }
+
     assert_eq!(
         of_texts(&admin, &route("admin", "/admin/**", PAGING)),
         ["admin", ""]
@@ -62,6 +63,7 @@ fn a_narrower_route_opens_an_operation_whose_condition_it_lacks() {
         "/api/**",
         &format!("openapi = 'api.yaml'\noperations.users.{OFFICE}"),
     );
+
     let load = |more: &str| {
         Files::new(&[
             ("shoal.toml", &format!("{SERVICE}{api}{more}")),
@@ -71,6 +73,7 @@ fn a_narrower_route_opens_an_operation_whose_condition_it_lacks() {
         .gateway
         .expect("it is valid")
     };
+
     let opened = |more: &str| !losses(&load(""), &load(more))[0].is_empty();
     assert!(opened(&route("own", "/api/users", "")) && opened(&route("own", "/api/users", PAGING)));
     assert!(
@@ -95,6 +98,7 @@ fn a_change_that_needs_no_flag_and_admits_more_callers_names_the_key() {
         );
         assert_eq!(of_texts(&new, &old), ["", ""], "{key}");
     }
+
     let guarded = format!("{known}{}", route("a", "/**", "process = 'firewall'"));
     assert_eq!(
         of_texts(
@@ -114,6 +118,7 @@ fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word(
     let open = |pattern: &str, keys: &str| {
         format!("{known}[[route]]\nid = 'open'\nmatch = '{pattern}'\n{keys}\n")
     };
+
     assert_eq!(
         of_texts(
             &open("/adm/x", "respond.status = 404"),
@@ -121,8 +126,10 @@ fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word(
         )[0],
         "adm (by open)"
     );
+
     let elsewhere = open("a.test/**", "service = 'other'");
     assert_eq!(of_texts(&known, &elsewhere), ["", ""]);
+
     for keys in [
         "service = 'up'",
         "service = 'other'\nmirror = 'up'",
@@ -150,6 +157,7 @@ fn exempt_networks_open_a_route_as_an_allow_list_would() {
             route("admin", "/admin*", &format!("auth = {auth}"))
         )
     };
+
     let except = |networks: &str| with(&format!("{{ any = 'keys', except = [{networks}] }}"));
     assert_eq!(
         of_texts(&with("'keys'"), &except("'10.0.0.0/8'")),
@@ -194,6 +202,7 @@ fn a_list_of_operations_and_what_chooses_among_them_protect_a_route() {
             route("tools", "/mcp", &format!("scopes = ['use']\n{keys}"))
         )
     };
+
     let closed = tools("mcp = true\noperations.read = {}");
     for (keys, weakened) in [
         ("mcp = true\noperations.read.scopes = ['read']", ""),
@@ -209,6 +218,7 @@ fn a_list_of_operations_and_what_chooses_among_them_protect_a_route() {
     ] {
         assert_eq!(of_texts(&closed, &tools(keys)), ["", weakened], "{keys}");
     }
+
     let rest = route("rest", "/**", "");
     assert_eq!(
         of_texts(
@@ -228,6 +238,7 @@ fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
                   [auth.people]\ntype = 'oidc'\nissuer = 'https://id.test'\nclient_id = 'a'\n\
                   client_secret.env = 'KEY'\nforward = true\n\
                   [[route]]\nmatch = 'console.test/**'\nservice = 'console'\n";
+
     for (console, keys, code) in [
         ("", "auth = 'none'\nmirror = 'other'", ""),
         (
@@ -261,6 +272,7 @@ fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
             .problems
             .iter()
             .map(|problem| problem.code.to_string());
+
         assert_eq!(
             String::from_iter(
                 codes.filter(|code| code.starts_with('E') || ["W4036", "W4037"].contains(&&**code))

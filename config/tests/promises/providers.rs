@@ -84,6 +84,7 @@ fn a_change_names_the_routes_that_it_opens() {
             .map(ToString::to_string)
             .collect::<Vec<_>>()
     };
+
     for open in [
         format!("{others}{BASE}"),
         format!("{protected}auth = \"none\"\n"),
@@ -93,6 +94,7 @@ fn a_change_names_the_routes_that_it_opens() {
         assert_eq!(opened(&protected, &open), ["base"], "{open}");
         assert_eq!(opened(&open, &protected), [""; 0]);
     }
+
     assert_eq!(
         opened(
             &protected,
@@ -128,6 +130,7 @@ fn opens(before: Routes<'_>, after: Routes<'_>, expected: &[&str]) {
                 format!("[service.{name}]\nendpoints = [\"http://127.0.0.1:{port}\"]\n")
             })
             .concat();
+
         let routes = routes.iter().map(|(id, path, to, more)| {
             format!("[[route]]\nid = {id:?}\nmatch = {path:?}\nservice = {to:?}\n{more}\n")
         });
@@ -137,6 +140,7 @@ fn opens(before: Routes<'_>, after: Routes<'_>, expected: &[&str]) {
             .gateway
             .unwrap_or_else(|| panic!("{:#?}", loaded.problems))
     };
+
     assert_eq!(
         opened_by_change(&with(before), &with(after))
             .iter()
@@ -153,6 +157,7 @@ fn a_protected_route_that_matches_less_is_opened_if_an_open_one_gets_the_rest() 
         ("adm", "/adm/**", "shop", ""),
         ("rest", "/**", "site", OPEN),
     );
+
     for (path, more) in [
         ("/adm", ""),
         ("/adm/{page}", ""),
@@ -171,6 +176,7 @@ fn a_protected_route_that_matches_less_is_opened_if_an_open_one_gets_the_rest() 
             &[],
         );
     }
+
     opens(
         &[("adm", "GET /adm/**", "shop", ""), rest],
         &[adm, rest],
@@ -181,6 +187,7 @@ fn a_protected_route_that_matches_less_is_opened_if_an_open_one_gets_the_rest() 
         &[("new", "GET /adm/**", "shop", ""), rest],
         &["adm (by rest)"],
     );
+
     let public = ("public", "/adm/logo", "shop", OPEN);
     opens(
         &[adm, public],
@@ -213,6 +220,7 @@ fn a_new_open_route_opens_the_protected_ones_whose_endpoints_it_reaches() {
         ],
         &[],
     );
+
     opens(
         &[adm],
         &[adm, ("a", "/adm/logo", "site", OPEN)],
@@ -233,6 +241,7 @@ fn networks_that_add_up_to_the_internet_protect_nothing() {
             networks.split(' ').collect::<Vec<_>>()
         )
     };
+
     for (networks, expected) in [
         ("0.0.0.0/0", &["a"][..]),
         ("0.0.0.0/1 128.0.0.0/1", &["a"]),

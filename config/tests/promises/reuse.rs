@@ -174,6 +174,7 @@ impl Scene {
             .map(|(_, places)| vec![0; places.len()])
             .enumerate()
             .collect();
+
         Self {
             documents,
             own: 0,
@@ -188,6 +189,7 @@ impl Scene {
     fn change(&mut self, random: &mut SeededRandom) {
         let secret = [Some("one"), Some("{two}"), None][random.below(3)];
         let index = random.below(PLACES.len());
+
         match random.below(26) {
             0 => self.own = random.below(OWN_FILES.len()),
             1 | 2 => self.key_file = secret,
@@ -215,6 +217,7 @@ impl Scene {
                 .zip(chosen)
                 .map(|(texts, chosen)| texts[*chosen])
                 .collect();
+
             document(
                 name,
                 &[
@@ -226,6 +229,7 @@ impl Scene {
                 ],
             )
         };
+
         self.documents.iter().map(one).collect()
     }
 
@@ -240,6 +244,7 @@ impl Scene {
             ("/run/key", self.key_file),
             ("/run/ca", self.has_ca.then_some("ca")),
         ];
+
         let mut files = Files::new(
             &files
                 .into_iter()
@@ -250,6 +255,7 @@ impl Scene {
             self.is_key_linked
                 .then(|| ("/run/key".into(), "/state/key".into())),
         );
+
         self.key_variable
             .into_iter()
             .fold(files, |files, value| files.env("KEY", value))
@@ -265,6 +271,7 @@ fn without_number(text: &str) -> &str {
 #[track_caller]
 fn assert_same(kept: &LoadResult, fresh: &LoadResult, about: &str) {
     assert_eq!(kept.problems, fresh.problems, "{about}");
+
     // The number of a route depends on the routes that were there before.
     let [kept_text, fresh_text] = [kept, fresh].map(|it| {
         format!("{it:?}")
@@ -273,14 +280,17 @@ fn assert_same(kept: &LoadResult, fresh: &LoadResult, about: &str) {
             .collect::<String>()
     });
     assert_eq!(kept_text, fresh_text, "{about}");
+
     if let (Some(kept), Some(fresh)) = (&kept.gateway, &fresh.gateway) {
         assert!(
             diff(kept, fresh).is_empty(),
             "{}: {about}",
             diff(kept, fresh)
         );
+
         for (position, route) in kept.routes.iter().enumerate() {
             assert_eq!(kept.routes.position(route), position, "{about}");
+
             let found = [kept, fresh].map(|it| {
                 it.routes
                     .any_for_path("", &route.matcher.path.to_string(), |other| {
@@ -302,9 +312,11 @@ fn assert_same(kept: &LoadResult, fresh: &LoadResult, about: &str) {
                     .all(|own| own.name != it.name || Arc::ptr_eq(own, it))),
                 "{about}"
             );
+
             let RouteAction::Forward(forward) = &route.action else {
                 continue;
             };
+
             assert!(
                 forward
                     .split
@@ -330,6 +342,7 @@ fn compare(seeds: u64) {
                 scene.files(),
                 format!("seed {seed}, step {step}: {scene:?}"),
             );
+
             if random.below(3) == 0 {
                 assert_same(
                     &assembler.check_documents(&documents),
@@ -337,6 +350,7 @@ fn compare(seeds: u64) {
                     &about,
                 );
             }
+
             let assemble = |assembler: &mut Assembler| {
                 assembler.assemble(Path::new("shoal.toml"), &files, &documents)
             };
@@ -345,10 +359,12 @@ fn compare(seeds: u64) {
                 assemble(&mut Assembler::default()),
             );
             assert_same(&kept, &fresh, &about);
+
             let Some((kept, fresh)) = kept.gateway.zip(fresh.gateway) else {
                 invalid += 1;
                 continue;
             };
+
             valid += 1;
             if let Some((kept_before, fresh_before)) = &last {
                 assert_eq!(
@@ -356,6 +372,7 @@ fn compare(seeds: u64) {
                     diff(fresh_before, &fresh),
                     "{about}"
                 );
+
                 copies += kept
                     .routes
                     .iter()
@@ -367,12 +384,14 @@ fn compare(seeds: u64) {
                     })
                     .count();
             }
+
             // The others stay drafts.
             if random.below(3) > 0 {
                 (served, last) = (scene, Some((kept, fresh)));
             }
         }
     }
+
     // The test would prove nothing if all results were errors, or nothing were used again.
     assert!(
         valid > invalid && invalid > valid / 20 && copies > valid,
@@ -446,6 +465,7 @@ fn one_of_many(number: usize, random: &mut SeededRandom, one_in: usize) -> Docum
             texts[0]
         }
     });
+
     document(
         &format!("d{number:02}"),
         &[(
@@ -472,6 +492,7 @@ fn compare_among_many(seeds: u64) {
                 ["", "[auth.k]\ntype = \"api_key\""][random.below(2)],
             )],
         );
+
         let mut served: BTreeMap<usize, Document> = (0..MANY)
             .map(|number| (number, one_of_many(number, &mut random, 1 << 20)))
             .collect();
@@ -486,6 +507,7 @@ fn compare_among_many(seeds: u64) {
                     _ => drop(draft.insert(number, one_of_many(number, &mut random, 3))),
                 }
             }
+
             let documents: Vec<Document> = draft.values().chain([&main]).cloned().collect();
             let changed: Vec<Arc<str>> = draft
                 .iter()
@@ -498,11 +520,13 @@ fn compare_among_many(seeds: u64) {
                 &Assembler::default().check_change(&documents, &changed),
                 &about,
             );
+
             let assemble = |assembler: &mut Assembler| {
                 assembler.assemble(Path::new("shoal.toml"), &scene.files(), &documents)
             };
             let kept = assemble(&mut assembler);
             assert_same(&kept, &assemble(&mut Assembler::default()), &about);
+
             let Some(kept) = kept.gateway else { continue };
             valid += 1;
             if let Some(last) = &last {
@@ -513,12 +537,14 @@ fn compare_among_many(seeds: u64) {
                     .filter(|route| last.routes.iter().any(|before| Arc::ptr_eq(route, before)))
                     .count();
             }
+
             last = Some(kept);
             if random.below(4) > 0 {
                 served = draft;
             }
         }
     }
+
     // Only an amendment shares the index of its table, so the test would prove nothing without
     // these.
     assert!(
@@ -547,6 +573,7 @@ fn a_new_document_leaves_the_routes_after_it_as_they_are() {
         .collect();
     let before = served(&mut assembler, &documents);
     documents.insert(1, team(0, 2, ""));
+
     let after = served(&mut assembler, &documents);
     assert!(
         before
@@ -563,6 +590,7 @@ fn team(number: usize, routes: usize, more: &str) -> Document {
         "[service.s{number}]\nendpoints = [\"http://10.0.0.1:{}\"]\n",
         1000 + number
     );
+
     for route in 0..routes {
         let _ = writeln!(
             text,
@@ -570,6 +598,7 @@ fn team(number: usize, routes: usize, more: &str) -> Document {
              limit = \"all\""
         );
     }
+
     document(&format!("team{number:05}"), &[("a.toml", &(text + more))])
 }
 
@@ -649,12 +678,14 @@ fn a_route_does_not_lose_a_limit_that_was_hidden_by_a_syntax_error() {
             team(0, 1, ""),
         ]
     };
+
     assert!(
         assembler
             .check_documents(&with("[limit.all"))
             .gateway
             .is_none()
     );
+
     let gateway = assembler
         .check_documents(&with("[limit.all]"))
         .gateway
@@ -671,6 +702,7 @@ fn old_versions_and_removed_documents_are_forgotten() {
         served(&mut assembler, &documents);
         contents.extend(documents.map(|document| Arc::downgrade(&document.content)));
     }
+
     assert_eq!(
         contents
             .iter()
@@ -692,12 +724,14 @@ fn a_change_among_ten_thousand_routes_takes_a_fraction_of_the_first_assembly() {
         let mut documents: Vec<Document> =
             (0..teams).map(|number| team(number, routes, "")).collect();
         documents.insert(0, main_document("compress = true", ""));
+
         let mut assembler = Assembler::default();
         let begun = std::time::Instant::now();
         let mut gateway = served(&mut assembler, &documents);
         let first = begun.elapsed();
         println!("{teams} documents of {routes} routes: {first:.1?} at first");
         type Change<'a> = &'a dyn Fn(usize) -> Document;
+
         let changes: [(&str, usize, Change<'_>); 4] = [
             ("a document with as many routes", 1, &|step| {
                 team(0, routes, &format!("# {step}"))
@@ -712,6 +746,7 @@ fn a_change_among_ten_thousand_routes_takes_a_fraction_of_the_first_assembly() {
                 main_document(&format!("max_body = \"{}KiB\"", step + 1), "")
             }),
         ];
+
         for (what, index, change) in changes {
             let mut times = Vec::new();
             for step in 0..15 {
@@ -724,6 +759,7 @@ fn a_change_among_ten_thousand_routes_takes_a_fraction_of_the_first_assembly() {
                 gateway = next;
                 times.push((begun.elapsed(), assembled, compared - assembled));
             }
+
             times.sort();
             let (all, assembled, compared) = times[0];
             println!(

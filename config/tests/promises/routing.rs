@@ -23,6 +23,7 @@ fn table(routes: &[&str]) -> GatewayConfig {
         )
         .expect("a string takes everything");
     }
+
     gateway(&text)
 }
 
@@ -43,6 +44,7 @@ impl Request {
             .next()
             .and_then(|word| word.parse().ok())
             .expect("a method comes first");
+
         let target = words.next().expect("a target follows");
         let (host, rest) = target.split_at(target.find('/').expect("a target has a path"));
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -57,6 +59,7 @@ impl Request {
             all.append(name, value);
             all
         });
+
         Self {
             listener: "main".into(),
             method,
@@ -141,6 +144,7 @@ fn the_most_specific_route_wins_in_any_order() {
         "*.x.com/**",
         "*.y.x.com/a/**",
     ];
+
     for _ in 0..routes.len() {
         routes.rotate_left(1);
         check(
@@ -172,6 +176,7 @@ fn the_next_best_route_is_used_if_a_condition_fails() {
             ("GET x/q/b/e", Some("/{y}/b/e")),
         ],
     );
+
     check(
         &[
             "x.com/a|headers = { k = \"1\" }",
@@ -206,6 +211,7 @@ fn predicates_are_compared_in_order() {
             ("PUT x/a h:1", Some("PUT /a")),
         ],
     );
+
     let gateway = table(&[
         "/a|query = { p = \"1\", q = \"1\" }",
         "/a|headers = { h = \"1\" }",
@@ -239,6 +245,7 @@ fn captures_have_the_values_of_their_segments() {
     let check = |text: &str, expected: &[(&str, &str)]| {
         assert_eq!(path.captures(text).collect::<Vec<_>>(), expected, "{text}")
     };
+
     check("/a/1/2/3/4", &[("x", "1"), ("y", "2"), ("rest", "3/4")]);
     check("/a/1/2/", &[("x", "1"), ("y", "2"), ("rest", "")]);
     check("/a/1/2", &[("x", "1"), ("y", "2"), ("rest", "")]);
@@ -266,6 +273,7 @@ fn alternatives_and_mismatches_have_reasons() {
         "/a/{c}|path_regex = \"/x\"",
         "/**",
     ]);
+
     let request = Request::new("GET x.com/a/b h:2");
     let mut log = MismatchLog::default();
     let (winner, others) = gateway
@@ -275,6 +283,7 @@ fn alternatives_and_mismatches_have_reasons() {
         winner.map(|route| &*route.matcher.match_text),
         Some("x.com/a/b")
     );
+
     let others: Vec<(&str, PrecedenceReason)> = others
         .iter()
         .map(|other| (&*other.route.matcher.match_text, other.reason))
@@ -287,6 +296,7 @@ fn alternatives_and_mismatches_have_reasons() {
             ("/**", PrecedenceReason::Host)
         ]
     );
+
     let expected = [
         ("PUT /a/b", RouteMismatch::Method),
         ("/a/{c}", RouteMismatch::Header(0)),
@@ -342,6 +352,7 @@ fn expected_order<'a>(
         .enumerate()
         .filter(|(_, route)| matches(&route.matcher, request))
         .collect();
+
     all.sort_by_key(|(index, route)| {
         let matcher = &route.matcher;
         let host = match &matcher.host {
@@ -350,12 +361,14 @@ fn expected_order<'a>(
             HostPattern::Leading(start) => (2, Reverse(start.split('.').count())),
             HostPattern::Any => (3, Reverse(0)),
         };
+
         let mut path: Vec<u8> = matcher
             .path
             .segments
             .iter()
             .map(|segment| u8::from(matches!(segment, PathSegment::Capture(_))))
             .collect();
+
         let begins = matcher
             .path
             .rest_begins
@@ -366,6 +379,7 @@ fn expected_order<'a>(
         } else {
             0
         }));
+
         (
             host,
             path,
@@ -377,6 +391,7 @@ fn expected_order<'a>(
             *index,
         )
     });
+
     all.into_iter().map(|(_, route)| route).collect()
 }
 
@@ -387,6 +402,7 @@ fn matches(matcher: &RouteMatcher, request: &RoutingRequest<'_>) -> bool {
         HostPattern::Wildcard(suffix) => request.host.ends_with(&format!(".{suffix}")),
         HostPattern::Leading(start) => request.host.starts_with(&format!("{start}.")),
     };
+
     let segments: Vec<&str> = request.path[1..].split('/').collect();
     let wanted = &matcher.path.segments;
     let long_enough = if matcher.path.catch_all.is_some() {
@@ -394,6 +410,7 @@ fn matches(matcher: &RouteMatcher, request: &RoutingRequest<'_>) -> bool {
     } else {
         segments.len() == wanted.len()
     };
+
     let path = long_enough
         && matcher.path.rest_begins.as_ref().is_none_or(|begins| {
             segments
@@ -407,12 +424,14 @@ fn matches(matcher: &RouteMatcher, request: &RoutingRequest<'_>) -> bool {
                 PathSegment::Literal(literal) => **literal == **segment,
                 PathSegment::Capture(_) => !segment.is_empty(),
             });
+
     let value = |wanted: &ValueMatch, values: &[&str]| match wanted {
         ValueMatch::Exact(exact) => values.contains(&&**exact),
         ValueMatch::Regex(regex) => values.iter().any(|value| regex.is_match(value)),
         ValueMatch::Present => !values.is_empty(),
         ValueMatch::Absent => values.is_empty(),
     };
+
     let headers = matcher.headers.iter().all(|(name, wanted)| {
         let values: Vec<&str> = request
             .headers
@@ -422,6 +441,7 @@ fn matches(matcher: &RouteMatcher, request: &RoutingRequest<'_>) -> bool {
             .collect();
         value(wanted, &values)
     });
+
     let query = matcher.query.iter().all(|(name, wanted)| {
         let pairs = request
             .query
@@ -433,6 +453,7 @@ fn matches(matcher: &RouteMatcher, request: &RoutingRequest<'_>) -> bool {
             .collect();
         value(wanted, &values)
     });
+
     host && path
         && headers
         && query
@@ -449,6 +470,7 @@ fn any_route() -> impl Strategy<Value = String> {
         "", "", "a.x", "b.x", "*.x", "*.a.x", "*.b.a.x", "b.*", "b.a.*",
     ]);
     let segment = prop::sample::select(vec!["a", "b", "c", "{}", "{}"]);
+
     let rest = prop::sample::select(vec![
         "",
         "",
@@ -459,6 +481,7 @@ fn any_route() -> impl Strategy<Value = String> {
         "/a*",
         "/ab{rest=*}",
     ]);
+
     let headers = prop::sample::select(vec![
         "",
         "",
@@ -467,12 +490,14 @@ fn any_route() -> impl Strategy<Value = String> {
         "h = { present = false }",
         "h = \"2\", k = { regex = \"[12]\" }",
     ]);
+
     let query = prop::sample::select(vec![
         "",
         "",
         "q = \"1\"",
         "q = { regex = \"1|2\" }, r = { present = false }",
     ]);
+
     let regex = prop::sample::select(vec![
         "",
         "",
@@ -480,6 +505,7 @@ fn any_route() -> impl Strategy<Value = String> {
         "path_regex = \"/a.*\"\n",
         "path_regex = \".*/b\"\n",
     ]);
+
     (
         methods,
         host,
@@ -494,6 +520,7 @@ fn any_route() -> impl Strategy<Value = String> {
             for (index, segment) in segments.iter().enumerate() {
                 path += &format!("/{}", segment.replace("{}", &format!("{{p{index}}}")));
             }
+
             path += rest;
             let path = if path.is_empty() { "/" } else { &path };
             format!(
@@ -511,6 +538,7 @@ fn any_request() -> impl Strategy<Value = String> {
     let end = prop::sample::select(vec!["", "", "/"]);
     let query = prop::sample::select(vec!["", "?q=1", "?q=3&q=2", "?q=1&r=1"]);
     let headers = prop::sample::select(vec!["", " h:1", " h:2 k:1", " h:3 h:1", " k:3"]);
+
     (
         method,
         host,
@@ -553,6 +581,7 @@ proptest! {
                 .iter()
                 .map(|route| route.id.as_str())
                 .collect();
+
             let found = gateway
                 .routes
                 .find(&request.parts(), &mut ())

@@ -35,6 +35,7 @@ fn an_expression_beyond_the_bounds_is_refused() {
     let nested = |open: &str, close: &str, times| {
         format!("{}true{}", open.repeat(times), close.repeat(times))
     };
+
     for condition in [
         nested("(", ")", 2000),
         nested("[", "]", 2000),
@@ -49,6 +50,7 @@ fn an_expression_beyond_the_bounds_is_refused() {
             condition
         );
     }
+
     assert_eq!(
         problems(&format!(
             "require = \"{}\"",
@@ -114,6 +116,7 @@ fn another_file_can_add_to_locked_defaults_and_cannot_turn_them_off() {
         ])
         .load("s.toml")
     };
+
     for keys in [
         "limit = []",
         "limit = \"none\"",
@@ -129,6 +132,7 @@ fn another_file_can_add_to_locked_defaults_and_cannot_turn_them_off() {
             "{keys}: {found:?}"
         );
     }
+
     let queue = |name: &str| {
         format!("[queue.{name}]\nsize = \"64MiB\"\ndeliver = {{ service = \"hello\" }}\n")
     };

@@ -19,6 +19,7 @@ fn check_hidden(files: &Files) {
     if let Some(gateway) = &loaded.gateway {
         shown.push(gateway.describe().to_string());
     }
+
     for text in shown {
         assert!(!text.contains(SECRET), "{text}");
     }
@@ -32,6 +33,7 @@ fn a_token_comes_from_outside_the_file_and_is_masked() {
     let files = Files::new(&[("shoal.toml", &main), ("token", &format!("{SECRET}\n"))])
         .env("NAME", "west-1");
     check_hidden(&files);
+
     let gateway = files
         .load("shoal.toml")
         .gateway
@@ -53,6 +55,7 @@ fn each_admin_token_identifies_one_operator() {
             token("MINE"),
             token(theirs)
         );
+
         crate::shorts(
             &Files::new(&[("shoal.toml", &main)])
                 .env("MINE", SECRET)
@@ -60,6 +63,7 @@ fn each_admin_token_identifies_one_operator() {
                 .load("shoal.toml"),
         )
     };
+
     assert_eq!(tokens("grafana", "THEIRS"), [""; 0]);
     assert_eq!(tokens("grafana", "MINE"), ["shoal.toml:4:9 E2054"]);
     assert_eq!(tokens("admin", "THEIRS"), ["shoal.toml:3:15 E1110"]);
@@ -89,6 +93,7 @@ fn a_header_value_from_outside_is_masked() {
     );
     let files = Files::new(&[("shoal.toml", &main)]).env("KEY", SECRET);
     check_hidden(&files);
+
     let gateway = files
         .load("shoal.toml")
         .gateway
@@ -118,6 +123,7 @@ fn a_secret_in_the_file_is_masked_in_problems() {
             "[[route]]\nmatch = \"/x\"\nrequest = {{ set = {{ authorization = \"{SECRET} }} }}\n"
         ),
     ];
+
     for line in lines {
         check_hidden(&Files::new(&[("shoal.toml", &format!("{line}{BASE}"))]));
     }
@@ -155,6 +161,7 @@ fn a_file_can_be_checked_without_its_secrets() {
                    [admin]\ntoken = { file = \"/run/secrets/token\" }\n[listen.tls]\n\
                    bind = \"0.0.0.0:443\"\n\
                    tls = { cert = \"/certs/tls.crt\", key = \"/certs/tls.key\" }\n";
+
     let found = |text: &str, without_secrets: bool| {
         let files = Files {
             without_secrets,
@@ -165,6 +172,7 @@ fn a_file_can_be_checked_without_its_secrets() {
             .filter(|found| !found.contains('W'))
             .collect::<Vec<_>>()
     };
+
     let text = format!("{outside}{BASE}");
     assert_eq!(found(&text, false).len(), 5, "{:?}", found(&text, false));
     assert_eq!(found(&text, true), [""; 0]);

@@ -41,6 +41,7 @@ fn tokens_of_the_cluster_need_no_key_and_no_audience() {
         panic!("another type")
     };
     assert_eq!(policy.keys, TokenKeySource::Cluster);
+
     check(
         "[auth.own]\ntype = \"jwt\"\nissuer = \"cluster\"\njwks = \"https://x.test/keys\"\n",
         &["4:8 E1118"],
@@ -55,6 +56,7 @@ fn a_route_at_the_path_of_tokens_is_an_error() {
              service = \"hello\"\n{more}"
         )
     };
+
     for path in [
         "/auth",
         "POST /auth",
@@ -64,6 +66,7 @@ fn a_route_at_the_path_of_tokens_is_an_error() {
     ] {
         check(&route(path, ""), &["1:9 E2042"]);
     }
+
     check(&route("/auth", "listen = [\"main\"]\n"), &[]);
     check(&route("/auth/other", ""), &[]);
     check(&route("/auth", "[tokens]\npath = \"/oauth/token\"\n"), &[]);
@@ -96,12 +99,14 @@ fn settings_with_which_no_token_would_be_accepted_are_warned_of() {
         &format!("{provider}audiences = \"orders\"\n{LISTENER}{stored}"),
         &["3:7 W4006"],
     );
+
     check(
         &format!(
             "{provider}audiences = \"orders\"\n{LISTENER}{stored}[tokens]\naudience = \"orders\"\n"
         ),
         &[],
     );
+
     let exposed = "[listen.x]\nbind = \"0.0.0.0:1\"\ntls = \"none\"\nserve = [\"auth\"]\n";
     check(&format!("{provider}{exposed}{stored}"), &["6:9 W4006"]);
     check(

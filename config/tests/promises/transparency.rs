@@ -137,6 +137,7 @@ fn what_a_listener_writes_holds_for_transparent_routes() {
             route.underscores_at(listener),
         )
     };
+
     assert_eq!(
         of(""),
         (
@@ -145,6 +146,7 @@ fn what_a_listener_writes_holds_for_transparent_routes() {
             UnderscoreRule::Keep
         )
     );
+
     let written =
         "bounds = { uri_size = \"8KiB\", body_idle = \"15s\" }\nunderscores_in_headers = \"drop\"";
     assert_eq!(
@@ -170,6 +172,7 @@ fn the_key_on_a_route_that_forwards_nothing_is_a_warning_and_as_a_default_it_is_
         "{:?}",
         shorts(&warned)
     );
+
     let by_default = load(format!(
         "{SITE}[defaults]\ntransparent = true\n{ROUTE}{fixed}"
     ));

@@ -34,6 +34,7 @@ fn routes(prefix: &str, routes: &[impl AsRef<str>]) -> String {
             "[[route]]\nid = \"{prefix}{number}\"\nmatch = \"{matched}\"\nrespond = {{}}\n{lines}\n"
         )
     };
+
     routes
         .iter()
         .map(AsRef::as_ref)
@@ -88,12 +89,14 @@ fn a_more_specific_route_takes_nothing_from_another_document() {
         &["/pay|priority = 1\nlisten = [\"inner\"]"],
         true,
     );
+
     check(
         "/pay/**",
         &[],
         &["/pay/**|path_regex = \"/pay/[0-9]+\""],
         true,
     );
+
     check("GET /pay", &[], &["HEAD /pay"], true);
     assert_eq!(
         taken(
@@ -122,6 +125,7 @@ fn requests_that_no_other_document_serves_are_free() {
         &["GET /pay|listen = [\"inner\"]"],
         false,
     );
+
     check(
         "/pay/**|path_regex = \"/pay/[0-9]+\"",
         &[],
@@ -142,6 +146,7 @@ fn what_a_document_has_served_stays_its_own() {
         ],
         false,
     );
+
     check("/**", &["/orders/**"], &["/orders/{id}"], false);
     check(
         "/**",
@@ -157,6 +162,7 @@ fn what_a_document_has_served_stays_its_own() {
         &["/orders/**", "/orders/refunds/all"],
         true,
     );
+
     check(
         "/orders/refunds/**",
         &["/orders/**"],
@@ -169,6 +175,7 @@ fn what_a_document_has_served_stays_its_own() {
 fn services_and_limits_of_others_are_named_only_as_before() {
     let main = "[service.pay]\nendpoints = [\"http://pay\"]\n[limit.pay]\nrate = \"1/s\"\n\
                 [limit.all]\nrate = \"9/s\"\n[defaults]\nlimit = [\"all\"]";
+
     let service =
         |path: &str| format!("[[route]]\nid = \"o\"\nmatch = \"{path}\"\nservice = \"pay\"\n");
     assert_eq!(
@@ -185,12 +192,14 @@ fn services_and_limits_of_others_are_named_only_as_before() {
         [""; 0],
         "the limit of [defaults] is for all routes"
     );
+
     let fallback = "[service.own]\nendpoints = ['http://own']\n[[route]]\nid = 'o'\nmatch = '/a'\n\
                     service = 'own'\nfallback = 'pay'";
     assert_eq!(
         taken(main, "", fallback),
         ["route `o` (/a) names the service `pay` of document `main`"]
     );
+
     let api = "[api.pay]\nfrom = [\"header:version\"]\n[api.pay.versions.v1]\nservice = \"pay\"\n";
     assert_eq!(
         taken(main, "", api),
@@ -214,6 +223,7 @@ fn ten_thousand_routes_stay_within_the_bound_on_comparisons() {
             .map(|number| pattern.replace('#', &number.to_string()))
             .collect::<Vec<_>>()
     };
+
     let main = routes("m", &[many("/m#/{id}"), vec!["/**".to_string()]].concat());
     assert_eq!(
         taken(
@@ -234,6 +244,7 @@ fn any_route() -> impl Strategy<Value = String> {
             "/{p}/**",
         ][..],
     );
+
     let condition = select(
         &[
             "",
@@ -248,6 +259,7 @@ fn any_route() -> impl Strategy<Value = String> {
             "path_regex = \"/a.*\"",
         ][..],
     );
+
     let listen = select(
         &[
             "",
@@ -257,6 +269,7 @@ fn any_route() -> impl Strategy<Value = String> {
             "listen = [\"one\", \"two\"]",
         ][..],
     );
+
     (method, host, path, condition, listen, 0..4).prop_map(
         |(method, host, path, condition, listen, priority)| {
             format!("{method}{host}{path}|{condition}\n{listen}\npriority = {priority}")
@@ -277,6 +290,7 @@ fn is_a_request_taken(old: &GatewayConfig, new: &GatewayConfig) -> bool {
             })
             .collect()
     };
+
     let headers: [HeaderMap; 4] = [with(&[]), with(&["1"]), with(&["2"]), with(&["1", "2"])];
     let listeners = [
         ("one", false),
@@ -285,6 +299,7 @@ fn is_a_request_taken(old: &GatewayConfig, new: &GatewayConfig) -> bool {
         ("three", false),
     ]
     .map(|(name, only)| (ListenerName::new(name), only));
+
     let is_taken = |request: RoutingRequest<'_>| {
         let owner = |gateway: &GatewayConfig| {
             Some(is_own(
@@ -293,6 +308,7 @@ fn is_a_request_taken(old: &GatewayConfig, new: &GatewayConfig) -> bool {
         };
         owner(old) == Some(false) && owner(new) == Some(true)
     };
+
     let targets = ["a.x", "b.x", "b.a.x", "y"].into_iter().flat_map(|host| {
         [
             "/", "/a", "/a/", "/b", "/c", "/a/b", "/a/c", "/c/b", "/c/c", "/a/b/c",
@@ -301,6 +317,7 @@ fn is_a_request_taken(old: &GatewayConfig, new: &GatewayConfig) -> bool {
     });
     let mut targets =
         targets.flat_map(|(host, path)| ["", "q=1", "q=2"].map(|query| (host, path, query)));
+
     targets.any(|(host, path, query)| {
         [Method::GET, Method::HEAD, Method::POST, Method::PUT]
             .iter()
@@ -316,6 +333,7 @@ fn is_a_request_taken(old: &GatewayConfig, new: &GatewayConfig) -> bool {
                         https: false,
                         explicit_listener_only: *only,
                     };
+
                     headers.iter().map(request).any(is_taken)
                 })
             })
@@ -325,6 +343,7 @@ fn is_a_request_taken(old: &GatewayConfig, new: &GatewayConfig) -> bool {
 #[test]
 fn no_change_that_passes_takes_a_request_in_the_routing_table() {
     let some = |most| prop::collection::vec(any_route(), 0..most);
+
     // One of the operator's documents comes before `main`, and one after it.
     let changes = (
         prop::collection::vec(any_route(), 1..4),
@@ -332,6 +351,7 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
         some(3),
         any::<[bool; 2]>(),
     );
+
     let cases = input_size(60, 600);
     let config = Config {
         cases,
@@ -340,6 +360,7 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
     };
     let mut runner =
         TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &[47; 32]));
+
     let [passed, refused, refused_in_doubt] = [0; 3].map(Cell::new);
     let outcome = runner.run(&changes, |(main, kept, added, is_first)| {
         let with = |is_first: bool, own: &[String]| {
@@ -348,15 +369,18 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
                 (if is_first { "a-own" } else { "own" }, &routes("o", own)),
             ])
         };
+
         let (Some(old), Some(new)) = (
             with(is_first[0], &kept),
             with(is_first[1], &[kept.clone(), added].concat()),
         ) else {
             return Ok(());
         };
+
         let is_refused = !trespasses(&old, &new, &is_own).is_empty();
         let is_taken = is_a_request_taken(&old, &new);
         prop_assert!(is_refused || !is_taken);
+
         let count = if is_taken {
             &refused
         } else if is_refused {
@@ -364,10 +388,12 @@ fn no_change_that_passes_takes_a_request_in_the_routing_table() {
         } else {
             &passed
         };
+
         count.set(count.get() + 1);
         Ok(())
     });
     outcome.expect("no request is taken");
+
     let counts = [passed.get(), refused.get(), refused_in_doubt.get()];
     assert!(
         counts[0] > cases / 5 && counts[1] > cases / 5 && counts[2] < counts[1] / 4,
@@ -383,6 +409,7 @@ fn a_domain_of_envoy_in_which_others_have_limits_is_theirs() {
              envoy = {{ domain = '{domain}', descriptor = '{entry}' }}\n"
         )
     };
+
     let main = limit("all", "5/s", "shop", "user");
     let own = limit("ann", "5/s", "shop", "user=ann");
     assert_eq!(
@@ -402,6 +429,7 @@ fn an_undo_takes_back_only_what_no_newer_route_of_another_document_has_got() {
     let with = |main: &[&str], own: &[&str]| {
         checked(&[("main", &routes("m", main)), ("own", &routes("o", own))]).expect("no error")
     };
+
     let earlier = with(&["/**"], &["/orders/**"]);
     for (main, is_refused) in [
         (&["/**"][..], false),
@@ -433,6 +461,7 @@ fn a_new_route_does_not_get_the_id_of_an_older_one() {
             .map(|it| it.place.document().map(String::from))
             .collect::<Vec<_>>()
     };
+
     assert_eq!(taken(&same_id, ""), [Some("a".into())]);
     assert_eq!(
         taken("", &route("id = 'a-b'\nmatch = '/other'")),

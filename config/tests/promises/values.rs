@@ -24,6 +24,7 @@ service = "hello"
 limit   = ["10/s per client_ip"]
 "#,
     );
+
     let route = gateway
         .routes
         .get("get-hello-name")
@@ -33,6 +34,7 @@ limit   = ["10/s per client_ip"]
         ("get-hello-name#1", 10)
     );
     assert_eq!(route.max_body, Some(ByteSize(1 << 20)));
+
     let listener = &gateway.listeners[0];
     assert!(listener.http1 && listener.http2 && listener.tls.is_none());
     assert_eq!(format_duration(gateway.services[0].deadlines.connect), "2s");
@@ -60,6 +62,7 @@ service = "grpc"
 deadlines = { total = "none", connect = "2s" }
 [limit.slow]"#,
     );
+
     let gateway = gateway(&text.replace("http://127.0.0.1:3000", "https://hello"));
     let hello = &gateway.services[0];
     assert!(matches!(
@@ -67,6 +70,7 @@ deadlines = { total = "none", connect = "2s" }
         BalancePolicy::Hash { key: KeyPart::Header(name), bound }
             if name == "x-user" && *bound == 2.0
     ));
+
     assert_eq!(hello.host, HostHeaderPolicy::Endpoint);
     assert_eq!(hello.deadlines.total, Some(Duration::from_secs(5)));
     assert_eq!(
@@ -76,10 +80,12 @@ deadlines = { total = "none", connect = "2s" }
     assert_eq!((hello.pool.max_connections, hello.pool.max_idle), (8, 8));
     assert_eq!(hello.endpoints[0].authority(), "hello:443");
     assert_eq!(hello.tls.server_name.as_deref(), Some("hello.internal"));
+
     let grpc = &gateway.services[1];
     assert_eq!(grpc.protocol, EndpointProtocol::H2);
     assert_eq!(grpc.endpoints[0].authority(), "[::1]:50051");
     assert_eq!((grpc.endpoints[0].weight, grpc.endpoints[1].weight), (3, 1));
+
     let deadlines = gateway
         .routes
         .get("grpc")
@@ -106,12 +112,14 @@ fn an_endpoint_without_a_place_is_in_the_zone_of_the_node() {
     { url = "http://d", region = "north", zone = "1", priority = 3, drain = true },
 ]"#,
     );
+
     let gateway = gateway(&format!("[node]\nregion = \"west\"\nzone = \"1\"\n{text}"));
     let endpoints = &gateway.services[0].endpoints;
     let localities: Vec<Locality> = endpoints
         .iter()
         .map(|endpoint| endpoint.locality(&gateway.node))
         .collect();
+
     assert_eq!(
         localities,
         [
@@ -145,6 +153,7 @@ fn endpoints_can_come_from_dns() {
         );
         gateway(&text).services[0].clone()
     };
+
     let dns = found(r#"name = "Orders.internal", port = 8080, ttl_max = "10s", family = "both""#);
     assert_eq!(
         dns.endpoints[..],
@@ -158,6 +167,7 @@ fn endpoints_can_come_from_dns() {
         ),
         (AddressFamily::Both, "10s".to_string(), &None)
     );
+
     let srv = found(r#"kind = "srv", name = "_h2._tcp.orders", scheme = "h2c""#);
     assert!(srv.endpoints.is_empty());
     assert_eq!(
@@ -167,6 +177,7 @@ fn endpoints_can_come_from_dns() {
         ),
         (EndpointProtocol::H2, Some("_h2._tcp.orders"))
     );
+
     let tls = found(r#"kind = "srv", name = "_https._tcp.orders", scheme = "https""#);
     assert!(tls.discovery.srv.as_ref().is_some_and(|srv| srv.tls));
 }
@@ -187,6 +198,7 @@ fn the_treatment_of_unusual_requests_can_be_set() {
             "limit = [\"slow\"]\ndouble_slash = \"keep\"\ndouble_escape = \"keep\"",
         );
     let (chosen, usual) = (gateway(&text), gateway(BASE));
+
     let of = |gateway: &GatewayConfig| {
         let (listener, service) = (gateway.listeners[0].clone(), gateway.services[0].clone());
         let route = gateway
@@ -194,6 +206,7 @@ fn the_treatment_of_unusual_requests_can_be_set() {
             .get("base")
             .expect("the route is there")
             .clone();
+
         (
             listener.redirect,
             listener.underscores_in_headers,
@@ -203,6 +216,7 @@ fn the_treatment_of_unusual_requests_can_be_set() {
             route.double_escape,
         )
     };
+
     let redirect = Some(HttpsRedirect {
         port: 8443,
         status: 308,
@@ -248,6 +262,7 @@ fn an_origin_with_the_default_port_equals_one_without() {
             .and_then(|route| route.cors.as_ref())
             .is_some_and(|cors| cors.allows(page))
     };
+
     for (origins, page, expected) in [
         ("https://app.test:443", "https://app.test", true),
         ("http://app.test:80", "http://app.test", true),
@@ -275,6 +290,7 @@ fn balancing_and_discovery_have_the_documented_defaults() {
         pool,
         ..
     } = &**service;
+
     assert_eq!(
         (
             spread.panic_threshold.0,
@@ -290,6 +306,7 @@ fn balancing_and_discovery_have_the_documented_defaults() {
         ),
         ("30s".to_string(), 0.1)
     );
+
     let ttls = [discovery.ttl_min, discovery.ttl_max, discovery.stale].map(format_duration);
     assert_eq!(
         (discovery.family, ttls),
@@ -327,6 +344,7 @@ fn all_limit_settings_are_read() {
         "rate = \"90/min\"\nkey = [\"client_ip\", \"cookie:sid\"]\nmode = \"shadow\"\n\
          missing = \"refuse\"",
     ));
+
     let limit = &gateway.limits[0];
     assert_eq!(
         (limit.burst, limit.mode, limit.missing),
@@ -353,6 +371,7 @@ fn the_default_burst_depends_on_the_span_of_the_rate() {
     ] {
         assert_eq!(burst(rate), expected, "{rate}");
     }
+
     let inline = gateway(&BASE.replace(
         "[\"slow\"]",
         "[\"slow\", \"5/min per client_ip\", \"5/min burst 1 per host\"]",
@@ -379,6 +398,7 @@ match = "/teapot"
 respond = {{ status = 418, body = "short and stout" }}
 "#
     );
+
     let gateway = gateway(&text);
     let redirect = |id: &str| match &gateway.routes.get(id).expect("it is a route").action {
         RouteAction::Redirect(redirect) => {
@@ -395,6 +415,7 @@ respond = {{ status = 418, body = "short and stout" }}
         }
         other => panic!("{other:?}"),
     };
+
     assert_eq!(
         redirect("old-rest-all"),
         r#"301 Some("https") Some("new.example") Some(8443) Some("/new/{rest}") true"#
@@ -407,6 +428,7 @@ respond = {{ status = 418, body = "short and stout" }}
         redirect("http.example.com-all"),
         r#"308 Some("https") None None None true"#
     );
+
     match &gateway.routes.get("teapot").expect("it is a route").action {
         RouteAction::Respond(respond) => {
             assert_eq!((respond.status, &*respond.body), (418, "short and stout"))
@@ -439,6 +461,7 @@ fn four_headers_are_always_masked() {
          access_log = {{ to = {{ file = \"a.log\" }}, success = \"25%\", redact = [\"x-mine\"] }}\n\
          {BASE}"
     ));
+
     let redact: Vec<&str> = gateway
         .telemetry
         .access_log
@@ -473,6 +496,7 @@ fn a_route_is_open_only_with_auth_none() {
         "{BASE}{routes}[auth.a]\ntype = \"api_key\"\n[auth.b]\ntype = \"api_key\"\n\
          header = \"authorization\"\nstale_ok = \"5m\"\n"
     ));
+
     let asks = |id: &str| -> Vec<String> {
         let route = gateway.routes.get(id).expect("it is there");
         route
@@ -481,10 +505,12 @@ fn a_route_is_open_only_with_auth_none() {
             .map(|provider| provider.name.to_string())
             .collect()
     };
+
     assert_eq!(
         (asks("base"), asks("open"), asks("one")),
         (vec!["a".into(), "b".into()], vec![], vec!["b".into()])
     );
+
     let [a, b] = &gateway.providers[..] else {
         panic!("there are two")
     };

@@ -161,6 +161,7 @@ fn an_empty_variable_opens_no_route_unless_a_default_says_so() {
         ))
         .join(" ")
     };
+
     assert_eq!(route("match = { expand = \"${A}/**\" }"), "E3002");
     assert_eq!(route("match = \"/\"\nallow = { env = \"A\" }"), "E3002");
     assert_eq!(
@@ -177,6 +178,7 @@ fn a_key_whose_variable_may_be_empty_counts_as_not_written() {
              {lines}"
         )
     };
+
     let empty = "allow = { env = \"A\", default = \"\" }\nid = { expand = \"${A:-}\" }\n\
                  deny = [{ expand = \"${A:-}\" }]";
     assert_eq!(
@@ -221,22 +223,26 @@ fn a_document_gets_only_the_variables_and_secrets_that_the_node_allows() {
         "{OWN}[[config.allow]]\nenv = \"SHOP*\"\nkey_vault = \"{vault}/shop-*\"\nfiles = \".\"\n\
          [admin]\ntoken = {{ key_vault = \"{vault}/shop-admin\" }}"
     );
+
     let paths = ["shop-db", "shop-admin", "other"].map(|name| format!("{vault}/{name}"));
     let mut files = paths
         .iter()
         .map(|path| (path.as_str(), "0123456789abcdef0123456789abcdef"))
         .collect::<Vec<_>>();
     files.push(("shoal.toml", &own));
+
     let node = Files::new(&files)
         .env("SHOP", "http://shop:80")
         .env("SHOP_METADATA", "http://169.254.169.254")
         .env("OTHER", "http://a");
+
     let secret = |reference: String| {
         format!(
             "endpoints = [\"http://a\"]\n\
              credentials = {{ type = \"header\", name = \"x\", value = {reference} }}"
         )
     };
+
     for (lines, expected) in [
         ("endpoints = [{ env = \"SHOP\" }]".to_string(), None),
         (

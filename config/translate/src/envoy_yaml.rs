@@ -72,6 +72,7 @@ pub fn convert_envoy_limits(text: &str) -> Option<Result<String, EnvoyYamlError>
     if has("domain") || has("descriptors") {
         return Some(read(text).and_then(|domains| toml_text::write(&domains)));
     }
+
     let maps = documents
         .iter()
         .filter(|document| document["kind"] == "ConfigMap")
@@ -85,6 +86,7 @@ pub fn convert_envoy_limits(text: &str) -> Option<Result<String, EnvoyYamlError>
                 .any(|line| line.trim_start().starts_with("domain:"))
         })
         .collect();
+
     let domains = files.iter().map(|(name, text)| {
         read::<Domain>(text).map_err(|error| EnvoyYamlError {
             message: format!("in `{name}`: {}", error.message),

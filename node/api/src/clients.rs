@@ -221,6 +221,7 @@ impl NewClient {
             attributes,
             disabled,
         } = self;
+
         let change = ClientChange {
             note: note.map(Some),
             plan: plan.map(Some),

@@ -68,6 +68,7 @@ impl DocumentFiles {
                 base64: STANDARD.encode(bytes),
             },
         };
+
         Self {
             main: content.main.clone(),
             files: content
@@ -89,6 +90,7 @@ impl DocumentFiles {
             };
             files.insert(path, bytes.into());
         }
+
         Some(DocumentContent {
             main: self.main,
             files,

@@ -73,6 +73,7 @@ impl ImpactReport {
             report.requests.add(count);
             report.oldest_s = report.oldest_s.max(age_s);
             report.all.add(new_statuses, weight);
+
             for (route, statuses) in routes {
                 report
                     .routes
@@ -80,6 +81,7 @@ impl ImpactReport {
                     .or_default()
                     .add(statuses, weight);
             }
+
             for (kind, detail) in found {
                 let clients = example.client.iter().cloned().collect();
                 let has_other_callers = example.client.is_none();
@@ -88,6 +90,7 @@ impl ImpactReport {
                     .find(|(of, _)| *of == detail)
                     .map(|(_, habit)| habit.clone())
                     .unwrap_or_default();
+
                 let examples = vec![example.clone()];
                 let by_client = [(example.client.clone().unwrap_or_default(), count)].into();
                 join(
@@ -105,6 +108,7 @@ impl ImpactReport {
                 );
             }
         }
+
         report.cut_to_size(findings);
         report
     }
@@ -131,6 +135,7 @@ impl ImpactReport {
                 statuses.foretold = statuses.listed.clone();
             }
         }
+
         self
     }
 
@@ -152,9 +157,11 @@ impl ImpactReport {
         self.requests.add(other.requests);
         self.add_unjudged(other.unjudged);
         self.all.merge(other.all);
+
         for (route, forecast) in other.routes {
             self.routes.entry(route).or_default().merge(forecast);
         }
+
         let mut findings = BTreeMap::new();
         for finding in self.findings.drain(..).chain(other.findings) {
             join(&mut findings, finding);
@@ -172,6 +179,7 @@ impl ImpactReport {
         let Some(forecast) = route.map_or(Some(&self.all), |route| self.routes.get(route)) else {
             return 0.0;
         };
+
         let is_meant =
             |new: &NewStatuses| new.foretold.iter().any(|status| statuses.contains(status));
         let foretold: f64 = forecast
@@ -180,6 +188,7 @@ impl ImpactReport {
             .filter(|(new, _)| is_meant(new))
             .map(|(_, weight)| *weight as f64)
             .sum();
+
         (foretold / forecast.requests.max(1) as f64).clamp(0.0, 1.0)
     }
 
@@ -191,6 +200,7 @@ impl ImpactReport {
                 .difference(&new.foretold)
                 .any(|status| statuses.contains(status))
         };
+
         route
             .and_then(|route| self.routes.get(route))
             .is_some_and(|forecast| forecast.new_statuses.iter().any(|(new, _)| is_open(new)))
@@ -204,6 +214,7 @@ impl ImpactReport {
                 Reverse(finding.requests.estimated),
             )
         });
+
         let mut kept = FindingMap::new();
         for (rank, mut finding) in findings.into_iter().enumerate() {
             let mut clients = Vec::from_iter(std::mem::take(&mut finding.by_client));
@@ -214,8 +225,10 @@ impl ImpactReport {
                     .extend(clients.into_iter().take(COUNTED_CLIENTS_MAX)),
                 _ => (finding.detail, finding.habit) = Default::default(),
             }
+
             join(&mut kept, finding);
         }
+
         self.findings = kept.into_values().collect();
         self.findings.sort_by_key(|finding| {
             (
@@ -247,9 +260,11 @@ fn join(findings: &mut FindingMap, more: Finding) {
         });
     finding.requests.add(more.requests);
     finding.has_other_callers |= more.has_other_callers;
+
     if finding.habit.is_empty() {
         finding.habit = clipped(&more.habit);
     }
+
     for (client, count) in more.by_client {
         finding
             .by_client
@@ -257,6 +272,7 @@ fn join(findings: &mut FindingMap, more: Finding) {
             .or_default()
             .add(count);
     }
+
     for client in more.clients.iter().map(|client| clipped(client)) {
         if finding.clients.len() < CLIENTS_MAX || finding.clients.contains(&client) {
             finding.clients.insert(client);
@@ -264,6 +280,7 @@ fn join(findings: &mut FindingMap, more: Finding) {
             finding.has_other_callers = true;
         }
     }
+
     for example in more.examples.iter().map(ExampleRequest::clipped) {
         if finding.examples.len() < EXAMPLES_MAX && !finding.examples.contains(&example) {
             finding.examples.push(example);
@@ -281,10 +298,12 @@ fn clipped(text: &str) -> String {
         .take(TEXT_MAX)
         .map(|c| if is_printable(c) { c } else { '?' })
         .collect();
+
     if text.chars().nth(TEXT_MAX).is_some() {
         shown.pop();
         shown.push('…');
     }
+
     shown
 }
 
@@ -339,6 +358,7 @@ impl StatusForecast {
                     ..statuses
                 };
             }
+
             match self
                 .new_statuses
                 .iter_mut()

@@ -53,12 +53,14 @@ impl MirrorReport {
                 .or_default();
             add_counts(&mut report.copies, std::mem::take(&mut sum.copies));
             report.differences.append(&mut sum.differences);
+
             *sum = Self {
                 since_s: report.since_s.max(sum.since_s),
                 left_out: report.left_out.max(sum.left_out),
                 ..report
             };
         }
+
         sums.into_values().map(Self::in_order).collect()
     }
 
@@ -75,6 +77,7 @@ impl MirrorReport {
                 .and_modify(|sum| sum.add(&more))
                 .or_insert(more);
         }
+
         let is_noisy = |it: &DifferenceReport| {
             it.noisy > 0 && it.noisy.saturating_mul(NOISE_ONE_IN) >= it.checked
         };
@@ -83,6 +86,7 @@ impl MirrorReport {
             .filter(|it| is_noisy(it))
             .map(|it| (it.path.clone(), it.difference.clone()))
             .collect();
+
         for mut it in joined.into_values() {
             // A write is never repeated, so its fields are judged by what they are in the answers
             // to reads.
@@ -95,12 +99,14 @@ impl MirrorReport {
             it.clients.extend(clients.into_iter().take(CLIENTS_MAX));
             self.differences.push(it);
         }
+
         self.differences
             .sort_by_key(|it| (it.is_noise, Reverse(it.requests)));
         self.left_out = self
             .left_out
             .saturating_add(self.differences.len().saturating_sub(DIFFERENCES_MAX) as u64);
         self.differences.truncate(DIFFERENCES_MAX);
+
         self
     }
 }
@@ -114,6 +120,7 @@ impl DifferenceReport {
         ] {
             *sum = sum.saturating_add(more);
         }
+
         self.last_s = self.last_s.min(more.last_s);
         add_counts(&mut self.clients, more.clients.clone());
     }

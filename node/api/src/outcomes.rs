@@ -118,12 +118,14 @@ impl AddAssign for SubjectOutcomes {
         self.refused_at_known_paths += other.refused_at_known_paths;
         self.failed_in_a_row += other.failed_in_a_row;
         self.quiet_s = self.quiet_s.min(other.quiet_s);
+
         let (sum, more) = (&mut self.interruption, other.interruption);
         sum.seconds = sum.seconds.max(more.seconds);
         sum.unserved += more.unserved;
         sum.usually_served += more.usually_served;
         sum.usually_unserved += more.usually_unserved;
         sum.served_before += more.served_before;
+
         for (sums, more) in [
             (&mut self.failure_reasons, other.failure_reasons),
             (&mut self.refusal_reasons, other.refusal_reasons),
@@ -132,6 +134,7 @@ impl AddAssign for SubjectOutcomes {
                 *sums.entry(reason).or_default() += weight;
             }
         }
+
         if other.for_s > self.for_s {
             (self.for_s, self.change) = (other.for_s, other.change);
         }

@@ -130,6 +130,7 @@ impl ResponseCache {
             let _recording = self.recording.lock();
             self.world.now()
         };
+
         self.store.retain(|response| {
             let Some(usable) = self.check(response.clone(), now) else {
                 return false;
@@ -137,12 +138,14 @@ impl ResponseCache {
             if !is_wanted(response) {
                 return false;
             }
+
             if usable.softly_purged.is_none() {
                 response.unpurged_for.store(
                     now.saturating_duration_since(response.began).as_micros() as u64,
                     Relaxed,
                 );
             }
+
             true
         });
     }
@@ -217,9 +220,11 @@ impl ResponseCache {
                 let mut repeated = lock(&self.repeated);
                 (repeated.take_due(self.world.now()), repeated.is_empty())
             };
+
             if !due.is_empty() {
                 self.purge(&due);
             }
+
             if is_empty {
                 self.has_repeated.notified().await
             } else {
@@ -246,6 +251,7 @@ impl ResponseCache {
         let Some(mut logs) = self.logs() else {
             return Vec::new();
         };
+
         let now = self.world.now();
         let mut received = logs.receive(message, is_from_other_region, now);
         self.metrics.count_purges("peer", received.purges.len());
@@ -253,10 +259,12 @@ impl ResponseCache {
             received.purges.push(Tag::ALL.purge(false));
             self.metrics.count_purges("gap", 1);
         }
+
         if !received.purges.is_empty() {
             self.record(&received.purges);
             self.logs_grown.notify_waiters();
         }
+
         received.replies
     }
 

@@ -76,6 +76,7 @@ pub async fn accept(
                     return Poll::Ready(AcceptEvent::Accepted(accepted));
                 }
                 batch = 0;
+
                 // First, because a listener that hands its socket to another one is closed
                 // afterwards.
                 if may_be_renamed && let Poll::Ready(changed) = changed.as_mut().poll(cx) {
@@ -84,19 +85,23 @@ pub async fn accept(
                     may_be_renamed = changed.is_ok();
                     return Poll::Ready(AcceptEvent::Renamed);
                 }
+
                 // Checked only when the backlog is empty: for callers in the backlog, the
                 // connection is already established.
                 if closed.as_mut().poll(cx).is_ready() {
                     return Poll::Ready(AcceptEvent::Closed);
                 }
+
                 Poll::Pending
             })
             .await;
+
             match event {
                 AcceptEvent::Closed => {
                     // Closing the socket would reset connections whose handshake has not finished,
                     // although their callers already see them as established.
                     socket.stop_listening();
+
                     let _elapsed = tokio::time::timeout(LAST_HANDSHAKE, async {
                         loop {
                             let accepted = poll_fn(|cx| socket.poll_accept(cx)).await;
@@ -105,6 +110,7 @@ pub async fn accept(
                         }
                     })
                     .await;
+
                     drop(socket);
                     live.is_accepting.store(false, SeqCst);
                     return;
@@ -154,12 +160,14 @@ fn start_connection(
 ) {
     let settings = live.settings.load_full();
     let is_overloaded = environment.pressure.load().step() >= PressureStep::CONNECTIONS;
+
     // Only its request tells whether a connection is for a health page, without which the node
     // would be taken for dead.
     if is_overloaded && !settings.listener.serve_health && !settings.listener.serve_metrics {
         failed_connection::count(environment, live, peer.ip(), "the node is overloaded");
         return live.metrics.count_refusal(ConnectionRefusal::Overloaded);
     }
+
     match environment.connections.admit(
         live,
         settings.listener.max_connections,
@@ -175,6 +183,7 @@ fn start_connection(
                 peer,
                 counted,
             };
+
             if is_overloaded {
                 environment
                     .workers
@@ -188,6 +197,7 @@ fn start_connection(
             let cause = || {
                 "it has as many as `max_connections` of the listener or the node allows".to_string()
             };
+
             failed_connection::count(environment, live, peer.ip(), &cause());
             environment.telemetry.problems.requests.count(
                 Symptom::RefusedConnection,

@@ -60,6 +60,7 @@ impl Outbound {
                 found.add(ProblemKind::RedisUnreachable, purpose, cause);
             }
         }
+
         // Not the secrets that only a draft or a refused file has named.
         let secrets = self.key_vault.iter().flat_map(|vault| vault.statuses());
         for status in secrets.filter(|status| {
@@ -71,6 +72,7 @@ impl Outbound {
                 "the last value is used; the node's log has the reason",
             );
         }
+
         self.pods.report_problems(found);
     }
 
@@ -80,6 +82,7 @@ impl Outbound {
         } else {
             None
         };
+
         let in_redis = gateway
             .queues
             .iter()
@@ -89,17 +92,20 @@ impl Outbound {
             self.redis_queues
                 .keep_for_queues(gateway.redis.as_ref(), wait);
         }
+
         let has_other_use = for_responses.is_some() || wait.is_some();
         let counts_limits = !has_other_use
             || gateway
                 .limits
                 .iter()
                 .any(|limit| limit.backend == LimitBackend::Redis);
+
         self.redis_store.configure(if counts_limits {
             gateway.redis.as_ref()
         } else {
             None
         });
+
         self.redis_responses.configure(
             for_responses
                 .map(|it| RedisConfig {

@@ -103,6 +103,7 @@ impl Queues {
                 self.telemetry.clone(),
             ))
         };
+
         self.by_name()
             .entry(name.clone())
             .or_insert_with(new)
@@ -123,6 +124,7 @@ impl Queues {
         let (Some(directory), disk) = (self.directory.clone(), self.world.disk()) else {
             return;
         };
+
         let list = move || {
             [books::directory_of(&directory), directory].map(|it| {
                 disk.list(&it)
@@ -130,6 +132,7 @@ impl Queues {
                     .map_err(|error| (it, error))
             })
         };
+
         match offload(&*self.world, list).await {
             [Ok(books), Ok(files)] => {
                 let locks = files

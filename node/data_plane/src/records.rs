@@ -171,6 +171,7 @@ impl ReplicatedRecords {
             .state_dir
             .as_ref()
             .is_some_and(|directory| disk.is_absent(&directory.join(RECORDS_FILE)));
+
         let records = Self::of(world, site.name.clone(), keys, |take| {
             RecordStore::open(disk, site.state_dir.as_deref(), take)
         });
@@ -216,6 +217,7 @@ impl ReplicatedRecords {
                 .collect();
             state.add_dropped_edits(forgotten);
         }
+
         let mut documents = BTreeMap::new();
         let mut acme = BTreeMap::new();
         let mut backlogs = BTreeMap::new();
@@ -224,6 +226,7 @@ impl ReplicatedRecords {
             acme.extend((record.kind == RecordKind::ACME).then(|| (record.id, record.clone())));
             backlogs.extend(backlogs::NodeBacklog::of(record).map(|it| (record.id, it)));
         }));
+
         state.audit_tail = audit::find_tail(&state.replica, &origin, wall);
         if loaded.damaged > 0 {
             log(&format!(
@@ -231,6 +234,7 @@ impl ReplicatedRecords {
                 loaded.damaged
             ));
         }
+
         let records = Self {
             world,
             origin,
@@ -319,6 +323,7 @@ impl ReplicatedRecords {
         if self.is_incomplete() {
             return Err(RecordWriteError::NotCaughtUp);
         }
+
         self.check_disk()?;
         let _at_work = self.write_lock();
         let wall = self.world.wall_time();
@@ -331,6 +336,7 @@ impl ReplicatedRecords {
                 .collect::<Result<Vec<Record>, RecordRefusal>>()
                 .map_err(RecordWriteError::Refused)?
         };
+
         let writes: Vec<_> = edited
             .iter()
             .map(|record| (record.id, record.encode()))
@@ -346,6 +352,7 @@ impl ReplicatedRecords {
                 return Err(RecordWriteError::Disk(error));
             }
         }
+
         let settled: Vec<Result<Record, RecordRefusal>> = edited
             .into_iter()
             .map(|record| state.apply_written(record, wall))
@@ -355,6 +362,7 @@ impl ReplicatedRecords {
             .find_map(|settled| settled.as_ref().err().copied());
         let changed: Vec<Record> = settled.into_iter().flatten().collect();
         self.publish(&state, &changed);
+
         refused.map_or(Ok(changed), |refused| {
             Err(RecordWriteError::Refused(refused))
         })
@@ -418,9 +426,11 @@ impl ReplicatedRecords {
                     continue;
                 }
             };
+
             if merged.is_sender_behind {
                 result.missing_at_sender.push(merged.record.clone());
             }
+
             lost.extend(merged.lost);
             forgotten.extend(merged.forgotten);
             if merged.changed {
@@ -428,12 +438,14 @@ impl ReplicatedRecords {
                 result.changed.push(merged.record);
             }
         }
+
         if !result.changed.is_empty() || !lost.is_empty() {
             self.publish(&state, &result.changed);
             state.add_lost_edits(lost);
             state.add_dropped_edits(forgotten);
             self.work_available.notify_one();
         }
+
         result
     }
 
@@ -450,11 +462,13 @@ impl ReplicatedRecords {
         {
             self.token_revoked.notify_waiters();
         }
+
         for change in records.iter().filter_map(ChangeRecord::of) {
             lock(&self.unfollowed).insert(change.id(), change.clone());
             lock(&self.documents).insert(change.id(), change);
             self.document_changed.notify_one();
         }
+
         for record in records
             .iter()
             .filter(|record| record.kind == RecordKind::ACME)
@@ -462,15 +476,18 @@ impl ReplicatedRecords {
             lock(&self.acme).insert(record.id, record.clone());
             self.acme_changed.notify_one();
         }
+
         for (id, backlog) in records
             .iter()
             .filter_map(|record| Some((record.id, backlogs::NodeBacklog::of(record)?)))
         {
             lock(&self.backlogs).insert(id, backlog);
         }
+
         self.update_counts(state);
         *lock(&self.root) = state.replica.root();
         *lock(&self.old_revocation) = state.replica.old_revocation(self.wall());
+
         let fill = (state.replica.fill() * 1_000.0) as u32;
         if fill >= NEARLY_FULL && self.fill_ratio.swap(fill, Relaxed) < NEARLY_FULL {
             log(
@@ -478,6 +495,7 @@ impl ReplicatedRecords {
                  when it is full, no key can be created",
             );
         }
+
         self.fill_ratio.store(fill, Relaxed);
     }
 
@@ -559,6 +577,7 @@ impl ReplicatedRecords {
                  served as before"
             ));
         }
+
         *before = error;
     }
 
@@ -588,6 +607,7 @@ impl RecordState {
             self.replica.load(&written);
             return Ok(written);
         }
+
         let merged = self.replica.merge(written, wall)?;
         self.add_lost_edits(merged.lost);
         self.add_dropped_edits(merged.forgotten);

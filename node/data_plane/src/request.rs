@@ -112,6 +112,7 @@ pub async fn admit<'a>(
     } else if checked.head.has_cookies() {
         login::remove_former_sessions(parts, hooks);
     }
+
     if let Some(page) = ListenerPath::of(
         &checked,
         arrival.connection.listener,
@@ -119,6 +120,7 @@ pub async fn admit<'a>(
     ) {
         return Err(EarlyAnswer::Page(page, Box::new(checked)));
     }
+
     if arrival.snapshot.uses_mcp
         && mcp::login::metadata(
             &checked,
@@ -130,17 +132,21 @@ pub async fn admit<'a>(
     {
         return Err(EarlyAnswer::Page(ListenerPath::Resource, Box::new(checked)));
     }
+
     let live = routing::find_route(&mut checked, parts, arrival, kept, hooks)?;
+
     // Every rule has to see the headers that the endpoint gets, and placeholders read them before
     // credentials are removed.
     transparency::begin(live, &mut checked, parts, arrival, hooks)?;
     sent_values::keep(live, &mut checked, parts);
+
     // A version has its own document, and an operation its own `auth`. Other readings of the path
     // are compared with both.
     let live = routing::choose_version(live, &checked, parts, hooks)?;
     routing::check_route(live, &mut checked, parts, arrival, hooks)?;
     let mut live = routing::choose_operation(live, &checked, parts, hooks)?;
     sent_path::check(live, &mut checked, parts, arrival)?;
+
     // Caller. Bans and pressure need to know it, and precede all that waits, because hashes,
     // issuers and bodies are what a flood costs.
     let mut caller = identify::from_memory(live, parts, &checked, hooks);
@@ -151,6 +157,7 @@ pub async fn admit<'a>(
         identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)
     })
     .await?;
+
     // Only an accepted caller, or its body, names an operation. That brings conditions, services
     // and limits, so it precedes those.
     let matched = live;
@@ -167,10 +174,12 @@ pub async fn admit<'a>(
     })
     .await?;
     conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);
+
     // Destination. It precedes overload, which is that of one service. Both precede the limits, so
     // that a shed request is not charged.
     let chosen = choice::first(&mut live, &mut checked, &mut caller, parts, arrival, hooks);
     overload::check(chosen, live, &checked, &caller, parts, hooks)?;
+
     // Limits. A slot can be given back and a token cannot, so slots come first. A refused caller is
     // charged before it is told, to slow down guessing. For others, another node or a store is
     // asked last, once nothing here can refuse them.
@@ -180,6 +189,7 @@ pub async fn admit<'a>(
         limits::take_remotely(&mut taken, &checked, None, parts, hooks)
     })
     .await?;
+
     let identity = caller.into_result().map_err(|why| {
         if live.is_mcp {
             mcp::login::with_challenge(why, [matched, live], &checked)
@@ -187,6 +197,7 @@ pub async fn admit<'a>(
             why
         }
     });
+
     let identity = identity.map_err(|why| login::refuse(why, live, &checked, parts, arrival))?;
     let action = action::resolve(
         live,
@@ -197,10 +208,12 @@ pub async fn admit<'a>(
         arrival,
         hooks,
     )?;
+
     when(taken.is_undecided(), || {
         limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)
     })
     .await?;
+
     Ok(AdmittedRequest {
         checked,
         live_route: live,
@@ -234,9 +247,11 @@ async fn answer(
         caller_body::discard(&mut body, parts, context)
     })
     .await;
+
     let Ok(admitted) = &mut admission else {
         return apart(|| early_answer::respond(admission, parts, body, context)).await;
     };
+
     when(
         caller_body::is_declared_empty(&body, parts, admitted),
         || caller_body::confirm_empty(&mut body, connection),
@@ -247,6 +262,7 @@ async fn answer(
         || uploads::buffer(admitted, parts, &mut body, context),
     )
     .await?;
+
     // Processors come next, because all later steps work on what they leave. The steps up to
     // `prepare::action` read the caller's headers, which it takes away. The copy for fallbacks is
     // made last of them, so that it has nothing of one service.
@@ -258,32 +274,38 @@ async fn answer(
     cost::begin(admitted, parts, context);
     error_service::begin(admitted, parts);
     cache::begin(admitted, context);
+
     let compression = ResponseCompression::of_route(admitted.live_route, parts);
     if admitted.live_route.may_list_operations {
         mcp::remove_mark(admitted.live_route, &mut parts.headers);
         operation_list::ask(parts);
     }
+
     let mut spare = None;
     when(admitted.live_route.may_send_again, || {
         fallback::begin(&mut spare, admitted, parts, &mut body, context)
     })
     .await?;
+
     let mut action = prepare::action(admitted, parts, body, context);
     if whole_response::takes(admitted.live_route) {
         whole_response::ask(&mut awaited, &mut action, admitted, parts, context);
     }
+
     // Only a valid request is copied or looked up in the cache. Both need it before it is
     // translated to gRPC.
     when(admitted.live_route.route.files.is_some(), || {
         files::try_first(&mut action, admitted, parts, context)
     })
     .await?;
+
     let has_checks = bodies::takes(admitted.live_route, &action, context)
         && !choice::defers_checks(admitted.live_route);
     when(has_checks, || {
         bodies::check_request(&mut action, admitted, parts, context)
     })
     .await?;
+
     let copies = mirror::copy(&mut action, admitted, context);
     when(cache::takes(admitted.live_route, &parts.method), || {
         cache::answer(&mut action, admitted, parts, context)
@@ -336,20 +358,24 @@ async fn answer(
         grpc_call::finish(&mut action, &mut response, context)
     })
     .await?;
+
     mirror::send(copies, &mut response, context);
     cache::finish(&mut response, admitted, context);
     when(whole_response::takes(admitted.live_route), || {
         whole_response::finish(awaited, &mut response, admitted, context)
     })
     .await?;
+
     if admitted.live_route.may_list_operations {
         mcp::add_mark(response.headers_mut(), &action, context);
         apart(|| operation_list::finish(&mut response, admitted, parts, context)).await?;
     }
+
     // The route's edits follow all that shoal writes, so that they win. Compression is last,
     // because no step can read its result.
     finish::adapt_response(&mut response, &action, admitted, context);
     finish::edit_response(&mut response, admitted, context);
+
     Ok(if let Some(compression) = compression {
         compression.apply(response, &connection.environment)
     } else {
@@ -374,6 +400,7 @@ pub(crate) async fn serve(
         error_service::replace(&mut response, is_own, parts, &mut context)
     })
     .await;
+
     finish::complete_head(&mut response, &mut context);
     when(context.is_guessing, || {
         tokio::time::sleep(identify::WRONG_KEY_DELAY)

@@ -164,6 +164,7 @@ impl Usage {
             recorder: Recorder::new(&environment.node),
         };
         let state = Arc::new(tokio::sync::Mutex::new(state));
+
         Arc::new(Self {
             started: unix_seconds(world.wall_time()),
             environment,

@@ -100,6 +100,7 @@ pub(crate) fn run_apart<T: Send>(future: impl Future<Output = T> + Send) -> io::
                     .enable_all()
                     .build()?;
                 let done = runtime.block_on(future);
+
                 // A lookup of a name may still be running.
                 runtime.shutdown_background();
                 Ok(done)
@@ -173,6 +174,7 @@ impl World for RealWorld {
                 thread::sleep(pause);
             }
         };
+
         // A node that cannot start another thread still serves, and its metrics show no bound.
         let _ = thread::Builder::new().name("memory".into()).spawn(repeat);
     }
@@ -204,8 +206,10 @@ fn temporary_path(path: &Path) -> PathBuf {
 
 fn replace(path: &Path, content: &[u8], mode: u32, owner: &DirectoryOwner) -> io::Result<()> {
     let beside = temporary_path(path);
+
     // A temporary file from an earlier attempt may be readable by other users, or be a link.
     std::fs::remove_file(&beside).or_else(cluster::unless_missing)?;
+
     let mut file = owner.create(&beside, mode)?;
     let written = file
         .write_all(content)
@@ -216,6 +220,7 @@ fn replace(path: &Path, content: &[u8], mode: u32, owner: &DirectoryOwner) -> io
         let _ = std::fs::remove_file(&beside);
         return Err(error);
     }
+
     // The rename itself is durable only once its folder is.
     match path
         .parent()
@@ -279,6 +284,7 @@ impl DiskFile for RealFile {
                 locked => break locked,
             }
         };
+
         match locked {
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
@@ -288,6 +294,7 @@ impl DiskFile for RealFile {
                 if error.kind() == io::ErrorKind::Unsupported => {}
             Err(std::fs::TryLockError::Error(error)) => return Err(error),
         }
+
         // The process that held the lock may have replaced the file.
         let ours = self.file.metadata()?;
         let there = std::fs::metadata(&self.path).ok();
@@ -296,6 +303,7 @@ impl DiskFile for RealFile {
         if !is_there {
             self.unlock()?;
         }
+
         Ok(is_there)
     }
 }
@@ -305,6 +313,7 @@ impl Disk for RealDisk {
         if let Some(read) = self.remote.as_ref().and_then(|remote| remote.read(path)) {
             return read;
         }
+
         let mut content = Vec::new();
         std::fs::File::open(path)?
             .take(FILE_MAX + 1)
@@ -315,6 +324,7 @@ impl Disk for RealDisk {
                 "it is larger than 64 MiB",
             ));
         }
+
         Ok(content)
     }
 
@@ -342,12 +352,14 @@ impl Disk for RealDisk {
                 .create(directory)?;
             self.owner.adopt_directory(directory);
         }
+
         let existing = || {
             std::fs::OpenOptions::new()
                 .read(true)
                 .write(true)
                 .open(path)
         };
+
         let opened = match existing() {
             // Another process may create it at the same time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => self
@@ -356,6 +368,7 @@ impl Disk for RealDisk {
                 .or_else(|error| existing().or(Err(error))),
             opened => opened,
         };
+
         let file = match opened {
             Err(error)
                 if matches!(
@@ -367,11 +380,13 @@ impl Disk for RealDisk {
             }
             opened => opened?,
         };
+
         let file = RealFile {
             file,
             path: path.into(),
             is_local: false,
         };
+
         if file.lock()? {
             Ok(Box::new(file))
         } else {
@@ -421,11 +436,14 @@ impl Disk for RealDisk {
             }
             .into());
         }
+
         let file = std::fs::File::open(path)?;
+
         // Linux tells where an open file is. Elsewhere the path is resolved once more.
         let opened = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
             .or_else(|_| self.real_path(path))?;
         let meta = file.metadata()?;
+
         // Linux adds a word to the name if a new version has just taken the place of the file.
         let is_replaced = || {
             opened
@@ -434,9 +452,11 @@ impl Disk for RealDisk {
                 .strip_suffix(b" (deleted)")
                 == Some(path.as_os_str().as_encoded_bytes())
         };
+
         if !meta.is_file() || opened != path && !is_replaced() {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         Ok((
             Box::new(RealFile {
                 is_local: page_cache::is_local(&file),
@@ -484,6 +504,7 @@ fn unnamed_file(directory: &Path) -> io::Result<std::fs::File> {
     {
         return Ok(file);
     }
+
     // Without `O_TMPFILE`, the file has a name while it is still empty.
     let path = directory.join(format!(".shoal-{:016x}", random::random_numbers::<1>()[0]));
     let file = options.create_new(true).open(&path)?;
@@ -530,7 +551,9 @@ mod tests {
                 .expect("it can be written");
             disk.stamp(file.path()).expect("it exists")
         };
+
         let before = overwrite(b"old");
+
         // The clock of the file system ticks every few milliseconds.
         assert!((0..1_000_000).any(|_| overwrite(b"new") != before));
     }
@@ -549,6 +572,7 @@ mod tests {
             }
         });
         assert!(offload_in_order(&*world, WorkQueue::Records, || true).await);
+
         free.send(()).expect("it waits");
         assert!(writing.await.expect("it ends"));
     }
@@ -563,10 +587,12 @@ mod tests {
                 assert_ne!(turn, 10, "a bug");
                 thread::current().id()
             };
+
             threads.push(tokio::spawn(async move {
                 offload_in_order(&*world, WorkQueue::Records, work).await
             }));
         }
+
         let threads = futures_util::future::join_all(threads).await;
         let done: Vec<_> = threads.into_iter().flatten().collect();
         assert_eq!(done, [done[0]; 19]);
@@ -579,11 +605,13 @@ mod tests {
         let opened = directory.path().join("state/node.redb");
         let replaced = directory.path().join("root.key");
         drop(RealDisk::default().open(&opened).expect("a file"));
+
         // A temporary file from an earlier attempt is replaced and not reused.
         std::fs::write(directory.path().join("root.key.new"), "old").expect("a file");
         RealDisk::default()
             .replace_secret(&replaced, b"secret")
             .expect("a file");
+
         assert_eq!(
             (
                 mode(&opened),
@@ -610,6 +638,7 @@ mod tests {
                 .map(|error| error.kind()),
             Some(io::ErrorKind::WouldBlock)
         );
+
         file.write_at(3, b"abc")
             .expect("a file that can be written");
         let mut read = [0; 6];
@@ -619,17 +648,21 @@ mod tests {
             file.read_at(1, &mut read).expect_err("only five").kind(),
             io::ErrorKind::UnexpectedEof
         );
+
         file.resize(1).expect("a file that can be cut");
         assert_eq!(file.length().expect("a length"), 1);
+
         file.unlock().expect("it was locked by us");
         let other = RealDisk::default().open(&path).expect("it is not locked");
         assert_eq!(
             file.lock().expect_err("it is locked by another").kind(),
             io::ErrorKind::WouldBlock
         );
+
         drop(other);
         assert!(file.lock().expect("it is not locked"));
         assert!(RealDisk::default().open(&path).is_err());
+
         file.unlock().expect("it was locked by us");
         RealDisk::default()
             .replace_secret(&path, b"other")

@@ -62,16 +62,19 @@ impl AccessPolicy {
     /// the forwarded one. A page cannot send those headers without a preflight, which lacks them.
     pub(super) fn check_origin(&self, head: &Parts) -> Result<(), AdminError> {
         let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
+
         // A route may have removed `Origin`. A link from another site is harmless, because that
         // site cannot read the response.
         let is_link = head.method.is_safe() && text("sec-fetch-mode") != Some("cors");
         if matches!(text("sec-fetch-site"), Some("same-site" | "cross-site")) && !is_link {
             return Err(AdminError::Origin);
         }
+
         let mut origins = head.headers.get_all(header::ORIGIN).iter();
         let Some(origin) = origins.next() else {
             return Ok(());
         };
+
         let (scheme, asked) = origin
             .to_str()
             .ok()
@@ -79,10 +82,12 @@ impl AccessPolicy {
             .ok_or(AdminError::Origin)?;
         let is_own = scheme == if self.hosts.tls { "https" } else { "http" }
             && authority(head).is_some_and(|authority| authority == asked);
+
         // A load balancer before the route may have ended TLS.
         let is_of_route = text("x-forwarded-host")
             .is_some_and(|host| host.eq_ignore_ascii_case(asked))
             && (scheme == "https" || text("x-forwarded-proto") == Some(scheme));
+
         if (is_own || is_of_route) && origins.next().is_none() {
             Ok(())
         } else {
@@ -107,6 +112,7 @@ impl AccessPolicy {
                 found = Some(named);
             }
         }
+
         found
     }
 }
@@ -130,6 +136,7 @@ impl AdminHosts {
             .strip_prefix('[')
             .and_then(|host| host.strip_suffix(']'))
             .unwrap_or(host);
+
         match literal.parse::<IpAddr>() {
             Ok(address) => {
                 address.is_loopback()
@@ -171,6 +178,7 @@ fn authority(head: &Parts) -> Option<Authority> {
         }
         (Some(_), Some(_)) | (None, None) => return None,
     };
+
     let plain = hosts.next().is_none() && !authority.as_str().contains('@');
     plain.then_some(authority)
 }
@@ -199,11 +207,13 @@ impl Lockout {
         {
             self.failures.pop_front();
         }
+
         if let Some(first) = self.failures.front()
             && self.failures.len() == FAILURES_MAX
         {
             return Some(LOCKOUT_WINDOW - now.saturating_duration_since(*first));
         }
+
         self.failures.push_back(now);
         None
     }
@@ -266,6 +276,7 @@ mod tests {
         ] {
             check_name("127.0.0.1:9901", host, true);
         }
+
         for host in [
             "evil.example",
             "localhost.evil.example",
@@ -280,6 +291,7 @@ mod tests {
         ] {
             check_name("127.0.0.1:9901", host, false);
         }
+
         check_name("10.1.2.3:9901", "10.1.2.3:9901", true);
         check_name("0.0.0.0:9901", "10.1.2.3", true);
         check_name("[::]:9901", "10.1.2.3", true);
@@ -355,6 +367,7 @@ mod tests {
                 .iter()
                 .map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value)))
                 .collect();
+
             let policy = policy("127.0.0.1:9901");
             assert_eq!(
                 (
@@ -404,6 +417,7 @@ mod tests {
                 None
             );
         }
+
         assert_eq!(
             lockout.record_failure(start + Duration::from_secs(20)),
             Some(Duration::from_secs(40))

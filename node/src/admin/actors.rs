@@ -38,6 +38,7 @@ impl AdminRequest<'_> {
         if let Some(under) = &under {
             self.slot(under)?;
         }
+
         let base = under.as_ref().map_or(0, ActorPath::depth);
         let after = page.after.as_deref().map(ActorPath::from_text);
         let wanted = |view: &ActorStatus| {
@@ -48,6 +49,7 @@ impl AdminRequest<'_> {
                 && filter.kind.as_deref().is_none_or(|kind| view.kind == kind)
                 && after.as_ref().is_none_or(|after| view.id > *after)
         };
+
         let all = self.backend.actors();
         let mut views: Vec<(usize, &ActorStatus)> = all
             .iter()
@@ -57,11 +59,13 @@ impl AdminRequest<'_> {
             .collect();
         let more = views.len() > page.limit;
         views.truncate(page.limit);
+
         let last = if more {
             views.last().map(|(_, view)| view.id.to_string())
         } else {
             None
         };
+
         let shown = |(at, view): (usize, &ActorStatus)| ListedActor {
             actor: actor_report(view, self.now),
             below: sums(
@@ -70,6 +74,7 @@ impl AdminRequest<'_> {
                     .take_while(|other| view.id.covers(&other.id)),
             ),
         };
+
         let items = views.into_iter().map(shown).collect();
         Ok(Reply::page(
             items,
@@ -99,6 +104,7 @@ impl AdminRequest<'_> {
             .iter()
             .map(|life| actor_life(life, self.now))
             .collect();
+
         let ActorReport {
             id,
             kind,
@@ -106,6 +112,7 @@ impl AdminRequest<'_> {
             again_in_ms,
             ..
         } = actor_report(&slot.status(), self.now);
+
         Ok(Reply::json(&ActorHistory {
             id,
             kind,
@@ -120,6 +127,7 @@ impl AdminRequest<'_> {
         if !self.backend.drills_allowed() {
             return Err(AdminError::DrillsDisabled);
         }
+
         let order =
             DrillCommand::of(&self.json()?).map_err(|detail| AdminError::InvalidBody { detail })?;
         let slot = self.slot(&order.actor)?;
@@ -130,6 +138,7 @@ impl AdminRequest<'_> {
             },
             DrillAction::Release => Drill::Release,
         };
+
         let incarnation = slot.status().incarnation;
         slot.drill(drill).map_err(|state| {
             let above = self.stopped_ancestor(&order.actor);
@@ -139,6 +148,7 @@ impl AdminRequest<'_> {
                 above,
             }
         })?;
+
         self.backend.log_drill(&order.actor, order.action.name());
 
         let for_ms = if let DrillAction::Stall(stall) = order.action {
@@ -146,6 +156,7 @@ impl AdminRequest<'_> {
         } else {
             None
         };
+
         let report = DrillReport {
             actor: order.actor.as_str().into(),
             action: order.action.name().into(),
@@ -166,12 +177,14 @@ impl AdminRequest<'_> {
             .collect();
         views.retain(|view| view.state != ActorState::Running);
         views.sort_by_key(|view| view.id.depth());
+
         let ActorStatus {
             id,
             state,
             restarts_at: until,
             ..
         } = views.into_iter().next()?;
+
         Some(StoppedAncestor {
             id: id.to_string(),
             state: state.as_str(),
@@ -267,6 +280,7 @@ fn sums<'a>(actors: impl Iterator<Item = &'a ActorStatus>) -> ActorSums {
         sums.restarts += view.restarts;
         sums.waiting += view.depth;
     }
+
     sums
 }
 
@@ -276,6 +290,7 @@ fn actor_life(life: &ActorIncarnation, now: Instant) -> ActorLife {
         .as_ref()
         .map_or(now, |(at, _)| *at)
         .saturating_duration_since(life.started);
+
     ActorLife {
         incarnation: life.number,
         started_ms_ago: millis(ago(life.started, now)),
@@ -291,6 +306,7 @@ fn actor_exit(exit: &ExitReason) -> ActorExit {
     } else {
         None
     };
+
     ActorExit {
         how: exit.name().into(),
         failed: exit.is_failure(),
@@ -341,6 +357,7 @@ fn drill_request(body: &Value) -> Result<DrillRequest, String> {
             "`{unknown}` is not known here; `actor`, `do` and `for` are"
         ));
     }
+
     let is_text = |name: &str| body[name].is_string();
     let is_absent = |name: &str| body[name].is_null();
     if !is_text("actor") {
@@ -349,6 +366,7 @@ fn drill_request(body: &Value) -> Result<DrillRequest, String> {
     if !is_text("for") && !is_absent("for") {
         return Err("`for` is a duration such as \"30s\"".into());
     }
+
     DrillRequest::deserialize(body).map_err(|_| DRILL_ACTIONS.into())
 }
 
@@ -363,6 +381,7 @@ impl DrillCommand {
             .map(|written| config::parse_duration(&written))
             .transpose()
             .map_err(|error| format!("`for`: {error}"))?;
+
         let does = match (action.as_str(), last) {
             ("stall", last) => DrillAction::Stall(last.unwrap_or(STALL)),
             ("kill" | "release", Some(_)) => {
@@ -372,6 +391,7 @@ impl DrillCommand {
             ("release", None) => DrillAction::Release,
             _ => return Err(DRILL_ACTIONS.into()),
         };
+
         match does {
             DrillAction::Stall(stall) if stall.is_zero() || stall > STALL_MAX => Err(format!(
                 "`for` is more than 0 and at most {} s",

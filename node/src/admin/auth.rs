@@ -24,6 +24,7 @@ impl AdminRequest<'_> {
             .iter()
             .map(|live| provider_report(live, now, wall))
             .collect();
+
         Ok(self.tagged(&providers))
     }
 }
@@ -41,11 +42,13 @@ fn provider_report(live: &LiveProvider, now: Instant, wall: SystemTime) -> Provi
         AuthMethod::Certificate(_) => "mtls",
         AuthMethod::Login(_) => "oidc",
     };
+
     let asked = live.method.introspector().map(|introspector| IssuerReport {
         name: introspector.policy.issuer.to_string(),
         last_error: introspector.last_error(),
         ..IssuerReport::default()
     });
+
     let place = &provider.place;
     ProviderReport {
         provider: provider.name.to_string(),

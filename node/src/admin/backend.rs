@@ -129,6 +129,7 @@ impl AdminBackend for NodeBackend {
             .remove("node")
             .and_then(|node| serde_json::from_value(node).ok())
             .expect("a node has a name, a region and a zone");
+
         ConfigDescription {
             revision: gateway.revision.0.to_string(),
             node,
@@ -162,6 +163,7 @@ impl AdminBackend for NodeBackend {
             } else {
                 ("drained", "gets no new requests")
             };
+
             let about = format!("{endpoint} of {service}");
             let text = format!("{about} {text}, by hand");
             self.node.telemetry.events.log(
@@ -175,6 +177,7 @@ impl AdminBackend for NodeBackend {
                 ),
             );
         }
+
         Some(drained)
     }
 
@@ -244,12 +247,14 @@ impl AdminBackend for NodeBackend {
         } else {
             ShutdownMode::Immediate
         }));
+
         let site = &self.node.snapshot.load().gateway.node;
         let noticing = if wait {
             site.drain_wait
         } else {
             Duration::ZERO
         };
+
         (site.name.to_string(), noticing + site.drain_bound)
     }
 }

@@ -39,11 +39,13 @@ impl AdminRequest<'_> {
                 &filter,
             ));
         };
+
         // An address also finds the networks around it.
         let searched = filter
             .search
             .as_deref()
             .and_then(|text| parse_network(text).ok());
+
         let judged =
             |(key, ban): (_, &Ban)| Some((settings.judge(key, ban, time.now)?, ban.reason.clone()));
         let current: Vec<_> = match searched.clone() {
@@ -54,12 +56,14 @@ impl AdminRequest<'_> {
                 .collect(),
             None => bans.table().current(time.now).filter_map(judged).collect(),
         };
+
         let named = current.into_iter().map(|ban| {
             (
                 format!("{} {}", subject_text(&ban.0.subject), ban.0.name()),
                 ban,
             )
         });
+
         let found: Vec<_> = named
             .filter(|(id, _)| searched.is_some() || filter.finds(id))
             .collect();
@@ -69,6 +73,7 @@ impl AdminRequest<'_> {
             .into_iter()
             .map(|(id, (found, reason))| (id, ban_report(&found, reason, time)))
             .collect();
+
         Ok(self.counted_page(crate::admin::ListPart { items, count }, &page, &filter))
     }
 
@@ -81,12 +86,14 @@ impl AdminRequest<'_> {
             .as_deref()
             .map_or(Ok(DEFAULT_DURATION), parse_duration)
             .map_err(|why| invalid(format!("`for`: {}", why.0)))?;
+
         if !(Duration::from_secs(1)..=BAN_DURATION_MAX).contains(&duration) {
             return Err(invalid(
                 "a ban lasts from a second to 30 days; `deny` of [defaults] refuses a network \
                  permanently",
             ));
         }
+
         if order
             .reason
             .as_ref()
@@ -96,18 +103,21 @@ impl AdminRequest<'_> {
                 "`reason` is one line of 1 to {TEXT_MAX} bytes"
             )));
         }
+
         if bans.exempts_all_of(&settings, &subject) {
             return Err(invalid(format!(
                 "{} is a trusted proxy or a member, and those are never banned",
                 subject_text(&subject)
             )));
         }
+
         let reason = order.reason.map(Arc::from);
         if !bans.change(|_, table| table.add(subject.clone(), duration, reason.clone(), time)) {
             return Err(invalid(
                 "the table of bans is full; ban the network in `deny` of [defaults] instead",
             ));
         }
+
         let changes = AuditChanges::summary(
             "banned",
             format!(
@@ -116,6 +126,7 @@ impl AdminRequest<'_> {
                 format_duration(duration)
             ),
         );
+
         Ok(changed(
             bans,
             &ban_report(
@@ -138,6 +149,7 @@ impl AdminRequest<'_> {
         if order.duration.is_some() || order.reason.is_some() {
             return Err(invalid("name only `address` or `client`"));
         }
+
         let lifted =
             bans.change(|keeper, table| keeper.lift(table, &subject, &settings.rules, time.now));
         let lifted = lifted.ok_or_else(|| {
@@ -146,11 +158,13 @@ impl AdminRequest<'_> {
                  it",
             )
         })?;
+
         let wider: Vec<_> = bans
             .table()
             .covering(subject.clone(), time.now)
             .map(|(key, _)| subject_text(&key.subject))
             .collect();
+
         let text = subject_text(&subject);
         Ok(changed(
             bans,
@@ -181,6 +195,7 @@ impl AdminRequest<'_> {
             }
             _ => return Err(invalid("name either `address` or `client`")),
         };
+
         Ok((order, subject))
     }
 
@@ -222,6 +237,7 @@ fn ban_report(found: &FoundBan, reason: Option<Arc<str>>, time: BanTime) -> BanR
             format_duration(rule.after.per)
         )
     });
+
     BanReport {
         subject: subject_text(&found.subject),
         kind: if matches!(found.subject, BanSubject::Client(_)) {
@@ -250,15 +266,18 @@ pub(super) fn update_metrics(node: &Node) {
     let names = snapshot.gateway.bans.iter().map(|rule| &*rule.name);
     let mut counts: BTreeMap<&str, u32> =
         names.chain([OPERATOR_BAN]).map(|name| (name, 0)).collect();
+
     let table = bans.table();
     for (key, _) in table.current(node.world.now()) {
         if let Some(count) = counts.get_mut(key.rule.as_deref().unwrap_or(OPERATOR_BAN)) {
             *count += 1;
         }
     }
+
     for (name, count) in counts {
         metrics.gauge(&BANS, &[name]).set(count.into());
     }
+
     metrics
         .counter(&BANS_OVERFLOWED, &[])
         .raise_to(table.overflowed);

@@ -70,11 +70,13 @@ impl AdminRequest<'_> {
                 .flat_map(|gateway| gateway.routes.iter())
                 .filter(|route| route.has_cache())
         };
+
         let own = || cached().filter(|route| self.operator.may_operate(&route.place));
         let is_for_all = self.operator.has(AdminRole::Operator);
         if !is_for_all && own().next().is_none() {
             return Err(self.operator.lacks_operator_role());
         }
+
         let order: PurgeOrder = self.body()?;
         let count =
             order.tags.len() + order.urls.len() + order.routes.len() + usize::from(order.all);
@@ -83,12 +85,14 @@ impl AdminRequest<'_> {
                 "name from 1 to {PURGED_MAX} `tags`, `urls` and `routes`, or say `all`"
             )));
         }
+
         let (all, documents): (Vec<Tag>, BTreeSet<Option<&str>>) = match is_for_all {
             true => (vec![Tag::ALL], [None].into()),
             false => own()
                 .map(|route| (Tag::route(route.id.as_str()), route.place.document()))
                 .unzip(),
         };
+
         let mut tags = if order.all { all } else { Vec::new() };
         for tag in &order.tags {
             if tag.is_empty() || tag.contains(',') {
@@ -96,17 +100,20 @@ impl AdminRequest<'_> {
                     "`{tag}` is not a tag: name each tag on its own"
                 )));
             }
+
             tags.extend(
                 documents
                     .iter()
                     .map(|document| Tag::named(tag).within(None, *document)),
             );
         }
+
         for url in &order.urls {
             tags.extend(
                 Tag::of_written_url(url)
                     .map_err(|help| invalid(format!("`{url}` cannot be purged: {help}")))?,
             );
+
             if !is_for_all
                 && !gateway.as_ref().is_some_and(|gateway| {
                     is_own_url(gateway, url, &|route| {
@@ -117,15 +124,18 @@ impl AdminRequest<'_> {
                 return Err(self.operator.lacks_operator_role());
             }
         }
+
         for id in &order.routes {
             // A version of an API is written ROUTE@VERSION, and an operation ROUTE:OPERATION.
             let is_named = |route: &&Arc<Route>| {
                 [id.as_str(), id.split(['@', ':']).next().unwrap_or_default()]
                     .contains(&route.id.as_str())
             };
+
             if !is_for_all && !own().any(|route| is_named(&route)) {
                 return Err(self.operator.lacks_operator_role());
             }
+
             let route = self
                 .backend
                 .route(id)
@@ -138,8 +148,10 @@ impl AdminRequest<'_> {
                     "route `{id}` has no cache; /v1/cache lists those that have one"
                 )));
             }
+
             tags.push(Tag::route(id));
         }
+
         let purges = tags.into_iter().map(|tag| tag.purge(order.soft)).collect();
         Ok(Reply::after(async move |waiting| {
             Ok(Reply::json(
@@ -160,6 +172,7 @@ fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> boo
     let Ok(path) = request_target::normalise(path) else {
         return false;
     };
+
     let foreign = gateway
         .routes
         .iter()
@@ -169,6 +182,7 @@ fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> boo
         || foreign_hosts.chain([String::new()]).collect(),
         |host| [host].into(),
     );
+
     let method = &Method::GET;
     let headers = &HeaderMap::new();
     let path = path.match_text();
@@ -188,6 +202,7 @@ fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> boo
             .find(&request, &mut ())
             .is_none_or(|route| !route.has_cache() || is_own(route))
     };
+
     hosts
         .iter()
         .flat_map(|host| {
@@ -203,6 +218,7 @@ fn is_own_url(gateway: &GatewayConfig, url: &str, is_own: &dyn Fn(&Route) -> boo
 /// which may hold secrets.
 fn audit_changes(order: &PurgeOrder) -> AuditChanges {
     const NAMED: usize = 5;
+
     let kinds = [
         ("tag", &order.tags),
         ("url", &order.urls),
@@ -218,6 +234,7 @@ fn audit_changes(order: &PurgeOrder) -> AuditChanges {
                 .take(100)
                 .collect::<String>()
         };
+
         words.extend(
             names
                 .iter()
@@ -226,6 +243,7 @@ fn audit_changes(order: &PurgeOrder) -> AuditChanges {
         );
         words.extend((names.len() > NAMED).then(|| format!("{} more", names.len() - NAMED)));
     }
+
     AuditChanges::summary(
         if order.soft {
             "purged softly"
@@ -249,6 +267,7 @@ impl PendingPurge {
                 .members
                 .values()
                 .filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
+
             let others: Vec<_> = others
                 .map(|member| (member.name.clone(), member.is_alive()))
                 .collect();
@@ -260,6 +279,7 @@ impl PendingPurge {
                 };
                 (name, answer)
             });
+
             for (name, answer) in answers.buffered(ASKED_AT_ONCE).collect::<Vec<_>>().await {
                 match answer {
                     Ok(()) => confirmed.push(name),
@@ -270,6 +290,7 @@ impl PendingPurge {
                 }
             }
         }
+
         confirmed.sort();
         PurgeReport {
             confirmed,
@@ -299,6 +320,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
         };
         routes.insert(own.tags[0], (own.since, report));
     }
+
     for (item, bytes) in cache.store.items() {
         let (route, began) = match item {
             Item::Response(response) => (
@@ -310,11 +332,13 @@ fn node_report(node: &Node) -> NodeCacheReport {
             Item::Compressed(_, route) => (route, None),
             Item::Varies(_) => continue,
         };
+
         if let Some((since, report)) = routes.get_mut(&route) {
             report.responses += u64::from(began.is_some_and(|began| began >= *since));
             report.bytes += bytes;
         }
     }
+
     for (family, is_result) in [(&CACHE_REQUESTS, true), (&CACHE_NOT_STORED, false)] {
         for (labels, count) in node.telemetry.metrics.counts(family) {
             if let Some((_, report)) = routes.get_mut(&Tag::route(&labels[0])) {
@@ -327,6 +351,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
             }
         }
     }
+
     let mut routes: Vec<RouteCacheReport> =
         routes.into_values().map(|(_, report)| report).collect();
     routes.sort_by(|a, b| a.route.cmp(&b.route));
@@ -349,6 +374,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
             .then(|| node.outbound.redis_responses.is_connected()),
         purge_collisions: cache.purge_collisions(),
     };
+
     NodeCacheReport { state, routes }
 }
 
@@ -360,11 +386,13 @@ fn merge(answers: Vec<MemberAnswer>) -> ClusterCacheReport {
         for report in page.routes {
             add_route(routes.entry(report.route.clone()).or_default(), report);
         }
+
         nodes.push(MemberCacheState {
             name,
             state: page.state,
         });
     }
+
     ClusterCacheReport {
         routes: routes.into_values().collect(),
         nodes,
@@ -377,6 +405,7 @@ fn add_route(sum: &mut RouteCacheReport, report: RouteCacheReport) {
     sum.per = report.per;
     sum.responses += report.responses;
     sum.bytes += report.bytes;
+
     for (sums, counts) in [
         (&mut sum.requests, report.requests),
         (&mut sum.not_stored, report.not_stored),

@@ -24,6 +24,7 @@ impl AdminRequest<'_> {
         let unknown = || AdminError::Parameter {
             detail: format!("no listener of this node has `{name}` in `tls.acme`"),
         };
+
         let name = name.to_ascii_lowercase();
         self.node()?
             .acme
@@ -32,11 +33,13 @@ impl AdminRequest<'_> {
             .map_err(|why| AdminError::NotWritten {
                 why: why.to_string(),
             })?;
+
         let is_it = |item: &CertificateReport| item.acme.is_some() && item.names.contains(&name);
         let renewed = certificate_reports(self.node()?)
             .into_iter()
             .find(is_it)
             .ok_or_else(unknown)?;
+
         Ok(Reply::json(&renewed).status(StatusCode::ACCEPTED))
     }
 }
@@ -75,6 +78,7 @@ fn certificate_reports(node: &Node) -> Vec<CertificateReport> {
             certificate.as_ref().map(|(not_after, _)| *not_after),
             wall,
         );
+
         item.acme = Some(AcmeOrderReport {
             ordered_by: certificate.map(|(_, by)| by),
             ordering,
@@ -82,19 +86,23 @@ fn certificate_reports(node: &Node) -> Vec<CertificateReport> {
             failures,
             last_error: error,
         });
+
         items.push(item);
     }
+
     let mut files: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for (user, tls) in &users {
         for file in tls.files() {
             files.entry(file).or_default().push(user);
         }
     }
+
     for ((file, names, not_after), used_by) in files {
         let mut item = item("file", names, used_by, Some(not_after), wall);
         item.file = Some(file.display().to_string());
         items.push(item);
     }
+
     let gateway = &node.snapshot.load().gateway;
     if let Some(not_after) = node
         .cluster_node
@@ -109,6 +117,7 @@ fn certificate_reports(node: &Node) -> Vec<CertificateReport> {
             wall,
         ));
     }
+
     items
 }
 

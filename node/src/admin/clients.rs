@@ -39,6 +39,7 @@ impl AdminRequest<'_> {
         if !self.json()?.get("name").is_some_and(Value::is_string) {
             return Err(invalid("`name` is missing: the name of the client"));
         }
+
         let (name, change) = self.body::<NewClient>()?.into_parts();
         self.apply_change(StatusCode::CREATED, |given| {
             clients::create_client(self.backend.records(), &name, change, given)
@@ -50,6 +51,7 @@ impl AdminRequest<'_> {
         if filter.search.is_some() {
             return Ok(self.found_clients(&page, &filter));
         }
+
         let list = self.backend.records().with_replica(|replica| {
             let clients = replica
                 .iter_after(page.after.as_deref().and_then(RecordId::parse))
@@ -65,9 +67,11 @@ impl AdminRequest<'_> {
         let records = self.backend.records();
         let mut names = records.keys.client_names();
         names.retain(|name| filter.finds(name));
+
         // A name that was revoked and given again has several records.
         names.sort();
         names.dedup();
+
         let count = names.len();
         let names = first_by_id(names, |name| name, page.after.as_deref(), page.limit + 1);
         let items = records.with_replica(|replica| {
@@ -77,8 +81,10 @@ impl AdminRequest<'_> {
                     clients::client_report(&clients::find_client(replica, name)?)?,
                 ))
             };
+
             names.iter().filter_map(shown).collect()
         });
+
         self.counted_page(crate::admin::ListPart { items, count }, page, filter)
     }
 
@@ -135,6 +141,7 @@ impl AdminRequest<'_> {
         if !question.is_object() {
             return Err(invalid("the body is an object with a `client`"));
         }
+
         let has_client = has_text(&question, "client")?;
         has_text(&question, "env")?;
         if !has_client {
@@ -142,6 +149,7 @@ impl AdminRequest<'_> {
                 "`client` is required: it is the client that the key belongs to",
             ));
         }
+
         let order: NewApiKey = self.body()?;
         self.apply_change(StatusCode::CREATED, |given| {
             clients::make(self.backend.records(), order, body.as_bytes(), given)
@@ -152,6 +160,7 @@ impl AdminRequest<'_> {
         let records = self.backend.records();
         let (page, filter) = self.query.keys()?;
         let after = page.after.as_deref().and_then(RecordId::parse);
+
         // The registry finds the keys of a client without reading the records of all others.
         let of_client: Option<BTreeSet<RecordId>> = filter.client.as_deref().map(|name| {
             records
@@ -161,6 +170,7 @@ impl AdminRequest<'_> {
                 .map(|key| key.id.record_id())
                 .collect()
         });
+
         let all = records.with_replica(|replica| {
             let behind: Box<dyn Iterator<Item = Record>> = match &of_client {
                 Some(ids) => Box::new(
@@ -170,6 +180,7 @@ impl AdminRequest<'_> {
                 ),
                 None => Box::new(replica.iter_after(after)),
             };
+
             let is_wanted = |record: &Record| {
                 clients::belongs_to(record, filter.client.as_deref(), filter.source.as_deref())
             };
@@ -177,6 +188,7 @@ impl AdminRequest<'_> {
                 behind.filter(|record| record.kind == RecordKind::API_KEY && is_wanted(record));
             keys.take(page.limit + 1).collect::<Vec<_>>()
         });
+
         let list = page_items(all.into_iter(), page.limit, |record| {
             clients::key_report(records, record)
         });
@@ -234,6 +246,7 @@ impl AdminRequest<'_> {
         if !self.json()?.get("key").is_some_and(Value::is_string) {
             return Err(invalid("`key` is missing: the API key to check"));
         }
+
         let shown: ShownApiKey = self.body()?;
         Ok(Reply::json(&clients::verify_key(
             self.backend.records(),
@@ -279,11 +292,13 @@ fn read_overlap(question: &Value) -> Result<Duration, AdminError> {
     if !question.is_object() {
         return Ok(clients::OVERLAP);
     }
+
     let wrong = || {
         invalid(
             "`overlap` is how long the old key stays valid, such as \"24h\"; \"0s\" ends it now",
         )
     };
+
     let ApiKeyRotation { overlap } = ApiKeyRotation::deserialize(question).map_err(|_| wrong())?;
     overlap.map_or(Ok(clients::OVERLAP), |text| {
         config::parse_duration(&text).map_err(|_| wrong())

@@ -37,8 +37,10 @@ impl AdminConnections {
                 oldest.evicted.notify_one();
             }
         }
+
         let connection = Arc::new(AdminConnection::default());
         connections.push_back(connection.clone());
+
         Some(connection)
     }
 
@@ -89,6 +91,7 @@ mod tests {
         open[0].set_authenticated();
         assert!(connections.add().is_some());
         assert_eq!(closed().iter().position(|closed| *closed), Some(1));
+
         connections.remove(&open[1]);
         connections.remove(&open[2]);
         assert!(connections.add().is_some(), "there is room again");
@@ -104,6 +107,7 @@ mod tests {
         for connection in &open {
             connection.set_authenticated();
         }
+
         assert!(connections.add().is_none());
         connections.remove(&open[0]);
         assert!(connections.add().is_some());

@@ -89,6 +89,7 @@ impl Console {
             .chars()
             .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
             .collect();
+
         let node = node.into();
         let region = region.into();
         Self {
@@ -155,6 +156,7 @@ pub(super) fn restore(head: &mut Parts, console: &Console, now: Instant) {
     if !is_own || head.headers.contains_key(header::AUTHORIZATION) {
         return;
     }
+
     let authorization = console
         .session(&head.headers)
         .and_then(|session| console.sessions().authorization(session, now));
@@ -175,6 +177,7 @@ impl AdminRequest<'_> {
             header::REFERRER_POLICY,
             HeaderValue::from_static("no-referrer"),
         );
+
         Ok(Reply::prepared(response))
     }
 
@@ -194,6 +197,7 @@ impl AdminRequest<'_> {
             .get(header::AUTHORIZATION)
             .cloned()
             .ok_or(AdminError::MissingToken)?;
+
         let console = self.backend.console();
         let code = console.random_secret();
         console.sessions().add_code(
@@ -202,6 +206,7 @@ impl AdminRequest<'_> {
             Duration::from_secs(valid_for_s),
             self.now,
         );
+
         Ok(Reply::json(&ConsoleCode {
             path: format!("/#{code}"),
             code,
@@ -257,6 +262,7 @@ impl AdminRequest<'_> {
         } else {
             "file"
         };
+
         Ok(Reply::json(&ConsoleSession {
             operator: self.operator.name.to_string(),
             may: AdminRole::VARIANTS
@@ -294,6 +300,7 @@ impl AdminRequest<'_> {
             .demo
             .as_ref()
             .ok_or(AdminError::UnknownPath)?;
+
         let expected = "`command` is `partition`, `flood`, `spike`, `calm` or `heal`";
         let DemoRequest { command } = fields_of(body, expected)?;
         if !demo.run(&command) {
@@ -301,6 +308,7 @@ impl AdminRequest<'_> {
                 detail: expected.into(),
             });
         }
+
         Ok(Reply::json(&demo.state()).status(StatusCode::ACCEPTED))
     }
 }
@@ -333,17 +341,21 @@ mod tests {
                 tls: false,
             },
         };
+
         let backend = ScriptedBackend::well();
         let mut request = Request::builder()
             .method(method)
             .uri(path)
             .header("host", "localhost:9901");
+
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
+
         let (mut head, ()) = request.body(()).expect("a request").into_parts();
         let now = Instant::now();
         restore(&mut head, backend.console(), now);
+
         AdminApi::new(access).answer(&head, &AdminBody::Whole(body.into()), &backend, now)
     }
 
@@ -366,18 +378,21 @@ mod tests {
         let code = json!({ "code": member(&created, "code") }).to_string();
         let begun = ask("POST", "/v1/session/redeem", &[JSON, ORIGIN], code.clone());
         assert_eq!(begun.status(), StatusCode::OK, "{:?}", begun.body());
+
         let again = ask("POST", "/v1/session/redeem", &[JSON, ORIGIN], code);
         assert_eq!(
             (again.status(), member(&again, "code").as_str()),
             (StatusCode::UNAUTHORIZED, "E9052"),
             "a code works once"
         );
+
         let cookie = begun.headers()[header::SET_COOKIE]
             .to_str()
             .expect("text")
             .to_string();
         let (value, attributes) = cookie.split_once(';').expect("attributes");
         assert_eq!(attributes, " Path=/; HttpOnly; SameSite=Strict");
+
         value.to_string()
     }
 
@@ -385,12 +400,14 @@ mod tests {
     fn a_one_time_code_becomes_a_session_with_the_rights_of_its_operator() {
         let cookie = sign_in();
         assert!(cookie.starts_with("shoal-a="), "{cookie}");
+
         let cookies = format!("shoal-b=1; {cookie}");
         let shown = ask("GET", "/v1/session", &[("cookie", &cookies)], String::new());
         assert_eq!(
             (member(&shown, "operator"), member(&shown, "node")),
             ("admin".into(), "a".into())
         );
+
         let ended = ask(
             "DELETE",
             "/v1/session",
@@ -466,6 +483,7 @@ mod tests {
                 CONTENT_POLICY
             );
         }
+
         assert_eq!(
             ask("GET", "/console/../sessions.rs", &[], String::new()).status(),
             StatusCode::NOT_FOUND

@@ -76,6 +76,7 @@ impl<'a> AdminRequest<'a> {
         {
             return Err(no_document(name));
         }
+
         Ok(self.page_of(items, page.limit, self.head.uri.path()))
     }
 
@@ -93,6 +94,7 @@ impl<'a> AdminRequest<'a> {
         } else {
             None
         };
+
         let items = items.into_iter().map(|(_, item)| item).collect();
         let (page, link) = page_and_link(items, last.as_deref(), &format!("{path}?limit={limit}"));
 
@@ -141,6 +143,7 @@ impl<'a> AdminRequest<'a> {
     /// Finds a revision of a configuration document by a prefix of its hash.
     fn find_revision(&self, name: &str, revision: &str) -> Result<Arc<Head>, AdminError> {
         const DIGITS_MIN: usize = 4;
+
         let history = self.documents()?.library().history(name);
         let begins = revision.to_ascii_lowercase();
         let mut found = history
@@ -189,6 +192,7 @@ impl<'a> AdminRequest<'a> {
         } else {
             name
         };
+
         // A confined operator is told here what `apply` would refuse. Files have no owners, so a
         // comparison with them is free.
         let confinement = if replaces_files || self.operator.documents.is_none() {
@@ -196,11 +200,13 @@ impl<'a> AdminRequest<'a> {
         } else {
             self.confinement_for(name)?
         };
+
         let request = options::read(self.query, &["impact"])?.of(
             document,
             Some(self.content()?),
             Expectation::Any,
         );
+
         let is_of_viewer = !self.operator.may_change(name);
         Ok(self.pending(ChangeRequest {
             dry_run: true,
@@ -238,6 +244,7 @@ impl<'a> AdminRequest<'a> {
             );
             return Err(AdminError::Change(ChangeError::Confined(why)));
         }
+
         Ok(self.operator.documents.clone())
     }
 
@@ -265,6 +272,7 @@ impl<'a> AdminRequest<'a> {
         {
             return Err(AdminError::PreconditionFailed);
         }
+
         Ok(if wants_same || wants_other {
             Expectation::Revision(revision)
         } else {
@@ -278,6 +286,7 @@ impl<'a> AdminRequest<'a> {
         let AdminBody::Whole(body) = self.body else {
             return Err(AdminError::DocumentTooLarge);
         };
+
         let content = if self.has_media_type("application/toml") {
             let main: Arc<str> = "document.toml".into();
             DocumentContent {
@@ -292,6 +301,7 @@ impl<'a> AdminRequest<'a> {
                 .and_then(DocumentFiles::decode)
                 .ok_or(AdminError::InvalidBody { detail })?
         };
+
         checked(content)
     }
 
@@ -310,6 +320,7 @@ impl<'a> AdminRequest<'a> {
                 .map(|from| from.ip().to_string()),
             path,
         };
+
         Reply::after(async move |waiting| pending.make(waiting.node()).await)
     }
 }
@@ -328,6 +339,7 @@ fn checked(content: DocumentContent) -> Result<Arc<DocumentContent>, AdminError>
     if content.files.values().map(|file| file.len()).sum::<usize>() > DOCUMENT_MAX {
         return Err(AdminError::DocumentTooLarge);
     }
+
     content
         .validate()
         .map(|()| Arc::new(content))
@@ -361,6 +373,7 @@ impl PendingDocument {
             from,
             path,
         } = self;
+
         let who = request.author.clone();
         let audited = node.clone();
         let audit = move |changed: AuditChanges, status: StatusCode| {
@@ -376,6 +389,7 @@ impl PendingDocument {
                 status: status.as_u16(),
             });
         };
+
         let audit_stored = audit.clone();
         let is_dry_run = request.dry_run;
         let stored = move |change: &Change| {
@@ -392,6 +406,7 @@ impl PendingDocument {
                         .collect::<Vec<_>>(),
                 );
             }
+
             audit_stored(
                 changed
                     .with("document", &*revision.document)
@@ -399,6 +414,7 @@ impl PendingDocument {
                 StatusCode::OK,
             );
         };
+
         match node.documents.change(request, stored).await {
             Ok(report) => Ok(report_reply(&report, &path)),
             Err(error) => {
@@ -424,6 +440,7 @@ fn report_reply(report: &ChangeReport, path: &str) -> Reply<ChangeReport> {
         .serving_files
         .as_ref()
         .is_some_and(|members| !members.is_empty());
+
     let is_created = report.stored
         && report.created
         && !path.ends_with("/rollback")

@@ -54,6 +54,7 @@ impl AdminRequest<'_> {
             report.draining != report.changed,
             report.draining,
         );
+
         if all_nodes {
             changes = changes.with("all_nodes", true);
         }
@@ -66,6 +67,7 @@ impl AdminRequest<'_> {
         else {
             return Ok(reply);
         };
+
         Ok(reply.then(async move |waiting| {
             let mut answers = match all_nodes {
                 true => cluster.request_drain(&order).await,
@@ -75,11 +77,13 @@ impl AdminRequest<'_> {
                         .await
                 }
             };
+
             answers.extend(cluster.gone_members(waiting.node().world.now()));
             match all_nodes {
                 true => add_outcomes(&mut report, answers),
                 false => add_others(&mut report, answers),
             }
+
             Ok(Reply::json(&report))
         }))
     }
@@ -126,6 +130,7 @@ impl AdminRequest<'_> {
                 known[0]
             ))
         })?;
+
         for (name, value) in fields {
             if !known.contains(&name.as_str()) {
                 let verb = if known.len() == 1 { "is" } else { "are" };
@@ -134,10 +139,12 @@ impl AdminRequest<'_> {
                     known.join("` and `")
                 )));
             }
+
             if !value.is_boolean() && !value.is_null() {
                 return Err(invalid(format!("`{name}` is true or false")));
             }
         }
+
         self.body()
     }
 }
@@ -192,6 +199,7 @@ fn add_outcomes(report: &mut DrainReport, answers: Vec<MemberAnswer>) {
             }),
         }
     }
+
     report.unconfirmed.extend(silent);
 }
 
@@ -209,6 +217,7 @@ fn add_others(report: &mut DrainReport, answers: Vec<MemberAnswer>) {
             });
         }
     }
+
     report.silent = silent;
 }
 
@@ -272,6 +281,7 @@ mod tests {
                 "service": { "endpoints": [{ "endpoint": endpoint, "verdict": verdict }] },
             }))
         };
+
         let mut report = drained_at_a();
         let answers = vec![
             answer("b", having("x:1", "healthy")),

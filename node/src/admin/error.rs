@@ -470,6 +470,7 @@ impl AdminError {
             | Self::TooFast { wait } => Some(wait.as_secs() + u64::from(wait.subsec_nanos() > 0)),
             _ => None,
         };
+
         let extra = seconds.map(|seconds| ("retry_after_s", ProblemValue::Number(seconds)));
         let problem = ProblemDocument {
             status,
@@ -490,6 +491,7 @@ impl AdminError {
                 ..document
             });
         }
+
         if let Self::Change(
             error @ (ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)),
         ) = self
@@ -502,12 +504,14 @@ impl AdminError {
                 ..document
             });
         }
+
         *response.status_mut() = status;
         let headers = response.headers_mut();
         headers.insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static(problem_document::CONTENT_TYPE),
         );
+
         match self {
             Self::MissingToken => {
                 headers.insert(
@@ -540,9 +544,11 @@ impl AdminError {
             }
             _ => {}
         }
+
         if let Some(seconds) = seconds {
             headers.insert(header::RETRY_AFTER, seconds.into());
         }
+
         response
     }
 }

@@ -11,6 +11,7 @@ impl EntityTag {
     pub(super) fn of(content: &[u8]) -> Self {
         const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
+
         let hash = content.iter().fold(BASIS, |hash, byte| {
             (hash ^ u128::from(*byte)).wrapping_mul(PRIME)
         });

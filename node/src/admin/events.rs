@@ -68,6 +68,7 @@ fn find(events: &EventLog, node: &str, filter: &EventFilter, wall: SystemTime) -
         .forgotten()
         .into_iter()
         .map(|(kind, until)| (kind.name().to_string(), format_date(until)));
+
     NodeEvents {
         now_ms: unix_millis(wall),
         items,
@@ -86,6 +87,7 @@ fn node_event(id: u64, event: Event, node: &str) -> NodeEvent {
         text: event.text,
         refused: event.refused,
     };
+
     NodeEvent {
         id: format!("{node}/{id}"),
         node: node.into(),
@@ -107,9 +109,11 @@ impl ClockDifference {
     fn of(waited: &Range<SystemTime>, theirs: u64) -> Self {
         let [asked, answered, theirs] =
             [unix_millis(waited.start), unix_millis(waited.end), theirs].map(u64::cast_signed);
+
         // Milliseconds are cut off on both sides.
         let error = answered.saturating_sub(asked).max(0) / 2 + 1;
         let ahead = theirs.saturating_sub(asked.midpoint(answered));
+
         // The clocks may well be the same, and times that are left alone do not change from one
         // request to the next.
         if ahead.saturating_abs() <= error {
@@ -132,6 +136,7 @@ fn join_reports(mut reports: Vec<(i64, NodeEvent)>) -> Vec<(i64, ClusterEvent)> 
     for (at, NodeEvent { id, node, facts }) in reports {
         let key = [facts.kind.clone(), facts.what.clone(), facts.about.clone()];
         let same = latest.get(&key).map(|place| &mut merged[*place]);
+
         // A node reports an event once: its second report is about the next one.
         match same.filter(|(first_at, event)| {
             at - *first_at <= TOGETHER.as_millis() as i64 && !event.nodes.contains(&node)
@@ -158,6 +163,7 @@ fn join_reports(mut reports: Vec<(i64, NodeEvent)>) -> Vec<(i64, ClusterEvent)> 
             }
         }
     }
+
     merged
 }
 
@@ -190,13 +196,16 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize) -> ClusterEvents {
                 continue;
             }
         };
+
         let clock = ClockDifference::of(&waited, page.now_ms);
         timeline.clocks.push(EventClock {
             name: member.to_string(),
             ahead_ms: clock.ahead,
             error_ms: clock.error,
         });
+
         timeline.more |= page.more;
+
         // The oldest first, so that events of the same millisecond keep their order.
         reports.extend(page.items.into_iter().rev().map(|item| {
             (
@@ -204,6 +213,7 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize) -> ClusterEvents {
                 item,
             )
         }));
+
         for (kind, until) in page.forgotten {
             let latest = timeline.forgotten.entry(kind).or_default();
             *latest = until.max(std::mem::take(latest));
@@ -217,6 +227,7 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize) -> ClusterEvents {
         event.facts.ts = format_date(UNIX_EPOCH + Duration::from_millis(event.facts.ts_ms));
         timeline.items.push(event);
     }
+
     timeline
 }
 
@@ -263,6 +274,7 @@ mod tests {
                 at(*when + ahead),
             ));
         }
+
         let filter = EventFilter {
             limit: 100,
             ..EventFilter::default()
@@ -311,6 +323,7 @@ mod tests {
                 ],
             ),
         ];
+
         let expected = [
             r#"91000 d gone ["b"]"#,
             r#"80000 c gone ["a","b"]"#,
@@ -357,6 +370,7 @@ mod tests {
             answer("a", 0, &[(50_000, "gone", "x")]),
             answer("b", 7_000, &[(49_000, "gone", "y")]),
         ];
+
         let page = merge(answers, 100);
         assert_eq!(
             told(&page),
@@ -366,6 +380,7 @@ mod tests {
             json!(page.clocks[1]),
             json!({ "name": "b", "ahead_ms": 7_000, "error_ms": 6 })
         );
+
         for (theirs, expected) in [
             (100_005, (0, 6)),
             (100_008, (0, 9)),
@@ -385,6 +400,7 @@ mod tests {
             page: Ok(json!([])),
             waited: waited.clone(),
         };
+
         let late = MemberAnswer {
             member: "c".into(),
             page: Err("it does not respond in time".into()),
@@ -409,6 +425,7 @@ mod tests {
                     at(1_000),
                 )
             });
+
             let page = find(
                 &log,
                 member,
@@ -418,12 +435,14 @@ mod tests {
                 },
                 at(2_000),
             );
+
             MemberAnswer {
                 member: member.into(),
                 page: Ok(json!(page)),
                 waited: at(2_000)..at(2_000),
             }
         };
+
         let page = merge(vec![report("a", Some(7)), report("b", Some(5))], 100);
         assert_eq!(page.items[0].facts.refused, Some(12));
     }

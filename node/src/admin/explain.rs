@@ -78,6 +78,7 @@ pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanati
         .values()
         .map(|serves| serves.borrow().clone())
         .collect();
+
     for live in bound {
         match listeners
             .iter_mut()
@@ -90,6 +91,7 @@ pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanati
             }),
         }
     }
+
     let snapshot = node.snapshot.load_full();
     let context = ExplainContext {
         world: &*node.world,
@@ -102,6 +104,7 @@ pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanati
         region_silence: node.requests.region_silence(),
         listeners,
     };
+
     context.explain(request)
 }
 
@@ -138,6 +141,7 @@ impl ExplainContext<'_> {
         {
             return Ok(explanation);
         }
+
         // The port of a Gateway in a pod is not the one that callers use, so its listener is found
         // by its routes.
         let of_gateways = self.listeners.iter().filter(|it| {
@@ -152,6 +156,7 @@ impl ExplainContext<'_> {
                 .tls
                 .is_none_or(|tls| tls == it.settings.tls.is_some())
         });
+
         Ok(fitting
             .filter_map(|it| self.explain_at(it, request).ok())
             .find(|it| it.route.is_some())
@@ -177,12 +182,14 @@ impl ExplainContext<'_> {
                 .as_deref()
                 .map(|tls| (tls, parsed.server_name.as_deref())),
         };
+
         let certificate = request
             .certificate
             .as_deref()
             .map(certificate_of_pem)
             .transpose()
             .map_err(|error| error.to_string())?;
+
         let began = self.world.now();
         let mut hooks = ExplainHooks {
             context: self,
@@ -196,6 +203,7 @@ impl ExplainContext<'_> {
             request_id: RequestId::new(UNIX_EPOCH, [0, 0]),
             trace: DecisionTrace::default(),
         };
+
         let uri = parsed.parts.uri.clone();
         let sent = parsed.parts.headers.clone();
         let mut kept = None;
@@ -213,6 +221,7 @@ impl ExplainContext<'_> {
             &mut hooks,
         )
         .now_or_never();
+
         let (mut prospect, mut errors) = Default::default();
         if let Some(Ok(admitted)) = &decision {
             match body_prospect(
@@ -228,12 +237,14 @@ impl ExplainContext<'_> {
                 }
             }
         }
+
         let elapsed = self.world.now().saturating_duration_since(began);
         let ExplainHooks {
             mut trace,
             request_id,
             ..
         } = hooks;
+
         if let Some(Ok(admitted)) = &decision {
             let processors = admitted
                 .live_route
@@ -278,6 +289,7 @@ impl ExplainContext<'_> {
             }
             _ => {}
         }
+
         let cache = decision
             .as_ref()
             .and_then(|decision| decision.as_ref().ok())
@@ -290,6 +302,7 @@ impl ExplainContext<'_> {
                     self.region_silence,
                     began,
                 );
+
                 let route = &admitted.live_route.route;
                 let method = route.request.method_for(&parsed.parts.method);
                 let why_not = why_not_copied(admitted, &parsed.parts.headers, prospect.result);
@@ -300,11 +313,13 @@ impl ExplainContext<'_> {
                         .iter()
                         .map(|mirror| ExplainedRule::of_mirror(mirror, route, method, why_not)),
                 );
+
                 let skipped = parsed
                     .parts
                     .extensions
                     .get::<SkippedServices>()
                     .map_or(&[][..], |skipped| &skipped.0);
+
                 let fallbacks = own.fallbacks().enumerate();
                 trace.rules.extend(fallbacks.map(|(at, it)| {
                     ExplainedRule::of_fallback(
@@ -313,13 +328,16 @@ impl ExplainContext<'_> {
                         skipped.get(at).map(|(_, why)| *why),
                     )
                 }));
+
                 explained_cache(prospect, route)
             });
+
         let route = trace.route.as_ref().map(|live| &*live.route);
         let pages = route.map_or(self.snapshot.routing_table().default_errors(), |route| {
             route.errors.as_ref()
         });
         let answer = answer::of(decision.as_ref(), route, pages.map(|pages| &**pages));
+
         let missing = matches!(
             decision,
             Some(Err(EarlyAnswer::Rejected(Rejection::LimitKey)))
@@ -329,11 +347,13 @@ impl ExplainContext<'_> {
             .as_ref()
             .map(|live| self.limits(live, &parsed.parts, &trace, missing))
             .unwrap_or_default();
+
         let is_shed = matches!(
             decision,
             Some(Err(EarlyAnswer::Rejected(Rejection::Overloaded { .. })))
         );
         let mut verdict = verdict(decision);
+
         // Callers are not told the names of services.
         if is_shed
             && let (ExplainVerdict::Reject { detail, .. }, Some(service)) =
@@ -341,6 +361,7 @@ impl ExplainContext<'_> {
         {
             *detail = format!("service {service} is overloaded: {detail}");
         }
+
         Ok(Explanation {
             verdict,
             listener: settings.listener.name.to_string(),
@@ -386,22 +407,26 @@ impl ExplainContext<'_> {
                     .collect::<Vec<_>>()
                     .join(", ")
             };
+
             let named = self
                 .listeners
                 .iter()
                 .find(|listener| listener.settings.listener.name.as_str() == name);
             return named.ok_or_else(|| format!("there is no listener `{name}`, only {}", names()));
         }
+
         let speaks = |listener: &&ListenerPorts| {
             parsed
                 .tls
                 .is_none_or(|tls| tls == listener.settings.tls.is_some())
         };
+
         let by_port = self.listeners.iter().filter(speaks).find(|listener| {
             parsed
                 .port
                 .is_some_and(|port| listener.ports.contains(&port))
         });
+
         Ok(by_port
             .or_else(|| self.listeners.iter().find(speaks))
             .unwrap_or(first))
@@ -424,11 +449,13 @@ impl ExplainContext<'_> {
                 split.push((service.service.name.to_string(), upto - before));
                 before = *upto;
             }
+
             if split.len() > 1 {
                 let sticks = to
                     .sticky
                     .as_ref()
                     .and_then(|sticky| trace.keys(parts, &live.route)?.hash_part(sticky));
+
                 let has_side =
                     data_plane::request::send::endpoint_cookie::side(to, &parts.headers).is_some();
                 by = if has_side || sticks.is_some() {
@@ -438,11 +465,13 @@ impl ExplainContext<'_> {
                 };
             }
         }
+
         let now = self.world.now();
         let endpoints = target.to.service.endpoints.load();
         let affinity = target.endpoint(live, &parts.headers, || {
             Some(self.cache?.secret.load().cookie_writer())
         });
+
         let method = live.route.request.method_for(&parts.method);
         let none = TriedEndpoints::default();
         let picked = endpoints.for_affinity(affinity, none, now, || {
@@ -450,6 +479,7 @@ impl ExplainContext<'_> {
                 .balancer
                 .peek(self.world.random_u64(), now, affinity.key(), none)
         });
+
         let reports = target.to.service.state.report(now).endpoints.into_iter();
         let is_sent_raw = live.route.transparent && target.path.as_str() == parts.uri;
         let sent = if is_sent_raw {
@@ -457,6 +487,7 @@ impl ExplainContext<'_> {
         } else {
             None
         };
+
         let path = sent.map_or(target.path.as_str().into(), |sent| {
             String::from_utf8_lossy(&sent.0)
         });
@@ -496,6 +527,7 @@ impl ExplainContext<'_> {
                 .as_ref()
                 .and_then(|methods| methods.explain_call(method, &parts.headers, &target.path)),
         };
+
         (
             chosen,
             picked.map(|index| endpoints.upstreams[index].clone()),
@@ -512,6 +544,7 @@ impl ExplainContext<'_> {
         let Some(keys) = trace.keys(parts, &live.route) else {
             return Vec::new();
         };
+
         let redact = &self.snapshot.gateway.telemetry.access_log.redact;
         let one = |limit: &Arc<config::Limit>| {
             let key: Vec<_> = limit
@@ -525,12 +558,14 @@ impl ExplainContext<'_> {
                 .iter()
                 .find(|(name, _)| *name == limit.name)
                 .map(|(_, verdict)| verdict);
+
             let free = trace
                 .slots
                 .iter()
                 .filter(|(name, _)| *name == limit.name)
                 .map(|(_, usage)| u64::from(usage.free()))
                 .min();
+
             let answer = match verdict
                 .map(LimitVerdict::granted)
                 .or(free.map(|free| free > 0))
@@ -551,6 +586,7 @@ impl ExplainContext<'_> {
                 }
                 None => ExplainedLimitResult::NotAsked,
             };
+
             let refusal = verdict.filter(|verdict| !verdict.granted());
             ExplainedLimit {
                 name: limit.name.to_string(),
@@ -575,6 +611,7 @@ impl ExplainContext<'_> {
                 .to_string(),
             }
         };
+
         live.route.limits.iter().map(one).collect()
     }
 }
@@ -610,6 +647,7 @@ impl ExplainedRule {
                 format!("if the service before it is unreachable, or answers {statuses}"),
             ),
         };
+
         let (text, place) = (fallback.service.name.to_string(), route.place.to_string());
         Self {
             key: "fallback".into(),
@@ -641,6 +679,7 @@ impl ExplainedRule {
                 format!("it takes only {}", mirror.methods.join(", ")),
             ),
         };
+
         Self {
             key: "mirror".into(),
             text: mirror.service.to_string(),
@@ -656,6 +695,7 @@ impl ExplainedRule {
         } else {
             "may refuse or change the request"
         };
+
         let text = config.name.to_string();
         let place = config.place.to_string();
         Self {
@@ -676,12 +716,14 @@ impl ExcludedEndpoint {
         ) {
             return None;
         }
+
         let why = report.why.map_or("", VerdictReason::as_str);
         let error = match report.verdict {
             HealthVerdict::Unhealthy => report.last_probe_error.as_ref(),
             HealthVerdict::Draining => None,
             _ => report.last_error.as_ref(),
         };
+
         let error = error.map(|error| format!(": {}", error.what));
         Some(Self {
             endpoint: report.endpoint.to_string(),
@@ -700,6 +742,7 @@ pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
     let Some(decision) = decision else {
         return ExplainVerdict::AwaitsIdentity;
     };
+
     match decision {
         Err(EarlyAnswer::Login(visit)) if visit.refusal.is_some() => ExplainVerdict::Redirect {
             status: 302,
@@ -742,6 +785,7 @@ fn explained_cache(prospect: CacheProspect, route: &Route) -> Option<ExplainedCa
         tags,
         purges,
     } = prospect;
+
     (result.is_some() || !purges.is_empty()).then(|| ExplainedCache {
         result: result.map(|result| result.as_str().to_string()),
         per: route.cache.as_ref().map(|policy| policy.per.to_string()),

@@ -39,6 +39,7 @@ fn recent_failures(recent: &RecentRequests) -> RecentFailures {
         newest,
     });
     let (items, more) = joined(rows);
+
     RecentFailures {
         items,
         more,
@@ -62,11 +63,14 @@ fn joined(rows: impl Iterator<Item = EqualFailures>) -> (Vec<EqualFailures>, boo
             Entry::Occupied(place) => add_failures(place.into_mut(), row),
         }
     }
+
     let mut rows: Vec<EqualFailures> = by_cause.into_values().collect();
+
     // The times have the same form, so their order as text is their order in time.
     rows.sort_by(|a, b| b.newest.ts.cmp(&a.newest.ts));
     let more = rows.len() > ROWS_MAX;
     rows.truncate(ROWS_MAX);
+
     (rows, more)
 }
 
@@ -113,6 +117,7 @@ mod tests {
                 share: Ratio(1.0),
             },
         );
+
         for (kind, status, ts) in requests {
             let record = json!({
                 "kind": kind.name(),
@@ -122,8 +127,10 @@ mod tests {
                 "request_id": ts,
                 "node": node,
             });
+
             recent.add(*kind, record.to_string().as_bytes(), &settings);
         }
+
         MemberAnswer {
             member: node.into(),
             page: Ok(json!(recent_failures(&recent))),
@@ -134,10 +141,12 @@ mod tests {
     #[test]
     fn equal_failures_of_all_members_are_one_row_and_a_silent_member_is_named() {
         use RequestKind::{Failed, Sampled};
+
         let silent = MemberAnswer {
             page: Err("it is gone".into()),
             ..answer("c", &[])
         };
+
         let a = answer(
             "a",
             &[
@@ -147,6 +156,7 @@ mod tests {
                 (Sampled, 200, "9"),
             ],
         );
+
         let merged = merge(vec![a, answer("b", &[(Failed, 502, "1")]), silent]);
         let row = |row: &EqualFailures| {
             json!([
@@ -157,6 +167,7 @@ mod tests {
                 row.nodes
             ])
         };
+
         let rows: Value = merged.failures.items.iter().map(row).collect();
         assert_eq!(
             rows,

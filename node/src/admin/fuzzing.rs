@@ -91,6 +91,7 @@ impl FuzzCluster {
             NodeStore::open(world.disk(), None)
                 .map_err(|_| AuthorityError::Unreadable("the memory"))?,
         );
+
         // Without a disk the store returns an error, and keeps both in memory.
         let _ = store.keep_keyring(&keyring);
         let _ = store.save_region_authority(&signer);
@@ -124,6 +125,7 @@ impl FuzzCluster {
         let names = CertificateNames::Cluster {
             cluster: cluster.clone(),
         };
+
         Ok(Self {
             names,
             wall,
@@ -272,6 +274,7 @@ impl AdminBackend for EmptyBackend {
             id: id.into(),
             ..RouteDescription::default()
         };
+
         let items = ["shop", "stock"]
             .into_iter()
             .take(count)

@@ -20,26 +20,31 @@ impl AdminRequest<'_> {
             HealthProbe::Ready => (health.ready, "not ready"),
             HealthProbe::Started => (health.started, "not started"),
         };
+
         let mut text = String::from(if well { "ok\n" } else { unwell });
         if !well {
             text.push('\n');
         }
+
         if self.operator.is_root() {
             for failing in &health.failing {
                 text += failing;
                 text.push('\n');
             }
         }
+
         let mut response = Response::new(Bytes::from(text));
         *response.status_mut() = if well {
             StatusCode::OK
         } else {
             StatusCode::SERVICE_UNAVAILABLE
         };
+
         response.headers_mut().insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static("text/plain; charset=utf-8"),
         );
+
         Ok(Reply::prepared(response))
     }
 }

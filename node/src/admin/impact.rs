@@ -51,10 +51,12 @@ fn replay_sample(node: &Node, served: &Snapshot, draft: &PreparedDraft) -> Impac
     if served.gateway.telemetry.requests.memory.0 == 0 {
         return ImpactReport::without_sample();
     }
+
     let now = node.world.now();
     let wall = node.world.wall_time();
     let before = Replayer::new(served, &[], wall);
     let after = Replayer::new(&draft.snapshot, &draft.providers_with_new_files, wall);
+
     // The newest first, because the first requests become the examples.
     let requests = node
         .telemetry
@@ -62,6 +64,7 @@ fn replay_sample(node: &Node, served: &Snapshot, draft: &PreparedDraft) -> Impac
         .requests(now)
         .into_iter()
         .rev();
+
     let schemas = checks::Schemas::default();
     ImpactReport::of(
         requests

@@ -14,6 +14,7 @@ impl AdminRequest<'_> {
             .cluster_node
             .clone()
             .ok_or(AdminError::NoCluster)?;
+
         let request: RotationRequest = self.body()?;
         let purpose = request.secret.parse::<KeyPurpose>().ok();
         let purpose =
@@ -25,6 +26,7 @@ impl AdminRequest<'_> {
                 "only a rotation of the pepper can drop credentials or end tokens",
             ));
         }
+
         let author = self.operator.name.clone();
         let changes =
             AuditChanges::one("confirm", false, request.confirm).with("secret", purpose.as_str());
@@ -37,6 +39,7 @@ impl AdminRequest<'_> {
                     .map_err(AdminError::Keyring)?,
             ))
         });
+
         Ok(reply.audited(changes))
     }
 
@@ -47,12 +50,14 @@ impl AdminRequest<'_> {
             .cluster_node
             .clone()
             .ok_or(AdminError::NoCluster)?;
+
         let request: LockOutRequest = self.body()?;
         if !is_name(&request.name) || !request.regions.iter().all(|region| is_dns_label(region)) {
             return Err(invalid(
                 "`name` and `regions` are names as in `shoal members`",
             ));
         }
+
         let changes =
             AuditChanges::one("confirm", false, request.confirm).with("name", &*request.name);
         Ok(Reply::after(async move |_| {

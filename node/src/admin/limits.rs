@@ -64,6 +64,7 @@ impl AdminRequest<'_> {
         } else {
             None
         };
+
         Ok(Reply::page(
             limits,
             last.as_deref(),
@@ -81,6 +82,7 @@ impl AdminRequest<'_> {
                 overflowed,
                 ..
             } = live.policy.counts();
+
             (granted + refused + shadow_refused > 0).then(|| {
                 (
                     live.limit.name.to_string(),
@@ -88,6 +90,7 @@ impl AdminRequest<'_> {
                 )
             })
         };
+
         Ok(Reply::json(
             &self
                 .node()?
@@ -173,6 +176,7 @@ fn page(node: &Node, after: Option<&str>, count: usize) -> Vec<LimitReport> {
         .map_or(ClusterSize::ALONE, |part| {
             ClusterSize::of(&part.membership().view())
         });
+
     let all = snapshot.limits_by_name();
     let first = all.partition_point(|live| Some(live.limit.name.as_str()) <= after);
     all[first..]
@@ -193,6 +197,7 @@ fn refused(node: &Node, limit: &str, count: usize, now: Instant) -> Option<Vec<R
         .refused_callers
         .top(&live.limit.name, count, now)
         .into_iter();
+
     Some(
         most.map(
             |(
@@ -219,12 +224,14 @@ impl PendingKeyReset {
             (Some((subject, opening)), Some(part)) => part.reset_key(subject, opening).await,
             _ => Vec::new(),
         };
+
         // Without this, a restart would load the old usage from the disk.
         node.quotas.save_all().await;
         let stored = match &self.stored {
             Some((limit, key)) => node.outbound.redis_store.reset_key(limit, *key).await,
             None => true,
         };
+
         LimitKeyReset {
             reset: stored,
             unheard: unheard.iter().map(ToString::to_string).collect(),
@@ -244,12 +251,14 @@ pub(super) fn reset(
         .find(|live| live.limit.name.as_str() == limit)
         .ok_or(KeyLookupError::UnknownLimit)?;
     let key = key(&snapshot, live, values).map_err(KeyLookupError::InvalidKey)?;
+
     if live.limit.concurrent.is_some() {
         return Err(KeyLookupError::InvalidKey(format!(
             "`{limit}` counts requests in flight, so there is nothing to reset: each gives its \
              slot back when it ends"
         )));
     }
+
     let before = usage(node, limit, values, now)
         .ok()
         .map(|(local, _)| local.remaining);
@@ -259,6 +268,7 @@ pub(super) fn reset(
     let shared = node.cluster_node.is_some() && live.limit.scope == LimitScope::Cluster;
     let shown = displayed_descriptor(&snapshot, live, values)
         .unwrap_or_else(|| redacted_key(&live.limit.key, values));
+
     Ok(PendingKeyReset {
         shared: shared.then(|| (node.limiter.limit_key(&live.policy, key), opening)),
         stored: live
@@ -321,6 +331,7 @@ fn limit_report(live: &LiveLimit, size: ClusterSize) -> LimitReport {
         overflowed,
         ..
     } = live.policy.counts();
+
     LimitReport {
         requests: LimitRequests {
             granted,
@@ -368,6 +379,7 @@ fn usage(
         },
         ..LimitKeyStatus::default()
     };
+
     if let Some(slots) = limit.concurrent {
         let here = node.limiter.slot_usage(&live.policy, key);
         status.remaining = slots.saturating_sub(here.held.into());
@@ -386,6 +398,7 @@ fn usage(
             .verdicts()
             .next()
             .ok_or(KeyLookupError::UnknownLimit)?;
+
         status.shown_as = displayed_descriptor(&snapshot, live, values);
         status.rate = Some(limit.rate.to_string());
         status.quota = Some(limit.quota.map(|quota| quota.to_string()));
@@ -476,6 +489,7 @@ fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHa
     if let Some(limit) = for_envoy(snapshot, live) {
         return descriptor_key(limit, values);
     }
+
     let parts = &live.limit.key;
     if parts.len() != values.len() {
         let names: Vec<String> = parts.iter().map(key_part_name).collect();
@@ -484,11 +498,13 @@ fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHa
         } else {
             "a value for each part"
         };
+
         return Err(format!(
             "`key` takes {values}, in this order: {}",
             names.join(", ")
         ));
     }
+
     let mut hasher = live.policy.key_hasher();
     for (part, value) in parts.iter().zip(values) {
         match part {
@@ -504,6 +520,7 @@ fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHa
             _ => _ = hasher.value(value.as_bytes()),
         }
     }
+
     Ok(hasher.finish())
 }
 
@@ -514,6 +531,7 @@ pub(super) fn parameters<'a>(
     let wrong = |detail: &str| AdminError::Parameter {
         detail: detail.into(),
     };
+
     let (mut limit, mut key) = (None, Vec::new());
     for (name, value) in pairs {
         let value = decode_strictly(value).ok_or(AdminError::Encoding)?;
@@ -528,6 +546,7 @@ pub(super) fn parameters<'a>(
             }
         }
     }
+
     Ok((
         limit.ok_or_else(|| wrong("`limit` is missing; /v1/limits lists them"))?,
         key,
@@ -550,6 +569,7 @@ mod tests {
             });
             assert_eq!(read, expected, "{pairs:?}");
         };
+
         check(
             &[("limit", "a%2Fb#1"), ("key", "::1"), ("key", "x%20y")],
             Some(("a/b#1", &["::1", "x y"])),

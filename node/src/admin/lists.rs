@@ -26,6 +26,7 @@ pub struct ListPart<T> {
 impl AdminRequest<'_> {
     pub(super) fn routes(self) -> AdminResult<Page<RouteDescription>> {
         let (page, filter) = self.query.list(&["search", "service"])?;
+
         // One more than the limit, to know whether there is a next page.
         let part = self
             .backend
@@ -69,10 +70,12 @@ impl AdminRequest<'_> {
             last.as_deref(),
             &path,
         );
+
         let reply = self.tagged(&Page {
             count: Some(count),
             ..list
         });
+
         match link {
             Some(link) => reply.header(header::LINK, link),
             None => reply,
@@ -92,6 +95,7 @@ pub(super) fn first_by_id<T>(
         all.select_nth_unstable_by(count, |a, b| id(a).cmp(id(b)));
         all.truncate(count);
     }
+
     all.sort_by(|a, b| id(a).cmp(id(b)));
     all
 }
@@ -111,12 +115,14 @@ pub(super) fn routes(
                 .iter()
                 .any(|each| filter.finds(&each.matcher.match_text))
         };
+
         (filter.finds(route.id.as_str()) || matches())
             && filter
                 .service
                 .as_deref()
                 .is_none_or(|service| forwards_to(route, service))
     };
+
     let found: Vec<_> = table.each_once().filter(|route| is_found(route)).collect();
     let all = found.len();
     let items = first_by_id(found, |route| route.id.as_str(), after, count);
@@ -162,6 +168,7 @@ pub(super) fn services(
                 failing,
                 untried,
             } = EndpointCounts::of(live, now);
+
             let place = &live.service.place;
             let place = ServicePlace {
                 file: place.file.display().to_string(),
@@ -177,6 +184,7 @@ pub(super) fn services(
             };
             (live.service.name.to_string(), shown)
         });
+
     ListPart {
         items: items.collect(),
         count: all,
@@ -205,6 +213,7 @@ mod tests {
                 prop_assert!(page.len() <= count);
                 listed.extend(page);
             }
+
             prop_assert!(listed.is_sorted() && listed.len() == ids.len());
         }
     }

@@ -19,6 +19,7 @@ impl AdminRequest<'_> {
                 detail: format!("`client` is a name of 1 to {NAME_MAX} bytes"),
             });
         }
+
         // An answer is cached before `clients = "separate"` gives the name its prefix.
         let names: Vec<_> = [name]
             .into_iter()
@@ -28,16 +29,19 @@ impl AdminRequest<'_> {
                     .filter(|own| *own != EVERYBODY),
             )
             .collect();
+
         let changed = self
             .backend
             .records()
             .forget_answers(&names, &self.operator.name)
             .map_err(ChangeError::from)?;
         self.backend.replicate(&changed);
+
         let audited = AuditChanges::summary(
             "forgotten",
             client.clone().unwrap_or_else(|| "all callers".into()),
         );
+
         Ok(reply_when_held(wait, &changed, move |held_by| {
             Reply::json(&ForgottenCaller {
                 client: client.clone(),
@@ -57,12 +61,14 @@ impl AdminRequest<'_> {
                 "`user` is a name of 1 to {NAME_MAX} bytes"
             )));
         }
+
         let gateway = self.backend.gateway();
         let logins = gateway
             .iter()
             .flat_map(|gateway| &gateway.providers)
             .filter(|it| it.login().is_some())
             .map(|it| it.name.as_str());
+
         let names: Vec<&str> = logins
             .filter(|name| provider.as_ref().is_none_or(|only| only == name))
             .collect();
@@ -97,6 +103,7 @@ impl AdminRequest<'_> {
             content.held_by = held_by;
             Reply::json(&content)
         });
+
         Ok(reply.audited(AuditChanges::summary("signed_out", user.to_string())))
     }
 }

@@ -38,9 +38,11 @@ pub(crate) fn handle_peer_request(
     } else {
         format!("{path}?{query}")
     };
+
     let Ok(request) = Request::get(uri).body(()) else {
         return AdminError::Encoding.response(request_id).into();
     };
+
     let (head, ()) = request.into_parts();
     let (body, operator) = (AdminBody::Whole(Bytes::new()), Operator::reader());
     let question = AdminRequest {
@@ -58,6 +60,7 @@ pub(crate) fn handle_peer_request(
             .and_then(|()| question.dispatch(&target)),
         Err(refusal) => Err(refusal),
     };
+
     answer.unwrap_or_else(|refusal| refusal.response(request_id).into())
 }
 
@@ -79,6 +82,7 @@ pub(super) fn member_response(
                     .headers_mut()
                     .insert(http::header::CONTENT_TYPE, content_type);
             }
+
             Ok(response)
         }
         MemberApiReply::Unreachable { why, gone } => Err(AdminError::Unreachable {
@@ -98,6 +102,7 @@ impl AdminRequest<'_> {
                 .as_deref()
                 .is_none_or(|after| member.name.as_str() > after)
         });
+
         let more = members.len() > page.limit;
         members.truncate(page.limit);
         let last = if more {
@@ -105,6 +110,7 @@ impl AdminRequest<'_> {
         } else {
             None
         };
+
         Ok(Reply::page(
             members,
             last.as_deref(),
@@ -136,10 +142,12 @@ impl AdminRequest<'_> {
             .locate(name)
             .ok_or_else(|| AdminError::NoMember { name: name.into() })?;
         self.query.expect_empty()?;
+
         let found = cluster
             .members(self.now)
             .into_iter()
             .find(|found| found.name == name);
+
         found
             .map(|found| Reply::json(&found))
             .ok_or_else(|| AdminError::NoMember { name: name.into() })
@@ -153,12 +161,14 @@ impl AdminRequest<'_> {
             .ok_or_else(|| AdminError::NoMember {
                 name: member.into(),
             })?;
+
         let path = format!("/v1/{page}");
         let target = AdminTarget::of(&path)?;
         self.operator.authorize(target.page, &self.head.method)?;
         if !target.page.is_open_to_members() {
             return Err(AdminError::UnknownPath);
         }
+
         match place {
             MemberLocation::Local => self.dispatch(&target).map(Reply::from),
             MemberLocation::Remote => {
@@ -195,6 +205,7 @@ impl AdminRequest<'_> {
             address: seed.to_string(),
         };
         cluster.join(seed);
+
         Ok(Reply::json(&report).status(StatusCode::ACCEPTED))
     }
 
@@ -223,12 +234,14 @@ impl AdminRequest<'_> {
             ForgetRequest::Member(name) => member.name == *name,
             ForgetRequest::Region(region) => member.region == *region,
         });
+
         if meant.is_empty() {
             return Err(match selected {
                 ForgetRequest::Member(name) => AdminError::NoMember { name },
                 ForgetRequest::Region(name) => AdminError::NoRegion { name },
             });
         }
+
         let alive: Vec<&str> = meant
             .iter()
             .filter(|member| member.seen == "alive")
@@ -255,6 +268,7 @@ impl AdminRequest<'_> {
             || node.status.is_behind() && !node.status.awaits_configuration();
         let overridden = waits && cluster_node.override_wait() || node.status.is_refused();
         cluster_node.override_exclusion();
+
         Ok(Reply::json(&ForceReadyReport {
             name: node.records.origin.to_string(),
             overridden,

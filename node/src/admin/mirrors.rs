@@ -21,6 +21,7 @@ impl AdminRequest<'_> {
         if let Some(id) = route.clone().filter(|id| self.backend.route(id).is_none()) {
             return Err(AdminError::NoRoute { id });
         }
+
         let query = route
             .map(|id| format!("route={}", config::percent::encode(&id)))
             .unwrap_or_default();

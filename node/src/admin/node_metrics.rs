@@ -36,18 +36,21 @@ pub(crate) fn update_metrics(node: &Node) {
     for live in snapshot.services.iter() {
         update_service_metrics(node, live, &snapshot.gateway.node.region);
     }
+
     update_actor_metrics(node);
     super::problems::update_metrics(node);
     node.telemetry
         .metrics
         .gauge(&UPLOAD_SPACE_USED, &[])
         .set(node.requests.bodies.uploads.used() as f64);
+
     if snapshot.uses_bodies {
         node.telemetry
             .metrics
             .gauge(&BODY_MEMORY_USED, &[])
             .set(node.requests.bodies.memory.used() as f64);
     }
+
     if snapshot.uses_cache {
         node.telemetry
             .metrics
@@ -62,6 +65,7 @@ pub(crate) fn update_metrics(node: &Node) {
             .gauge(&CACHE_PURGE_COLLISIONS, &[])
             .set(node.cache.purge_collisions());
     }
+
     for status in node.acme.statuses() {
         let ends = status
             .certificate
@@ -76,10 +80,12 @@ pub(crate) fn update_metrics(node: &Node) {
             .gauge(&ACME_FAILURES, &[&status.name])
             .set(f64::from(status.failures));
     }
+
     node.documents.update_metrics();
     if let Some(objects) = &node.objects {
         objects.update_metrics();
     }
+
     super::queues::update_metrics(node);
     super::bans::update_metrics(node);
     if node
@@ -94,6 +100,7 @@ pub(crate) fn update_metrics(node: &Node) {
             .gauge(&MIRROR_MEMORY_USED, &[])
             .set(node.requests.copies.memory.used() as f64);
     }
+
     super::usage::update_metrics(node);
     update_vault_metrics(node);
     node.telemetry
@@ -104,6 +111,7 @@ pub(crate) fn update_metrics(node: &Node) {
         .metrics
         .gauge(&API_KEYS_UNPROVABLE, &[])
         .set(node.records.keys.count_unverifiable(node.world.wall_time()) as f64);
+
     node.telemetry
         .metrics
         .gauge(&RECORDS_TROUBLE, &[])
@@ -112,6 +120,7 @@ pub(crate) fn update_metrics(node: &Node) {
                 .last_error()
                 .is_some_and(|trouble| trouble != StoreError::NoStateDir),
         )));
+
     node.telemetry
         .metrics
         .gauge(&RECORDS_FILL, &[])
@@ -120,9 +129,11 @@ pub(crate) fn update_metrics(node: &Node) {
         .metrics
         .gauge(&AUDIT_FULL, &[])
         .set(f64::from(u8::from(node.records.is_audit_full())));
+
     if let Some(cluster_node) = &node.cluster_node {
         cluster_node.update_metrics(&node.telemetry.metrics);
     }
+
     if snapshot.gateway.redis.is_some() {
         node.telemetry
             .metrics
@@ -135,6 +146,7 @@ pub(crate) fn update_metrics(node: &Node) {
             .metrics
             .remove_series(&RATELIMIT_STORE, |_| true);
     }
+
     let slots_held = node.limiter.slots_held();
     for limited in snapshot.limits() {
         if limited.limit.concurrent.is_some() {
@@ -143,6 +155,7 @@ pub(crate) fn update_metrics(node: &Node) {
                 .gauge(&RATELIMIT_IN_FLIGHT, &[limited.limit.name.as_str()])
                 .set(slots_held(&limited.policy) as f64);
         }
+
         let counts = limited.policy.counts();
         let metrics = LimitMetrics::new(
             &node.telemetry.metrics,
@@ -165,6 +178,7 @@ fn update_vault_metrics(node: &Node) {
         .iter()
         .flat_map(|it| it.statuses())
         .collect::<Vec<_>>();
+
     // Not those that only a draft or a refused file has named.
     statuses.retain(|status| {
         node.snapshot
@@ -174,6 +188,7 @@ fn update_vault_metrics(node: &Node) {
             .binary_search(&status.secret.path())
             .is_ok()
     });
+
     for family in [&VAULT_FAILING, &VAULT_AGE] {
         metrics.remove_series(family, |labels| {
             !statuses
@@ -181,6 +196,7 @@ fn update_vault_metrics(node: &Node) {
                 .any(|status| *status.secret.as_str() == *labels[0])
         });
     }
+
     for SecretStatus {
         secret,
         age,
@@ -204,17 +220,20 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
         .map(|upstream| upstream.open_connections())
         .sum();
     live.metrics.set_gauge(&HTTP_CLIENT_OPEN_CONNECTIONS, open);
+
     let limit = live
         .load
         .status()
         .decision
         .and_then(|decision| decision.limit);
     live.metrics.set_gauge(&OVERLOADED, limit.is_some().into());
+
     if let Some(metrics) = &live.overload_metrics {
         metrics
             .limit
             .set(limit.map_or(0.0, |limit| limit.in_flight.round().into()));
     }
+
     let verdicts = live.state.report(node.world.now());
     let mut counts = BTreeMap::new();
     for located in endpoints.located.iter() {
@@ -228,6 +247,7 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
             *count += usize::from(report.is_some_and(|report| report.verdict == verdict));
         }
     }
+
     live.metrics.set_endpoints(&counts);
     let shares = endpoints.balancer.shares();
     let panicking = (0..LEVELS_MAX)
@@ -238,8 +258,10 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
         .iter()
         .filter(|report| report.verdict == EndpointVerdict::Open)
         .count();
+
     live.metrics.set_gauge(&UPSTREAM_PANIC, panicking);
     live.metrics.set_gauge(&BREAKER_OPEN, open);
+
     let ServiceCounters {
         probes_passed,
         probes_failed,
@@ -248,6 +270,7 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
     if live.service.health.is_some() {
         live.metrics.set_probes(probes_passed, probes_failed);
     }
+
     for (why, count) in ejections {
         live.metrics.set_ejections(why.as_str(), count);
     }
@@ -255,6 +278,7 @@ fn update_service_metrics(node: &Node, live: &LiveService, region: &Arc<str>) {
 
 fn update_actor_metrics(node: &Node) {
     let tree = node.supervision.tree();
+
     // A class without actors is reported with empty mailboxes.
     let mut classes: BTreeMap<&'static str, (u64, f64)> =
         CLASSES.into_iter().map(|class| (class, (0, 0.0))).collect();
@@ -268,9 +292,11 @@ fn update_actor_metrics(node: &Node) {
             *fullest = fullest.max(depth as f64 / bound as f64);
         }
     }
+
     for (class, (depth, fill)) in classes {
         node.telemetry.stats.node.set_mailboxes(class, depth, fill);
     }
+
     for (class, reason, count) in tree.restarts() {
         node.telemetry.stats.node.set_restarts(class, reason, count);
     }
@@ -285,10 +311,12 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
         .limits()
         .map(|it| (it.limit.name.as_str(), &*it.limit))
         .collect();
+
     let metrics = &node.telemetry.metrics;
     for live in differing(&replaced.services, &snapshot.services).0 {
         metrics.check_again(ConfigObject::Service, live.service.name.as_str());
     }
+
     let is_served = |id: &str| {
         gateway
             .routes
@@ -296,6 +324,7 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
             .iter()
             .any(|route| route.versions.is_none())
     };
+
     for live in differing(&replaced.routes, &snapshot.routes)
         .0
         .into_iter()
@@ -305,6 +334,7 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
             metrics.check_again(ConfigObject::Route, live.route.id.as_str());
         }
     }
+
     // A route with versions counts only its copies under its own id.
     let has_mirror = |id: &str| {
         gateway
@@ -313,17 +343,20 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
             .iter()
             .any(|route| !route.mirrors().is_empty())
     };
+
     let listeners: HashSet<&str> = gateway
         .listeners
         .iter()
         .map(|listener| listener.name.as_str())
         .collect();
+
     let routes = LazyCell::new(|| {
         snapshot
             .served_routes()
             .map(|live| live.route.id.as_str())
             .collect::<HashSet<_>>()
     });
+
     let mut certificates = node.telemetry.stats.certificates();
     certificates.extend(
         gateway
@@ -332,6 +365,7 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
             .flat_map(|acme| acme.names.iter())
             .map(|name| name.to_string()),
     );
+
     node.telemetry
         .metrics
         .remove_objects(|noun, name| match noun {
@@ -350,16 +384,19 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
             }
             ConfigObject::Certificate => !certificates.contains(name),
         });
+
     let is_concurrent = |name: &str| {
         limits
             .get(name)
             .is_some_and(|limit| limit.concurrent.is_some())
     };
+
     node.telemetry
         .metrics
         .remove_series(&RATELIMIT_IN_FLIGHT, |labels| {
             labels.iter().any(|limit| !is_concurrent(limit))
         });
+
     // A limit whose decisions have another basis than before must not be in two series.
     node.telemetry
         .metrics

@@ -9,6 +9,7 @@ use translate::objects::{ObjectNote, objects_of};
 impl AdminRequest<'_> {
     pub(super) fn diff_objects(self) -> AdminResult<ObjectsDiff> {
         let node = self.node()?;
+
         // A body of another form has no objects, and gets the sentence that says what to send.
         let question: ObjectsDraft = read_object(self.json()?).unwrap_or_default();
         Ok(Reply::json(
@@ -23,12 +24,14 @@ fn diff(node: &Node, question: &ObjectsDraft) -> Result<ObjectsDiff, String> {
         "this node serves no objects: its file has neither [kubernetes.gateway] nor \
          [kubernetes.ingress]",
     )?;
+
     let applied = objects_of(&question.objects);
     if applied.is_empty() {
         return Err(
             "send {\"objects\": […]} with an Ingress, a Gateway, a route or what these name".into(),
         );
     }
+
     let served = node.snapshot.load().gateway.clone();
     let known = objects.notes();
     let (draft, translator) = objects.draft(served.without_objects(), &applied);
@@ -37,6 +40,7 @@ fn diff(node: &Node, question: &ObjectsDraft) -> Result<ObjectsDiff, String> {
         .notes()
         .into_iter()
         .filter(|note| !known.contains(note));
+
     let notes = notes
         .map(
             |ObjectNote {
@@ -56,12 +60,14 @@ fn diff(node: &Node, question: &ObjectsDraft) -> Result<ObjectsDiff, String> {
     } else {
         None
     };
+
     let impact = report.map(|report| DraftImpact {
         text: report.text(),
         report,
         missing: None,
         judged: None,
     });
+
     Ok(ObjectsDiff {
         same: diff.is_empty(),
         summary: diff.to_string(),

@@ -24,6 +24,7 @@ impl AdminRequest<'_> {
 pub fn document() -> Value {
     let documented =
         pages().filter(|page| ![PathScope::Internal, PathScope::Browser].contains(&page.scope));
+
     // The defaults are there to read the replies of earlier releases. Generators of clients refuse
     // some of them.
     let settings =
@@ -39,8 +40,10 @@ pub fn document() -> Value {
         .collect();
     let error = types.of_replies.subschema_for::<ErrorReply>();
     let mut schemas = types.of_replies.take_definitions(true);
+
     // For a type that is both, what a request may leave out holds.
     schemas.extend(types.of_requests.take_definitions(true));
+
     json!({
         "openapi": "3.0.3",
         "info": {
@@ -109,6 +112,7 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
             "schema": { "type": "string", "minLength": 1 },
         })
     });
+
     let parameters: Vec<Value> = in_path
         .chain(
             operation
@@ -117,6 +121,7 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
                 .map(|name| parameter(name, operation)),
         )
         .collect();
+
     let media = operation.media_type;
     let reply = schema(operation.reply, &mut types.of_replies);
     let mut shown = json!({
@@ -131,6 +136,7 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
             "default": { "$ref": "#/components/responses/problem" },
         },
     });
+
     if let Some(reference) = operation
         .body
         .map(|body| schema(body, &mut types.of_requests).to_value())
@@ -138,10 +144,12 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
         shown["requestBody"] =
             json!({ "required": true, "content": { "application/json": { "schema": reference } } });
     }
+
     if operation.body_kind == BodyKind::Document {
         shown["requestBody"]["content"]["application/toml"] =
             json!({ "schema": { "type": "string" } });
     }
+
     if operation.parameters.contains(&"dry_run") {
         let answer =
             |says: &str| json!({ "description": says, "content": { media: { "schema": reply } } });
@@ -149,16 +157,19 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
         shown["responses"]["202"] =
             answer("Stored. `missing` and `serving_files` name the members that do not serve it.");
     }
+
     if operation.parameters.contains(&"idempotency-key") {
         shown["responses"]["200"] = json!({
             "description": "A request with this key has been carried out before.",
             "content": { media: { "schema": reply } },
         });
     }
+
     if operation.parameters.contains(&"format") {
         shown["responses"]["200"]["content"]["text/csv"] =
             json!({ "schema": { "type": "string" } });
     }
+
     if page.scope == PathScope::Health {
         shown["responses"]["503"] =
             json!({ "description": "It is not so.", "content": { media: { "schema": reply } } });
@@ -169,6 +180,7 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
         } else {
             page.write_roles
         };
+
         shown["x-roles"] = json!(
             roles
                 .iter()
@@ -177,6 +189,7 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
                 .collect::<Vec<_>>()
         );
     }
+
     if operation.parameters.contains(&"wait") {
         shown["responses"]["202"] = json!({
             "description": "Done on this node. `held_by` names the members that do not have the \
@@ -184,6 +197,7 @@ fn operation_json(page: &AdminPath, operation: &AdminOperation, types: &mut Type
             "content": { media: { "schema": reply } },
         });
     }
+
     shown
 }
 
@@ -386,5 +400,6 @@ fn parameter(name: &str, operation: &AdminOperation) -> Value {
             "A repeated request with the same value gets the result of the first one.",
         ),
     };
+
     json!({ "name": name, "in": place, "schema": schema, "description": says })
 }

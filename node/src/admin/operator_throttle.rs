@@ -32,6 +32,7 @@ impl OperatorThrottle {
             self.0.insert(who.clone(), until);
             return None;
         }
+
         Some(wait)
     }
 }
@@ -51,12 +52,14 @@ mod tests {
         for _ in 0..1_000 {
             assert_eq!(limit.take(&ana, start), None);
         }
+
         assert_eq!(limit.take(&ana, start), Some(INTERVAL));
         assert_eq!(
             limit.take(&"ben".into(), start),
             None,
             "each operator has a limit of its own"
         );
+
         let later = start + Duration::from_secs(1);
         let done = (0..200)
             .filter(|_| limit.take(&ana, later).is_none())

@@ -46,6 +46,7 @@ impl AccessPolicy {
                 Some(Err(_)) | None => {}
             }
         }
+
         Err(error)
     }
 
@@ -77,6 +78,7 @@ fn audit_name(provider: &ProviderName, identity: &Identity) -> Arc<str> {
         .iter()
         .find_map(|claim| identity.claims.text(claim))
         .filter(|name| **name != *id);
+
     match readable {
         Some(name) => {
             let name: String = name
@@ -96,12 +98,14 @@ pub(super) async fn fetch_keys(access: &AccessPolicy, headers: &HeaderMap, node:
     let Some(token) = bearer_token(headers) else {
         return;
     };
+
     for name in access.operator_providers() {
         let snapshot = node.snapshot.load_full();
         let provider = snapshot
             .providers
             .iter()
             .find(|live| live.provider.name == *name);
+
         if let Some(LiveAuthMethod::Token(issuer)) = provider.map(|live| &live.method)
             && let Err(refusal) = issuer.verify(token, node.world.wall_time())
             && issuer.may_have_new_keys(&refusal)

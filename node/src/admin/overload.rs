@@ -34,6 +34,7 @@ pub(super) fn overload_report(live: &LiveService, now: Instant) -> OverloadRepor
         .decision
         .as_ref()
         .and_then(|decision| Some((decision.limit.as_ref()?, decision.nodes)));
+
     let last = status
         .overloaded
         .as_ref()
@@ -49,6 +50,7 @@ pub(super) fn overload_report(live: &LiveService, now: Instant) -> OverloadRepor
             rate: worst.rate.round() as u64,
             usual_rate: worst.usual_rate.round() as u64,
         });
+
     let shown_limit = limit.map(|(limit, nodes)| OverloadLimit {
         in_flight: limit.in_flight.round() as u64,
         capacity: limit.capacity.round() as u64,
@@ -56,11 +58,13 @@ pub(super) fn overload_report(live: &LiveService, now: Instant) -> OverloadRepor
         importance: class(limit).as_str().into(),
         nodes,
     });
+
     let mode_name = match mode {
         None => "off",
         Some(LimitMode::Shadow) => "shadow",
         Some(LimitMode::Enforce) => "enforce",
     };
+
     OverloadReport {
         mode: mode_name.into(),
         overloaded: limit.is_some(),
@@ -107,6 +111,7 @@ fn sentence(
         .decision
         .as_ref()
         .and_then(|decision| decision.limit.as_ref());
+
     let ago = now.saturating_duration_since(*last);
     let state = match limit {
         Some(_) => "is overloaded".to_string(),
@@ -117,6 +122,7 @@ fn sentence(
             rounded(ago)
         ),
     };
+
     let (latency, usual) = (millis(worst.latency), millis(worst.usual_latency));
     let seen =
         format!("{service} {state}: responses took up to {latency} ms instead of {usual} ms");
@@ -127,6 +133,7 @@ fn sentence(
             class(limit).as_str()
         )
     };
+
     Some(match (mode, limit.filter(|limit| limit.refused > 0.0)) {
         (Some(LimitMode::Shadow), Some(limit)) => format!(
             "{seen}; `mode = \"enforce\"` would refuse {}",

@@ -78,6 +78,7 @@ impl Overview {
         let (span, mut rows) = window.advance(totals, now);
         let count = rows.len();
         rows.sort_by_key(|(_, numbers)| Reverse(numbers[FAILED]));
+
         let erring = rows
             .iter()
             .take(ERRING_MAX)
@@ -95,6 +96,7 @@ impl Overview {
                 refused: Some(numbers[REFUSED]),
                 failed: Some(numbers[FAILED]),
             });
+
         OverviewTraffic {
             for_ms: span.as_millis() as u64,
             bounds_ms: bounds_ms(),
@@ -115,6 +117,7 @@ impl Overview {
                 [counts.granted, counts.refused, counts.shadow_refused],
             )
         });
+
         let (span, used) = window.advance(totals, now);
         let used: HashMap<_, _> = used.into_iter().collect();
         let mut rows: Vec<_> = all
@@ -128,6 +131,7 @@ impl Overview {
                 )
             })
             .collect();
+
         rows.sort_by_key(|([granted, refused, shadow_refused], _)| {
             Reverse((*refused, *shadow_refused, *granted))
         });
@@ -145,6 +149,7 @@ impl Overview {
                         shadow_refused,
                     },
                 );
+
         OverviewLimits {
             for_ms: span.as_millis() as u64,
             items: items.collect(),
@@ -172,6 +177,7 @@ fn services(snapshot: &Snapshot, now: Instant) -> OverviewServices {
         .filter(|(live, counts)| counts.failing > 0 || is_told(live, now))
         .map(|(live, _)| live)
         .collect();
+
     OverviewServices {
         count: snapshot.services.len(),
         endpoints: all.iter().map(|(_, counts)| counts.all).sum(),

@@ -52,6 +52,7 @@ impl AdminRequest<'_> {
         if with_text {
             explanation.text = Some(explanation.to_string());
         }
+
         Ok(Reply::json(&explanation))
     }
 
@@ -59,12 +60,14 @@ impl AdminRequest<'_> {
     /// declares for the operation.
     pub(super) fn body<T: DeserializeOwned>(&self) -> Result<T, AdminError> {
         let json = self.json()?;
+
         // serde would take the items of a list for the fields.
         if json.is_array() {
             return Err(AdminError::InvalidBody {
                 detail: "the body is an object".into(),
             });
         }
+
         serde_json::from_value(json).map_err(|error| AdminError::InvalidBody {
             detail: error.to_string(),
         })
@@ -84,10 +87,12 @@ impl AdminRequest<'_> {
         if !self.has_media_type("application/json") {
             return Err(AdminError::MediaType);
         }
+
         let body = match self.body {
             AdminBody::Whole(body) if body.len() <= bytes_max => body,
             AdminBody::Whole(_) | AdminBody::TooLarge => return Err(AdminError::TooLarge),
         };
+
         serde_json::from_slice(body).map_err(|error| AdminError::NotJson {
             detail: error.to_string(),
         })
@@ -100,11 +105,13 @@ impl AdminRequest<'_> {
         let (Some(value), None) = (types.next(), types.next()) else {
             return false;
         };
+
         let essence = value
             .as_bytes()
             .split(|byte| *byte == b';')
             .next()
             .unwrap_or_default();
+
         essence
             .trim_ascii()
             .eq_ignore_ascii_case(media_type.as_bytes())
@@ -139,6 +146,7 @@ pub(super) fn fields_of<T: DeserializeOwned>(body: Value, expected: &str) -> Res
     } else {
         Value::Object(Map::new())
     };
+
     serde_json::from_value(body).map_err(|_| AdminError::InvalidBody {
         detail: expected.into(),
     })
@@ -154,6 +162,7 @@ async fn reload(node: &Node, allow_empty: bool) -> ReloadResult {
     })
     .await
     .map_err(|_| no_files())?;
+
     answered
         .await
         .map_err(|_| "the node is leaving".to_string())?

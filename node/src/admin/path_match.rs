@@ -25,6 +25,7 @@ impl AdminTarget {
                 .flatten()
                 .map(move |path| (page, path))
         });
+
         let matches =
             templates.filter_map(|(page, template)| Some((page, match_template(template, path)?)));
         let (page, PathMatch { segments, rest }) = matches
@@ -36,6 +37,7 @@ impl AdminTarget {
             .collect::<Option<Vec<String>>>()
             .ok_or(AdminError::Encoding)?;
         values.extend(rest.map(String::from));
+
         Ok(Self { page, values })
     }
 }
@@ -60,6 +62,7 @@ fn match_template<'a>(template: &str, path: &'a str) -> Option<PathMatch<'a>> {
                 rest: Some(path),
             });
         }
+
         let (segment, behind) = path
             .split_once('/')
             .map_or((path, None), |(segment, behind)| (segment, Some(behind)));
@@ -68,8 +71,10 @@ fn match_template<'a>(template: &str, path: &'a str) -> Option<PathMatch<'a>> {
             false if segment == part => {}
             _ => return None,
         }
+
         remaining = behind;
     }
+
     remaining.is_none().then_some(PathMatch {
         segments,
         rest: None,

@@ -121,6 +121,7 @@ impl AdminPath {
         } else {
             method
         };
+
         self.operations
             .iter()
             .find(|operation| operation.method == *method)
@@ -134,6 +135,7 @@ impl AdminPath {
                 vec![method.clone()]
             }
         };
+
         self.operations
             .iter()
             .flat_map(|operation| with_head(&operation.method))
@@ -307,5 +309,6 @@ pub(super) fn pages() -> impl Iterator<Item = &'static AdminPath> {
             usage::pages(),
         ]
     });
+
     PAGES.iter().flatten()
 }

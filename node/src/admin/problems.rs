@@ -75,6 +75,7 @@ impl AdminRequest<'_> {
             .telemetry
             .outcomes
             .last_hour(subject_kind(kind)?, name, current_minute);
+
         Ok(Reply::json(&OutcomeHistory {
             minutes,
             current_minute,
@@ -118,6 +119,7 @@ pub(super) fn update_metrics(node: &Node) {
     for problem in look(node).0 {
         *counts.entry(problem.kind).or_default() += 1;
     }
+
     let metrics = &node.telemetry.metrics;
     metrics.remove_series(&PROBLEMS, |labels| {
         counts.keys().all(|kind| *kind.facts().name != *labels[0])
@@ -149,6 +151,7 @@ fn look(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOutcomes>) {
     if let Some(objects) = &node.objects {
         objects.report_problems(&mut found);
     }
+
     node.documents.report_problems(name, &mut found);
     node.outbound.report_problems(&snapshot.gateway, &mut found);
     services::report(node, &snapshot, &tallies, &mut found);
@@ -163,6 +166,7 @@ fn look(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOutcomes>) {
             .events
             .add(event(change, node.world.wall_time()));
     }
+
     (node.telemetry.problems.current(now), outcomes)
 }
 
@@ -180,6 +184,7 @@ fn unverifiable_keys(node: &Node, last: &mut LastCheck) -> usize {
                     + (node.world.now().saturating_duration_since(began) * 1_000).min(6 * INTERVAL),
             )
         });
+
     last.unverifiable_keys.insert(known).0
 }
 
@@ -196,6 +201,7 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
             obstacle,
         );
     }
+
     if !node.requests.pressure.load().is_calm() {
         found.add(
             ProblemKind::NodeOverloaded,
@@ -203,6 +209,7 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
             "it is near its memory limit, or its workers are behind",
         );
     }
+
     if node
         .telemetry
         .stats
@@ -223,21 +230,25 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
         .into_iter()
         .chain(of_store)
         .filter(|error| *error != cluster::store::StoreError::NoStateDir);
+
     for cause in of_stores
         .map(|error| error.to_string())
         .chain(node.usage.status().trouble)
     {
         found.add(ProblemKind::DiskFailing, name, cause);
     }
+
     if let Some(cause) = node.telemetry.access_log.failure() {
         found.add(ProblemKind::TelemetryLost, "access log", cause);
     }
+
     if let count @ 1.. = node.telemetry.metrics.merged_lines() {
         let cause = format_args!(
             "/metrics counts {count} series under `_other`; raise `max_series` of [telemetry]"
         );
         found.add(ProblemKind::SeriesMerged, name, cause);
     }
+
     if node.records.fill() > RECORDS_FILL_MAX {
         found.add(
             ProblemKind::RecordsFull,
@@ -245,6 +256,7 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
             format_args!("{:.0} % are used", node.records.fill() * 100.0),
         );
     }
+
     if node.records.is_audit_full() {
         found.add(
             ProblemKind::RecordsFull,
@@ -252,6 +264,7 @@ fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundPr
             "it has no space for the commands of operators",
         );
     }
+
     if let count @ 1.. = unverifiable_keys(node, last) {
         found.add(
             ProblemKind::ApiKeysRefused,
@@ -298,6 +311,7 @@ fn shown(
         title,
         ..
     } = kind.facts();
+
     let since = format_date(wall - lasts);
     NodeProblem {
         kind: name.into(),
@@ -325,6 +339,7 @@ fn event(change: ProblemChange, wall: SystemTime) -> Event {
     } = problem;
     let KindFacts { name, title, .. } = kind.facts();
     let about = format!("{name} {subject}");
+
     match change {
         ProblemChange::Began(_) => Event::new(
             EventKind::Problem,

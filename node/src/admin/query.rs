@@ -117,6 +117,7 @@ impl<'a> AdminQuery<'a> {
                 return Err(unknown(name, "`limit` and `cursor` are"));
             }
         }
+
         Ok(page.read())
     }
 
@@ -137,11 +138,13 @@ impl<'a> AdminQuery<'a> {
                     ));
                 }
             };
+
             if twice {
                 return Err(refused(format!("`{name}` is given twice")));
             }
             filter.written += &format!("{name}={value}&");
         }
+
         Ok((page.read(), filter))
     }
 
@@ -163,6 +166,7 @@ impl<'a> AdminQuery<'a> {
                     .filter(|value| !value.is_empty())
                     .ok_or_else(|| refused(format!("`{name}` needs a value, percent-encoded")))
             };
+
             let twice = match name {
                 "depth" => {
                     let depth = value.parse().map_err(|_| {
@@ -180,11 +184,13 @@ impl<'a> AdminQuery<'a> {
                     ));
                 }
             };
+
             if twice {
                 return Err(refused(format!("`{name}` is given twice")));
             }
             filter.written += &format!("&{name}={value}");
         }
+
         Ok((page.read(), filter))
     }
 
@@ -199,6 +205,7 @@ impl<'a> AdminQuery<'a> {
                     shortened(name)
                 ))
             })?;
+
             let wanted = match name {
                 "id" => &mut filter.id,
                 "route" => &mut filter.route,
@@ -229,10 +236,12 @@ impl<'a> AdminQuery<'a> {
                     ));
                 }
             };
+
             if wanted.replace(value).is_some() {
                 return Err(refused(format!("`{name}` is given twice")));
             }
         }
+
         filter.limit = page.read().limit;
         Ok(filter)
     }
@@ -248,6 +257,7 @@ impl<'a> AdminQuery<'a> {
                     shortened(name)
                 ))
             })?;
+
             let twice = match name {
                 "kind" => {
                     let known = || {
@@ -256,6 +266,7 @@ impl<'a> AdminQuery<'a> {
                             EventKind::VARIANTS.join(", ")
                         ))
                     };
+
                     filter
                         .kind
                         .replace(EventKind::of(&value).ok_or_else(known)?)
@@ -270,10 +281,12 @@ impl<'a> AdminQuery<'a> {
                 "limit" if page.accept(name, &value)? => continue,
                 _ => return Err(unknown(name, "`kind`, `node`, `since` and `limit` are")),
             };
+
             if twice {
                 return Err(refused(format!("`{name}` is given twice")));
             }
         }
+
         filter.limit = page.read().limit;
         Ok(filter)
     }
@@ -285,10 +298,12 @@ impl<'a> AdminQuery<'a> {
             if name != "top" {
                 return Err(unknown(name, "`top` is"));
             }
+
             let wanted = value
                 .parse()
                 .ok()
                 .filter(|wanted| (1..=most).contains(wanted));
+
             if count
                 .replace(
                     wanted.ok_or_else(|| refused(format!("`top` is a number from 1 to {most}")))?,
@@ -298,6 +313,7 @@ impl<'a> AdminQuery<'a> {
                 return Err(refused("`top` is given twice".into()));
             }
         }
+
         Ok(count.unwrap_or(most))
     }
 
@@ -321,14 +337,17 @@ impl<'a> AdminQuery<'a> {
                     ));
                 }
             };
+
             if wanted
                 .replace(decode_strictly(value).ok_or(AdminError::Encoding)?)
                 .is_some()
             {
                 return Err(refused(format!("`{name}` is given twice")));
             }
+
             filter.written += &format!("{name}={value}&");
         }
+
         Ok((page.read(), filter))
     }
 
@@ -351,10 +370,12 @@ impl<'a> AdminQuery<'a> {
                 }
                 _ => return Err(unknown(name, "`wait` and `timeout` are")),
             };
+
             if twice {
                 return Err(refused(format!("`{name}` is given twice")));
             }
         }
+
         Ok(region.map(|region| ReplicationWait {
             region,
             within: within.unwrap_or(WAIT),
@@ -402,6 +423,7 @@ impl PageParameters {
             },
             _ => return Ok(false),
         };
+
         if twice {
             Err(refused(format!("`{name}` is given twice")))
         } else {
@@ -453,6 +475,7 @@ mod tests {
                 after: after.map(str::to_owned),
             })
         };
+
         for (query, expected) in [
             ("", page(50, None)),
             ("limit=500", page(500, None)),
@@ -470,6 +493,7 @@ mod tests {
         ] {
             assert_eq!(AdminQuery(query).page().ok(), expected, "{query}");
         }
+
         assert!(
             AdminQuery("").expect_empty().is_ok()
                 && AdminQuery("&").expect_empty().is_ok()
@@ -482,6 +506,7 @@ mod tests {
         let filter = |depth, under: Option<&str>, kind: Option<&str>| {
             Some((depth, under.map(str::to_owned), kind.map(str::to_owned)))
         };
+
         for (query, expected) in [
             ("", filter(None, None, None)),
             ("depth=0&limit=1", filter(Some(0), None, None)),

@@ -51,6 +51,7 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
                 && status.claimant(config).is_some()
                 && status.waiting + status.dead > 0
         });
+
         let status = queue.status().clone();
         let is_final = status.is_final();
         let QueueStatus {
@@ -67,6 +68,7 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
             left_in_redis,
             ..
         } = status;
+
         let node = snapshot.gateway.node.name.to_string();
         let progress = queue.jobs.progress();
         let left = |(waiting, dead), is_in_broker| QueueReport {
@@ -79,6 +81,7 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
             is_final,
             ..QueueReport::default()
         };
+
         // What an earlier `type` has left has a row of its own, after that of the queue.
         let on_disk = (broker.is_some() && waiting + dead > 0).then(|| QueueReport {
             used: Some(used),
@@ -87,10 +90,12 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
         let earlier = on_disk
             .into_iter()
             .chain(left_in_redis.map(|counts| left(counts, true)));
+
         if config.is_none() && (!queue.has_files() || is_open && waiting + dead + books.lost == 0) {
             reports.extend(earlier.map(|report| QueueReport { progress, ..report }));
             continue;
         }
+
         let states = [
             (
                 broker.map_or(!is_open || is_foreign, |broker| {
@@ -106,6 +111,7 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
             (is_paused, "paused"),
             (delivery.is_held, "held"),
         ];
+
         let counts = broker.map_or(is_open.then_some((waiting, dead)), |broker| broker.counts);
         reports.push(QueueReport {
             queue: queue.name.to_string(),
@@ -135,8 +141,10 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
             progress,
             is_final,
         });
+
         reports.extend(earlier);
     }
+
     reports
 }
 
@@ -149,6 +157,7 @@ pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
             .is_some_and(|cluster| !cluster.is_alive(name))
             && *node.records.origin != *name
     };
+
     let backlogs = node
         .records
         .backlogs()
@@ -160,6 +169,7 @@ pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
             .into_iter()
             .map(move |(queue, counts)| (backlog.node.clone(), queue, counts))
     });
+
     let report = |(node, queue, (waiting, dead))| QueueReport {
         queue,
         node,
@@ -168,6 +178,7 @@ pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
         dead: Some(dead),
         ..QueueReport::default()
     };
+
     all.map(report).collect()
 }
 
@@ -180,14 +191,17 @@ pub(super) fn update_metrics(node: &Node) {
         *left.entry(report.queue.clone()).or_default() +=
             report.waiting.unwrap_or_default() + report.dead.unwrap_or_default();
     }
+
     metrics.remove_series(&QUEUE_STRANDED, |labels| !left.contains_key(&*labels[0]));
     for (queue, messages) in &left {
         metrics
             .gauge(&QUEUE_STRANDED, &[queue])
             .set(*messages as f64);
     }
+
     reports.dedup_by(|later, first| later.queue == first.queue);
     type Reading = fn(&QueueReport) -> Option<f64>;
+
     let families: [(_, Reading); 8] = [
         (&QUEUE_LOST, |it| it.books.map(|books| books.lost as f64)),
         (&QUEUE_PAUSED, |it| {
@@ -206,6 +220,7 @@ pub(super) fn update_metrics(node: &Node) {
             it.used.map(|_| it.size.unwrap_or_default() as f64)
         }),
     ];
+
     for (family, read) in families {
         let values: Vec<_> = reports
             .iter()
@@ -214,6 +229,7 @@ pub(super) fn update_metrics(node: &Node) {
         metrics.remove_series(family, |labels| {
             values.iter().all(|(queue, _)| **queue != *labels[0])
         });
+
         for (queue, value) in values {
             metrics.gauge(family, &[queue]).set(value);
         }
@@ -238,5 +254,6 @@ fn merge(answers: Vec<MemberAnswer>) -> ClusterQueues {
 
     items.extend(stranded);
     items.sort_by(|a, b| (&a.queue, &a.node).cmp(&(&b.queue, &b.node)));
+
     ClusterQueues { items, silent }
 }

@@ -74,6 +74,7 @@ pub(super) fn page_and_link<T>(
         HeaderValue::try_from(link)
             .expect("a cursor is made of digits, and a query came as a header")
     });
+
     (
         Page {
             items,
@@ -201,10 +202,12 @@ impl Waiting {
             page,
             waited: asked..node.world.wall_time(),
         }];
+
         if let Some(part) = &node.cluster_node {
             answers.extend(part.ask_all_members(path, query).await);
             answers.extend(part.gone_members(node.world.now()));
         }
+
         answers
     }
 }
@@ -226,6 +229,7 @@ pub(super) fn read_pages<P: DeserializeOwned>(
             }),
         }
     }
+
     (pages, silent)
 }
 

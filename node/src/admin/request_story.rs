@@ -36,12 +36,14 @@ pub(crate) fn lines(record: &RecentRequest) -> Vec<(&'static str, String)> {
             .enumerate()
             .map(|(number, line)| (if number == 0 { "endpoint" } else { "" }, line)),
     );
+
     lines.extend(
         record
             .mirrors
             .as_deref()
             .map(|mirrors| ("mirror", outcomes(mirrors))),
     );
+
     lines.extend(
         record
             .body_problem
@@ -61,6 +63,7 @@ pub(crate) fn lines(record: &RecentRequest) -> Vec<(&'static str, String)> {
         "trace",
         or_dash(printable(record.trace_id.as_deref().unwrap_or_default())),
     ));
+
     lines
 }
 
@@ -70,6 +73,7 @@ pub(crate) fn tell(record: &RecentRequest) -> String {
         printable(&record.request_id),
         request_line(record)
     );
+
     for (name, line) in lines(record) {
         told += &format!("  {name:<8}  {line}\n");
     }
@@ -81,6 +85,7 @@ pub(crate) fn request_line(record: &RecentRequest) -> String {
     if record.method.is_empty() {
         return printable(&format!("connection from {}", record.client_ip));
     }
+
     printable(&format!(
         "{} {}{}",
         record.method,
@@ -129,16 +134,19 @@ fn route(record: &RecentRequest) -> String {
     let Some(route) = &record.route else {
         return "none matches it".to_string();
     };
+
     let place = record
         .route_at
         .as_ref()
         .map(|place| format!(" ({place})"))
         .unwrap_or_default();
+
     let service = record
         .service
         .as_ref()
         .map(|service| format!(", to service {service}"))
         .unwrap_or_default();
+
     format!("{route}{place}{service}")
 }
 
@@ -161,6 +169,7 @@ fn ban(record: &RecentRequest) -> Option<String> {
     } else {
         format!("the rule {}", printable(rule))
     };
+
     Some(if record.known_error_code() == Some(ErrorCode::Banned) {
         format!("the caller is banned by {by}")
     } else {
@@ -192,6 +201,7 @@ fn limit(record: &RecentRequest) -> Option<String> {
     if let Some(name) = &record.limit {
         return Some(format!("{name} refused it"));
     }
+
     let remaining = record.remaining.as_ref()?;
     Some(format!(
         "{} had {} of {} left",
@@ -208,6 +218,7 @@ fn cache(record: &RecentRequest) -> Option<String> {
         .as_deref()
         .and_then(|word| word.parse::<NotStored>().ok())
         .map(|why| format!("; not stored: {}", why.text()));
+
     Some(format!(
         "{}: {}{}",
         result.as_str(),
@@ -247,12 +258,14 @@ fn endpoints(record: &RecentRequest) -> Vec<String> {
             "cancelled" => "had not answered when the caller disconnected".to_string(),
             other => other.to_string(),
         };
+
         format!(
             "{} {outcome}, after {}",
             printable(&attempt.upstream),
             milliseconds(attempt.duration_ms)
         )
     };
+
     record.attempts.iter().map(line).collect()
 }
 
@@ -261,6 +274,7 @@ fn response(record: &RecentRequest) -> String {
     let Some(code) = record.error_code.as_deref() else {
         return format!("{}, after {took}", record.status);
     };
+
     // The first sentence says what happened; `shoal error` has the rest.
     let meaning = record.known_error_code().map(ErrorCode::explanation);
     let meaning = meaning.map(|meaning| {
@@ -272,6 +286,7 @@ fn response(record: &RecentRequest) -> String {
     let meaning = meaning
         .map(|meaning| format!(": {meaning}"))
         .unwrap_or_default();
+
     format!(
         "{} {}, after {took}{meaning}",
         record.status,
@@ -314,6 +329,7 @@ mod tests {
                 },
             ],
         });
+
         let expected = "\
 request r-1: GET shop.example/stock/42
   when      2026-01-02T03:04:05.678Z, at eu-1 in region eu
@@ -340,6 +356,7 @@ request r-1: GET shop.example/stock/42
             "dur_ms": 0.1,
             "path": "/\u{1b}[2J",
         });
+
         let told = tell(&serde_json::from_value(record).expect("a record"));
         assert!(
             told.contains("  limit     partner refused it\n")

@@ -57,6 +57,7 @@ impl RequestFilter {
             let status = record.status.to_string();
             status == *wanted || wanted.ends_with("xx") && status.get(..1) == wanted.get(..1)
         };
+
         let has_endpoint = |wanted: &String| {
             // As in the configuration, or as in the log.
             let wanted = wanted
@@ -68,6 +69,7 @@ impl RequestFilter {
                     .iter()
                     .any(|attempt| attempt.upstream == wanted)
         };
+
         let has_reason = |wanted: &String| {
             let is_wanted = |reason: &String| reason.eq_ignore_ascii_case(wanted);
             record.error_code.as_ref().is_some_and(is_wanted)
@@ -76,6 +78,7 @@ impl RequestFilter {
                     .iter()
                     .any(|attempt| is_wanted(&attempt.outcome))
         };
+
         // A version is written ROUTE@VERSION, and an operation ROUTE:OPERATION.
         let has_route = |wanted: &String| {
             let is_unmatched = record.known_error_code() == Some(ErrorCode::NoRoute);
@@ -86,6 +89,7 @@ impl RequestFilter {
                 .strip_prefix(wanted.as_str());
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', ':']))
         };
+
         let has_service = |wanted: &String| {
             record
                 .service
@@ -124,6 +128,7 @@ fn find(recent: &RecentRequests, filter: &RequestFilter) -> FoundRequests {
                 .filter(|record| filter.matches(record)),
         );
     }
+
     // The console asks for the requests of one subject every few seconds, so those without its name
     // are not parsed.
     let name = [&filter.route, &filter.service, &filter.provider]
@@ -133,6 +138,7 @@ fn find(recent: &RecentRequests, filter: &RequestFilter) -> FoundRequests {
     let name =
         name.filter(|name| *name != OWN_PAGES && !name.contains(['"', '\\']) && name.is_ascii());
     let mut last_kind = None;
+
     for (kind, encoded) in recent.all() {
         let is_oldest_of_kind = last_kind.replace(kind) != Some(kind);
         if !is_oldest_of_kind
@@ -142,6 +148,7 @@ fn find(recent: &RecentRequests, filter: &RequestFilter) -> FoundRequests {
         {
             continue;
         }
+
         let Ok(record) = serde_json::from_slice::<RecentRequest>(&encoded) else {
             continue;
         };
@@ -158,6 +165,7 @@ fn find(recent: &RecentRequests, filter: &RequestFilter) -> FoundRequests {
         .forgotten()
         .map(|kind| kind.name().to_string())
         .collect();
+
     FoundRequests {
         items: newest_first(found, filter.limit),
         more,
@@ -181,6 +189,7 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize, stories: bool) -> ClusterRequ
         .iter()
         .filter_map(|(_, page)| page.oldest.clone())
         .min();
+
     let mut items = Vec::new();
     let mut forgotten = BTreeSet::new();
     let mut more = false;
@@ -200,6 +209,7 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize, stories: bool) -> ClusterRequ
                 .collect();
         }
     }
+
     ClusterRequests {
         found: FoundRequests {
             items,
@@ -255,6 +265,7 @@ mod tests {
             ],
             "of_a_later_release": 1,
         });
+
         serde_json::from_value(record).expect("a record")
     }
 
@@ -269,7 +280,9 @@ mod tests {
             set(&mut filter, value.to_string());
             filter.matches(&record)
         };
+
         type Set = fn(&mut RequestFilter, String);
+
         let cases: [(Set, &[&str], &str); 8] = [
             (
                 |filter, value| filter.id = Some(value),
@@ -312,6 +325,7 @@ mod tests {
                 "2026-01-02T03:04:05.678Z",
             ),
         ];
+
         for (set, found, not_found) in cases {
             assert!(found.iter().all(|value| filter(set, value)), "{found:?}");
             assert!(!filter(set, not_found), "{not_found}");
@@ -339,12 +353,14 @@ mod tests {
                 waited,
             },
         ];
+
         let merged = merge(answers, 1, false);
         assert_eq!(
             merged.found.items,
             [record("2026-01-02T03:04:06.000Z")],
             "the newest one"
         );
+
         let merged = json!(merged);
         assert_eq!(merged["items"][0]["of_a_later_release"], 1);
         assert_eq!(

@@ -68,6 +68,7 @@ impl Operator {
                     .iter()
                     .any(|role| role.covers(AdminRole::ConfigAdmin));
         }
+
         Self {
             documents: (is_confined && !has_all).then(|| patterns.into()),
             ..Self::new(name, roles)
@@ -112,6 +113,7 @@ impl Operator {
     /// The operator with a token that was created through the API.
     pub(super) fn from_identity(identity: &Identity) -> Self {
         let client = &identity.client;
+
         // The token may belong to a user, who may have fewer roles by now. Other tokens have a
         // client without a record.
         let user = client.is_active().then(|| client.user());
@@ -121,6 +123,7 @@ impl Operator {
                     .is_some_and(|user| user.terms.admin_roles.contains(role))
             })
         };
+
         Self::from_scopes(
             client.name.clone(),
             identity.scopes.iter().filter(|role| has(role)),
@@ -135,6 +138,7 @@ impl Operator {
             .collect();
         let confined =
             (!patterns.is_empty()).then_some((&[AdminRole::ConfigAdmin][..], Some(&patterns[..])));
+
         Self::with_grants(
             name,
             [(&parse_roles(scopes)[..], None)]
@@ -185,9 +189,11 @@ impl Operator {
         } else {
             page.write_roles
         };
+
         if needed.iter().any(|needed| self.has(*needed)) {
             return Ok(());
         }
+
         Err(AdminError::Role {
             name: self.name.to_string(),
             needed: (!self.has_no_role()).then(|| needed[0]),
@@ -219,6 +225,7 @@ mod tests {
             ("/v1/leave", Method::POST),
             ("/v1/tokens", Method::GET),
         ];
+
         for (roles, expected) in [
             (&[][..], "-------"),
             (&[AdminRole::Metrics], "x------"),
@@ -258,6 +265,7 @@ mod tests {
             roles: vec![role],
             documents: pattern.map(|pattern| vec![pattern.into()]),
         };
+
         let orders = || rule(AdminRole::ConfigAdmin, Some("orders*"));
         for (rules, expected) in [
             (vec![], "----"),
@@ -294,6 +302,7 @@ mod tests {
                 scopes.split(' ').map(Arc::from).collect::<Vec<_>>().iter(),
             )
         };
+
         assert_eq!(changes(&stored("config-admin")), "xxxx");
         assert_eq!(
             changes(&stored("operator config-admin:orders config-admin:carts")),

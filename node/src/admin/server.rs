@@ -61,12 +61,14 @@ pub(crate) async fn accept(
         operators,
         ..
     } = node.snapshot.load().gateway.admin.clone();
+
     let first = node.listeners.admin_tls.load_full();
     let hosts = AdminHosts {
         bound: socket.address(),
         names: first.iter().flat_map(|tls| tls.names()).collect(),
         tls: first.is_some(),
     };
+
     let admin = AdminApi::new(AccessPolicy {
         token,
         tokens,
@@ -79,6 +81,7 @@ pub(crate) async fn accept(
         api: admin,
         connections: AdminConnections::default(),
     });
+
     let mut over = pin!(node.status.drain.wait_for(DrainStage::Aborted));
     loop {
         let accepted = poll_fn(|cx| match socket.poll_accept(cx) {
@@ -86,12 +89,14 @@ pub(crate) async fn accept(
             Poll::Pending => over.as_mut().poll(cx).map(|()| None),
         })
         .await;
+
         match accepted {
             None => return,
             Some(Ok((stream, from))) => {
                 let Some(connection) = server.connections.add() else {
                     continue;
                 };
+
                 let guard = AdminConnectionGuard(server.clone(), connection);
                 tokio::spawn(async move {
                     let AdminConnectionGuard(server, connection) = &guard;
@@ -138,6 +143,7 @@ async fn serve_connection(
                 .map(|stream| Box::new(stream) as BoxStream)
         }
     };
+
     if let Some(stream) = stream {
         let service = service_fn(|mut request: Request<Incoming>| {
             let server = server.clone();
@@ -145,10 +151,12 @@ async fn serve_connection(
             request.extensions_mut().insert(from);
             async move { Ok::<_, Infallible>(answer(server, connection, request).await) }
         });
+
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
             .header_read_timeout(READ_TIMEOUT);
+
         let mut served = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let over = server
             .backend
@@ -156,6 +164,7 @@ async fn serve_connection(
             .status
             .drain
             .wait_for(DrainStage::Aborted);
+
         tokio::select! {
             // An error here only means that the caller closed the connection.
             _ = served.as_mut() => {}
@@ -174,6 +183,7 @@ async fn answer(
     console::restore(&mut head, &server.backend.console, world.now());
     operator_tokens::fetch_keys(&server.api.access, &head.headers, &server.backend.node).await;
     sign_in::check_user(&server.api.access, &mut head, &server.backend.node).await;
+
     if !connection.is_authenticated() {
         // This comes before the body is read, so that a connection with a valid token is not
         // evicted meanwhile.
@@ -187,16 +197,19 @@ async fn answer(
         })
         .await;
     }
+
     let body_max = if connection.is_authenticated() {
         AdminApi::body_max(&head)
     } else {
         BODY_MAX
     };
+
     let within = if body_max > BODY_MAX {
         DOCUMENT_READ_TIMEOUT
     } else {
         READ_TIMEOUT
     };
+
     let request_id = RequestId::new(world.wall_time(), [world.random_u64(), world.random_u64()]);
     let body = match tokio::time::timeout(within, Limited::new(body, body_max).collect()).await {
         Ok(Ok(body)) => AdminBody::Whole(body.to_bytes()),
@@ -214,6 +227,7 @@ async fn answer(
             .map(Full::new);
         }
     };
+
     let writes = server.api.is_record_change(&head, &*server.backend);
     let records = server.backend.node.records.clone();
     let orders = ![Method::GET, Method::HEAD].contains(&head.method);
@@ -227,6 +241,7 @@ async fn answer(
         );
         (reply, head, server, request_id)
     };
+
     // Pages may take milliseconds, so they do not run on threads that serve requests. Changes of
     // records run one after the other, except while the disk hangs: then they are refused at once
     // and need not queue.
@@ -235,6 +250,7 @@ async fn answer(
     } else {
         offload(&*world, work).await
     };
+
     let waiting = Waiting {
         backend: server.backend.clone(),
         request_id,
@@ -244,9 +260,11 @@ async fn answer(
         &head,
         waiting.request_id.as_str(),
     );
+
     if orders && connection.is_authenticated() {
         records.wait_for_audit().await;
     }
+
     response.map(Full::new)
 }
 
@@ -288,6 +306,7 @@ pub(super) fn serve_peer_page(
                 request_id.as_str(),
             )
         };
+
         offload(&*waiting.node().world, handle)
             .await
             .complete(&waiting)

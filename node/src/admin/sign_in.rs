@@ -29,12 +29,14 @@ pub(super) async fn check_user(access: &AccessPolicy, head: &mut Parts, node: &N
         return;
     };
     let is_refused = access.check_host(head).is_err() || access.check_origin(head).is_err();
+
     // Health pages answer everybody, and at once.
     let is_health =
         AdminTarget::of(head.uri.path()).is_ok_and(|target| target.page.scope == PathScope::Health);
     if is_refused || is_health {
         return;
     }
+
     let checked = match parse(credentials) {
         Some((name, password)) => {
             let from = head
@@ -47,6 +49,7 @@ pub(super) async fn check_user(access: &AccessPolicy, head: &mut Parts, node: &N
         }
         None => Err(PasswordError::Wrong),
     };
+
     head.extensions.insert(SignIn(checked));
 }
 
@@ -57,6 +60,7 @@ pub(super) fn operator(head: &Parts) -> Option<Result<Operator, AdminError>> {
         .extensions
         .get::<SignIn>()
         .map_or(Err(PasswordError::Wrong), |SignIn(checked)| checked.clone());
+
     // The body may have taken seconds to arrive since the check.
     let checked = checked.and_then(|user| user.refreshed().ok_or(PasswordError::Wrong));
     Some(checked.map(Operator::from_user).map_err(|why| match why {
@@ -105,6 +109,7 @@ mod tests {
                 "{text}"
             );
         }
+
         assert_eq!(parse(b"ana:secret"), None);
     }
 }

@@ -51,9 +51,11 @@ impl AdminBackend for ScriptedBackend {
             id: id.into(),
             ..RouteDescription::default()
         };
+
         let behind = ROUTES
             .iter()
             .filter(|id| after.is_none_or(|after| **id > after));
+
         ListPart {
             items: behind
                 .take(count)
@@ -99,6 +101,7 @@ impl AdminBackend for ScriptedBackend {
             ("file:1", DrainCommand::End) => Err(DrainError::DrainedByConfiguration),
             _ => Err(DrainError::UnknownEndpoint),
         };
+
         (service == "shop").then_some(drained)
     }
 
@@ -137,6 +140,7 @@ impl AdminBackend for ScriptedBackend {
             "node": "a",
             "elapsed_us": 1,
         });
+
         Ok(serde_json::from_value(explanation).expect("an explanation"))
     }
 
@@ -148,6 +152,7 @@ impl AdminBackend for ScriptedBackend {
         if *id == ActorPath::from_text("root/gone") {
             return Some(TreeEntry::Removed(slot("root/gone", "pool")));
         }
+
         ACTORS
             .iter()
             .find(|(known, _)| *id == ActorPath::from_text(known))
@@ -180,6 +185,7 @@ impl ClusterBackend for ScriptedBackend {
             seen: seen.into(),
             ..ClusterMember::default()
         };
+
         [("a", "alive"), ("b", "alive"), ("c", "gone")]
             .map(member)
             .into()
@@ -226,6 +232,7 @@ fn slot(id: &str, kind: &'static str) -> Arc<ActorSlot> {
             match *self {}
         }
     }
+
     ::actors::runtime::mailbox::Mailbox::<Nothing>::new(ActorPath::from_text(id), kind)
         .slot()
         .clone()
@@ -247,6 +254,7 @@ impl AdminApi {
             head.method,
             head.uri
         );
+
         with_common_headers(response.first, head, "req-1")
     }
 }
@@ -274,6 +282,7 @@ fn request(method: &str, target: &str, headers: &[(&str, &str)]) -> Parts {
         .method(method)
         .uri(target)
         .header("host", "localhost:9901");
+
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
@@ -314,10 +323,12 @@ fn check(method: &str, target: &str, status: u16, body: &str) {
         "{\"method\":\"GET\",\"url\":\"/v1\"}",
     );
     assert_eq!(response.status(), status, "{method} {target}");
+
     let text = String::from_utf8_lossy(response.body());
     assert!(text.contains(body), "{method} {target}: {text}");
     assert_eq!(response.headers()["cache-control"], "no-store");
     assert_eq!(response.headers()["x-request-id"], "req-1");
+
     if status >= 400 {
         let problem: Value = serde_json::from_slice(response.body()).expect("JSON");
         assert_eq!(
@@ -363,6 +374,7 @@ fn the_openapi_document_lists_exactly_the_allowed_methods() {
                 now(),
                 "req-1",
             );
+
             // Replies that need another member or an actor count as allowed.
             let refused = response.first.status() == 405;
             assert_eq!(
@@ -442,6 +454,7 @@ fn a_matching_etag_gets_304() {
             .to_str()
             .expect("ASCII")
             .to_owned();
+
         let again = ask(
             &admin(),
             "GET",
@@ -472,16 +485,19 @@ fn pages_of_a_list_follow_each_other() {
                 .map(|item| item["id"].clone())
                 .collect::<Vec<_>>(),
         );
+
         let Some(cursor) = list["next"].as_str() else {
             assert!(!response.headers().contains_key("link"));
             break;
         };
+
         target = format!("/v1/routes?limit=2&cursor={cursor}");
         assert_eq!(
             response.headers()["link"],
             format!("<{target}>; rel=\"next\"")
         );
     }
+
     assert_eq!(seen, [vec!["a", "b/{c}"], vec!["d"]]);
 }
 
@@ -516,7 +532,9 @@ fn actors_are_filtered_by_ancestor_depth_and_kind() {
         ids("/v1/actors?under=root%2Fa"),
         "the root may be left out"
     );
+
     check("GET", "/v1/actors?under=root%2Fc", 404, "E9017");
+
     let first = ask(
         &admin(),
         "GET",
@@ -551,6 +569,7 @@ fn an_actor_is_shown_with_its_state() {
             .is_some(),
         "the actor is asked"
     );
+
     let shown = |state| {
         json!(actors::inspected_actor(
             &slot("root/a/pool:x:80", "pool"),
@@ -558,11 +577,13 @@ fn an_actor_is_shown_with_its_state() {
             now
         ))
     };
+
     let fresh = shown(ActorInspection::Fresh(Arc::new(json!({ "idle": 3 }))));
     assert_eq!(
         (&fresh["id"], &fresh["kind"], &fresh["inside"]["idle"]),
         (&json!("root/a/pool:x:80"), &json!("pool"), &json!(3))
     );
+
     let stale = shown(ActorInspection::Stale(Some((
         now,
         Arc::new(json!({ "idle": 2 })),
@@ -592,10 +613,12 @@ fn a_drill_needs_permission_and_a_running_actor() {
             String::from_utf8_lossy(response.body()).into_owned(),
         )
     };
+
     let check = |body: &str, status: u16, code: &str| {
         let (answered, said) = drill(body);
         assert!(answered == status && said.contains(code), "{body}: {said}");
     };
+
     check(
         "{\"actor\":\"root\",\"do\":\"kill\"}",
         409,
@@ -634,6 +657,7 @@ fn members_are_listed_and_looked_up() {
         200,
         &json!({ "items": members[..2], "next": "62" }).to_string(),
     );
+
     check(
         "GET",
         "/v1/members?limit=2&cursor=62",
@@ -672,11 +696,13 @@ fn pages_of_other_members_are_fetched_and_failures_name_the_member() {
             .is_some(),
         "only c knows its actors"
     );
+
     let asked = MemberApiRequest {
         member: "c".into(),
         path: "/v1/actors".into(),
         query: "limit=2".into(),
     };
+
     let reply = MemberApiReply::Unreachable {
         why: "no link leads there".into(),
         gone: Some(Duration::from_secs(12)),
@@ -688,6 +714,7 @@ fn pages_of_other_members_are_fetched_and_failures_name_the_member() {
         String::from_utf8_lossy(response.body())
             .contains("`c` did not answer: no link leads there; not seen for 12 s")
     );
+
     let reply = MemberApiReply::Page {
         status: 404,
         content_type: "application/problem+json".into(),
@@ -713,6 +740,7 @@ fn a_peer_may_read_and_change_nothing() {
             .status()
             .as_u16()
     };
+
     assert_eq!(
         ["/v1/config", "/v1/upstreams", "/v1/members"].map(ask),
         [200; 3]
@@ -744,6 +772,7 @@ fn only_members_that_are_gone_are_forgotten() {
             "{body}: {text}"
         );
     };
+
     check("{\"name\":\"c\"}", 202, "{\"forgotten\":[\"c\"]}");
     check("{\"name\":\"b\"}", 409, "still alive: b; to stop a member");
     check(
@@ -775,6 +804,7 @@ fn an_endpoint_is_drained_and_undrained() {
             String::from_utf8_lossy(response.body()).into_owned(),
         )
     };
+
     for (path, body, status, said) in [
         (
             "shop/endpoints/a:1/drain",
@@ -861,6 +891,7 @@ fn an_endpoint_is_drained_and_undrained() {
             "{path} {body}: {answered} {text}"
         );
     }
+
     let target = "/v1/upstreams/shop/endpoints/a:1/drain";
     assert_eq!(
         ask(&admin(), "GET", target, &[TOKEN], "").headers()["allow"],

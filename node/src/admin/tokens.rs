@@ -23,6 +23,7 @@ impl AdminRequest<'_> {
         let documents =
             check_new_token(&question).map_err(|detail| AdminError::InvalidBody { detail })?;
         let new: NewToken = self.body()?;
+
         self.apply_change(StatusCode::CREATED, |given| {
             clients::create_token(
                 self.backend.records(),
@@ -62,6 +63,7 @@ impl AdminRequest<'_> {
             last.as_deref(),
             &format!("/v1/audit?limit={}", page.limit),
         );
+
         Ok(link.into_iter().fold(
             Reply::json(&AuditLogPage {
                 items,
@@ -93,6 +95,7 @@ fn check_new_token(question: &Value) -> Result<Option<Vec<Arc<str>>>, String> {
                     .map(|role| role.as_str().and_then(AdminRole::parse))
                     .collect()
             });
+
     let Some(roles) = roles.filter(|roles| !roles.is_empty()) else {
         return Err(format!(
             "`roles` needs at least one of {}",
@@ -107,5 +110,6 @@ fn check_new_token(question: &Value) -> Result<Option<Vec<Arc<str>>>, String> {
     let documents = Vec::<Arc<str>>::deserialize(documents)
         .map_err(|_| "`documents` is a list of names, as in [\"orders*\"]")?;
     check_confinement(&roles, &documents)?;
+
     Ok(Some(documents))
 }

@@ -40,6 +40,7 @@ fn node_traffic(node: &Node) -> NodeTraffic {
             failed,
         }
     };
+
     let mut routes: Vec<_> = totals_by_route(&snapshot)
         .into_iter()
         .map(|(id, totals)| row(Some(id), totals))
@@ -49,6 +50,7 @@ fn node_traffic(node: &Node) -> NodeTraffic {
         node.telemetry.stats.unrouted.own_pages(),
     ));
     routes.push(row(None, node.telemetry.stats.unrouted.unmatched()));
+
     NodeTraffic {
         at_ms: unix_millis(node.world.wall_time()),
         bounds_ms: bounds_ms(),
@@ -76,6 +78,7 @@ fn totals_by_route(snapshot: &Snapshot) -> Vec<(&str, RouteTotals)> {
         if position == all.len() {
             all.push((live.route.id.as_str(), RouteTotals::default()));
         }
+
         let (sum, more) = (&mut all[position].1, live.metrics.totals());
         for (sum, more) in sum
             .classes
@@ -86,6 +89,7 @@ fn totals_by_route(snapshot: &Snapshot) -> Vec<(&str, RouteTotals)> {
             *sum += more;
         }
     }
+
     all
 }
 
@@ -103,6 +107,7 @@ pub(super) fn counted_routes<'a>(
     let routes =
         used.filter(move |(live, _)| counted.insert((&live.route.id, live.metrics.template())));
     let unrouted = &node.telemetry.stats.unrouted;
+
     routes
         .map(|(live, totals)| (Some(live.route.id.as_str()), totals))
         .chain([
@@ -128,6 +133,7 @@ impl AdminRequest<'_> {
             }
             _ => return Err(AdminError::UnknownPath),
         };
+
         Ok(Reply::of_all_members(
             format!("/v1/{page}"),
             query.into(),

@@ -73,6 +73,7 @@ impl EndpointCounts {
         let is_failing = |judged: &&EndpointReport| {
             judged.verdict != EndpointVerdict::Healthy || unconnected.contains(&*judged.endpoint)
         };
+
         Self {
             all: endpoints.located.len(),
             failing: report.endpoints.iter().filter(is_failing).count(),
@@ -105,6 +106,7 @@ pub(super) fn upstream_report(
         weight: capacity.total,
         healthy_weight: capacity.healthy,
     };
+
     let endpoint = |(at, located): (usize, &LocatedEndpoint)| {
         let name = located.name();
         let endpoint = &located.endpoint;
@@ -113,6 +115,7 @@ pub(super) fn upstream_report(
             .endpoint(&name)
             .map(health_fields)
             .unwrap_or_default();
+
         UpstreamEndpoint {
             endpoint: name,
             host: endpoint.host.to_string(),
@@ -183,6 +186,7 @@ fn health_fields(judged: &EndpointReport) -> UpstreamEndpoint {
         timeouts,
         resets,
     } = judged.requests;
+
     UpstreamEndpoint {
         verdict: Some(judged.verdict.as_str().into()),
         checked: Some(judged.checked),
@@ -212,6 +216,7 @@ fn name_report(name: &str, state: &DiscoveryState, now: Instant) -> UpstreamName
         DiscoveryState::Stale { since, why } => ("stale", Some((since, why))),
         DiscoveryState::Empty { since, why } => ("empty", Some((since, why))),
     };
+
     UpstreamName {
         name: name.into(),
         state: state.into(),

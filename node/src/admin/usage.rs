@@ -39,6 +39,7 @@ impl AdminRequest<'_> {
             format: None,
             written: String::new(),
         };
+
         for (name, value) in self.query.pairs() {
             let parameters = &mut question.parameters;
             let wanted = match name {
@@ -61,16 +62,19 @@ impl AdminRequest<'_> {
                     ));
                 }
             };
+
             if wanted
                 .replace(decode_strictly(value).ok_or(AdminError::Encoding)?)
                 .is_some()
             {
                 return Err(refused(format!("`{name}` is given twice")));
             }
+
             if name != "cursor" {
                 question.written += &format!("{name}={value}&");
             }
         }
+
         if question
             .format
             .as_deref()
@@ -78,6 +82,7 @@ impl AdminRequest<'_> {
         {
             return Err(refused("`format` is `json` or `csv`".into()));
         }
+
         Ok(Reply::after(async move |waiting| {
             question.answer(waiting.node()).await
         }))
@@ -95,13 +100,16 @@ impl UsageQuestion {
                 } else {
                     None
                 };
+
                 position
                     .ok_or_else(|| refused("`cursor` is the `next` of the previous page".into()))?
             }
             None => (node.usage.now(), Vec::new()),
         };
+
         let mut query = UsageQuery::new(&self.parameters, asked_at).map_err(refused)?;
         query.after = after;
+
         let report = node.usage.report(&query).await;
         let next = report
             .next
@@ -118,6 +126,7 @@ impl UsageQuestion {
         } else {
             Reply::json(&page)
         };
+
         Ok(
             match link.and_then(|link| HeaderValue::try_from(link).ok()) {
                 Some(link) => reply.header(header::LINK, link),
@@ -136,6 +145,7 @@ fn csv_response(page: &UsageTable, is_first: bool) -> Response<Bytes> {
     } else {
         Vec::new()
     };
+
     let mut response = Response::new(Bytes::from(
         [heading, csv_rows(&page.items, &columns)].concat(),
     ));
@@ -143,6 +153,7 @@ fn csv_response(page: &UsageTable, is_first: bool) -> Response<Bytes> {
         header::CONTENT_TYPE,
         HeaderValue::from_static("text/csv; charset=utf-8"),
     );
+
     response
 }
 

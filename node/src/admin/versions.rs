@@ -52,6 +52,7 @@ async fn cluster_versions(node: &Node) -> ClusterVersions {
         ]
         .concat()
     };
+
     let (report, mut answers) = tokio::join!(biased; node.usage.versions(true), of_others);
     let own = Ok(json!(versioned_apis(&snapshot.gateway.apis, &[])));
     answers.insert(
@@ -85,6 +86,7 @@ async fn cluster_versions(node: &Node) -> ClusterVersions {
             );
         }
     }
+
     merged
 }
 
@@ -95,12 +97,14 @@ fn callers(all: &[CallerCalls], api: &str, version: &str) -> Vec<VersionCaller> 
         .filter(|calls| calls.api == api && calls.version == version)
         .collect();
     callers.sort_by_key(|calls| Reverse(calls.calls));
+
     let shown = |it: &CallerCalls| VersionCaller {
         caller: it.caller.clone(),
         calls: it.calls,
         first: time_text(it.first),
         last: time_text(it.last),
     };
+
     callers.into_iter().map(shown).collect()
 }
 
@@ -126,6 +130,7 @@ fn versioned_apis(apis: &[Arc<ApiConfig>], calls: &[CallerCalls]) -> Vec<Version
             versions: versions.collect(),
         }
     };
+
     apis.iter().map(versioned).collect()
 }
 
@@ -141,6 +146,7 @@ fn merge(answers: Vec<MemberAnswer>, without_usage: &[Arc<str>]) -> ClusterVersi
                 if !without_usage.contains(&member) {
                     version.callers.clear();
                 }
+
                 match known_versions
                     .iter_mut()
                     .find(|known| known.name == version.name)
@@ -151,6 +157,7 @@ fn merge(answers: Vec<MemberAnswer>, without_usage: &[Arc<str>]) -> ClusterVersi
             }
         }
     }
+
     ClusterVersions {
         items: apis
             .into_iter()
@@ -166,12 +173,14 @@ fn add_callers(callers: &mut Vec<VersionCaller>, more: Vec<VersionCaller>) {
         .map(|known| known.caller.clone())
         .zip(0..)
         .collect();
+
     for caller in more {
         let Some(same) = positions.get(&caller.caller).map(|at| &mut callers[*at]) else {
             callers.push(caller);
             continue;
         };
         same.calls = same.calls.saturating_add(caller.calls);
+
         // The times have the same form, so their order as text is their order in time.
         if caller.first < same.first {
             same.first = caller.first;
@@ -180,6 +189,7 @@ fn add_callers(callers: &mut Vec<VersionCaller>, more: Vec<VersionCaller>) {
             same.last = caller.last;
         }
     }
+
     callers.sort_by_key(|caller| Reverse(caller.calls));
 }
 
@@ -195,11 +205,13 @@ mod tests {
                 [json!({ "caller": caller, "calls": calls, "first": first, "last": last })];
             json!([{ "api": "orders", "versions": [{ "name": "v1", "callers": callers }] }])
         };
+
         let answer = |member: &str, page| MemberAnswer {
             member: member.into(),
             page,
             waited: UNIX_EPOCH..UNIX_EPOCH,
         };
+
         let answers = vec![
             answer("a", Ok(page("acme", 2, "2026-01-02", "2026-01-03"))),
             answer("b", Ok(page("acme", 5, "2026-01-01", "2026-01-02"))),
@@ -210,11 +222,13 @@ mod tests {
                 Ok(page("acme", 100, "2025-01-01", "2027-01-01")),
             ),
         ];
+
         let merged = merge(answers, &["a", "b", "c"].map(Arc::from));
         let callers = json!([
             { "caller": "globex", "calls": 9, "first": "2026-01-01", "last": "2026-01-01" },
             { "caller": "acme", "calls": 7, "first": "2026-01-01", "last": "2026-01-03" },
         ]);
+
         let expected =
             json!([{ "api": "orders", "versions": [{ "name": "v1", "callers": callers }] }]);
         assert_eq!(

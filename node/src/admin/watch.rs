@@ -117,6 +117,7 @@ async fn report_pauses(parts: &WatchedParts) {
                     )
                 }
             };
+
             parts.events.log(
                 "node",
                 Event::new(EventKind::Node, what, &*name, text, wall),
@@ -130,6 +131,7 @@ async fn report_changes(parts: &Arc<WatchedParts>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let looked_at = parts.clone();
+
         // With thousands of endpoints this takes too long for a thread that serves.
         watch = offload(&*parts.world, move || {
             watch.look(&looked_at);
@@ -150,10 +152,12 @@ impl NodeWatch {
         self.look_at_overloads(parts, &snapshot, moment);
         self.look_at_limits(parts, &snapshot, moment);
         self.look_at_actors(parts, moment);
+
         if self.round.is_multiple_of(SLOW_ROUNDS) {
             self.look_at_certificates(parts, moment);
             self.look_at_views(parts, moment);
         }
+
         self.round += 1;
     }
 
@@ -167,6 +171,7 @@ impl NodeWatch {
                 } else {
                     target.load.verdict(moment.now)
                 };
+
                 let since = moment.now - target.load.unchanged_for(moment.now).unwrap_or_default();
                 let Some(change) = self
                     .endpoints
@@ -174,6 +179,7 @@ impl NodeWatch {
                 else {
                     continue;
                 };
+
                 let about = format!("{} of {name}", target.endpoint);
                 let (what, text) = match change {
                     EndpointChange::Out(verdict) => {
@@ -188,6 +194,7 @@ impl NodeWatch {
                         format!("{about} gets requests again after {}", rounded(after)),
                     ),
                 };
+
                 parts.events.add(Event::new(
                     EventKind::Endpoint,
                     what,
@@ -197,6 +204,7 @@ impl NodeWatch {
                 ));
             }
         }
+
         self.endpoints.end_round();
     }
 
@@ -212,6 +220,7 @@ impl NodeWatch {
             let Some((since, last, _)) = &status.overloaded else {
                 continue;
             };
+
             let is_overloaded = status
                 .decision
                 .as_ref()
@@ -220,6 +229,7 @@ impl NodeWatch {
                 episodes,
                 is_overloaded: was_overloaded,
             } = before.remove(name).unwrap_or_default();
+
             let log = |what, text, at| {
                 parts.events.log(
                     "upstreams",
@@ -232,6 +242,7 @@ impl NodeWatch {
                     ),
                 )
             };
+
             if status.episodes != episodes {
                 let mode = live.service.overload.map(|policy| policy.mode);
                 log(
@@ -249,6 +260,7 @@ impl NodeWatch {
                     *last,
                 );
             }
+
             self.overloads.insert(
                 name.clone(),
                 SeenOverload {
@@ -272,6 +284,7 @@ impl NodeWatch {
             else {
                 continue;
             };
+
             let event = match change {
                 RefusalChange::Began => {
                     let text = format!("limit {name} refuses requests");
@@ -299,14 +312,17 @@ impl NodeWatch {
                         text,
                         moment.wall_at(last),
                     );
+
                     Event {
                         refused: Some(refused),
                         ..event
                     }
                 }
             };
+
             parts.events.add(event);
         }
+
         self.refusals.end_round();
     }
 
@@ -317,6 +333,7 @@ impl NodeWatch {
                 Some((at, why)) => (moment.wall_at(*at), format!(": {why}")),
                 None => (moment.wall, String::new()),
             };
+
             let text = format!("actor {} was restarted{why}", status.id);
             parts.events.add(Event::new(
                 EventKind::Actor,
@@ -326,6 +343,7 @@ impl NodeWatch {
                 at,
             ));
         }
+
         if restarted.len() > ACTORS_MAX {
             let text = format!(
                 "{} more actors were restarted, see `shoal actors`",
@@ -348,6 +366,7 @@ impl NodeWatch {
             .iter()
             .filter_map(|settings| settings.tls.as_deref())
             .chain(admin.as_deref());
+
         for (file, not_after, change) in self
             .certificates
             .update(shown.flat_map(|tls| tls.not_after()), moment.wall)
@@ -366,6 +385,7 @@ impl NodeWatch {
                     } else {
                         format!("{} days", hours / 24)
                     };
+
                     (
                         "ends_soon",
                         format!("certificate {file} expires in {left}: {until}"),
@@ -376,6 +396,7 @@ impl NodeWatch {
                     format!("certificate {file} has expired: {until}"),
                 ),
             };
+
             parts.events.add(Event::new(
                 EventKind::Certificate,
                 what,
@@ -390,12 +411,14 @@ impl NodeWatch {
         let Some(cluster_node) = &parts.cluster_node else {
             return;
         };
+
         let unseen = view_watch::unseen_members(&cluster_node.membership().view());
         let (what, text) = match self.views.update(!unseen.is_empty(), moment.now) {
             Some(true) => ("views_disagree", view_watch::difference_text(&unseen)),
             Some(false) => ("views_agree", "views agree again".to_string()),
             None => return,
         };
+
         parts.events.add(Event::new(
             EventKind::Member,
             what,
@@ -413,6 +436,7 @@ fn out_text(about: &str, verdict: EndpointVerdict, report: Option<&EndpointRepor
         EndpointVerdict::Unhealthy => "is unhealthy",
         _ => "is ejected",
     };
+
     let last = |report: &EndpointReport| {
         let error = if verdict == EndpointVerdict::Unhealthy {
             &report.last_probe_error
@@ -421,6 +445,7 @@ fn out_text(about: &str, verdict: EndpointVerdict, report: Option<&EndpointRepor
         };
         error.as_ref().map(|error| error.what.to_string())
     };
+
     // That probes made it unhealthy goes without saying.
     let why = report
         .and_then(|report| report.why)
@@ -456,6 +481,7 @@ mod tests {
                 age: Duration::ZERO,
             })
         };
+
         let report = |verdict, why| EndpointReport {
             endpoint: "a:80".into(),
             verdict,
@@ -469,6 +495,7 @@ mod tests {
             in_flight: 0,
             requests: RequestCounts::default(),
         };
+
         for (verdict, why, expected) in [
             (
                 EndpointVerdict::Ejected,
@@ -491,6 +518,7 @@ mod tests {
                 expected
             );
         }
+
         assert_eq!(
             out_text("a:80 of shop", EndpointVerdict::Ejected, None),
             "a:80 of shop is ejected"

@@ -69,6 +69,7 @@ pub(super) fn perform(
                 .as_deref()
                 .map(|under| format!("&under={}", percent_encoded(under)))
                 .unwrap_or_default();
+
             let depth = depth
                 .map(|depth| format!("&depth={depth}"))
                 .unwrap_or_default();
@@ -84,6 +85,7 @@ pub(super) fn perform(
                 .fetch_all::<ActorReport>(&format!("/v1/actors?limit={PAGE}"), context)?
                 .into_items()
                 .collect();
+
             // The sort is stable, so actors that are equally busy stay in the order of the tree.
             actors.sort_by_key(|actor| {
                 Reverse((
@@ -91,6 +93,7 @@ pub(super) fn perform(
                     actor.busy.as_ref().map(|busy| busy.for_ms),
                 ))
             });
+
             let busiest: Received<Vec<ActorReport>> = actors.into_iter().take(*count).collect();
             args.show(&busiest, terminal, |actors| text::table_text(actors))
         }

@@ -126,6 +126,7 @@ pub(super) fn perform(
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", page.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", audit(&page))?,
             }
+
             if page.next.is_some() {
                 writeln!(
                     terminal.err,
@@ -133,6 +134,7 @@ pub(super) fn perform(
                     cut_note("entries", page.items.len(), "")
                 )?;
             }
+
             if !page.not_whole.is_empty() {
                 writeln!(
                     terminal.err,
@@ -143,6 +145,7 @@ pub(super) fn perform(
             }
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -157,6 +160,7 @@ fn tokens(all: &[ApiKeyReport]) -> String {
             day(token.expires.as_deref().unwrap_or_default()),
         ]
     };
+
     let head = ["id", "name", "state", "roles", "made", "expires"].map(String::from);
     aligned(
         &std::iter::once(head)
@@ -182,6 +186,7 @@ fn changes(changed: Option<&Map<String, Value>>) -> String {
         Some(AuditedValue { from, to }) => format!("{name} {from} to {to}"),
         None => format!("{name} {value}"),
     };
+
     let changed: Vec<String> = changed.into_iter().flatten().map(one).collect();
     if changed.is_empty() {
         String::new()
@@ -209,6 +214,7 @@ fn audit(page: &AuditLogPage) -> String {
             ),
         ]
     };
+
     let head = ["when", "node", "who", "from", "what"].map(String::from);
     aligned(
         &std::iter::once(head)
@@ -235,6 +241,7 @@ mod tests {
                 "changed": changed,
             })
         };
+
         let plan = json!({
             "plan": { "from": "silver", "to": "gold" },
             "scopes": { "from": null, "to": ["read"] },
@@ -246,6 +253,7 @@ mod tests {
                 entry("POST /v1/leave", Value::Null),
             ],
         });
+
         assert_eq!(
             audit(&serde_json::from_value(page).expect("a page")),
             "when                 node  who  from  what\n\

@@ -150,6 +150,7 @@ impl AdminClient {
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
+
         self.node
             .received(self.with_token_help(self.node.read_answer(&answer), surroundings)?)
             .map(Some)
@@ -225,6 +226,7 @@ impl AdminClient {
             CHANGE_TIMEOUT,
             surroundings,
         )?;
+
         if serde_json::from_slice::<ErrorReply>(&answer.body)
             .is_ok_and(|reply| ["E9008", "E9010"].contains(&&*reply.code))
         {
@@ -239,6 +241,7 @@ impl AdminClient {
                 help: None,
             });
         }
+
         self.received(self.with_token_help(self.node.read_answer(&answer), surroundings)?)
     }
 
@@ -263,15 +266,18 @@ impl AdminClient {
                     surroundings,
                 )
             });
+
             while end.recv_timeout(Duration::from_secs(1))
                 == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
             {
                 meanwhile();
             }
+
             waiting
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
+
         self.with_token_help(self.node.read_answer(&answer?), surroundings)
     }
 
@@ -380,6 +386,7 @@ impl AdminClient {
                     ..error
                 }
             })?;
+
         if !answer.status.is_success() {
             for problem in serde_json::from_slice::<ErrorReply>(&answer.body)
                 .unwrap_or_default()
@@ -388,6 +395,7 @@ impl AdminClient {
                 write!(terminal.err, "{}", problem.text).map_err(CliError::from)?;
             }
         }
+
         self.read_reply(&answer, surroundings)
     }
 
@@ -427,6 +435,7 @@ impl AdminClient {
                 surroundings,
             ));
         }
+
         result
     }
 }
@@ -459,6 +468,7 @@ impl AdminNode {
                 .admin
                 .clone()
                 .unwrap_or_else(|| local_node::admin_address(surroundings));
+
             // With `--ca`, TLS is used even if the address says otherwise, so that the token is
             // never sent unencrypted.
             HostAddress {
@@ -511,6 +521,7 @@ impl AdminNode {
         if let Some(authorization) = authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
+
         let mut body = Bytes::new();
         if let Some(json) = json {
             request = request.header(header::CONTENT_TYPE, "application/json");
@@ -518,12 +529,14 @@ impl AdminNode {
                 .expect("a JSON value can be written")
                 .into();
         }
+
         let request = request.body(Full::new(body)).map_err(|_| {
             CliError::usage(
                 "the token contains characters that are not valid in a header",
                 "copy it from what the node printed",
             )
         })?;
+
         let trust = CertificateTrust::Authorities(self.ca.as_deref());
         block_on(send_request(
             &*surroundings.world,
@@ -554,12 +567,14 @@ impl AdminNode {
             unexpected_refusals,
             ..
         } = serde_json::from_slice(body).unwrap_or_default();
+
         let title = if title.is_empty() {
             status.to_string()
         } else {
             title
         };
         let said = detail.clone().unwrap_or_else(|| title.clone());
+
         match code.as_str() {
             "E9004" | "E9005" | "E9006" => CliError {
                 exit: Exit::Refused,
@@ -655,6 +670,7 @@ pub(super) fn percent_encoded(word: &str) -> String {
             _ => encoded += &format!("%{byte:02X}"),
         }
     }
+
     encoded
 }
 
@@ -682,6 +698,7 @@ pub(super) async fn send_request(
     } else {
         None
     };
+
     let endpoint = address.endpoint(EndpointProtocol::H1, NameServers::default());
     let authority = address
         .authority()
@@ -691,6 +708,7 @@ pub(super) async fn send_request(
     let response = target
         .send(world, request, within, BodyLimit::Whole(RESPONSE_MAX))
         .await;
+
     response.map_err(|error| match &error {
         HttpClientError::Connect(ConnectError::Refused(cause))
             if cause.kind() == io::ErrorKind::ConnectionRefused =>
@@ -709,6 +727,7 @@ fn tls(world: &dyn World, trust: CertificateTrust<'_>) -> Result<UpstreamTls, Cl
                 ca: ca.map(Path::to_path_buf),
                 ..EndpointTls::default()
             };
+
             let disk = world.disk();
             let read = |path: &Path| disk.read(path);
             UpstreamTls::load(
@@ -720,6 +739,7 @@ fn tls(world: &dyn World, trust: CertificateTrust<'_>) -> Result<UpstreamTls, Cl
             )
         }
     };
+
     made.map_err(|error| CliError {
         exit: Exit::Failed,
         code: error::TLS,

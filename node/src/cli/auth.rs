@@ -85,6 +85,7 @@ fn forget(
         &order,
         context,
     )?;
+
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
         OutputFormat::Text => {
@@ -96,6 +97,7 @@ fn forget(
             )?;
         }
     }
+
     args.missing.exit_status(done.held_by.as_ref(), terminal)
 }
 
@@ -112,6 +114,7 @@ fn logout(
         args.admin
             .try_post(path, &serde_json::json!(order), context)
     };
+
     let done = match send("/v1/auth/logout?wait=cluster") {
         // A node of version 0.3.0 refuses `wait`, and has not ended any session then.
         Err(SendFailure::InvalidParameter(_)) => send("/v1/auth/logout")?,
@@ -128,6 +131,7 @@ fn logout(
             } else {
                 "on this node".into()
             };
+
             writeln!(
                 terminal.out,
                 "any session that {} has at {} has ended {place}",
@@ -140,6 +144,7 @@ fn logout(
             )?;
         }
     }
+
     if held_by.is_none() {
         writeln!(
             terminal.err,
@@ -147,6 +152,7 @@ fn logout(
              `shoal members` shows those that are gone"
         )?;
     }
+
     args.missing.exit_status(held_by, terminal)
 }
 
@@ -165,6 +171,7 @@ fn status(
         }
         OutputFormat::Text => write!(terminal.out, "{}", status_text(&providers))?,
     }
+
     Ok(Exit::Ok)
 }
 
@@ -181,6 +188,7 @@ fn status_text(providers: &[ProviderReport]) -> String {
         ]
         .map(str::to_string),
     ];
+
     let mut unused = String::new();
     for provider in providers {
         for key in provider
@@ -194,6 +202,7 @@ fn status_text(providers: &[ProviderReport]) -> String {
             );
             unused += &format!("{}: key {id} is not used: {}\n", provider.provider, key.why);
         }
+
         let [issuer, keys, age, next_fetch, last_error] = provider
             .issuer
             .as_ref()
@@ -208,6 +217,7 @@ fn status_text(providers: &[ProviderReport]) -> String {
             last_error,
         ]);
     }
+
     aligned(&rows) + &unused
 }
 
@@ -218,6 +228,7 @@ fn issuer_cells(issuer: &IssuerReport) -> [String; 5] {
             |seconds| format_duration(seconds * 1_000),
         )
     };
+
     let keys = if !issuer.keys.is_empty() {
         issuer
             .keys
@@ -232,6 +243,7 @@ fn issuer_cells(issuer: &IssuerReport) -> [String; 5] {
     } else {
         "none usable".into()
     };
+
     let last_error = issuer.last_error.as_deref().unwrap_or("-").into();
     [
         issuer.name.clone(),

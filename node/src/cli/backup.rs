@@ -152,6 +152,7 @@ impl PassphraseArgs {
                 return Err(CliError::usage("a backup needs a passphrase", help));
             }
         };
+
         Ok(Secret::new(strip_bom(&text).trim_end_matches(['\r', '\n'])))
     }
 }
@@ -165,6 +166,7 @@ pub(super) fn backup(
     let Some(to) = &args.to else {
         return reporting::forget(&here?.directory, context, terminal);
     };
+
     let reporter = Reporter::new(args, to, here.as_ref().ok(), context);
     let made = match here.and_then(|here| prepare(args, to, here, context)) {
         Ok(job) => match args.every {
@@ -173,6 +175,7 @@ pub(super) fn backup(
         },
         Err(error) => Err(error.into()),
     };
+
     reporter.record(Some(&made), terminal)?;
     made.map(|_| Exit::Ok).map_err(BackupFailure::into_error)
 }
@@ -188,6 +191,7 @@ fn prepare<'a>(
     if passphrase.reveal().len() < PASSPHRASE_MIN {
         return Err(BackupError::ShortPassphrase.into());
     }
+
     if to == Path::new(STREAM) && (args.output == OutputFormat::Json || io::stdout().is_terminal())
     {
         let help = "send it to a file, as in `--to - > shoal.backup`, without `-o json`, \
@@ -197,6 +201,7 @@ fn prepare<'a>(
             help,
         ));
     }
+
     if args
         .every
         .is_some_and(|every| every < Duration::from_secs(1))
@@ -206,6 +211,7 @@ fn prepare<'a>(
             "use at least 1s, as in --every 24h",
         ));
     }
+
     let job = BackupJob {
         args,
         to,
@@ -214,6 +220,7 @@ fn prepare<'a>(
         context,
     };
     job.directory()?;
+
     Ok(job)
 }
 
@@ -230,6 +237,7 @@ fn repeat(
         .enable_all()
         .build()?;
     let mut signals = runtime.block_on(async { Signals::new() })?;
+
     writeln!(
         terminal.err,
         "a backup goes to {} whenever the newest there is {} old",
@@ -237,6 +245,7 @@ fn repeat(
         format_duration(every)
     )?;
     reporter.record(None, terminal)?;
+
     let mut pauses = Backoff::new(every.min(LOOK_PAUSE_MIN), every.min(LOOK_PAUSE_MAX));
     let mut is_compared = false;
     loop {
@@ -248,6 +257,7 @@ fn repeat(
         {
             return Ok(Exit::Ok);
         }
+
         let recent = job
             .directory()
             .ok()
@@ -267,12 +277,15 @@ fn repeat(
             }
             Some(made) => Ok(made),
         };
+
         is_compared = made.is_ok();
+
         // A node that is still starting has its own problem, and its backup becomes overdue.
         reporter.record(
             Some(&made).filter(|made| !matches!(made, Err(BackupFailure::NoState(_)))),
             terminal,
         )?;
+
         if let Err(failure) = made {
             writeln!(
                 terminal.err,
@@ -311,6 +324,7 @@ fn contents(backup: &Backup) -> String {
         ),
         (false, "messages in brokers, and the cache"),
     ];
+
     let list = |is_in: bool| {
         parts
             .iter()
@@ -319,6 +333,7 @@ fn contents(backup: &Backup) -> String {
             .collect::<Vec<_>>()
             .join("; ")
     };
+
     format!("in it: {}\nnot in it: {}\n", list(true), list(false))
 }
 
@@ -343,6 +358,7 @@ impl From<BackupError> for CliError {
             )),
             _ => None,
         };
+
         Self {
             help,
             ..refused(error.to_string())

@@ -31,6 +31,7 @@ pub(super) fn copy(
             else {
                 continue;
             };
+
             // Its node may have deleted it since.
             let file = match disk.open_to_serve(&path) {
                 Err(error)
@@ -49,6 +50,7 @@ pub(super) fn copy(
                         .0
                 }
             };
+
             let content = files.entry(format!("{directory}/{name}")).or_default();
             let before = content.len();
             let length = usize::try_from(file.length()?).unwrap_or(usize::MAX);
@@ -62,5 +64,6 @@ pub(super) fn copy(
             }
         }
     }
+
     Ok(())
 }

@@ -35,6 +35,7 @@ impl StartupBanner {
                 .unwrap_or_default();
             listeners.push((name.to_string(), speaks));
         }
+
         let admin = running
             .admin_address()
             .map(|address| url(address, gateway.admin.tls.is_some()));
@@ -43,6 +44,7 @@ impl StartupBanner {
             .token
             .is_none()
             .then(|| running.admin_token().reveal().to_string());
+
         let for_envoy = gateway.limits.iter().filter(|limit| limit.envoy.is_some());
         let used = gateway
             .routes
@@ -55,6 +57,7 @@ impl StartupBanner {
             count(gateway.services.len(), "service"),
             count(limits, "limit"),
         ];
+
         Self {
             source,
             revision: gateway.revision.to_string(),
@@ -78,6 +81,7 @@ impl fmt::Display for StartupBanner {
             .map(|source| format!("{source} "))
             .unwrap_or_default();
         writeln!(f, "shoal {VERSION}  config {source}({})", self.revision)?;
+
         let names = self.listeners.iter().map(|(name, _)| name.chars().count());
         let width = names
             .chain([
@@ -87,13 +91,16 @@ impl fmt::Display for StartupBanner {
             ])
             .max()
             .unwrap_or(0);
+
         for (name, speaks) in &self.listeners {
             writeln!(f, "  {name:<width$}  {speaks}")?;
         }
+
         match &self.admin {
             Some(admin) => writeln!(f, "  {:<width$}  {admin}", "admin")?,
             None => writeln!(f, "  {:<width$}  off", "admin")?,
         }
+
         if let Some(token) = &self.token {
             writeln!(f, "  {:<width$}  token {token}, made for this run", "")?;
         }
@@ -103,6 +110,7 @@ impl fmt::Display for StartupBanner {
         if let Some(cluster) = &self.cluster {
             writeln!(f, "  {:<width$}  {cluster}", "cluster")?;
         }
+
         writeln!(f, "  {:<width$}  {}", "serves", self.serves)
     }
 }
@@ -123,12 +131,15 @@ fn listening(address: SocketAddr, listener: &ListenerConfig) -> String {
         });
         speaks.extend((!tls.acme.is_empty()).then(|| "acme".to_string()));
     }
+
     if !listener.proxy_protocol.is_empty() {
         speaks.push("proxy protocol".to_string());
     }
+
     let is_any_ipv4 = |other: &SocketAddr| {
         other.is_ipv4() && other.ip().is_unspecified() && other.port() == address.port()
     };
+
     if address.is_ipv6() && address.ip().is_unspecified() && !listener.bind.iter().any(is_any_ipv4)
     {
         speaks.push(format!(
@@ -136,6 +147,7 @@ fn listening(address: SocketAddr, listener: &ListenerConfig) -> String {
             address.port()
         ));
     }
+
     speaks.join("  ")
 }
 
@@ -168,6 +180,7 @@ mod tests {
             token_place: None,
             serves: "3 routes, 1 service, 0 limits".into(),
         };
+
         let expected = "\
 shoal VERSION  config shop.toml (a1f3c9)
   main        http://0.0.0.0:8080  h1  h2
@@ -177,6 +190,7 @@ shoal VERSION  config shop.toml (a1f3c9)
   serves      3 routes, 1 service, 0 limits
 ";
         assert_eq!(banner.to_string(), expected.replace("VERSION", VERSION));
+
         banner = StartupBanner {
             source: None,
             listeners: Vec::new(),
@@ -185,6 +199,7 @@ shoal VERSION  config shop.toml (a1f3c9)
             token: None,
             ..banner
         };
+
         let expected = "shoal VERSION  config (a1f3c9)\n  admin   off\n  serves  3 routes, \
                         1 service, 0 limits\n";
         assert_eq!(banner.to_string(), expected.replace("VERSION", VERSION));

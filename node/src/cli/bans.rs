@@ -78,6 +78,7 @@ pub(super) fn bans(
                 caller
                     .admin
                     .submit::<BanReport>(Method::POST, "/v1/bans", &order, context)?;
+
             match caller.output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", ban.json)?,
                 OutputFormat::Text => writeln!(
@@ -100,6 +101,7 @@ pub(super) fn bans(
                 context,
             )?;
             let subject = escaped(&done.subject);
+
             match caller.output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
                 OutputFormat::Text if done.lifted == 0 => writeln!(
@@ -108,6 +110,7 @@ pub(super) fn bans(
                 )?,
                 OutputFormat::Text => writeln!(terminal.out, "the ban of {subject} is lifted")?,
             }
+
             if let Some(network) = done.still_banned_by.first().map(|network| escaped(network)) {
                 writeln!(
                     terminal.err,
@@ -117,6 +120,7 @@ pub(super) fn bans(
             }
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -131,6 +135,7 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
             if ban.kind == "client" { "client " } else { "" },
             escaped(&ban.subject)
         );
+
         let by = format!(
             "{}{}",
             escaped(&ban.by),
@@ -140,6 +145,7 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
                 ""
             }
         );
+
         [
             caller,
             by,
@@ -147,10 +153,12 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
             escaped(ban.reason.as_deref().unwrap_or_default()),
         ]
     };
+
     let rows: Vec<_> = [["caller", "by", "until", "why"].map(String::from)]
         .into_iter()
         .chain(bans.iter().map(row))
         .collect();
+
     Ok(match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "items": bans.json })),
         OutputFormat::Text if bans.is_empty() && args.search.is_some() => {

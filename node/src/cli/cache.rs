@@ -67,6 +67,7 @@ pub(super) fn cache(
     if let Some(Verb::Purge(args)) = &args.verb {
         return purge(args, context, terminal);
     }
+
     let page = args
         .admin
         .fetch::<ClusterCacheReport>("/v1/cluster/cache", context)?;
@@ -85,6 +86,7 @@ pub(super) fn cache(
             nodes_text(&page.nodes)
         )?,
     }
+
     report_silent(&page.silent, terminal)?;
     Ok(Exit::Ok)
 }
@@ -104,6 +106,7 @@ fn purge(
     let done =
         args.admin
             .submit::<PurgeReport>(Method::POST, "/v1/cache/purge", &order, context)?;
+
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
         OutputFormat::Text => writeln!(
@@ -112,6 +115,7 @@ fn purge(
             escaped(&done.confirmed.join(", "))
         )?,
     }
+
     for member in &done.unconfirmed {
         writeln!(
             terminal.err,
@@ -120,6 +124,7 @@ fn purge(
             escaped(&member.why)
         )?;
     }
+
     Ok(if done.unconfirmed.is_empty() || args.accept_missing {
         Exit::Ok
     } else {
@@ -136,6 +141,7 @@ fn routes_text(routes: &[RouteCacheReport]) -> String {
             .map(String::from)
             .collect(),
     ];
+
     for route in routes {
         let count = |word: &str| route.requests.get(word).copied().unwrap_or_default();
         let all: u64 = route.requests.values().sum();
@@ -146,6 +152,7 @@ fn routes_text(routes: &[RouteCacheReport]) -> String {
             CacheResult::Stale,
         ]
         .map(|result| count(result.as_str()));
+
         let share = (100 * spared.iter().sum::<u64>())
             .checked_div(all)
             .map_or("-".into(), |percent| format!("{percent} %"));
@@ -163,6 +170,7 @@ fn routes_text(routes: &[RouteCacheReport]) -> String {
                 .collect(),
         );
     }
+
     aligned(&rows)
 }
 
@@ -177,6 +185,7 @@ fn not_stored_text(routes: &[RouteCacheReport]) -> String {
         })
         .collect();
     reasons.sort_by_key(|(route, count, _)| (*route, Reverse(**count)));
+
     let mut rows = vec![["route", "not stored", "reason", ""].map(String::from)];
     for (route, count, word) in reasons {
         rows.push([
@@ -186,6 +195,7 @@ fn not_stored_text(routes: &[RouteCacheReport]) -> String {
             word.parse().map_or("", NotStored::text).to_string(),
         ]);
     }
+
     if rows.len() > 1 {
         aligned(&rows) + "\n"
     } else {
@@ -205,6 +215,7 @@ fn nodes_text(nodes: &[MemberCacheState]) -> String {
             (_, Some(false)) => "nothing while Redis fails; the node's log says why".to_string(),
             (None, None) => "nothing".to_string(),
         };
+
         if state.purge_collisions >= 0.05 {
             let percent = state.purge_collisions * 100.0;
             let _ = writeln!(
@@ -213,7 +224,9 @@ fn nodes_text(nodes: &[MemberCacheState]) -> String {
                  responses"
             );
         }
+
         rows.push([name, size(state.used), size(state.memory), shares]);
     }
+
     aligned(&rows) + &notes
 }

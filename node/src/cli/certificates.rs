@@ -61,6 +61,7 @@ pub(super) fn certificates(
         }
         None => args.admin.fetch_all("/v1/certificates", context)?,
     };
+
     if args.json || args.output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", items.json)?;
     } else if items.is_empty() {
@@ -68,6 +69,7 @@ pub(super) fn certificates(
     } else {
         write!(terminal.out, "{}", certificates_text(&items))?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -84,6 +86,7 @@ fn certificates_text(items: &[CertificateReport]) -> String {
         ]
         .map(String::from),
     ];
+
     let mut errors = String::new();
     for item in items {
         let mut names = list(&item.names);
@@ -91,11 +94,13 @@ fn certificates_text(items: &[CertificateReport]) -> String {
             let more = names.split_off(NAMES_MAX).len();
             names.push(format!("{more} more"));
         }
+
         let acme = item.acme.clone().unwrap_or_default();
         let next = acme.ordering.map_or_else(
             || minute(&acme.next_attempt),
             |node| format!("under way on {node}"),
         );
+
         if let Some(error) = acme.last_error {
             errors += &format!(
                 "\n{}: failures in a row: {}; {error}\n",
@@ -103,6 +108,7 @@ fn certificates_text(items: &[CertificateReport]) -> String {
                 acme.failures
             );
         }
+
         let source = escaped(item.file.as_ref().unwrap_or(&item.source));
         let ends = minute(item.not_after.as_deref().unwrap_or_default());
         rows.push([
@@ -114,6 +120,7 @@ fn certificates_text(items: &[CertificateReport]) -> String {
             next,
         ]);
     }
+
     aligned(&rows) + &errors
 }
 

@@ -50,6 +50,7 @@ pub(super) fn check(
     } else {
         files.load(world)
     };
+
     let shape = loaded.gateway.as_ref().map(ConfigSummary::of);
     let referenced = match loaded.gateway.take() {
         Some(gateway) if !args.without_secrets => check_files(context.world.clone(), gateway),
@@ -75,6 +76,7 @@ pub(super) fn check(
             writeln!(terminal.out, "{json:#}")?;
         }
     }
+
     let bad = tally.errors > 0 || (args.strict && tally.warnings > 0);
     Ok(if bad { Exit::Errors } else { Exit::Ok })
 }
@@ -90,6 +92,7 @@ fn text(
     for problem in problems {
         write!(out, "{problem}")?;
     }
+
     for StartProblem { place, error } in obstacles {
         let failure = CliError::from(error);
         let place = place.map_or_else(|| file.to_string(), |place| place.to_string());
@@ -99,6 +102,7 @@ fn text(
             failure.code, failure.message, failure.code
         )?;
     }
+
     match shape {
         Some(shape) if tally.errors == 0 => {
             let verdict = match shape.routes {
@@ -110,6 +114,7 @@ fn text(
                 }
                 _ => "is good",
             };
+
             writeln!(
                 out,
                 "{file} {verdict}: {}, revision {}",
@@ -139,6 +144,7 @@ fn json(
             ),
             None => (file.to_string(), json!({ "line": 0, "character": 0 })),
         };
+
         diagnostics.push(json!({
             "uri": uri,
             "range": { "start": at, "end": at },
@@ -149,6 +155,7 @@ fn json(
             "relatedInformation": [],
         }));
     }
+
     json!({
         "file": file,
         "errors": tally.errors,
@@ -207,6 +214,7 @@ impl ConfigSummary {
             .listeners
             .iter()
             .map(|listener| (listener.name.to_string(), super::banner::listens(listener)));
+
         Self {
             revision: gateway.revision.to_string(),
             listeners: listeners.collect(),
@@ -244,10 +252,12 @@ impl ConfigSummary {
                     .max()
                     .unwrap_or(0)
                     .min(40);
+
                 parts
                     .iter()
                     .try_for_each(|(name, about)| writeln!(out, "    {name:<width$}  {about}"))
             };
+
         let mut out = out;
         named(&mut out, "listener", &self.listeners)?;
         writeln!(
@@ -258,6 +268,7 @@ impl ConfigSummary {
         )?;
         writeln!(out, "  {}", count(self.routes, "route"))?;
         named(&mut out, "limit", &self.limits)?;
+
         for (name, address) in &self.logins {
             writeln!(out, "  login {name}: register at its issuer")?;
             for (purpose, page) in [
@@ -268,6 +279,7 @@ impl ConfigSummary {
                 writeln!(out, "    {purpose:<19}  {address}/{page}")?;
             }
         }
+
         Ok(())
     }
 }
@@ -278,6 +290,7 @@ fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet
     let Some(login) = provider.login() else {
         return BTreeSet::new();
     };
+
     let address = |route: &Arc<Route>| {
         let named = &route.matcher.listeners;
         let mut listeners = gateway
@@ -288,6 +301,7 @@ fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet
             (Some(only), None) if only.bind.iter().all(|it| it.ip().is_loopback()) => Some(only),
             _ => None,
         };
+
         let origin = match (
             &route.matcher.host,
             local.and_then(|only| Some((only.bind.first()?, only.tls.is_some()))),
@@ -298,8 +312,10 @@ fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet
             (HostPattern::Any, None) => "https://HOST".into(),
             (host, _) => format!("https://{host}"),
         };
+
         (provider.name.to_string(), format!("{origin}{}", login.path))
     };
+
     gateway.routes_of_provider(provider).map(address).collect()
 }
 
@@ -363,15 +379,18 @@ fn worst_case(limit: &Limit) -> String {
         }
         None => key.join(","),
     };
+
     let rule = format!("{} per {key}", limit.rate_text());
     if limit.mode == LimitMode::Shadow {
         return format!("{rule}: refuses nothing (shadow)");
     }
+
     let place = match (limit.backend, limit.scope) {
         (LimitBackend::Redis, _) => "while Redis answers",
         (_, LimitScope::Cluster) => "in the whole cluster",
         (_, LimitScope::Node) => "on this node",
     };
+
     let burst = limit.burst;
     let predict = "`shoal limits predict` shows the limits during a partition";
     if let Some(places) = limit.concurrent {
@@ -388,17 +407,20 @@ fn worst_case(limit: &Limit) -> String {
             }
         );
     }
+
     if let Some(quota) = limit.quota {
         let apart = if limit.scope == LimitScope::Cluster {
             format!("; {predict}")
         } else {
             String::new()
         };
+
         return format!(
             "{rule}: at most {} in each {}, {place}{apart}",
             quota.count, quota.window
         );
     }
+
     let most = burst.saturating_add(limit.rate.count);
     let each =
         format_duration(limit.rate.per / u32::try_from(limit.rate.count).unwrap_or(u32::MAX));
@@ -412,6 +434,7 @@ fn worst_case(limit: &Limit) -> String {
         (LimitBackend::Memory, LimitScope::Cluster, Some(_)) => format!("; {predict}"),
         _ => String::new(),
     };
+
     format!(
         "{rule}: {burst} at once, then one each {each}; at most {most} in any {}, {place}{apart}",
         format_duration(limit.rate.per)

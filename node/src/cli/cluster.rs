@@ -126,10 +126,12 @@ fn init(
             format!("use at least {}", format_duration(LIFE_MIN)),
         ));
     }
+
     let key_file = args
         .root_key
         .clone()
         .unwrap_or_else(|| here.directory.join(ROOT_KEY));
+
     match &args.region {
         None => create_cluster(&here, &key_file, life, args.output, context, terminal),
         Some(region) => {
@@ -157,6 +159,7 @@ fn create_cluster(
             )));
         }
     }
+
     let memory = here.memory(context)?;
     if memory.credentials().is_some()
         || memory.keyring().is_some()
@@ -175,6 +178,7 @@ fn create_cluster(
     let credentials =
         data_plane::membership::authority::CertificateSigner::open(&cluster.name, &signer)?
             .issue_first(node, wall)?;
+
     // API keys that this node has created before stay valid only with the same pepper.
     let pepper = memory.pepper().map_or_else(random_key, Ok)?;
     let keyring = Keyring::new([random_key()?, pepper, random_key()?]);
@@ -182,6 +186,7 @@ fn create_cluster(
     let unwritable = |file: &Path, error: std::io::Error| {
         memory_error(format!("{} cannot be written: {error}", file.display()))
     };
+
     // The root key is written first: without it the cluster could never get another region.
     disk.replace_secret(key_file, root.reveal_key().reveal().as_bytes())
         .map_err(|error| unwritable(key_file, error))?;
@@ -202,9 +207,11 @@ fn create_cluster(
             "root_key_file": key_file.display().to_string(),
             "certificate_life_s": life.as_secs(),
         });
+
         writeln!(terminal.out, "{created:#}")?;
         return Ok(Exit::Ok);
     }
+
     let (program, file) = (&context.program, here.file.display());
     writeln!(
         terminal.out,
@@ -222,6 +229,7 @@ fn create_cluster(
         format_duration(life),
         context.start_command(&here.file),
     )?;
+
     Ok(Exit::Ok)
 }
 
@@ -248,6 +256,7 @@ fn create_region_authority(
         })?;
         Ok(strip_bom(&String::from_utf8_lossy(&content)).to_string())
     };
+
     let root = RootAuthority::read(&read(&key_file.with_extension("pem"))?, &read(key_file)?)?;
     let memory = here.memory(context)?;
     if memory.region_authority(region).is_some() && !args.replace {
@@ -255,6 +264,7 @@ fn create_region_authority(
             "this node already has the CA of region `{region}`; --replace creates a new one"
         )));
     }
+
     let name = &here.cluster().name;
     if let Some(own) = memory.region_authorities().first() {
         let ours = data_plane::membership::authority::CertificateSigner::open(name, own)?.hash();
@@ -265,6 +275,7 @@ fn create_region_authority(
             )));
         }
     }
+
     let signer: RegionAuthority =
         root.create_region_authority(name, region, life, context.world.wall_time())?;
     retry_while_in_use(|| memory.save_region_authority(&signer))?;
@@ -277,9 +288,11 @@ fn create_region_authority(
             "region": region,
             "certificate_life_s": life.as_secs(),
         });
+
         writeln!(terminal.out, "{created:#}")?;
         return Ok(Exit::Ok);
     }
+
     let (program, file) = (&context.program, here.file.display());
     writeln!(
         terminal.out,
@@ -288,6 +301,7 @@ fn create_region_authority(
          next:\n  {program} cluster token -c {file} --region {region} --signer   prints a token \
          for the first node there;\n  the other nodes of the region can then join through that node"
     )?;
+
     Ok(Exit::Ok)
 }
 
@@ -299,6 +313,7 @@ fn token(
     let here = ConfiguredNode::of(args.config.as_ref(), context, terminal)?;
     let region = args.region.unwrap_or_else(|| here.node.region.to_string());
     check_region(&region)?;
+
     if args.expires < EXPIRES_MIN {
         return Err(CliError::usage(
             format!(
@@ -308,6 +323,7 @@ fn token(
             format!("use at least {}", format_duration(EXPIRES_MIN)),
         ));
     }
+
     let memory = Arc::new(here.memory(context)?);
     if memory.keyring().is_none() {
         return Err(CliError {
@@ -324,6 +340,7 @@ fn token(
             ),
         });
     }
+
     let has_signer = memory.region_authority(&region).is_some();
     let world = &context.world;
     let role = if args.signer {
@@ -331,6 +348,7 @@ fn token(
     } else {
         JoinRole::Member
     };
+
     let enrolment = EnrolmentServer::new(here.cluster().name.clone(), memory);
     let token = enrolment.create_join_token(
         &region,
@@ -339,6 +357,7 @@ fn token(
         world.random_u64(),
     )?;
     let token = token.reveal();
+
     match args.output {
         OutputFormat::Json => {
             let valid_for_s = args.expires.as_secs();
@@ -348,26 +367,31 @@ fn token(
                 "signer": args.signer,
                 "valid_for_s": valid_for_s,
             });
+
             writeln!(terminal.out, "{created:#}")?;
         }
         OutputFormat::Text => writeln!(terminal.out, "{}", token.reveal())?,
     }
+
     let may = if args.signer {
         ", and let other nodes join"
     } else {
         ""
     };
+
     writeln!(
         terminal.err,
         "for {}, nodes can join region `{region}` with this token{may}",
         format_duration(args.expires)
     )?;
+
     if !has_signer {
         writeln!(
             terminal.err,
             "this node cannot sign certificates for that region: a node that can has to be running"
         )?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -385,6 +409,7 @@ pub(super) fn check_region(region: &str) -> Result<(), CliError> {
     if is_dns_label(region) {
         return Ok(());
     }
+
     Err(CliError::usage(
         format!("`{region}` is not a valid region"),
         "use up to 63 lower-case letters, digits and `-`",
@@ -426,6 +451,7 @@ impl From<EnrolRefusal> for CliError {
             ),
             _ => None,
         };
+
         Self {
             help,
             ..authority_error(refusal.to_string())

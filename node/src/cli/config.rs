@@ -97,10 +97,12 @@ pub(super) fn perform(
                     }
                 },
             };
+
             let loaded = context.load(&path);
             for problem in &loaded.problems {
                 write!(terminal.err, "{problem}")?;
             }
+
             let Some(gateway) = loaded.gateway else {
                 return Err(CliError::problems(&loaded.problems));
             };
@@ -108,6 +110,7 @@ pub(super) fn perform(
         }
         Verb::Dump { config, .. } => return dump(config.as_ref(), context, terminal),
     };
+
     writeln!(terminal.out, "{shown:#}")?;
     Ok(Exit::Ok)
 }
@@ -119,6 +122,7 @@ fn dump(
 ) -> Result<Exit, CliError> {
     let here = ConfiguredNode::with_state_dir(config, context, terminal)?;
     let disk = context.world.disk();
+
     // Opening a missing file would create it, owned by the current user.
     disk.stamp(&here.directory.join(RECORDS_FILE))
         .map_err(|error| {
@@ -127,12 +131,14 @@ fn dump(
                 here.directory.join(RECORDS_FILE).display()
             ))
         })?;
+
     let mut dumped = String::new();
     let archived = RecordStore::read_shared(disk, &here.directory, |record| {
         dumped += &format!("{}\n", clients::record_json(&record))
     });
     let archived = archived.map_err(|error| memory_error(error.to_string()))?;
     write!(terminal.out, "{dumped}")?;
+
     if archived.damaged > 0 {
         writeln!(
             terminal.err,
@@ -141,5 +147,6 @@ fn dump(
         )?;
         return Ok(Exit::Failed);
     }
+
     Ok(Exit::Ok)
 }

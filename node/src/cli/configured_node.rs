@@ -79,10 +79,12 @@ impl ConfiguredNode {
                 return Err(CliError::problems(&problems));
             }
         };
+
         let no_state_dir = (
             "the node has no state_dir",
             "add state_dir = \"/var/lib/shoal\" to [node]",
         );
+
         match (lacks(&node), node.state_dir.clone()) {
             (None, Some(directory)) => {
                 context.world.disk().keep_owner_of(&directory);
@@ -128,6 +130,7 @@ pub(super) fn retry_while_in_use<T>(
                 done => return done,
             }
         }
+
         act()
     })?;
     tried.map_err(|error| memory_error(error.to_string()))

@@ -27,6 +27,7 @@ pub(super) fn console(
     if code.path.is_empty() {
         return Err(args.admin.version_mismatch("no code"));
     }
+
     let link = format!("{}{}", args.admin.origin(context), code.path);
     match args.output {
         OutputFormat::Json => writeln!(
@@ -43,5 +44,6 @@ pub(super) fn console(
             )?;
         }
     }
+
     Ok(Exit::Ok)
 }

@@ -38,6 +38,7 @@ pub(super) fn convert(
         .read(&args.file)
         .ok()
         .map(|content| String::from_utf8_lossy(&content).into_owned());
+
     let failed = |error: ConvertError| {
         let message = format!("{}: {}", args.file.display(), error.message);
         CliError {
@@ -47,6 +48,7 @@ pub(super) fn convert(
             help: Some(error.help.into()),
         }
     };
+
     if let Some(documents) = text
         .as_deref()
         .and_then(read_objects)
@@ -61,26 +63,31 @@ pub(super) fn convert(
         );
         let report = convert_objects(&documents, &host, context.world.now()).map_err(failed)?;
         write!(terminal.out, "{}", report.text)?;
+
         for line in &report.lines {
             writeln!(terminal.err, "{}", line.replace(char::is_control, " "))?;
         }
+
         writeln!(
             terminal.err,
             "{} of {} Ingresses and routes work",
             report.working, report.all
         )?;
+
         return Ok(if report.is_same {
             Exit::Ok
         } else {
             Exit::Failed
         });
     }
+
     if let Some(converted) = text
         .as_deref()
         .and_then(|text| of_gateway(args, text, context))
     {
         return report(&converted.map_err(failed)?, terminal);
     }
+
     if let Some(converted) = text.and_then(|text| translate::convert_envoy_limits(&text)) {
         let text = converted.map_err(|error| CliError {
             exit: Exit::Failed,
@@ -91,6 +98,7 @@ pub(super) fn convert(
             ),
         })?;
         write!(terminal.out, "{text}")?;
+
         for note in text
             .lines()
             .filter_map(|line| line.strip_prefix("# differs: "))
@@ -98,8 +106,10 @@ pub(super) fn convert(
         {
             writeln!(terminal.err, "differs: {note}")?;
         }
+
         return Ok(Exit::Ok);
     }
+
     match context.files(&args.file).convert_openapi(&*context.world) {
         Ok(text) => write!(terminal.out, "{text}")?,
         Err(problem) => {
@@ -108,6 +118,7 @@ pub(super) fn convert(
             } else {
                 format!("{}: ", problem.place)
             };
+
             return Err(CliError {
                 exit: Exit::Failed,
                 code: problem.code,
@@ -116,6 +127,7 @@ pub(super) fn convert(
             });
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -127,15 +139,18 @@ pub(super) fn read_objects(text: &str) -> Option<Result<Vec<serde_json::Value>, 
         line.trim_start_matches([' ', '-', '{', '"'])
             .starts_with("apiVersion")
     };
+
     if !text.lines().any(begins_key) || text.contains("_format_version") {
         return None;
     }
+
     if text.len() > OBJECTS_SIZE_MAX {
         return Some(Err(ConvertError::too_large(
             format!("it has more than {} MiB", OBJECTS_SIZE_MAX >> 20),
             "take one namespace at a time",
         )));
     }
+
     match yaml::read(text) {
         Err(message) if text.contains("networking.k8s.io") => Some(Err(ConvertError::syntax(
             message,
@@ -163,6 +178,7 @@ fn of_gateway(
                 "dump it without consumers: `deck gateway dump --skip-consumers`",
             )));
         }
+
         match yaml::read(&translate::with_plain_variables(text)) {
             Ok(documents) if documents.iter().any(translate::is_kong) => {
                 return Some(translate::convert_kong(
@@ -180,6 +196,7 @@ fn of_gateway(
             _ => {}
         }
     }
+
     translate::is_nginx(text).then(|| {
         context
             .files(&args.file)
@@ -199,10 +216,12 @@ fn report(conversion: &Conversion, terminal: &mut Terminal<'_>) -> Result<Exit, 
     for note in notes {
         writeln!(terminal.err, "{}", note.replace(char::is_control, " "))?;
     }
+
     writeln!(
         terminal.err,
         "{counts}; {closed_routes} of {routes} routes are closed"
     )?;
+
     Ok(if *closed_routes > 0 {
         Exit::Failed
     } else {

@@ -86,6 +86,7 @@ pub(super) fn demo(
     if let Some(wish) = &args.wish {
         return runtime.block_on(control::send_command(wish, context, terminal));
     }
+
     let directory = DemoDirectory::create(context)?;
     let shown = runtime.block_on(async {
         let mut signals = Signals::new()?;
@@ -97,6 +98,7 @@ pub(super) fn demo(
         let secret = create_client(&**world, &nodes).await?;
         let link = console_link(&**world, &nodes).await?;
         let keys = create_keys(&**world, &nodes).await?;
+
         let guide = DemoGuide::of(
             &nodes,
             &directory,
@@ -125,6 +127,7 @@ pub(super) fn demo(
                 ))
             })
             .collect();
+
         let versioned = traffic::send_requests(
             world.clone(),
             nodes.nodes[0].gateway,
@@ -132,6 +135,7 @@ pub(super) fn demo(
             tally.clone(),
             move |chance, host| traffic::versioned_request(&keys, chance, host),
         );
+
         let versioned = async {
             if rate == 0 {
                 std::future::pending().await
@@ -139,24 +143,30 @@ pub(super) fn demo(
                 versioned.await
             }
         };
+
         tokio::select! {
             () = versioned => {}
             _ = signals.leaving() => {}
             () = sleep_or_forever(args.lasts) => {}
             () = control::run_commands(world, &mut control, &mut nodes) => {}
         }
+
         for flow in &flows {
             flow.abort();
         }
+
         tokio::select! {
             () = nodes.end() => {}
             _ = signals.leaving() => {}
         }
+
         writeln!(terminal.out, "{}", summary(&tally))?;
         Ok(Exit::Ok)
     });
+
     // The services end with the runtime.
     runtime.stop(LAST_REQUESTS);
+
     shown
 }
 
@@ -193,10 +203,12 @@ async fn start_cluster(
             .map_err(|error| no_port(&error))?;
         texts = texts.map(|text| text.replace(&sample.placeholder(), &address.to_string()));
     }
+
     let [main, orders, change] = texts;
     directory.write(&**world, MAIN_FILE, &main)?;
     directory.write(&**world, ORDERS_FILE, &change)?;
     let mut nodes = DemoCluster::start_first(world, directory.path()).await?;
+
     // While the first node is alone, a change waits for no answer from the other region.
     for (name, file, text) in [
         (::config::MAIN_DOCUMENT, MAIN_FILE, main),
@@ -211,8 +223,10 @@ async fn start_cluster(
         )
         .await?;
     }
+
     nodes.start_others().await?;
     nodes.until_alike().await;
+
     Ok(nodes)
 }
 
@@ -253,6 +267,7 @@ async fn create_keys(
             HeaderValue::try_from(key).expect("a key is a header value"),
         ));
     }
+
     Ok(keys)
 }
 
@@ -267,6 +282,7 @@ async fn create_key(
     struct CreatedKey {
         key: String,
     }
+
     let created: CreatedKey = ask_admin(world, nodes, (Method::POST, path), body.into()).await?;
     Ok(created.key)
 }
@@ -284,6 +300,7 @@ async fn ask_admin<T: DeserializeOwned>(
         host: admin.ip().to_string(),
         port: admin.port(),
     };
+
     let request = Request::builder()
         .method(method)
         .uri(path)
@@ -291,6 +308,7 @@ async fn ask_admin<T: DeserializeOwned>(
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(body.into()))
         .expect("a token is a header value");
+
     let response = send_request(
         world,
         &address,
@@ -299,6 +317,7 @@ async fn ask_admin<T: DeserializeOwned>(
         START_MAX,
     )
     .await?;
+
     if !response.status.is_success() {
         let error: ErrorReply = serde_json::from_slice(&response.body).unwrap_or_default();
         return Err(created_nothing(
@@ -306,6 +325,7 @@ async fn ask_admin<T: DeserializeOwned>(
             error.detail.as_deref().unwrap_or(response.status.as_str()),
         ));
     }
+
     serde_json::from_slice(&response.body)
         .map_err(|error| created_nothing(path, &error.to_string()))
 }
@@ -424,11 +444,13 @@ impl DemoGuide {
         } else {
             format!("{} requests/s of traffic", args.rate)
         };
+
         let nodes_shown = nodes
             .nodes
             .iter()
             .map(|node| (node.name, node.gateway, node.admin))
             .collect();
+
         let change = directory.shell_word(ORDERS_FILE);
         Self {
             nodes: nodes_shown,
@@ -453,6 +475,7 @@ impl DemoGuide {
             program,
             ..
         } = self;
+
         writeln!(
             out,
             "shoal {VERSION} demo · {} nodes in 2 regions, 80 ms apart · {traffic} · nothing is \
@@ -463,15 +486,18 @@ impl DemoGuide {
         for (name, gateway, admin) in nodes {
             writeln!(out, "  {name:<6} http://{gateway}  admin {admin}")?;
         }
+
         writeln!(out)?;
         for (topic, command, note) in self.commands() {
             writeln!(out, "{topic:<9}{command:<COMMAND$}  # {note}")?;
         }
+
         let at = if *control == control::CONTROL.port() {
             String::new()
         } else {
             format!(" --at 127.0.0.1:{control}")
         };
+
         let mut breaks = ["flood", "spike", "guess", "partition", "kill us-1", "heal"]
             .map(|wish| format!("{program} demo {wish}{at}"))
             .into_iter();
@@ -479,12 +505,14 @@ impl DemoGuide {
         for command in breaks {
             writeln!(out, "{:<9}{command}", "")?;
         }
+
         let (_, gateway, admin) = nodes[0];
         writeln!(
             out,
             "\n{:<9}export SHOAL_TOKEN={token} SHOAL_ADMIN={admin}",
             "look"
         )?;
+
         for command in [
             "status".to_string(),
             "members --views".to_string(),
@@ -501,6 +529,7 @@ impl DemoGuide {
         ] {
             writeln!(out, "{:<9}{program} {command}", "")?;
         }
+
         writeln!(out)?;
         for (topic, command, note) in [
             (
@@ -530,6 +559,7 @@ impl DemoGuide {
                 format!("{program} {command}")
             )?;
         }
+
         Ok(())
     }
 
@@ -551,6 +581,7 @@ impl DemoGuide {
                 )
             })
             .collect();
+
         commands.push((
             "split",
             format!(
@@ -563,6 +594,7 @@ impl DemoGuide {
             format!("curl -s -d '{{}}' '{at}/v1/shop/orders/[1-50]'"),
             "202: all are stored at once; `queues` below shows them leave at 5/s".to_string(),
         ));
+
         commands.push((
             "limit",
             {
@@ -571,6 +603,7 @@ impl DemoGuide {
                     .iter()
                     .map(|(_, gateway, _)| gateway.port().to_string())
                     .collect();
+
                 let ask = "curl -s -o /dev/null -w '%{http_code} ' http://127.0.0.1:$p/v1/search";
                 format!(
                     "for i in 1 2 3 4 5 6 7; do for p in {}; do {ask}; done; done; echo",
@@ -581,11 +614,13 @@ impl DemoGuide {
              region knows of them; then 429"
                 .to_string(),
         ));
+
         commands.push((
             "stream",
             format!("curl -N {at}/v1/ticks"),
             "200: one event per second, streamed".to_string(),
         ));
+
         let get = format!(
             "curl -s -u demo:{} -d grant_type=client_credentials {at}/auth",
             self.secret
@@ -601,6 +636,7 @@ impl DemoGuide {
             "200 at every node: the service gets the client's name; 401 without the token"
                 .to_string(),
         ));
+
         commands
     }
 }
@@ -635,6 +671,7 @@ mod tests {
             host: node.gateway.ip().to_string(),
             port: node.gateway.port(),
         };
+
         let request = Request::get("/v1/orders")
             .body(Full::new(Bytes::new()))
             .expect("a request");
@@ -646,6 +683,7 @@ mod tests {
             START_MAX,
         )
         .await;
+
         answer
             .unwrap_or_else(|failure| panic!("{failure:?}"))
             .status
@@ -660,6 +698,7 @@ mod tests {
             "DEMO_TOKEN".to_string(),
             "0123456789abcdef0123456789abcdef".to_string(),
         )]);
+
         let loaded = load_text(Path::new("node.toml"), &text, &source);
         assert_eq!(
             loaded
@@ -697,6 +736,7 @@ mod tests {
                 "{draft:#}"
             );
         }
+
         nodes.end().await;
     }
 
@@ -714,6 +754,7 @@ mod tests {
             );
             assert_eq!(orders_status(&*world, &nodes.nodes[2]).await, 200);
         }
+
         nodes.end().await;
     }
 
@@ -726,11 +767,13 @@ mod tests {
                 host: node.gateway.ip().to_string(),
                 port: node.gateway.port(),
             };
+
             for attempt in DEMO_REQUESTS {
                 let mut request = Request::get(attempt.path);
                 for (name, value) in attempt.headers {
                     request = request.header(*name, *value);
                 }
+
                 let request = request.body(Full::new(Bytes::new())).expect("a request");
                 let answer = send_request(
                     &*world,
@@ -740,6 +783,7 @@ mod tests {
                     Duration::from_secs(5),
                 )
                 .await;
+
                 let answer =
                     answer.unwrap_or_else(|failure| panic!("{}: {failure:?}", attempt.path));
                 assert_eq!(
@@ -749,6 +793,7 @@ mod tests {
                     attempt.path,
                     answer.body
                 );
+
                 if attempt.topic == "rewrite" {
                     let got = String::from_utf8_lossy(&answer.body).into_owned();
                     assert!(
@@ -762,6 +807,7 @@ mod tests {
                 }
             }
         }
+
         nodes.end().await;
     }
 
@@ -775,6 +821,7 @@ mod tests {
                 .all(|line| line.contains(" 401 401 401") && line.ends_with(" 429")),
             "{said}"
         );
+
         nodes.end().await;
     }
 
@@ -787,6 +834,7 @@ mod tests {
             futures_util::FutureExt::now_or_never(&mut ending).is_none(),
             "there is something to wait for"
         );
+
         drop(ending);
         let closed = async {
             for address in addresses {
@@ -797,6 +845,7 @@ mod tests {
                 }
             }
         };
+
         tokio::time::timeout(Duration::from_secs(60), closed)
             .await
             .expect("the listener is closed");
@@ -811,6 +860,7 @@ mod tests {
             environment: Arc::new([("TMPDIR".into(), parent.path().display().to_string())].into()),
             ..context()
         };
+
         let args = Args {
             wish: None,
             rate: 100,
@@ -826,8 +876,10 @@ mod tests {
             },
         )
         .unwrap_or_else(|failure| panic!("{failure}"));
+
         let text = String::from_utf8(out).expect("text");
         assert_eq!((exit, err.len()), (Exit::Ok, 0));
+
         let last = text.lines().last().expect("a last line");
         assert!(
             last.starts_with("ended; requests of the demo: ") && last.contains(" × 2xx"),

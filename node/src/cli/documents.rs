@@ -175,6 +175,7 @@ impl DraftArgs {
         });
         ::config::check_document_name(name)
             .map_err(|why| CliError::usage(why, "give the document another name with --name"))?;
+
         let packed = pack_document(&self.file, &OsSource::new((*context.environment).clone()))
             .or_else(|problems| {
                 problems
@@ -182,6 +183,7 @@ impl DraftArgs {
                     .try_for_each(|problem| write!(terminal.err, "{problem}"))?;
                 Err(CliError::problems(&problems))
             })?;
+
         if !packed.skipped.is_empty() {
             writeln!(
                 terminal.err,
@@ -189,6 +191,7 @@ impl DraftArgs {
                 packed.skipped.join(", ")
             )?;
         }
+
         Ok((name.into(), DocumentFiles::encode(&packed.content)))
     }
 }
@@ -208,6 +211,7 @@ impl ApplyArgs {
             stops_if_harmful: self.stop_if_harmful,
             skipped: &self.change.skip,
         };
+
         self.change.make(
             Change {
                 target,
@@ -247,6 +251,7 @@ impl ChangeArgs {
         for (name, text) in texts {
             query += &format!("&{name}={}", percent_encoded(text));
         }
+
         query
     }
 
@@ -264,6 +269,7 @@ impl ChangeArgs {
             now,
             accepts_refusals,
         } = change;
+
         // A node of an earlier release does not know the parameter.
         let query = self.query(now)
             + if accepts_refusals {
@@ -271,6 +277,7 @@ impl ChangeArgs {
             } else {
                 ""
             };
+
         let is_text = self.node.output == OutputFormat::Text;
         let dry_run = format!(
             "{query}&dry_run=1&impact={}",
@@ -280,14 +287,17 @@ impl ChangeArgs {
         if is_text {
             write!(terminal.out, "{}", text::draft(&draft))?;
         }
+
         if let Err(stopped) = guards.check(&draft) {
             self.show(&target, &draft, String::new, terminal)?;
             return Err(stopped);
         }
+
         if is_text {
             if draft.same && draft.settles.is_empty() {
                 return Ok(Exit::Ok);
             }
+
             let is_refused = !self.allow_open && !draft.diff.opened.is_empty();
             write!(
                 terminal.out,
@@ -300,6 +310,7 @@ impl ChangeArgs {
             )?;
             terminal.out.flush()?;
         }
+
         let report = match target.send(&query, Some(&draft), &self.node.admin, context, terminal) {
             // Another pipeline may have applied the same since the dry run.
             Err(error)
@@ -317,7 +328,9 @@ impl ChangeArgs {
             }
             report => report?,
         };
+
         self.show(&target, &report, || text::report(&report), terminal)?;
+
         Ok(if report.conflict().is_some() {
             Exit::Failed
         } else {
@@ -381,6 +394,7 @@ impl Target {
                 Some(json!(directory::expecting(all, after))),
             ),
         };
+
         let sent = admin.send_change(
             (method, &(path + query)),
             after.map(precondition),
@@ -388,6 +402,7 @@ impl Target {
             context,
             terminal,
         );
+
         admin.received(if matches!(self, Self::Directory(_)) {
             sent.map_err(directory::of_earlier_release)
         } else {
@@ -413,6 +428,7 @@ pub(super) fn diff(
         Some(objects) => diff_objects(objects, args, context, terminal)?,
         None => diff_document(args, context, terminal)?,
     };
+
     Ok(if args.exit_code && !is_same {
         Exit::Failed
     } else {
@@ -439,6 +455,7 @@ fn diff_document(
     )?)?;
     args.node
         .show(&draft.json, || text::draft(&draft), terminal)?;
+
     Ok(draft.same)
 }
 
@@ -454,6 +471,7 @@ fn diff_objects(
         objects,
         impact: args.impact
     });
+
     let diff = admin.received::<ObjectsDiff>(admin.send_change(
         (Method::POST, "/v1/objects/diff"),
         None,
@@ -463,6 +481,7 @@ fn diff_objects(
     )?)?;
     args.node
         .show(&diff.json, || text::objects(&diff), terminal)?;
+
     Ok(diff.same)
 }
 
@@ -477,6 +496,7 @@ fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, C
     let failed = |error: translate::ConvertError| {
         CliError::usage(format!("{}: {}", file.display(), error.message), error.help)
     };
+
     let Some(documents) = text
         .as_deref()
         .and_then(super::convert::read_objects)
@@ -485,6 +505,7 @@ fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, C
     else {
         return Ok(None);
     };
+
     let sent = |(kind, object): (ObjectKind, &Value)| {
         let metadata = &object["metadata"];
         let mut sent = if kind == ObjectKind::Secret {
@@ -492,19 +513,23 @@ fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, C
         } else {
             object.clone()
         };
+
         let annotations = metadata["annotations"].as_object().into_iter().flatten();
         let annotations = annotations
             .filter(|(key, _)| kind != ObjectKind::Secret && !key.starts_with("kubectl."))
             .map(|(a, b)| (a.clone(), b.clone()));
         sent["kind"] = kind.name().into();
+
         sent["metadata"] = json!({
             "namespace": metadata["namespace"],
             "name": metadata["name"],
             "labels": metadata["labels"],
             "annotations": annotations.collect::<Value>(),
         });
+
         sent
     };
+
     Ok(Some(objects_of(&documents).into_iter().map(sent).collect()))
 }
 
@@ -516,12 +541,14 @@ pub(super) fn apply(
     if args.draft.is_directory(context) {
         return directory::apply(args, context, terminal);
     }
+
     let (name, content) = args.draft.pack(context, terminal)?;
     let expected = args
         .expect
         .iter()
         .map(|revision| (Arc::from(&*name), revision.clone()))
         .collect();
+
     args.make(
         Target::Document(name, content),
         &expected,
@@ -555,6 +582,7 @@ pub(super) fn rollback(
             revision: args.revision.clone(),
         },
     );
+
     args.change.make(
         Change {
             target,
@@ -573,6 +601,7 @@ pub(super) fn history(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let path = args.name.as_deref().map_or("/v1".into(), document_path);
+
     // `-o json` prints the items without their page.
     let page = args
         .node
@@ -585,6 +614,7 @@ pub(super) fn history(
         .received::<Vec<ListedRevision>>(page.items.into())?;
     args.node
         .show(&revisions.json, || text::history(&revisions), terminal)?;
+
     if page.next.is_some() {
         writeln!(
             terminal.err,
@@ -592,6 +622,7 @@ pub(super) fn history(
             super::table::cut_note("revisions", args.count.into(), "")
         )?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -649,9 +680,11 @@ pub(super) fn get(
             "this is {main}, one of {count} files; --to DIR writes all"
         )?;
     }
+
     let main_text = || match document.files.as_ref().and_then(|files| files.get(main)) {
         Some(DocumentFile::Text(text)) => text.clone(),
         Some(DocumentFile::Binary { .. }) | None => String::new(),
     };
+
     args.node.show(&document.json, main_text, terminal)
 }

@@ -42,6 +42,7 @@ pub(super) fn perform(
         Verb::Stall { args, lasts } => (args, "stall", Some(format!("{}ms", lasts.as_millis()))),
         Verb::Release(args) => (args, "release", None),
     };
+
     let order = DrillRequest {
         actor: args.id.clone(),
         action: what.into(),
@@ -50,6 +51,7 @@ pub(super) fn perform(
     let ordered = args
         .admin
         .submit::<DrillReport>(Method::POST, "/v1/drills", &order, context)?;
+
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", ordered.json)?,
         OutputFormat::Text => {
@@ -61,5 +63,6 @@ pub(super) fn perform(
             )?;
         }
     }
+
     Ok(Exit::Ok)
 }

@@ -63,6 +63,7 @@ pub(super) fn error(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, Cl
             help: Some(help),
         });
     };
+
     match args.output {
         super::OutputFormat::Text => writeln!(terminal.out, "{code}\n{}", wrapped(text))?,
         super::OutputFormat::Json => writeln!(
@@ -71,6 +72,7 @@ pub(super) fn error(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, Cl
             serde_json::json!({ "code": code, "text": text })
         )?,
     }
+
     Ok(Exit::Ok)
 }
 
@@ -85,6 +87,7 @@ fn help_for_unknown(code: &str) -> String {
     if prefix.len() < "E413".len() || similar.is_empty() {
         return "a code is a letter and four digits, such as E4290".to_string();
     }
+
     format!(
         "use the `code` of the error response, such as {}",
         similar.join(", ")
@@ -126,6 +129,7 @@ fn wrapped(text: &str) -> String {
             line.push_str(word);
         }
     }
+
     lines.join("\n")
 }
 
@@ -618,6 +622,7 @@ mod tests {
                 assert!(meaning(code).is_some(), "{code} is not explained");
             }
         }
+
         assert!(found > 40, "only {found} codes were found in the sources");
     }
 

@@ -77,6 +77,7 @@ pub(super) fn events(
     } else {
         COUNT
     });
+
     let page = args
         .admin
         .fetch::<ClusterEvents>(&args.path(&format!("limit={count}{since}")), context)?;
@@ -95,6 +96,7 @@ pub(super) fn events(
         }
         OutputFormat::Text => write!(terminal.out, "{}", table(&page))?,
     }
+
     if page.more {
         writeln!(
             terminal.err,
@@ -102,6 +104,7 @@ pub(super) fn events(
             cut_note("events", items.len(), "--kind and --node")
         )?;
     }
+
     report_silent(&page.silent, terminal)?;
     for note in notes(&page) {
         writeln!(terminal.err, "{note}")?;
@@ -122,6 +125,7 @@ impl Args {
                 format!("&{name}={}", percent_encoded(value))
             });
         }
+
         path
     }
 
@@ -136,6 +140,7 @@ impl Args {
         for item in &first.items {
             shown.add(item);
         }
+
         // The first page has only so many, and those before them are not new either.
         let mut begun = Some(first.now_ms.saturating_sub(SETTLED_MS));
         loop {
@@ -153,6 +158,7 @@ impl Args {
                      --kind and --node select"
                 )?;
             }
+
             for item in received_items::<ClusterEvent>(&self.admin, &page.json)?
                 .iter()
                 .rev()
@@ -163,6 +169,7 @@ impl Args {
                     self.print(item, terminal)?;
                 }
             }
+
             begun = None;
             pause();
         }
@@ -200,11 +207,13 @@ impl ShownEvents {
                 self.order.push_back(id.clone());
             }
         }
+
         while self.order.len() > SHOWN_MAX {
             self.order
                 .pop_front()
                 .inspect(|oldest| _ = self.ids.remove(oldest));
         }
+
         is_new
     }
 }
@@ -220,6 +229,7 @@ fn pause() {
 /// Formats events as a table, the oldest first.
 fn table(page: &ClusterEvents) -> String {
     let (items, members) = (&page.items, page.clocks.len());
+
     // The day matters only if there are several.
     let is_one_day = items.first().map(day) == items.last().map(day);
     let head = ["time", "seen by", "kind", "what happened"].map(String::from);
@@ -231,6 +241,7 @@ fn table(page: &ClusterEvents) -> String {
                 .map(|item| cells(item, members, is_one_day)),
         )
         .collect();
+
     aligned(&rows)
 }
 
@@ -279,12 +290,14 @@ fn notes(page: &ClusterEvents) -> Vec<String> {
         } else {
             "behind"
         };
+
         format!(
             "{} is {:.1} s {side}",
             printable(&clock.name),
             clock.ahead_ms.unsigned_abs() as f64 / 1_000.0
         )
     });
+
     let wrong: Vec<String> = wrong.collect();
     if !wrong.is_empty() {
         notes.push(format!(
@@ -317,6 +330,7 @@ fn notes(page: &ClusterEvents) -> Vec<String> {
             forgotten.join(", ")
         ));
     }
+
     notes
 }
 
@@ -361,22 +375,26 @@ mod tests {
             "text": "limit x refuses no more",
             "refused": 12,
         });
+
         let gone = item(
             "2026-01-02T03:04:05.678Z",
             &["a", "b", "c"],
             "member d is gone\u{1b}[2J",
         );
+
         let table_of = |newest_first: Value| {
             table(&read(
                 json!({ "items": newest_first, "clocks": [{}, {}, {}] }),
             ))
         };
+
         let expected = "\
 time          seen by  kind    what happened
 03:04:05.678  all 3    member  member d is gone\\u{1b}[2J
 03:05:00.000  a, b     limit   limit x refuses no more: 12 refused
 ";
         assert_eq!(table_of(json!([limit, gone])), expected);
+
         let older = item("2026-01-01T03:04:05.678Z", &["a"], "member d has joined");
         assert!(table_of(json!([gone, older])).contains("\n2026-01-01 03:04:05.678  a "));
     }
@@ -392,6 +410,7 @@ time          seen by  kind    what happened
             ],
             "forgotten": { "endpoint": "2026-01-02T03:04:05.678Z" },
         });
+
         let expected = [
             "clocks differ, and times are corrected: b is 3.2 s behind",
             "times are by the clock of a, and those of other nodes are right to within 4 ms",

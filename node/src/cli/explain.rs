@@ -75,10 +75,12 @@ pub(super) fn explain(
             .admin
             .submit(Method::POST, "/v1/explain", &question, context)?,
     };
+
     match args.output {
         OutputFormat::Text => write!(terminal.out, "{}", explanation.content)?,
         OutputFormat::Json => writeln!(terminal.out, "{:#}", explanation.json)?,
     }
+
     Ok(Exit::Ok)
 }
 
@@ -100,6 +102,7 @@ impl Args {
                 Entry::Occupied(mut occupied) => occupied.get_mut().push(value),
             }
         }
+
         if let Some(file) = &self.bearer {
             let token = read_token(file, context)?;
             headers.insert(
@@ -107,6 +110,7 @@ impl Args {
                 HeaderValues::One(format!("Bearer {token}")),
             );
         }
+
         Ok(ExplainRequest {
             method: self.method.clone(),
             url: self.url.clone(),
@@ -137,6 +141,7 @@ fn on_file(
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         write!(terminal.err, "{problem}")?;
     }
+
     let Some(gateway) = loaded.gateway else {
         return Err(CliError::problems(&loaded.problems));
     };
@@ -160,6 +165,7 @@ fn read_input(file: &Path, max: u64, context: &CliContext) -> Result<Vec<u8>, Cl
     } else {
         context.world.disk().read(file)
     };
+
     read.map_err(|error| {
         CliError::usage(
             format!("`{}` cannot be read: {error}", file.display()),
@@ -180,17 +186,20 @@ fn read_body(file: &Path, context: &CliContext) -> Result<String, CliError> {
 /// Returns the first certificate of a file, and nothing else of it.
 fn read_certificate(file: &Path, context: &CliContext) -> Result<String, CliError> {
     const END: &str = "-----END CERTIFICATE-----";
+
     let text = read_input(file, TOKEN_FILE_MAX, context)?;
     let text = String::from_utf8_lossy(&text);
     let first = text
         .find("-----BEGIN CERTIFICATE-----")
         .and_then(|begin| text[begin..].split_once(END));
+
     let missing = || {
         CliError::usage(
             format!("`{}` has no certificate", file.display()),
             "name a file in PEM",
         )
     };
+
     first
         .map(|(content, _)| format!("{content}{END}\n"))
         .ok_or_else(missing)
@@ -205,6 +214,7 @@ fn read_token(file: &Path, context: &CliContext) -> Result<String, CliError> {
         .get(..7)
         .filter(|scheme| scheme.eq_ignore_ascii_case("bearer "))
         .map_or(token, |_| token[7..].trim());
+
     if token.is_empty() || token.contains(char::is_whitespace) {
         let message = format!("`{}` has no token, or more than one", file.display());
         return Err(CliError::usage(
@@ -212,5 +222,6 @@ fn read_token(file: &Path, context: &CliContext) -> Result<String, CliError> {
             "write the token alone, as in eyJ….eyJ….signature",
         ));
     }
+
     Ok(token.to_string())
 }

@@ -59,10 +59,12 @@ pub(super) fn health(
         }
         Some(url) => parse_url(url).map_err(|message| CliError::usage(message, URL_HELP))?,
     };
+
     let request = || Request::get(&path).body(Full::new(Bytes::new()));
     let request = || {
         request().map_err(|error| CliError::usage(format!("this is not a URL: {error}"), URL_HELP))
     };
+
     let world = &*surroundings.world;
     let local = address.is_local() && args.ca.is_none();
     let trust = if local {
@@ -70,6 +72,7 @@ pub(super) fn health(
     } else {
         CertificateTrust::Authorities(args.ca.as_deref())
     };
+
     let mut answer = block_on(admin_client::send_request(
         world,
         &address,
@@ -77,6 +80,7 @@ pub(super) fn health(
         request()?,
         args.within,
     ))?;
+
     // A listener that expects TLS closes a connection with plain HTTP.
     if args.url.is_none()
         && local
@@ -96,11 +100,13 @@ pub(super) fn health(
         ))?
         .or(answer);
     }
+
     // Health checks have only two results: 0 and [`Exit::Failed`].
     let answer = answer.map_err(|failure| CliError {
         exit: Exit::Failed,
         ..CliError::from(failure)
     })?;
+
     if answer.status.is_success() {
         let state = if args.live { "alive" } else { "ready" };
         match args.output {
@@ -111,8 +117,10 @@ pub(super) fn health(
             )?,
             OutputFormat::Text => writeln!(terminal.out, "{state}")?,
         }
+
         return Ok(Exit::Ok);
     }
+
     let message = format!("{address}{path} answered {}", answer.status);
     Err(CliError {
         exit: Exit::Failed,

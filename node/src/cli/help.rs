@@ -83,6 +83,7 @@ pub fn grouped_command() -> Command {
     let literal = command.get_styles().get_literal();
     let mut template = StyledStr::from("{about}\n\n{usage-heading} {usage}\n");
     let _ = writeln!(template, "\n{heading}Commands:{heading:#}");
+
     for (title, names) in GROUPS {
         let _ = writeln!(template, "\n{heading}{title}{heading:#}");
         for name in *names {
@@ -93,8 +94,10 @@ pub fn grouped_command() -> Command {
             let _ = writeln!(template, "  {literal}{name:<14}{literal:#}{about}");
         }
     }
+
     let _ = writeln!(template, "\n{heading}Options:{heading:#}\n{{options}}");
     template.push_str("\n`shoal help COMMAND` shows the options of a command.\n");
+
     command.help_template(template)
 }
 
@@ -112,6 +115,7 @@ pub(super) fn help(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, Cli
             ));
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -127,6 +131,7 @@ mod tests {
             .flat_map(|(_, names)| *names)
             .copied()
             .collect();
+
         let mut all: Vec<&str> = command
             .get_subcommands()
             .filter(|verb| !verb.is_hide_set())
@@ -135,6 +140,7 @@ mod tests {
         grouped.sort_unstable();
         all.sort_unstable();
         assert_eq!(grouped, all);
+
         let text = command.render_help().to_string();
         assert_eq!(
             text.lines()

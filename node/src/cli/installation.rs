@@ -39,12 +39,14 @@ pub(super) fn add_variables(
     environment
         .entry(STATE_DIR_VARIABLE.into())
         .or_insert_with(|| STATE_DIR.into());
+
     let content = disk
         .read(Path::new(VARIABLES_FILE))
         .or_else(unless_missing)?;
     for (name, value) in parse_variables(strip_bom(&String::from_utf8_lossy(&content))) {
         environment.entry(name).or_insert(value);
     }
+
     Ok(())
 }
 
@@ -67,6 +69,7 @@ fn parse_variables(mut text: &str) -> HashMap<String, String> {
             None => text = &text[line.len()..],
         }
     }
+
     variables
 }
 
@@ -76,6 +79,7 @@ fn parse_value(rest: &mut std::str::Chars<'_>) -> String {
     } else {
         None
     };
+
     let mut value = String::new();
     while let Some(next) = rest.next().filter(|next| *next != quote.unwrap_or('\n')) {
         if next != '\\' || quote == Some('\'') {
@@ -85,6 +89,7 @@ fn parse_value(rest: &mut std::str::Chars<'_>) -> String {
             value.push(escaped);
         }
     }
+
     if quote.is_some() {
         value
     } else {

@@ -207,6 +207,7 @@ pub(super) fn perform(
             keyring.remove(purpose.into(), id)?;
             guard.check((purpose.into(), id), &place, context, terminal)?;
             place.save(&keyring, context)?;
+
             print_step(
                 purpose.into(),
                 id,
@@ -224,12 +225,14 @@ pub(super) fn perform(
         } => {
             let purpose = purpose.into();
             let (place, mut keyring) = open(&at, context, terminal)?;
+
             // `--key` only makes sense for the first step.
             let step = if given.key.is_some() {
                 RotationStep::Add
             } else {
                 keyring.next_step(purpose, &[])
             };
+
             match step {
                 RotationStep::Add => {
                     let id = add(purpose, &given, &mut keyring, &place, context)?;
@@ -264,6 +267,7 @@ pub(super) fn perform(
             }
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -280,6 +284,7 @@ fn export(
             here.directory.display()
         ))
     })?;
+
     let secret = if here
         .node
         .cluster
@@ -301,6 +306,7 @@ fn export(
     } else {
         keyring.reveal()
     };
+
     Ok(writeln!(terminal.out, "{}", secret.reveal())?)
 }
 
@@ -315,10 +321,12 @@ fn add(
         Some(file) => text(file, context)?.parse()?,
         None => random_key()?,
     };
+
     let id = keyring.add(purpose, key.clone())?;
     if let Some(file) = &given.write {
         new_file(file, key.reveal().reveal(), context)?;
     }
+
     place.save(keyring, context)?;
     Ok(id)
 }
@@ -336,6 +344,7 @@ fn list(
             } else {
                 KeyringEntryState::Held
             };
+
             entries.push(KeyringEntry {
                 purpose: purpose.as_str(),
                 id: id.to_string(),
@@ -347,6 +356,7 @@ fn list(
     if output == OutputFormat::Json {
         return Ok(writeln!(terminal.out, "{:#}", json!(entries))?);
     }
+
     for KeyringEntry { purpose, id, state } in entries {
         let used = if state == KeyringEntryState::InUse {
             "in use"
@@ -355,6 +365,7 @@ fn list(
         };
         writeln!(terminal.out, "{purpose:<8}{id}  {used}")?;
     }
+
     Ok(())
 }
 
@@ -388,6 +399,7 @@ fn print_step(
         }
         KeyringEntryState::Removed => format!("{purpose} key {id} is removed"),
     };
+
     Ok(writeln!(terminal.out, "{printed}")?)
 }
 
@@ -414,6 +426,7 @@ fn open(
         let keyring = text(file, context)?.parse()?;
         return Ok((KeyringStore::File(file.clone()), keyring));
     }
+
     let here = ConfiguredNode::of(at.config.as_ref(), context, terminal)?;
     let memory = here.memory(context)?;
     let Some(keyring) = memory.keyring() else {
@@ -423,6 +436,7 @@ fn open(
             ..refused(message)
         });
     };
+
     Ok((KeyringStore::Memory(memory, here.directory), keyring))
 }
 

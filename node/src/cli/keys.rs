@@ -347,6 +347,7 @@ pub(super) fn keys(
             let all = sorted(all, |key| {
                 (key.client.clone(), key.made.clone(), key.id.clone())
             });
+
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", all.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", keys_table(&all))?,
@@ -359,6 +360,7 @@ pub(super) fn keys(
         } => {
             let mut shown = admin.fetch::<ApiKeyReport>(&at(id), context)?.json;
             let (all, not_heard) = pages_of_all_members::<ApiKeyReport>(admin, &at(id), context)?;
+
             // Dates in this format sort as text.
             let last_used = all
                 .into_iter()
@@ -368,6 +370,7 @@ pub(super) fn keys(
             if let Value::Object(members) = &mut shown {
                 members.insert("last_used".into(), last_used.into());
             }
+
             writeln!(terminal.out, "{shown:#}")?;
             not_heard.map_or(Ok(()), |line| writeln!(terminal.err, "{line}"))?;
         }
@@ -426,11 +429,13 @@ pub(super) fn keys(
                     context,
                 )
             };
+
             let found = if actors::credentials::api_keys::ApiKeyId::parse(id).is_none() {
                 verify()?.content.id
             } else {
                 None
             };
+
             let id = found.as_ref().unwrap_or(id);
             let revoked =
                 admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
@@ -440,6 +445,7 @@ pub(super) fn keys(
         Verb::Verify { admin, output } => {
             let mut shown = String::new();
             io::stdin().take(KEY_MAX).read_to_string(&mut shown)?;
+
             let shown = ShownApiKey {
                 key: shown.trim().into(),
             };
@@ -449,10 +455,12 @@ pub(super) fn keys(
                 &shown,
                 context,
             )?;
+
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", verdict.json)?,
                 OutputFormat::Text => writeln!(terminal.out, "{}", verdict_text(&verdict))?,
             }
+
             return Ok(if verdict.result == ApiKeyVerdict::GRANTED {
                 Exit::Ok
             } else {
@@ -467,9 +475,11 @@ pub(super) fn keys(
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", all.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", conflicts_text(&all))?,
             }
+
             not_heard.map_or(Ok(()), |line| writeln!(terminal.err, "{line}"))?;
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -485,6 +495,7 @@ pub(super) fn clients(
                 admin.fetch_all::<ClientReport>("/v1/clients?limit=500", context)?,
                 |client| client.name.clone(),
             );
+
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", all.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", clients_table(&all))?,
@@ -544,6 +555,7 @@ pub(super) fn clients(
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -562,6 +574,7 @@ pub(super) fn sorted<T, K: Ord>(list: Received<Vec<T>>, key: impl Fn(&T) -> K) -
     };
     let mut items: Vec<(T, Value)> = list.content.into_iter().zip(json).collect();
     items.sort_by_key(|(item, _)| key(item));
+
     let (content, json) = items.into_iter().unzip();
     Received {
         content,
@@ -581,6 +594,7 @@ fn pages_of_all_members<T: DeserializeOwned>(
             .fetch::<T>(page, context)
             .map(|page| vec![page.content])
     };
+
     let members = match admin.fetch_all::<ClusterMember>("/v1/members?limit=500", context) {
         Err(alone) if alone.code == error::known_code("E9030") => return Ok((here()?, None)),
         Err(refused) if refused.code == error::known_code("E9046") => {
@@ -594,6 +608,7 @@ fn pages_of_all_members<T: DeserializeOwned>(
         }
         members => members?,
     };
+
     let mut pages = Vec::new();
     let mut silent = Vec::new();
     for ClusterMember { name, .. } in members
@@ -613,6 +628,7 @@ fn pages_of_all_members<T: DeserializeOwned>(
             Err(_) => silent.push(name),
         }
     }
+
     Ok((
         pages,
         (!silent.is_empty()).then(|| {
@@ -634,6 +650,7 @@ fn conflicts(
     for item in pages.into_iter().flat_map(|page| page.items) {
         all.push(admin.received(item)?);
     }
+
     all.sort_by_key(|conflict| {
         Reverse((
             conflict.when.clone(),
@@ -641,11 +658,13 @@ fn conflicts(
             conflict.about.clone(),
         ))
     });
+
     all.dedup_by(|one, other| one.json == other.json);
     let (content, json) = all
         .into_iter()
         .map(|conflict| (conflict.content, conflict.json))
         .unzip();
+
     Ok(Received {
         content,
         json: Value::Array(json),

@@ -142,6 +142,7 @@ pub(super) fn perform(
                     format!("use at least {}", format_duration(EXPIRES_MIN)),
                 ));
             }
+
             let secrets = SecretStore::open(&args.region, context)?;
             let mut report = SecretReport::new(args.region.output, terminal.out);
             block_on(renew_join_token(&args, &secrets, context, &mut report))??;
@@ -165,6 +166,7 @@ async fn init(
     let restored = backup
         .map(|backup| backup.region_secret(&args.region.cluster, own))
         .transpose()?;
+
     let mut root = None;
     for region in std::iter::once(own).chain(&args.add_region) {
         let name = args.region.region_secret(region);
@@ -179,6 +181,7 @@ async fn init(
                     &present.authority,
                 )?;
             }
+
             report.add(
                 &name,
                 SecretAction::Kept,
@@ -186,6 +189,7 @@ async fn init(
             )?;
             continue;
         }
+
         if let Some(restored) = restored.as_ref()
             && region == own
         {
@@ -194,6 +198,7 @@ async fn init(
                 .await?;
             continue;
         }
+
         let root = match &root {
             Some(root) => root,
             None => {
@@ -204,6 +209,7 @@ async fn init(
                 )
             }
         };
+
         let life = args.certificate_life.unwrap_or(NODE_LIFE);
         let authority = root.authority.create_region_authority(
             &args.region.cluster,
@@ -218,6 +224,7 @@ async fn init(
         .reveal();
         secrets.create(&name, &[("region", &text)], report).await?;
     }
+
     let name = format!("{}-admin", args.region.prefix);
     match secrets.read(&name).await? {
         Some(_) => report.add(
@@ -231,6 +238,7 @@ async fn init(
                 .await?
         }
     }
+
     Ok(())
 }
 
@@ -257,6 +265,7 @@ async fn find_or_create_root(
                 .get(key)
                 .ok_or_else(|| unusable(&name, &format!("it has no key `{key}`")))
         };
+
         let authority = RootAuthority::read(part("root.pem")?.reveal(), part("root.key")?.reveal());
         let keyring = part("keyring")?
             .reveal()
@@ -267,6 +276,7 @@ async fn find_or_create_root(
             keyring,
         });
     }
+
     if !may_create {
         return Err(CliError {
             exit: Exit::Failed,
@@ -281,6 +291,7 @@ async fn find_or_create_root(
             )),
         });
     }
+
     let authority = RootAuthority::create(&args.cluster, context.world.wall_time())?;
     let keyring = Keyring::new([random_key()?, random_key()?, random_key()?]);
     let certificate = Secret::new(authority.pem().to_string());
@@ -290,6 +301,7 @@ async fn find_or_create_root(
         ("keyring", &keyring.reveal()),
     ];
     secrets.create(&name, &parts, report).await?;
+
     Ok(ClusterRoot { authority, keyring })
 }
 
@@ -311,6 +323,7 @@ async fn renew_join_token(
             "it is missing; `shoal kubernetes init` makes it",
         ));
     };
+
     let RegionSecret { authority, keyring } = read_region_secret(&found, &source, cluster, region)?;
     let authority = CertificateSigner::open(cluster, &authority)?.hash();
 
@@ -325,6 +338,7 @@ async fn renew_join_token(
     let left = valid_until
         .and_then(|expires| expires.duration_since(wall).ok())
         .unwrap_or_default();
+
     if left > args.expires / 2 {
         let left = format_duration(Duration::from_secs(left.as_secs()));
         report.add(
@@ -334,6 +348,7 @@ async fn renew_join_token(
         )?;
         return Ok(());
     }
+
     let grant = JoinGrant {
         number: context.world.random_u64(),
         authority,
@@ -346,6 +361,7 @@ async fn renew_join_token(
         None => secrets.create(&name, &[("token", &token)], report).await?,
         Some(_) => secrets.replace(&name, &[("token", &token)], report).await?,
     }
+
     Ok(())
 }
 
@@ -421,6 +437,7 @@ impl<'a> SecretReport<'a> {
             }),
             OutputFormat::Text => writeln!(self.out, "{line}")?,
         }
+
         Ok(())
     }
 
@@ -454,18 +471,21 @@ impl SecretStore {
                 ));
             }
         }
+
         let outside = |what: &str, flag: &str| {
             CliError::usage(
                 format!("this is not a Kubernetes pod: {what}"),
                 format!("run it as a job of the Helm chart, or use {flag}"),
             )
         };
+
         let in_cluster = || Some(ApiServer::of_pod(&context.environment)?.url.to_string());
         let url = args
             .server
             .clone()
             .or_else(in_cluster)
             .ok_or_else(|| outside("KUBERNETES_SERVICE_HOST is not set", "--server"))?;
+
         let namespace = match &args.namespace {
             Some(namespace) => namespace.clone(),
             None => {
@@ -480,17 +500,20 @@ impl SecretStore {
                 String::from_utf8_lossy(&content).trim().to_string()
             }
         };
+
         if !is_dns_label(&namespace) {
             return Err(CliError::usage(
                 format!("`{namespace}` is not a valid namespace"),
                 "name one with --namespace",
             ));
         }
+
         let server = ApiServer {
             url: url.into(),
             token: args.token_file.clone(),
             ca: args.ca_file.clone(),
         };
+
         Ok(Self {
             api: KubernetesApi::new(context.world.clone(), server),
             namespace,
@@ -508,6 +531,7 @@ impl SecretStore {
             Err(error) if error.is_not_found() => return Ok(None),
             found => found.map_err(|error| self.failed("read", name, &error))?,
         };
+
         let data = found["data"].as_object().into_iter().flatten();
         let decoded = data.filter_map(|(key, value)| {
             let text = String::from_utf8(BASE64.decode(value.as_str()?).ok()?).ok()?;
@@ -532,6 +556,7 @@ impl SecretStore {
             SecretAction::Created,
             &format!("created secret {name}"),
         )?;
+
         Ok(())
     }
 
@@ -554,6 +579,7 @@ impl SecretStore {
             SecretAction::Replaced,
             &format!("replaced secret {name}"),
         )?;
+
         Ok(())
     }
 
@@ -562,6 +588,7 @@ impl SecretStore {
             .iter()
             .map(|(key, value)| (*key, BASE64.encode(value.reveal())))
             .collect();
+
         json!({
             "apiVersion": "v1",
             "kind": "Secret",
@@ -587,6 +614,7 @@ impl SecretStore {
         } else {
             None
         };
+
         CliError {
             exit: Exit::Failed,
             code: error::KUBERNETES,

@@ -122,6 +122,7 @@ pub(super) fn limits(
                 &format!("/ratelimit/status?limit={}{keys}", percent_encoded(limit)),
                 context,
             )?;
+
             match (output, status.concurrent) {
                 (OutputFormat::Json, _) => writeln!(terminal.out, "{:#}", status.json)?,
                 (OutputFormat::Text, Some(slots)) => {
@@ -139,6 +140,7 @@ pub(super) fn limits(
                 &format!("/v1/limits/{}/keys", percent_encoded(limit)),
                 context,
             )?;
+
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", top.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", refused_text(&top.items))?,
@@ -159,6 +161,7 @@ pub(super) fn limits(
         }
         None => list(args, context, terminal)?,
     }
+
     Ok(Exit::Ok)
 }
 
@@ -180,6 +183,7 @@ fn reset(
     if output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", done.json)?;
     }
+
     if !done.reset {
         writeln!(
             terminal.err,
@@ -194,6 +198,7 @@ fn reset(
             "{node} did not confirm; it resets the key once it is reachable again"
         )?;
     }
+
     if output == OutputFormat::Text {
         writeln!(
             terminal.out,
@@ -205,6 +210,7 @@ fn reset(
             }
         )?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -221,6 +227,7 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
     }
 
     let mut all = admin.fetch_all::<LimitReport>(ALL_LIMITS, context)?.content;
+
     // A node of an earlier release does not have this page.
     if let Ok(by_member) = totals_by_member(admin, context) {
         let sums = sums_of_members(&by_member);
@@ -229,8 +236,10 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
                 limit.requests = sum.clone();
             }
         }
+
         report_silent(&by_member.silent, terminal)?;
     }
+
     write!(terminal.out, "{}", counters_text(&all))?;
     Ok(())
 }
@@ -248,6 +257,7 @@ fn limits_by_member(
             .filter_map(|answer| answer.page()?.next.clone())
             .min()
     };
+
     let mut all: ByMember<MemberLimits> = admin.fetch("/v1/cluster/limits", context)?.content;
     let mut next = cursor(&all);
     while let Some(after) = next {
@@ -265,6 +275,7 @@ fn limits_by_member(
             else {
                 continue;
             };
+
             let last = known.items.last().map(|limit| limit.name.clone());
             known.items.extend(
                 further
@@ -274,12 +285,14 @@ fn limits_by_member(
             );
             known.next = further.next;
         }
+
         for member in page.silent {
             if all.silent.iter().all(|known| known.name != member.name) {
                 all.silent.push(member);
             }
         }
     }
+
     Ok(all)
 }
 
@@ -296,6 +309,7 @@ fn totals_by_member(
     {
         return Ok(short.content);
     }
+
     let ByMember { members, silent } = limits_by_member(admin, context)?;
     let totals = |LimitReport {
                       name, requests: it, ..
@@ -305,6 +319,7 @@ fn totals_by_member(
             [it.granted, it.refused, it.shadow_refused, it.overflowed],
         )
     };
+
     let members = members.into_iter().filter_map(|(member, limits)| {
         Some((member, limits.page()?.items.iter().map(totals).collect()))
     });
@@ -326,6 +341,7 @@ fn sums_of_members(by_member: &ByMember<LimitTotals>) -> BTreeMap<&str, LimitReq
         sum.shadow_refused += shadow_refused;
         sum.overflowed += overflowed;
     }
+
     sums
 }
 
@@ -339,6 +355,7 @@ fn counters_text(limits: &[LimitReport]) -> String {
         "granted",
         "refused",
     ];
+
     let row = |limit: &LimitReport| {
         let requests = &limit.requests;
         let refused = requests.refused + requests.shadow_refused;
@@ -353,6 +370,7 @@ fn counters_text(limits: &[LimitReport]) -> String {
             (_, "cluster", _) => "the cluster",
             _ => "each node",
         };
+
         let (allows, burst) = match (&limit.quota, limit.concurrent) {
             (Some(quota), _) => (quota.clone(), "-".into()),
             (None, Some(slots)) => (format!("{slots} at once"), "-".into()),
@@ -361,6 +379,7 @@ fn counters_text(limits: &[LimitReport]) -> String {
                 burst_text(limit.burst),
             ),
         };
+
         [
             limit.name.clone(),
             allows,
@@ -371,6 +390,7 @@ fn counters_text(limits: &[LimitReport]) -> String {
             refused.to_string(),
         ]
     };
+
     table(heads, limits.iter().map(row))
 }
 
@@ -387,6 +407,7 @@ fn refused_text(callers: &[RefusedLimitKey]) -> String {
     if callers.is_empty() {
         return "no request was refused in the last minutes\n".into();
     }
+
     let row = |RefusedLimitKey {
                    key,
                    refused,
@@ -401,6 +422,7 @@ fn refused_text(callers: &[RefusedLimitKey]) -> String {
             },
         ]
     };
+
     table(["key", "refused"], callers.iter().map(row))
 }
 
@@ -413,6 +435,7 @@ fn predicted(limits: &[LimitReport]) -> String {
         "all nodes apart",
         "at once",
     ];
+
     let row = |limit: &LimitReport| {
         let worst = limit.at_worst.clone();
         [
@@ -424,11 +447,13 @@ fn predicted(limits: &[LimitReport]) -> String {
             burst_text(worst.burst),
         ]
     };
+
     let mut out = table(heads, limits.iter().map(row));
     if let Some(worst) = limits.first().map(|limit| &limit.at_worst) {
         writeln!(out, "nodes: {}, regions: {}", worst.nodes, worst.regions)
             .expect("writing to a string cannot fail");
     }
+
     out
 }
 
@@ -447,6 +472,7 @@ fn usage_text(status: &LimitKeyStatus) -> String {
     let mut line = |topic: &str, text: String| {
         writeln!(out, "{topic:<9}{text}").expect("writing to a string cannot fail")
     };
+
     let quota = status.quota.as_ref().and_then(Option::as_deref);
     let allows = quota.map_or_else(
         || {
@@ -458,10 +484,12 @@ fn usage_text(status: &LimitKeyStatus) -> String {
         },
         str::to_string,
     );
+
     line(
         "limit",
         format!("{}  {allows}  {}", status.limit, status.key.join(" ")),
     );
+
     if let Some(shown) = status
         .shown_as
         .as_ref()
@@ -488,6 +516,7 @@ fn usage_text(status: &LimitKeyStatus) -> String {
         ),
         _ => String::new(),
     };
+
     let asked = here
         .asked
         .flatten()
@@ -512,6 +541,7 @@ fn usage_text(status: &LimitKeyStatus) -> String {
         line("cluster", counts.into());
         return out;
     };
+
     let owner = cluster.owner.as_deref().unwrap_or("-");
     if let Some(why) = &cluster.unknown {
         line(
@@ -520,6 +550,7 @@ fn usage_text(status: &LimitKeyStatus) -> String {
         );
         return out;
     }
+
     let admitted = cluster.admitted.unwrap_or_default();
     if quota.is_some() {
         line(
@@ -543,12 +574,14 @@ fn usage_text(status: &LimitKeyStatus) -> String {
             cluster.may_exceed_by.unwrap_or_default()
         ),
     );
+
     if cluster.partitioned == Some(true) {
         line(
             "",
             "a region cannot be reached: this one admits only its share".into(),
         );
     }
+
     for region in cluster.regions.iter().flatten() {
         line(
             "",
@@ -560,6 +593,7 @@ fn usage_text(status: &LimitKeyStatus) -> String {
             ),
         );
     }
+
     out
 }
 
@@ -569,16 +603,19 @@ fn slots_text(status: &LimitKeyStatus, slots: u64) -> String {
         || "each node counts for itself".to_string(),
         slots_in_cluster,
     );
+
     let limit = format!(
         "{}  {slots} at once  {}",
         status.limit,
         status.key.join(" ")
     );
+
     let here = &status.here;
     let (in_flight, share) = (
         here.in_flight.unwrap_or_default(),
         here.share.unwrap_or_default(),
     );
+
     format!(
         "limit    {limit}\nhere     {}: {in_flight} in flight, may have {share}\n\
          cluster  {of_all}\n",
@@ -591,11 +628,13 @@ fn slots_in_cluster(account: &LimitKeyAccount) -> String {
     if let Some(why) = &account.unknown {
         return format!("unknown: {owner} owns the key, and {why}");
     }
+
     let divided = if account.divided == Some(true) {
         ", which divides the slots among the nodes"
     } else {
         ""
     };
+
     format!(
         "{} in flight at {}; owned by {owner}{divided}",
         account.in_flight.unwrap_or_default(),
@@ -638,6 +677,7 @@ mod tests {
                 "regions": [{ "region": "us", "admitted": 24, "age_ms": 90 }],
             },
         });
+
         assert_eq!(
             usage_text(&status),
             "limit    partner  100/s burst 20  192.0.2.1\n\
@@ -646,6 +686,7 @@ mod tests {
              be reached: this one admits only its share\n         us: admitted 24, \
              reported 90ms ago\n"
         );
+
         let callers = json!([
             { "key": ["192.0.2.1", "#01020304"], "refused": 12, "at_least": 12 },
             { "key": ["192.0.2.2", "-"], "refused": 9, "at_least": 7 },
@@ -655,6 +696,7 @@ mod tests {
             top,
             "key                  refused\n192.0.2.1 #01020304  12\n192.0.2.2 -          7 to 9\n"
         );
+
         let monthly = json!({
             "limit": "partner",
             "key": ["acme"],
@@ -664,17 +706,20 @@ mod tests {
             "here": { "node": "eu-1", "admitted": 37, "asked": null, "lease": null },
             "cluster": { "owner": "eu-2", "admitted": 100, "nodes": 2 },
         });
+
         assert_eq!(
             usage_text(&monthly),
             "limit    partner  1000/month  acme\n\
              here     eu-1: admitted 37, 900 left, fully refilled in 2h00m\n\
              cluster  admitted 100 at 2 nodes; counted by eu-2\n"
         );
+
         status["cluster"] = json!({ "owner": "eu-2", "unknown": "it does not answer" });
         assert!(
             usage_text(&status)
                 .ends_with("cluster  unknown: eu-2 owns the key, and it does not answer\n")
         );
+
         status["cluster"] = Value::Null;
         assert!(usage_text(&status).ends_with("cluster  each node counts for itself\n"));
     }

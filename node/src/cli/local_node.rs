@@ -38,8 +38,10 @@ fn configured_address(context: &CliContext) -> Option<HostAddress> {
             file.display()
         ))
     };
+
     let text = String::from_utf8(context.world.disk().read(&file).inspect_err(warn).ok()?).ok()?;
     let files = context.files(&file);
+
     // The table alone is quick to read, and is found although the rest has mistakes, which is when
     // an operator asks the node.
     let alone = admin_table(&text).and_then(|table| {
@@ -47,6 +49,7 @@ fn configured_address(context: &CliContext) -> Option<HostAddress> {
             .load_text_without_secrets(&*context.world, &table)
             .gateway
     });
+
     let may_be_elsewhere = || text.contains("admin") || text.contains("include");
     let gateway = alone.or_else(|| {
         may_be_elsewhere().then(|| files.load_without_secrets(&*context.world).gateway)?
@@ -72,8 +75,10 @@ fn admin_table(text: &str) -> Option<String> {
                     .next()
                     == Some("admin");
             }
+
             is_inside
         });
+
     Some(lines.collect::<String>()).filter(|table| !table.is_empty())
 }
 
@@ -121,6 +126,7 @@ fn token_files(address: &HostAddress, context: &CliContext) -> Vec<PathBuf> {
         Ok(ip) => vec![ip],
         Err(_) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
     };
+
     let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, address.port));
     addresses
         .flat_map(|it| {
@@ -134,6 +140,7 @@ fn token_files(address: &HostAddress, context: &CliContext) -> Vec<PathBuf> {
 pub(super) fn read_token(address: &HostAddress, context: &CliContext) -> Option<String> {
     let disk = context.world.disk();
     let paths = token_files(address, context).into_iter();
+
     // A node that was killed has left its file, perhaps in the other place.
     let (_, newest) = paths
         .filter_map(|path| Some((disk.stamp(&path).ok()?.modified, path)))
@@ -155,6 +162,7 @@ pub(super) fn token_help(address: &HostAddress, context: &CliContext) -> String 
             .read(file)
             .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
+
     if let Some(file) = token_files(address, context).into_iter().rfind(is_denied) {
         return format!(
             "{} may not be read: run the command with sudo, or give a token by --token or \
@@ -162,6 +170,7 @@ pub(super) fn token_help(address: &HostAddress, context: &CliContext) -> String 
             file.display()
         );
     }
+
     let why = match read_token(address, context) {
         Some(_) => "the token file for this address is out of date",
         None if address.is_local() => {
@@ -170,6 +179,7 @@ pub(super) fn token_help(address: &HostAddress, context: &CliContext) -> String 
         }
         None => "only a node on this machine leaves its token for commands",
     };
+
     format!(
         "give the token of `[admin]`, or the one in the node's log, by --token or SHOAL_TOKEN: \
          {why}"
@@ -206,6 +216,7 @@ impl<'c> TokenFile<'c> {
             drop(disk.open(path)?);
             disk.replace_secret(path, content.as_bytes())
         };
+
         let mut why = "neither XDG_RUNTIME_DIR nor HOME is set".to_string();
         for path in token_paths(address, context) {
             match write(&path) {
@@ -219,6 +230,7 @@ impl<'c> TokenFile<'c> {
                 Err(error) => why = format!("{} cannot be written: {error}", path.display()),
             }
         }
+
         Err(why)
     }
 }
@@ -226,6 +238,7 @@ impl<'c> TokenFile<'c> {
 impl Drop for TokenFile<'_> {
     fn drop(&mut self) {
         let disk = self.context.world.disk();
+
         // The next node may have taken over the address already. A file that stays has a token that
         // nothing accepts.
         if disk

@@ -20,12 +20,14 @@ pub(super) fn man(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let mut command = Cli::command();
+
     // Gives subcommands their full names, such as `shoal keys create`.
     command.build();
     let Some(directory) = &args.output else {
         terminal.out.write_all(&page(command)?.1)?;
         return Ok(Exit::Ok);
     };
+
     for (name, text) in pages(command)? {
         let file = directory.join(name);
         context
@@ -39,6 +41,7 @@ pub(super) fn man(
                 help: Some("name a directory that exists and may be written to".into()),
             })?;
     }
+
     Ok(Exit::Ok)
 }
 

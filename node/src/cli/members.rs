@@ -119,12 +119,14 @@ pub(super) fn members(
             true => views_text(args, context)?,
             false => members_text(args, context)?,
         };
+
         // With --watch, each table replaces the previous one on the screen.
         let clear = if args.watch && args.output == OutputFormat::Text {
             "\x1b[H\x1b[2J"
         } else {
             ""
         };
+
         write!(terminal.out, "{clear}{shown}")?;
         terminal.out.flush()?;
         if !args.watch {
@@ -149,10 +151,12 @@ fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
             .as_ref()
             .is_none_or(|region| member.region == *region)
     };
+
     let members: Received<Vec<ClusterMember>> = fetch_members(&args.admin, context)?
         .into_items()
         .filter(is_wanted)
         .collect();
+
     if let (Some(region), true) = (&args.region, members.is_empty()) {
         return Err(CliError {
             exit: Exit::Failed,
@@ -161,6 +165,7 @@ fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
             help: Some("`shoal members` lists all".into()),
         });
     }
+
     Ok(match args.output {
         OutputFormat::Json => format!("{:#}\n", members.json),
         OutputFormat::Text => {
@@ -201,6 +206,7 @@ fn lone_node(
         },
         ..
     } = admin.fetch("/v1/config", context)?.content;
+
     let is_draining = admin
         .get_text("/readyz", context)?
         .lines()
@@ -219,6 +225,7 @@ fn lone_node(
         "configuration_differs": false,
         "link": null,
     });
+
     let content = ClusterMember {
         name,
         is_self: true,
@@ -230,6 +237,7 @@ fn lone_node(
         configuration: revision,
         ..ClusterMember::default()
     };
+
     Ok(Received { content, json })
 }
 
@@ -278,6 +286,7 @@ pub(super) fn join(
         args.seed
     );
     print_result(args.output, &answer.json, &line, terminal)?;
+
     Ok(Exit::Ok)
 }
 
@@ -309,6 +318,7 @@ pub(super) fn force_ready(
             Exit::Failed,
         ),
     };
+
     print_result(args.output, &answer.json, &line, terminal)?;
     Ok(exit)
 }
@@ -331,6 +341,7 @@ pub(super) fn leave(
     );
     print_result(args.output, &answer.json, &line, terminal)?;
     print_notes(args.output, &backlog, terminal)?;
+
     Ok(Exit::Ok)
 }
 
@@ -361,6 +372,7 @@ pub(super) fn drain(
         &LeaveRequest { wait: true },
         context,
     )?;
+
     let name = &answer.name;
     let line = format!(
         "{name} is draining: it is not ready any more, and ends after the requests in flight"
@@ -371,12 +383,14 @@ pub(super) fn drain(
         return Ok(Exit::Ok);
     }
     let began = now();
+
     // The latest time by which the node ends, whatever is still in flight.
     let within = answer.within_ms.map_or(args.timeout, Duration::from_millis);
     let mut silent = None;
     let mut left_behind = String::new();
     while began.elapsed() < args.timeout {
         let looked = args.admin.try_fetch::<NodeQueues>("/v1/queues", context);
+
         // A short silence does not mean that the node has ended. But its machine may have been shut
         // down together with it.
         let left = match looked {
@@ -402,9 +416,11 @@ pub(super) fn drain(
                             )),
                         });
                 }
+
                 false
             }
         };
+
         if left {
             let after = format_duration(began.elapsed().as_millis() as u64);
             print_notes(
@@ -414,12 +430,14 @@ pub(super) fn drain(
             )?;
             return Ok(Exit::Ok);
         }
+
         pause(if left_behind.is_empty() {
             REFRESH_INTERVAL
         } else {
             BACKLOG_INTERVAL
         });
     }
+
     Err(CliError {
         exit: Exit::TimedOut,
         code: error::STILL_THERE,
@@ -451,12 +469,14 @@ pub(super) fn force_leave(
         &request,
         context,
     )?;
+
     let gone = &answer.forgotten;
     let names = if gone.is_empty() {
         "none".into()
     } else {
         gone.join(", ")
     };
+
     print_result(
         args.output,
         &answer.json,
@@ -480,6 +500,7 @@ pub(super) fn force_leave(
         },
     );
     print_notes(args.output, &lines, terminal)?;
+
     Ok(Exit::Ok)
 }
 
@@ -504,12 +525,14 @@ fn table(members: &[ClusterMember]) -> String {
         .filter(|member| member.configuration_differs)
         .map(|member| member.name.as_str())
         .collect();
+
     if !differ.is_empty() {
         out += &format!(
             "these members have another configuration: {}\n",
             differ.join(", ")
         );
     }
+
     out
 }
 
@@ -520,12 +543,14 @@ fn row(member: &ClusterMember) -> [String; HEADS.len()] {
         Some(gone) => format!("{} for {}", member.seen, format_duration(gone)),
         None => member.seen.clone(),
     };
+
     let round_trip = link
         .and_then(|link| link.round_trip_ms)
         .map_or("-".into(), |millis| format!("{millis:.1}ms"));
     let clock = link
         .and_then(|link| link.clock_offset_ms)
         .map_or("-".into(), |millis| format!("{millis:+.1}ms"));
+
     [
         format!("{}{mark}", member.name),
         member.region.clone(),
@@ -545,6 +570,7 @@ fn matrix(views: &MemberViews) -> String {
     let mut head = vec!["sees".to_string()];
     head.extend(views.members.iter().cloned());
     head.push("reported by".into());
+
     let mut rows = vec![head];
     for view in &views.views {
         let mut row = vec![view.by.clone()];
@@ -560,8 +586,10 @@ fn matrix(views: &MemberViews) -> String {
                 Some("left") => "left",
                 _ => "?",
             };
+
             mark.to_string()
         }));
+
         let why = view
             .why
             .as_ref()
@@ -572,6 +600,7 @@ fn matrix(views: &MemberViews) -> String {
         ));
         rows.push(row);
     }
+
     let mut out = aligned(&rows);
     let disagree: Vec<String> = views
         .disagree
@@ -581,6 +610,7 @@ fn matrix(views: &MemberViews) -> String {
     if !disagree.is_empty() {
         out += &format!("views disagree: {}\n", disagree.join(", "));
     }
+
     out
 }
 
@@ -618,6 +648,7 @@ mod tests {
                 "link": { "round_trip_ms": 81.25, "clock_offset_ms": -3.1 },
             }),
         ];
+
         let expected = "\
 member  region  zone   state     seen          config      round trip  clock   address
 eu-1*   eu      eu-1a  serving   alive         a1f3c9d2e5  -           -       10.0.0.1:7900
@@ -649,6 +680,7 @@ these members have another configuration: us-1
             ],
             "disagree": [{ "by": "a", "not": "c" }],
         });
+
         let expected = "\
 sees  a    b    c    reported by
 a     yes  yes  no   itself

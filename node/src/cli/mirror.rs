@@ -37,6 +37,7 @@ pub(super) fn mirror(
         .admin
         .fetch::<ClusterMirrors>(&format!("/v1/cluster/mirrors{query}"), context)?;
     let mirrors = &page.items;
+
     match (args.output, &args.route) {
         (OutputFormat::Json, _) => writeln!(terminal.out, "{:#}", page.json)?,
         (_, None) if mirrors.is_empty() => writeln!(
@@ -55,6 +56,7 @@ pub(super) fn mirror(
             mirrors.iter().map(differences_text).collect::<String>()
         )?,
     }
+
     report_silent(&page.silent, terminal)?;
     Ok(Exit::Ok)
 }
@@ -68,6 +70,7 @@ fn copies_text(mirrors: &[MirrorReport]) -> String {
             .map(|it| it.replace('_', " "))
             .collect(),
     ];
+
     for it in mirrors {
         let counts = words
             .iter()
@@ -84,6 +87,7 @@ fn copies_text(mirrors: &[MirrorReport]) -> String {
             .collect(),
         );
     }
+
     aligned(&rows)
 }
 
@@ -104,15 +108,18 @@ fn differences_text(mirror: &MirrorReport) -> String {
         ),
         _ => format!("\n{service} answers differently:\n{}", table(&real)),
     };
+
     if !noise.is_empty() {
         text += &format!(
             "\nNoise, which also differs between two answers of the present service:\n{}",
             table(&noise)
         );
     }
+
     if mirror.left_out > 0 {
         text += &format!("\n{} rarer differences are left out.\n", mirror.left_out);
     }
+
     text
 }
 
@@ -124,6 +131,7 @@ fn table(differences: &[&DifferenceReport]) -> String {
             .iter()
             .map(|(name, count)| format!("{name} {count}"))
             .collect();
+
         let difference = format!(
             "{}{}",
             it.difference,
@@ -133,11 +141,13 @@ fn table(differences: &[&DifferenceReport]) -> String {
                 ""
             }
         );
+
         let path = if it.path.is_empty() {
             "(whole answer)"
         } else {
             &it.path
         };
+
         let requests = it.requests.to_string();
         let last = format!("{} ago", age(it.last_s));
         [
@@ -150,6 +160,7 @@ fn table(differences: &[&DifferenceReport]) -> String {
         ]
         .map(|cell: &str| or_dash(escaped(cell)))
     };
+
     let heads = [
         "operation",
         "field",
@@ -159,6 +170,7 @@ fn table(differences: &[&DifferenceReport]) -> String {
         "clients",
     ]
     .map(String::from);
+
     aligned(&Vec::from_iter(
         [heads].into_iter().chain(differences.iter().map(row)),
     ))

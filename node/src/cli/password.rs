@@ -20,6 +20,7 @@ pub(super) fn read_new_password(
             "nothing was changed; try again",
         ));
     }
+
     Ok(password)
 }
 
@@ -27,6 +28,7 @@ pub(super) fn read_password(name: &str, terminal: &mut Terminal<'_>) -> Result<S
     if io::stdin().is_terminal() {
         return read_hidden(&format!("Password of {name}: "), terminal);
     }
+
     let mut text = String::new();
     io::stdin()
         .take(LENGTH_MAX)
@@ -72,6 +74,7 @@ impl HiddenInput {
         let mut hidden = before.clone();
         hidden.local_modes.remove(LocalModes::ECHO);
         hidden.local_modes.insert(LocalModes::ECHONL);
+
         // Typing ahead is dropped, because it was shown.
         tcsetattr(io::stdin(), OptionalActions::Flush, &hidden)?;
         Ok(Self(before))

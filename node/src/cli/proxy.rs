@@ -30,6 +30,7 @@ pub(super) fn proxy(
             "`:{port}` accepts connections from this machine only; use 0.0.0.0:{port} for all"
         )?;
     }
+
     let loaded = load_text(
         Path::new("shoal proxy"),
         &text(listen, &target, args.transparent),
@@ -38,9 +39,11 @@ pub(super) fn proxy(
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         write!(terminal.err, "{problem}")?;
     }
+
     let Some(gateway) = loaded.gateway else {
         return Err(CliError::problems(&loaded.problems));
     };
+
     serve::serve(
         gateway,
         None,
@@ -55,6 +58,7 @@ fn listen(text: &str) -> Result<SocketAddr, CliError> {
         Some(port) => format!("127.0.0.1:{port}"),
         None => text.replacen("localhost:", "127.0.0.1:", 1),
     };
+
     whole.parse().map_err(|_| {
         CliError::usage(
             format!("`{text}` is not an address to listen on"),
@@ -69,12 +73,14 @@ fn target(text: &str) -> Result<String, CliError> {
         Some(rest) => (true, format!("http://{rest}")),
         None => (false, text.to_string()),
     };
+
     let address: HostAddress = rest.parse().map_err(|_| {
         let help = format!(
             "write it as http://127.0.0.1:3000; routes that rewrite paths are written in {FILE}"
         );
         CliError::usage(format!("`{text}` is not a target"), help)
     })?;
+
     Ok(if h2c {
         format!("h2c://{}", address.authority())
     } else {
@@ -118,6 +124,7 @@ mod tests {
                 &OsSource::default(),
             );
             assert!(loaded.problems.is_empty(), "{:?}", loaded.problems);
+
             let gateway = loaded.gateway.expect("a gateway without problems");
             let endpoint = &gateway.services[0].endpoints[0];
             Ok(format!(

@@ -103,6 +103,7 @@ pub(super) fn queues(
     let Some(verb) = &args.verb else {
         return list(args, context, terminal);
     };
+
     let (of, page, done, body) = match verb {
         Verb::Pause(of) => (of, "pause", "paused", Some(json!({}))),
         Verb::Resume(of) => (of, "resume", "resumed", Some(json!({}))),
@@ -149,6 +150,7 @@ pub(super) fn queues(
         else {
             return;
         };
+
         let count = queues
             .items
             .iter()
@@ -160,6 +162,7 @@ pub(super) fn queues(
             let _ = writeln!(terminal.err, "{done} {count} so far");
         }
     };
+
     let report = match &body {
         Some(body) => of.admin.received::<QueueOrderReport>(of.admin.post_slow(
             &path,
@@ -178,6 +181,7 @@ pub(super) fn queues(
         Some(count) => format!("{count} on {}", escaped(&node.name)),
         None => format!("on {}", escaped(&node.name)),
     };
+
     match of.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", report.json)?,
         OutputFormat::Text if nodes.is_empty() => {}
@@ -188,6 +192,7 @@ pub(super) fn queues(
             nodes.iter().map(on_node).collect::<Vec<_>>().join(", ")
         )?,
     }
+
     report_silent(&report.silent, terminal)?;
     for MemberQueueResult { name, result } in &failed {
         let after = result
@@ -223,6 +228,7 @@ pub(super) fn queues(
             of.queue
         )?;
     }
+
     Ok(match report.silent.is_empty() {
         false => Exit::TimedOut,
         true if is_missing || !failed.is_empty() => Exit::Failed,
@@ -249,6 +255,7 @@ pub(super) fn backlog_lines(
         )
         .map(|line| line + "\n")
     };
+
     reports.iter().filter_map(of_report).collect()
 }
 
@@ -263,6 +270,7 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
         }
         OutputFormat::Text => write!(terminal.out, "{}", queues_text(&page.items))?,
     }
+
     report_silent(&page.silent, terminal)?;
     Ok(Exit::Ok)
 }
@@ -278,6 +286,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
             it.used
                 .map(|used| format!("{} of {}", size(used), or_dash(it.size.map(size)))),
         );
+
         [
             it.queue.clone(),
             it.node.clone(),
@@ -290,6 +299,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
             or_dash(it.books.map(|books| books.lost.to_string())),
         ]
     };
+
     let mut rows = vec![
         [
             "queue",
@@ -304,6 +314,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
         ]
         .map(String::from),
     ];
+
     let mut errors = String::new();
     for nodes in reports.chunk_by(|a, b| a.queue == b.queue) {
         // Each node reports all that a broker has.
@@ -314,8 +325,10 @@ fn queues_text(reports: &[QueueReport]) -> String {
                     .filter(move |it| it.is_in_broker == is_in_broker)
                     .filter_map(count)
             };
+
             of(false).chain(of(true).max()).reduce(|a, b| a + b)
         };
+
         let lost = sum(|it| it.books.map(|books| books.lost));
         rows.extend((nodes.len() > 1).then(|| {
             row(&QueueReport {
@@ -334,6 +347,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
                 ..QueueReport::default()
             })
         }));
+
         rows.extend(nodes.iter().map(row));
         let queue = &nodes[0].queue;
         let has_some = |it: &&QueueReport| it.waiting > Some(0) || it.dead > Some(0);
@@ -352,9 +366,11 @@ fn queues_text(reports: &[QueueReport]) -> String {
             )),
             _ => None,
         });
+
         for advice in advice {
             let _ = writeln!(errors, "warning: {advice}");
         }
+
         let with_error = nodes
             .iter()
             .filter_map(|it| Some((it.last_error_ago_ms?, it, it.last_error.as_ref()?)));
@@ -368,6 +384,7 @@ fn queues_text(reports: &[QueueReport]) -> String {
             );
         }
     }
+
     aligned(&rows) + &errors
 }
 
@@ -380,6 +397,7 @@ fn dead_text(nodes: &[&MemberQueueResult]) -> String {
             .count
             .unwrap_or_default()
             .saturating_sub(letters.len() as u64);
+
         for letter in letters {
             let request = format!("{} {}", letter.method, letter.path);
             let request_id = letter.request_id.as_deref().unwrap_or_default();
@@ -387,6 +405,7 @@ fn dead_text(nodes: &[&MemberQueueResult]) -> String {
             rows.push(cells.map(escaped));
         }
     }
+
     match (rows.len(), more) {
         (1, _) => "there are no dead letters\n".into(),
         (_, 0) => aligned(&rows),

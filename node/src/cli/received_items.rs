@@ -11,6 +11,7 @@ impl<T> Received<Vec<T>> {
         } else {
             Vec::new()
         };
+
         self.content
             .into_iter()
             .zip(json)

@@ -30,6 +30,7 @@ pub(super) fn reload(
     if done.revision.is_empty() {
         return Err(args.admin.version_mismatch("no revision"));
     }
+
     if args.output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", done.json)?;
         return Ok(Exit::Ok);
@@ -40,15 +41,18 @@ pub(super) fn reload(
     } else {
         &done.changed
     };
+
     writeln!(terminal.out, "revision {}: {changed}", done.revision)?;
     if let Some(warning) = &done.warning {
         writeln!(terminal.out, "warning: {warning}")?;
     }
+
     if !done.later.is_empty() {
         writeln!(terminal.out, "at the next start: {}", done.later.join(", "))?;
     }
     if let Some(why) = &done.kept {
         writeln!(terminal.out, "as it was: {why}")?;
     }
+
     Ok(Exit::Ok)
 }

@@ -84,6 +84,7 @@ pub(super) fn requests(
             printable(&member.why)
         )?;
     }
+
     let cut = page
         .found
         .more
@@ -92,10 +93,12 @@ pub(super) fn requests(
         cut.iter()
             .try_for_each(|note| writeln!(terminal.err, "{note}"))
     };
+
     if let Some(id) = &args.id {
         if items.is_empty() {
             return Err(not_found(id, &page.found));
         }
+
         match args.output {
             OutputFormat::Json => writeln!(terminal.out, "{:#}", json_of_items(&items))?,
             // A trace has a request for each time that it passed through a gateway.
@@ -104,12 +107,15 @@ pub(super) fn requests(
                 .rev()
                 .try_for_each(|record| write!(terminal.out, "{}", tell(record)))?,
         }
+
         report_cut(terminal)?;
         return Ok(Exit::Ok);
     }
+
     if args.follow {
         return follow(args, items, context, terminal);
     }
+
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", json_of_items(&items))?,
         OutputFormat::Text if items.is_empty() => {
@@ -117,6 +123,7 @@ pub(super) fn requests(
         }
         OutputFormat::Text => write!(terminal.out, "{}", table(&page.found.items))?,
     }
+
     report_cut(terminal)?;
     Ok(Exit::Ok)
 }
@@ -137,12 +144,14 @@ impl Args {
             ("listener", &self.listener),
             ("provider", &self.provider),
         ];
+
         for (name, value) in filters
             .into_iter()
             .filter_map(|(name, value)| Some((name, value.as_ref()?)))
         {
             path += &format!("&{name}={}", percent_encoded(value));
         }
+
         path
     }
 }
@@ -157,27 +166,32 @@ fn follow(
     let (mut shown, mut order) = (HashSet::new(), VecDeque::new());
     let key_of =
         |record: &RecentRequest| format!("{} {} {}", record.node, record.request_id, record.ts);
+
     loop {
         for record in items.iter().rev() {
             let key = key_of(record);
             if !shown.insert(key.clone()) {
                 continue;
             }
+
             order.push_back(key);
             if order.len() > SHOWN_MAX
                 && let Some(oldest) = order.pop_front()
             {
                 shown.remove(&oldest);
             }
+
             match args.output {
                 OutputFormat::Json => writeln!(terminal.out, "{}", record.json)?,
                 OutputFormat::Text => writeln!(terminal.out, "{}", cells(record).join("  "))?,
             }
         }
+
         terminal.out.flush()?;
         pause();
         let page = args.admin.fetch::<ClusterRequests>(&args.path(), context)?;
         items = received_items(&args.admin, &page.json)?;
+
         if page.found.more
             && items
                 .last()
@@ -215,6 +229,7 @@ fn not_found(id: &str, page: &FoundRequests) -> CliError {
             forgotten.join(", ")
         ),
     };
+
     CliError {
         exit: Exit::Failed,
         code: error::NO_REQUEST,
@@ -259,6 +274,7 @@ fn reason(record: &RecentRequest) -> String {
         .attempts
         .iter()
         .rfind(|attempt| attempt.outcome != "answered");
+
     match (&record.error_code, failed) {
         (Some(code), Some(attempt)) => format!("{code} {}", printable(&attempt.outcome)),
         (Some(code), None) => code.clone(),

@@ -51,12 +51,15 @@ pub(super) fn routes(
             )?;
         }
     }
+
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         write!(terminal.err, "{problem}")?;
     }
+
     let Some(gateway) = loaded.gateway else {
         return Err(CliError::problems(&loaded.problems));
     };
+
     if gateway.config.source == ::config::ConfigOrigin::Cluster {
         writeln!(
             terminal.err,
@@ -64,6 +67,7 @@ pub(super) fn routes(
              `shoal config get NAME`"
         )?;
     }
+
     let mut of_objects = Vec::new();
     if gateway.objects.is_some() && args.openapi.is_none() {
         match args
@@ -79,6 +83,7 @@ pub(super) fn routes(
             )?,
         }
     }
+
     let plan = DryRun::new(context.world.clone(), gateway)?;
     let snapshot = plan.snapshot();
     if let Some(name) = &args.openapi {
@@ -86,10 +91,12 @@ pub(super) fn routes(
         writeln!(terminal.out, "{document:#}")?;
         return Ok(Exit::Ok);
     }
+
     match args.output {
         OutputFormat::Text => write!(terminal.out, "{}", text(snapshot, &of_objects))?,
         OutputFormat::Json => writeln!(terminal.out, "{:#}", json(snapshot, &of_objects))?,
     }
+
     Ok(Exit::Ok)
 }
 
@@ -104,6 +111,7 @@ fn text(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> String {
             route.matcher.match_text.to_string(),
             target(route),
         ]);
+
         for (id, operation) in operations(route) {
             let described = operation.described();
             let by_type = described
@@ -115,15 +123,18 @@ fn text(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> String {
                 .map(|gap| format!("unchecked: {gap}"))
                 .chain(by_type)
                 .collect();
+
             rows.push([
                 id.to_string(),
                 format!("  {} {}", described.method, operation.path()),
                 gaps.join("; "),
             ]);
         }
+
         for (name, inner) in body_operations(route) {
             rows.push([inner.id.to_string(), format!("  {name}"), target(inner)]);
         }
+
         for path in services(snapshot, route).flat_map(paths) {
             rows.push([
                 String::new(),
@@ -132,11 +143,13 @@ fn text(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> String {
             ]);
         }
     }
+
     for route in of_objects {
         let [id, matcher, to, object] = [&route.id, &route.matcher, &route.to, &route.object]
             .map(|text| text.replace(char::is_control, " "));
         rows.push([id, matcher, format!("{to} ({object})")]);
     }
+
     aligned(&rows)
 }
 
@@ -159,18 +172,21 @@ fn of_object(route: &RouteDescription) -> Vec<ObjectRouteLine> {
     let Some(object) = &route.object else {
         return Vec::new();
     };
+
     let services = route
         .split
         .iter()
         .flatten()
         .map(|share| share.service.as_str())
         .chain(route.service.as_deref());
+
     let to = match (&route.closed, &route.redirect, &route.respond) {
         (Some(why), ..) => format!("closed: {why}"),
         (_, Some(redirect), _) => format!("redirect {}", redirect.status),
         (.., Some(respond)) => format!("respond {}", respond.status),
         _ => services.collect::<Vec<_>>().join(", "),
     };
+
     let line = |matcher: &String| ObjectRouteLine {
         id: route.id.clone(),
         matcher: matcher.clone(),
@@ -179,6 +195,7 @@ fn of_object(route: &RouteDescription) -> Vec<ObjectRouteLine> {
         operations: [],
         object: object.clone(),
     };
+
     route
         .matches
         .as_deref()
@@ -195,6 +212,7 @@ fn json(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> Value {
         );
         paths.collect::<Vec<_>>()
     };
+
     let route = |route: &Route| {
         let calls: Vec<_> = services(snapshot, route).flat_map(paths).collect();
         let operations = operations(route).map(|(id, operation)| {
@@ -209,6 +227,7 @@ fn json(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> Value {
                 "type_only": by_type,
             })
         });
+
         let of_bodies = body_operations(route)
             .map(|(name, inner)| json!({ "id": inner.id, "name": name, "to": target(inner) }));
         let operations: Vec<_> = operations.chain(of_bodies).collect();
@@ -220,6 +239,7 @@ fn json(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> Value {
             "operations": operations,
         })
     };
+
     snapshot
         .routes
         .iter()
@@ -247,6 +267,7 @@ fn target(route: &Route) -> String {
         .map(|service| service.name.as_str())
         .collect::<Vec<_>>()
         .join(", ");
+
     if let Some(enqueue) = &route.enqueue {
         let then = enqueue
             .queue
@@ -268,6 +289,7 @@ fn target(route: &Route) -> String {
             }
         };
     }
+
     let files = route
         .files
         .as_ref()
@@ -279,6 +301,7 @@ fn target(route: &Route) -> String {
         RouteAction::Account(_) => "account".into(),
         RouteAction::Files => return files.unwrap_or_default(),
     };
+
     let action = route.fallbacks().iter().fold(action, |action, fallback| {
         format!("{action}, else {}", fallback.service.name)
     });
@@ -314,10 +337,12 @@ fn openapi(snapshot: &Snapshot, name: &str) -> Result<Value, CliError> {
         message,
         help: Some(help.to_string()),
     };
+
     let service = snapshot
         .services
         .iter()
         .find(|live| live.service.name.as_str() == name);
+
     let service = service.ok_or_else(|| {
         failed(
             format!("there is no service `{name}`"),
@@ -327,6 +352,7 @@ fn openapi(snapshot: &Snapshot, name: &str) -> Result<Value, CliError> {
     let transcoder = transcoder(service);
     let help = "write `grpc` into the service; with `reflection`, its methods are known once a \
                 node with a state_dir has asked it";
+
     Ok(transcoder
         .ok_or_else(|| {
             failed(

@@ -44,17 +44,20 @@ pub(super) fn run(
         Ok(ended) => return ended,
         Err(failure) => failure,
     };
+
     if context.key_vault.return_to_served() {
         write!(terminal.err, "{failure}")?;
         writeln!(
             terminal.err,
             "falling back to the Key Vault values that were last in use"
         )?;
+
         failure = match start_from_files(&args, context, terminal) {
             Ok(ended) => return ended,
             Err(failure) => failure,
         };
     }
+
     let (files, gateway) = from_saved_state(&args, failure, context, terminal)?;
     start(&args, files, gateway, context, terminal)
 }
@@ -92,6 +95,7 @@ fn start(
     if let Some(directory) = &gateway.node.state_dir {
         context.world.disk().keep_owner_of(directory);
     }
+
     let given = StartOptions {
         insecure_dev: args.insecure_dev,
         token: args.join_token.clone().map(Secret::new),
@@ -126,6 +130,7 @@ fn from_files(
     for problem in &loaded.problems {
         write!(terminal.err, "{problem}")?;
     }
+
     match loaded.gateway {
         Some(gateway) => Ok((files, gateway)),
         None => Err(CliError::problems(&loaded.problems)),
@@ -145,6 +150,7 @@ fn from_saved_state(
     };
     context.world.disk().keep_owner_of(directory);
     context.key_vault.use_copies_in(directory);
+
     let Some((main, loaded)) =
         load_saved_configuration(&context.world.disk(), directory, &context.environment)
     else {
@@ -159,14 +165,17 @@ fn from_saved_state(
                 "no earlier configuration can be served: {error}"
             )?,
         }
+
         return Err(failure);
     };
+
     let path = args.config.clone().unwrap_or(main);
     let Some(gateway) = loaded.gateway else {
         loaded
             .problems
             .iter()
             .try_for_each(|problem| write!(terminal.err, "{problem}"))?;
+
         writeln!(
             terminal.err,
             "the earlier configuration in {} cannot be served either",
@@ -174,6 +183,7 @@ fn from_saved_state(
         )?;
         return Err(failure);
     };
+
     write!(terminal.err, "{failure}")?;
     writeln!(
         terminal.err,
@@ -182,6 +192,7 @@ fn from_saved_state(
         directory.display(),
         path.display()
     )?;
+
     Ok((context.files(&path), gateway))
 }
 
@@ -209,12 +220,14 @@ mod tests {
                 None,
             ),
         ];
+
         for (argument, text, expected) in table {
             #[derive(clap::Parser)]
             struct Command {
                 #[command(flatten)]
                 args: Args,
             }
+
             let args = <Command as clap::Parser>::try_parse_from(["run", argument])
                 .expect("arguments that are understood")
                 .args;
@@ -223,6 +236,7 @@ mod tests {
                  bind = \"127.0.0.1:8080\"\n{text}[[route]]\nmatch = \"/\"\n\
                  respond = {{ body = \"\" }}\n"
             );
+
             let gateway =
                 ::config::load_text("x.toml".as_ref(), &text, &::config::OsSource::new([]))
                     .gateway

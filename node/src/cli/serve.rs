@@ -52,6 +52,7 @@ pub(super) fn serve(
         ),
         ..setup_failed(&error)
     })?;
+
     let given = StartOptions {
         workers: runtime.workers(),
         ..given
@@ -60,6 +61,7 @@ pub(super) fn serve(
         out: terminal.out,
         err: &mut TimestampWriter(terminal.err),
     };
+
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
         let running = start_with_options(context.world.clone(), gateway, given).await?;
@@ -68,6 +70,7 @@ pub(super) fn serve(
         if let Some(address) = running.admin_address() {
             remove_old_tokens(address, context);
         }
+
         // The unit's directory is in memory, so it may also have a configured token.
         let token = running.admin_token().reveal().to_string();
         let token_address = if banner.token.is_some() || has_token_directory_of_unit(context) {
@@ -75,10 +78,12 @@ pub(super) fn serve(
         } else {
             None
         };
+
         let token_file = token_address.map(|address| TokenFile::write(address, &token, context));
         if matches!(token_file, Some(Ok(_))) && systemd::writes_to_journal(context) {
             banner.token = None;
         }
+
         banner.token_place = token_file.as_ref().map(|written| match written {
             Ok(file) if banner.token.is_none() => {
                 format!("commands find its token in {}", file.path.display())
@@ -86,23 +91,28 @@ pub(super) fn serve(
             Ok(file) => format!("commands of this user find it in {}", file.path.display()),
             Err(why) => format!("commands need it in SHOAL_TOKEN: {why}"),
         });
+
         write!(terminal.err, "{banner}")?;
         context
             .sockets
             .addresses()
             .try_for_each(|address| writeln!(terminal.err, "the socket {address} is inherited"))?;
+
         if let Err(error) = systemd::report_started(context) {
             writeln!(
                 terminal.err,
                 "warning: systemd cannot be told that the node has started: {error}"
             )?;
         }
+
         let (leaving, by) =
             serve_until_shutdown(&running, files.as_ref(), &mut signals, terminal.err).await;
         leave(running, leaving, by, &mut signals, terminal.err).await
     });
+
     // A task that is stuck in a write to a blocked terminal must not keep the process alive.
     runtime.stop(LAST_TASKS);
+
     served
 }
 
@@ -115,6 +125,7 @@ fn check_sockets(gateway: &GatewayConfig, context: &CliContext) -> Result<(), Cl
         .chain(gateway.admin.bind)
         .chain(gateway.cluster.as_ref().map(|cluster| cluster.bind))
         .collect();
+
     match context.sockets.find_unfit(&configured) {
         Some(unfit) => Err(CliError {
             exit: Exit::Failed,
@@ -148,6 +159,7 @@ async fn serve_until_shutdown(
             leaving = running.shutdown_requested() => (leaving, LeaveTrigger::Operator),
         };
     };
+
     // One pending reload covers all signals that arrive before it is done.
     let (ask, asked) = mpsc::channel(1);
     running.set_reload_sender(ask.clone());
@@ -156,6 +168,7 @@ async fn serve_until_shutdown(
         // If standard error is closed, the result is still in the metrics.
         let _ = report_reload(&reloaded, &path, &running.gateway().revision.0, err);
     }));
+
     loop {
         tokio::select! {
             () = &mut watch => unreachable!("files are watched for as long as the node runs"),
@@ -196,6 +209,7 @@ async fn leave(
         ShutdownMode::Graceful => gateway.node.drain_wait,
         ShutdownMode::Immediate => Duration::ZERO,
     };
+
     let _ = writeln!(err, "leaving: {}", running.drain_plan(wait, bound));
     let hurried = async {
         if by == LeaveTrigger::Operator {
@@ -203,6 +217,7 @@ async fn leave(
         }
         signals.leaving().await
     };
+
     tokio::select! {
         cut_off = running.drain(wait, bound) => {
             let _ = match cut_off {
@@ -218,6 +233,7 @@ async fn leave(
             let _ = writeln!(err, "left at once");
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -234,6 +250,7 @@ mod tests {
                 .expect("a vector takes everything");
             String::from_utf8(err).expect("text")
         };
+
         let applied = ReloadOutcome::Applied {
             revision: Revision("b2".into()),
             diff: Box::default(),
@@ -243,6 +260,7 @@ mod tests {
             "reloaded shop.toml (b2): nothing in the files has changed; certificates and secrets \
              were read again\n"
         );
+
         let applied = ReloadOutcome::Applied {
             revision: Revision("b2".into()),
             diff: Box::new(ConfigDiff {
@@ -255,6 +273,7 @@ mod tests {
             line(&applied),
             "reloaded shop.toml (b2): admin; at the next start: [admin]\n"
         );
+
         let kept = Some("[admin]: the certificate has expired".to_string());
         let applied = ReloadOutcome::Applied {
             revision: Revision("b2".into()),
@@ -263,12 +282,14 @@ mod tests {
                 ..ConfigDiff::default()
             }),
         };
+
         let expected = "nothing in the files has changed; certificates and secrets were read \
                         again; as it was: [admin]: the certificate has expired";
         assert_eq!(
             line(&applied),
             format!("reloaded shop.toml (b2): {expected}\n")
         );
+
         let error = Some("[listen.main]: 127.0.0.1:1 is taken".to_string());
         let rejected = ReloadOutcome::Rejected {
             problems: Vec::new(),
@@ -278,6 +299,7 @@ mod tests {
             line(&rejected),
             "not reloaded: [listen.main]: 127.0.0.1:1 is taken; still serving revision a1f3c9\n"
         );
+
         let rejected = ReloadOutcome::Rejected {
             problems: Vec::new(),
             error: None,

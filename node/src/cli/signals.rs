@@ -19,6 +19,7 @@ impl Signals {
     /// yet.
     pub(super) fn new() -> Result<Self, CliError> {
         let listen = |kind| signal(kind).map_err(|error| setup_failed(&error));
+
         // An upload beyond `ulimit -f` then fails, instead of ending the process. The handler stays
         // installed.
         drop(listen(SignalKind::from_raw(SIGXFSZ))?);

@@ -31,6 +31,7 @@ pub(super) fn sim(args: &Args, context: &CliContext) -> Result<Exit, CliError> {
     } else {
         args.arguments.clone()
     };
+
     // `exec` returns only if it fails.
     let error = Command::new(&simulator)
         .args(arguments)
@@ -44,6 +45,7 @@ pub(super) fn sim(args: &Args, context: &CliContext) -> Result<Exit, CliError> {
         ),
         _ => format!("{} cannot be started: {error}", simulator.display()),
     };
+
     let help = "`cargo install --locked --git ADDRESS shoal-simulations` installs it; \
                 ADDRESS is the repository of shoal";
     Err(CliError {

@@ -46,9 +46,11 @@ pub(super) fn status(
         args.admin
             .fetch::<ByMember<NodeOverview>>("/v1/cluster/overview", context)
     };
+
     let members = super::members::fetch_members(&args.admin, context)?;
     overviews()?;
     pause(COUNTING_TIME);
+
     let overviews = overviews()?;
     let (problems, well) = match args
         .admin
@@ -70,6 +72,7 @@ pub(super) fn status(
         findings,
         problems: items,
     };
+
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", serde_json::json!(status))?,
         OutputFormat::Text => {
@@ -83,6 +86,7 @@ pub(super) fn status(
                 0 => "all is well".into(),
                 notes => format!("{well}, {}", count(notes, "note")),
             };
+
             writeln!(terminal.out, "{verdict}: {}", status.summary)?;
             for Finding {
                 level,
@@ -97,6 +101,7 @@ pub(super) fn status(
                     level.as_str(),
                     text.replace(char::is_control, " ")
                 )?;
+
                 for line in details.iter().chain([&format!("next: shoal {next}")]) {
                     writeln!(
                         terminal.out,
@@ -108,6 +113,7 @@ pub(super) fn status(
             }
         }
     }
+
     Ok(if is_well { Exit::Ok } else { Exit::Failed })
 }
 
@@ -120,11 +126,13 @@ fn of_earlier_release(overviews: &ByMember<NodeOverview>) -> ClusterProblems {
         details: Vec::new(),
         next: next.into(),
     };
+
     let silent: Vec<&str> = overviews
         .silent
         .iter()
         .map(|member| member.name.as_str())
         .collect();
+
     let mut findings = Vec::new();
     if !silent.is_empty() {
         findings.push(finding(
@@ -133,9 +141,11 @@ fn of_earlier_release(overviews: &ByMember<NodeOverview>) -> ClusterProblems {
             "members --views",
         ));
     }
+
     let text = "this node's release is too old to report problems: ask a node of this release, \
                 or use the `shoal` that the node runs";
     findings.push(finding(Severity::Note, text.into(), "members"));
+
     ClusterProblems {
         is_well: silent.is_empty(),
         findings,
@@ -160,6 +170,7 @@ fn summary(members: &[ClusterMember], overviews: &ByMember<NodeOverview>) -> Str
         .map(|overview| overview.services.count)
         .max()
         .unwrap_or_default();
+
     let rate = |overview: &NodeOverview| {
         let responses: u64 = overview
             .traffic
@@ -169,7 +180,9 @@ fn summary(members: &[ClusterMember], overviews: &ByMember<NodeOverview>) -> Str
             .sum();
         responses as f64 * 1e3 / overview.traffic.for_ms.max(1) as f64
     };
+
     let rate = all().map(rate).sum::<f64>().round();
+
     // A node reports only its busiest routes.
     let is_cut = all().any(|overview| overview.traffic.count > overview.traffic.items.len());
 

@@ -18,6 +18,7 @@ pub(super) fn writes_to_journal(context: &CliContext) -> bool {
             .ok()
             .is_none_or(|own| stream.ends_with(&format!(":{}", own.identity)))
     };
+
     context
         .environment
         .get("JOURNAL_STREAM")
@@ -33,11 +34,13 @@ pub(super) fn report_started(context: &CliContext) -> io::Result<()> {
     else {
         return Ok(());
     };
+
     let address = match socket.strip_prefix('@') {
         #[cfg(target_os = "linux")]
         Some(name) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };
+
     UnixDatagram::unbound()?
         .send_to_addr(b"READY=1", &address)
         .map(drop)

@@ -9,6 +9,7 @@ pub(super) fn aligned<R: AsRef<[String]>>(rows: &[R]) -> String {
             .max()
             .unwrap_or_default()
     };
+
     let widths: Vec<usize> = (0..columns).map(width).collect();
     let mut out = String::new();
     for row in rows {
@@ -21,6 +22,7 @@ pub(super) fn aligned<R: AsRef<[String]>>(rows: &[R]) -> String {
         out += cells.join("  ").trim_end();
         out.push('\n');
     }
+
     out
 }
 

@@ -13,10 +13,12 @@ fn perform(arguments: &str, content: &str) -> (Exit, String, String) {
         .disk()
         .replace(&file, content.as_bytes())
         .expect("a file that can be written");
+
     let file = file.display().to_string();
     let arguments = ["shoal"].into_iter().chain(arguments.split_whitespace());
     let cli = Cli::try_parse_from(arguments.map(|argument| argument.replace("FILE", &file)))
         .expect("arguments that are understood");
+
     let context = CliContext::new(Default::default(), "shoal".into(), Default::default());
     let mut out = Vec::new();
     let mut err = Vec::new();
@@ -31,11 +33,13 @@ fn perform(arguments: &str, content: &str) -> (Exit, String, String) {
         write!(err, "{failure}").expect("a vector takes everything");
         failure.exit
     });
+
     let text = |bytes| {
         String::from_utf8(bytes)
             .expect("text")
             .replace(&file, "FILE")
     };
+
     (exit, text(out), text(err))
 }
 
@@ -66,6 +70,7 @@ limit = ["10/s per client_ip", "all"]
 #[test]
 fn all_documented_arguments_are_accepted() {
     use clap::CommandFactory;
+
     Cli::command().debug_assert();
     let understood = |arguments: &str| Cli::try_parse_from(arguments.split_whitespace()).is_ok();
     for good in [
@@ -114,6 +119,7 @@ fn all_documented_arguments_are_accepted() {
     ] {
         assert!(understood(good), "{good}");
     }
+
     for bad in [
         "shoal",
         "shoal serve",
@@ -148,11 +154,13 @@ fn all_documented_arguments_are_accepted() {
 fn a_file_without_errors_is_summarised() {
     let (exit, out, err) = perform("check FILE", GOOD);
     assert_eq!((exit, err.as_str()), (Exit::Ok, ""), "{out}");
+
     let (first, rest) = out.split_once('\n').expect("several lines");
     assert!(
         first.starts_with("FILE is good: 0 warnings, revision "),
         "{first}"
     );
+
     let expected = "  \
   1 listener
     main  http://127.0.0.1:8080  h1  h2
@@ -177,6 +185,7 @@ fn errors_and_strictness_decide_the_exit_code() {
         Exit::Errors,
         "FILE:",
     );
+
     let (exit, out, _) = perform("check FILE -o json", "[listen.main]\nbimd = 1\n");
     let report: serde_json::Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!(exit, Exit::Errors);
@@ -186,6 +195,7 @@ fn errors_and_strictness_decide_the_exit_code() {
             .map(|problems| problems.len() as u64),
         report["errors"].as_u64()
     );
+
     check("check FILE.missing", "", Exit::Errors, "FILE.missing");
     check(
         "run -c FILE",
@@ -203,6 +213,7 @@ fn an_unusable_certificate_is_an_error_of_the_file() {
              tls = {{ cert = \"shoal.toml\", key = \"shoal.toml\" }}\n"
         )
     };
+
     let bad = format!(
         "{GOOD}{}{}",
         listener("secure", 8443),
@@ -210,6 +221,7 @@ fn an_unusable_certificate_is_an_error_of_the_file() {
     );
     let (exit, out, _) = perform("check FILE", &bad);
     assert_eq!(exit, Exit::Errors);
+
     for (line, name) in [(15, "secure"), (18, "private")] {
         assert!(
             out.contains(&format!(
@@ -219,6 +231,7 @@ fn an_unusable_certificate_is_an_error_of_the_file() {
             "{out}"
         );
     }
+
     assert!(out.ends_with("2 errors, 0 warnings\n"), "{out}");
 }
 
@@ -230,6 +243,7 @@ fn explain_works_on_a_file() {
         Exit::Ok,
         "route      hello",
     );
+
     let (_, out, _) = perform(
         "explain POST http://127.0.0.1:8080/hello/you --on FILE -o json",
         GOOD,
@@ -237,6 +251,7 @@ fn explain_works_on_a_file() {
     let explanation: serde_json::Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!(explanation["verdict"]["code"], "E4040");
     assert_eq!(explanation["others"][0]["reason"], "its method is not POST");
+
     check(
         "explain GET http://127.0.0.1:8080/ --on FILE --listener other",
         GOOD,
@@ -266,6 +281,7 @@ fn a_missing_node_is_unreachable() {
         Exit::Failed,
         "shoal: E6005",
     );
+
     for verb in [
         "actors tree",
         "actors top",
@@ -293,11 +309,13 @@ fn commands_show_and_drill_the_actors_of_a_node() {
             .gateway
             .unwrap_or_else(|| panic!("{:?}", loaded.problems))
     };
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .expect("a runtime");
+
     let running = runtime
         .block_on(crate::start(Arc::new(RealWorld::new()), gateway("")))
         .expect("it starts");
@@ -311,6 +329,7 @@ fn commands_show_and_drill_the_actors_of_a_node() {
             }
             assert_eq!(err, "", "{verb}");
         }
+
         panic!("{verb} never says {said}");
     };
 
@@ -320,8 +339,10 @@ fn commands_show_and_drill_the_actors_of_a_node() {
             && tree.lines().any(|line| line.starts_with("└ usage ")),
         "{tree}"
     );
+
     until("actors tree --under limits", "└ shard:63");
     assert_eq!(asked("actors top -n 3").1.lines().count(), 4);
+
     until("actors inspect limits/shard:07", "\"shard\": 7");
     let json: serde_json::Value =
         serde_json::from_str(&asked("actors inspect root -o json").1).expect("JSON");
@@ -335,15 +356,18 @@ fn commands_show_and_drill_the_actors_of_a_node() {
         exit == Exit::Refused && err.starts_with("shoal: E9016"),
         "{err}"
     );
+
     runtime
         .block_on(running.apply(gateway("[drills]\nallow = true\n")))
         .expect("it is applied");
     assert_eq!(asked("drill kill limits/shard:07").0, Exit::Ok);
+
     let story = until("actors why limits/shard:07", "life 2");
     assert!(
         story.contains("panicked during kill: killed by a drill"),
         "{story}"
     );
+
     let shop = "[service.shop]\nendpoints = [\"http://127.0.0.1:1\", \"http://127.0.0.1:2\"]\n\
                 [[route]]\nmatch = \"/**\"\nservice = \"shop\"\n";
     runtime
@@ -354,6 +378,7 @@ fn commands_show_and_drill_the_actors_of_a_node() {
         "127.0.0.1:1 of shop drains: nothing is in flight\n"
     );
     assert!(asked("upstreams shop").1.contains("drain_by_hand"));
+
     let (exit, _, err) = asked("upstreams drain shop 127.0.0.1:2");
     assert!(
         exit == Exit::Failed && err.starts_with("shoal: E9022") && err.contains("`force`"),
@@ -383,11 +408,13 @@ fn commands_show_and_drill_the_actors_of_a_node() {
         exit == Exit::Failed && err.starts_with("shoal: E9017"),
         "{err}"
     );
+
     let (exit, _, err) = perform(&format!("actors tree --admin {admin} --token wrong"), "");
     assert!(
         exit == Exit::Refused && err.starts_with("shoal: E6006"),
         "{err}"
     );
+
     runtime.block_on(running.drain(Duration::ZERO, Duration::ZERO));
 }
 
@@ -400,6 +427,7 @@ fn version_and_error_need_no_file() {
     check("error e0000", "", Exit::Failed, "shoal: E6010");
     let (exit, _, err) = perform("error 413", "");
     assert!(exit == Exit::Failed && err.contains("E4130"), "{err}");
+
     check("config schema", "", Exit::Ok, "{");
     let (_, shown, _) = perform("config show FILE", GOOD);
     let shown: serde_json::Value = serde_json::from_str(&shown).expect("JSON");
@@ -410,6 +438,7 @@ fn version_and_error_need_no_file() {
 fn shells_and_man_get_the_texts_of_the_help() {
     let (_, script, _) = perform("completions bash", "");
     assert!(script.contains("--certificate-life"), "{script}");
+
     check("man", "", Exit::Ok, ".ie");
     check(
         "man --output FILE",
@@ -425,6 +454,7 @@ fn shells_and_man_get_the_texts_of_the_help() {
         Exit::Ok,
         "",
     );
+
     let page = RealWorld::new()
         .disk()
         .read(&directory.path().join("shoal-keys-create.1"))
@@ -463,6 +493,7 @@ fn a_file_can_be_checked_without_its_secrets() {
         Exit::Ok,
         "FILE is good: 0 warnings",
     );
+
     check(
         "check FILE --without-secrets",
         &text.replace("match", "path"),
@@ -479,6 +510,7 @@ fn a_certificate_that_expires_soon_is_a_warning() {
     for (days, expected) in [(3, 1), (30, 0)] {
         terms.not_after =
             (RealWorld::new().wall_time() + Duration::from_secs(days * 86_400 + 3_600)).into();
+
         let certificate = terms.self_signed(&key).expect("a certificate");
         let cert = directory.path().join("a.pem");
         let private = directory.path().join("a.key");
@@ -490,6 +522,7 @@ fn a_certificate_that_expires_soon_is_a_warning() {
             .disk()
             .replace(&private, key.serialize_pem().as_bytes())
             .expect("a file");
+
         let text = format!(
             "[listen.tls]\nbind = \"127.0.0.1:8443\"\n\
              tls = {{ cert = {cert:?}, key = {private:?} }}\n{GOOD}"
@@ -511,6 +544,7 @@ fn health_works_with_tls_on_the_admin_listener() {
         .expect("a certificate");
     let cert = directory.path().join("a.pem");
     let private = directory.path().join("a.key");
+
     RealWorld::new()
         .disk()
         .replace(&cert, certified.cert.pem().as_bytes())
@@ -519,10 +553,12 @@ fn health_works_with_tls_on_the_admin_listener() {
         .disk()
         .replace(&private, certified.signing_key.serialize_pem().as_bytes())
         .expect("a file");
+
     let text = format!(
         "[admin]\nbind = \"127.0.0.1:0\"\ntls = {{ cert = {cert:?}, key = {private:?} }}\n\
          [telemetry]\naccess_log = {{ to = \"off\" }}\n"
     );
+
     let source = ::config::OsSource::default();
     let gateway = ::config::load_text(Path::new("test.toml"), &text, &source)
         .gateway
@@ -533,6 +569,7 @@ fn health_works_with_tls_on_the_admin_listener() {
         .expect("a node");
     let admin = running.admin_address().expect("it has one");
     check(&format!("health --admin {admin}"), "", Exit::Ok, "ready");
+
     check(
         &format!("health --admin https://{admin}"),
         "",
@@ -545,6 +582,7 @@ fn health_works_with_tls_on_the_admin_listener() {
         Exit::Failed,
         "shoal: ",
     );
+
     runtime.block_on(running.drain(Duration::ZERO, Duration::ZERO));
     check(
         &format!("health --admin {admin}"),

@@ -46,11 +46,13 @@ pub(super) fn traffic(
         args.admin
             .fetch::<ByMember<NodeTraffic>>("/v1/cluster/traffic", context)
     };
+
     let mut before = look()?;
     loop {
         pause(args.span);
         let now = look()?;
         report_silent(&now.silent, terminal)?;
+
         let (routes, bounds) = between(&before, &now);
         match args.output {
             OutputFormat::Json => writeln!(
@@ -69,6 +71,7 @@ pub(super) fn traffic(
                 write!(terminal.out, "{clear}{}", table(&routes, &bounds))?;
             }
         }
+
         terminal.out.flush()?;
         if !args.watch {
             return Ok(Exit::Ok);
@@ -93,6 +96,7 @@ fn between(
         else {
             continue;
         };
+
         let seconds = (page.at_ms - earlier.at_ms) as f64 / 1e3;
         bounds = page.bounds_ms.iter().map(|bound| *bound as f64).collect();
 
@@ -101,12 +105,14 @@ fn between(
             .iter()
             .map(|known| (&known.route, known))
             .collect();
+
         for route in &page.routes {
             let known = earlier.get(&route.route);
             let responses = growth(
                 &known.map_or([0; 3], |known| outcomes(known)),
                 &outcomes(route),
             );
+
             let durations = growth(
                 known.map_or(&[], |known| &known.durations),
                 &route.durations,
@@ -121,6 +127,7 @@ fn between(
                 .or_default();
             total.per_second += all as f64 / seconds;
             total.durations.resize(durations.len(), 0);
+
             for (sum, more) in total
                 .responses
                 .iter_mut()
@@ -131,6 +138,7 @@ fn between(
             }
         }
     }
+
     (routes, bounds)
 }
 
@@ -184,12 +192,14 @@ fn table(routes: &BTreeMap<String, RouteTraffic>, bounds: &[f64]) -> String {
     if routes.is_empty() {
         return "no requests\n".to_string();
     }
+
     let mut sorted: Vec<_> = routes.iter().collect();
     sorted.sort_by(|a, b| b.1.per_second.total_cmp(&a.1.per_second));
     let quantile = |of: &RouteTraffic, share| match (of.quantile(share, bounds), bounds.last()) {
         (Some(bound), _) => format!("≤ {bound}ms"),
         (None, last) => format!("> {}ms", last.copied().unwrap_or_default()),
     };
+
     let mut rows =
         vec![["route", "per second", "p50", "p99", "refused", "failed"].map(String::from)];
     rows.extend(sorted.iter().map(|(route, of)| {
@@ -202,6 +212,7 @@ fn table(routes: &BTreeMap<String, RouteTraffic>, bounds: &[f64]) -> String {
             format!("{:.1}%", of.percent(2)),
         ]
     }));
+
     aligned(&rows)
 }
 
@@ -225,11 +236,13 @@ mod tests {
                 "b": page(1_000, [0; 5], [0; 3]),
             },
         });
+
         let now = json!({ "members": {
             "a": page(3_000, [0, 190, 0, 0, 10], [190, 199, 200]),
             "b": page(3_000, [0, 100, 0, 0, 0], [0, 100, 100]),
             "c": page(3_000, [0, 9_000, 0, 0, 0], [0, 0, 9_000]),
         } });
+
         let [before, now] =
             [before, now].map(|page| serde_json::from_value(page).expect("traffic"));
         let (routes, bounds) = between(&before, &now);

@@ -55,10 +55,12 @@ pub(super) fn upstreams(
         Some(Verb::Drain(args)) => return drain::drain(args, context, terminal),
         Some(Verb::Undrain(args)) => return drain::undrain(args, context, terminal),
     }
+
     let of_cluster = || {
         args.admin
             .fetch::<ClusterUpstreams>("/v1/cluster/upstreams", context)
     };
+
     if args.cluster && args.output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", of_cluster()?.json)?;
         return Ok(Exit::Ok);
@@ -70,6 +72,7 @@ pub(super) fn upstreams(
             .iter()
             .map(|service| service.service.as_str())
             .collect();
+
         if !names.contains(&name.as_str()) {
             return Err(CliError {
                 exit: Exit::Failed,
@@ -85,6 +88,7 @@ pub(super) fn upstreams(
                 )),
             });
         }
+
         services = services
             .into_items()
             .filter(|service| service.service == *name)
@@ -95,6 +99,7 @@ pub(super) fn upstreams(
         OutputFormat::Json => writeln!(terminal.out, "{:#}", services.json)?,
         OutputFormat::Text => {
             write!(terminal.out, "{}", table(&services))?;
+
             // A node of an earlier release does not have this page.
             if let Ok(page) = of_cluster() {
                 write!(terminal.out, "{}", differences(&services, &page))?;
@@ -102,6 +107,7 @@ pub(super) fn upstreams(
             }
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -118,6 +124,7 @@ fn differences(services: &[UpstreamReport], page: &ClusterUpstreams) -> String {
                     .iter()
                     .find(|theirs| theirs.service == service.service);
                 let theirs = theirs.and_then(|theirs| theirs.endpoint(&endpoint.endpoint));
+
                 // A node that has not used an endpoint yet has no judgement of its own.
                 let Some(theirs) = theirs
                     .map(verdict)
@@ -125,8 +132,10 @@ fn differences(services: &[UpstreamReport], page: &ClusterUpstreams) -> String {
                 else {
                     continue;
                 };
+
                 others.entry(theirs).or_default().push(member);
             }
+
             for (verdict, members) in others {
                 notes += &format!(
                     "{}: {} is {verdict} at {}\n",
@@ -137,6 +146,7 @@ fn differences(services: &[UpstreamReport], page: &ClusterUpstreams) -> String {
             }
         }
     }
+
     notes
 }
 
@@ -163,11 +173,13 @@ fn table(services: &[UpstreamReport]) -> String {
                 .iter()
                 .map(|endpoint| row(service, endpoint)),
         );
+
         for known in service.names.iter().filter(|known| known.state != "fresh") {
             let why = known
                 .why
                 .as_ref()
                 .map_or(String::new(), |why| format!(": {why}"));
+
             let span = known.for_ms.map_or(String::new(), |millis| {
                 format!(" for {}", format_duration(millis))
             });
@@ -176,6 +188,7 @@ fn table(services: &[UpstreamReport]) -> String {
                 known.name, known.state
             );
         }
+
         if let Some(UpstreamCredentialsReport::Token(token)) = &service.credentials
             && let Some(error) = &token.last_error
         {
@@ -189,9 +202,11 @@ fn table(services: &[UpstreamReport]) -> String {
                 token.token_server, error.what
             );
         }
+
         if let Some(text) = &service.overload.text {
             notes += &format!("{text}\n");
         }
+
         for level in service.levels.iter().filter(|level| level.panic) {
             notes += &format!(
                 "{name}: too few endpoints of level {} are healthy, so health is ignored there\n",
@@ -199,6 +214,7 @@ fn table(services: &[UpstreamReport]) -> String {
             );
         }
     }
+
     aligned(&rows) + &notes
 }
 
@@ -207,6 +223,7 @@ fn row(service: &UpstreamReport, endpoint: &UpstreamEndpoint) -> [String; HEADS.
         .levels
         .iter()
         .find(|level| Some(level.level) == endpoint.level);
+
     let starts_slowly =
         endpoint.slow_start_percent < 100.0 && endpoint.verdict.as_deref() == Some("healthy");
     [
@@ -241,6 +258,7 @@ fn verdict(endpoint: &UpstreamEndpoint) -> String {
 /// Why an endpoint is not healthy, its last errors, and when it is tried again.
 fn reasons(endpoint: &UpstreamEndpoint) -> String {
     let connect = endpoint.connect_error.as_ref();
+
     // `connect_error` has the reason of the same failure, so it is shown only once.
     let last = endpoint
         .last_error
@@ -257,9 +275,11 @@ fn reasons(endpoint: &UpstreamEndpoint) -> String {
             reasons.push(format!("{label}{what} {} ago", format_duration(*age_ms)));
         }
     }
+
     if let Some(wait) = endpoint.tried_in_ms {
         reasons.push(format!("tried again in {}", format_duration(wait)));
     }
+
     reasons.join("; ")
 }
 
@@ -278,11 +298,13 @@ mod tests {
                     "checked": true,
                 })
             };
+
             json!({
                 "service": "shop",
                 "endpoints": verdicts.into_iter().enumerate().map(endpoint).collect::<Vec<_>>(),
             })
         };
+
         let own = service(["healthy", "healthy"]);
         let other = service(["healthy", "ejected"]);
         let page = json!({ "members": { "a": [own.clone()], "b": [other.clone()], "c": [other] } });
@@ -363,6 +385,7 @@ mod tests {
                 },
             ],
         });
+
         let expected = "\
 service  endpoint     verdict        for    in flight  latency  level     slow start  why
 shop     10.0.0.1:80  healthy        12s    3          1.2ms    1 (100%)  55%

@@ -83,6 +83,7 @@ impl Args {
                 .parse()
                 .is_ok_and(Dimension::is_time)
         });
+
         let is_ranked =
             self.order.is_some() || self.output == UsageFormat::Text && !self.all && !is_by_time;
         let top = self
@@ -101,6 +102,7 @@ impl Args {
             ("top", &top),
             ("limit", &limit),
         ];
+
         let pairs = given.into_iter().filter_map(|(name, value)| {
             Some(format!("{name}={}", percent_encoded(value.as_ref()?)))
         });
@@ -119,15 +121,18 @@ pub(super) fn usage(
     if args.output == UsageFormat::Csv {
         terminal.out.write_all(&csv_heading(&columns))?;
     }
+
     loop {
         // Rows of CSV are written as they come, because there may be millions.
         if args.output == UsageFormat::Csv {
             terminal.out.write_all(&csv_rows(&report.items, &columns))?;
             report.items.clear();
         }
+
         let Some(cursor) = report.next.take() else {
             break;
         };
+
         add_page(
             &mut report,
             args.admin
@@ -141,6 +146,7 @@ pub(super) fn usage(
         UsageFormat::Json => writeln!(terminal.out, "{:#}", json!(report))?,
         UsageFormat::Csv => {}
     }
+
     for gap in &report.missing {
         writeln!(terminal.err, "{}", gap.text)?;
     }
@@ -172,6 +178,7 @@ fn table(report: &UsageTable, columns: &[TableColumn]) -> String {
         minute(&report.since),
         minute(&report.until)
     );
+
     let items = &report.items;
     if items.is_empty() {
         return heading + "nothing was counted\n";
@@ -188,10 +195,12 @@ fn table(report: &UsageTable, columns: &[TableColumn]) -> String {
             .iter()
             .map(|row| columns.iter().map(|column| column.cell(row)).collect()),
     );
+
     let all_rows = report
         .total
         .as_ref()
         .map_or(items.len() as u64, |total| total.rows);
+
     if all_rows > 1 {
         let mut total: Vec<String> = columns
             .iter()
@@ -210,6 +219,7 @@ fn total_cell(report: &UsageTable, column: TableColumn) -> String {
     let TableColumn::Count(column) = column else {
         return String::new();
     };
+
     let sum = match &report.total {
         Some(total) => count(&total.counts, column),
         None => report
@@ -218,5 +228,6 @@ fn total_cell(report: &UsageTable, column: TableColumn) -> String {
             .map(|row| count(&row.counts, column))
             .fold(0, u64::saturating_add),
     };
+
     sum.to_string()
 }

@@ -145,6 +145,7 @@ pub(super) fn perform(
     let change_user = |admin: &AdminClient, name: &str, change: UserChange| {
         admin.submit::<ChangedUser>(Method::PATCH, &at(name), &change, context)
     };
+
     match verb {
         Verb::Create {
             name,
@@ -173,6 +174,7 @@ pub(super) fn perform(
                 admin.fetch_all::<UserReport>("/v1/users?limit=500", context)?,
                 |user| user.name.clone(),
             );
+
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", all.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", table(&all))?,
@@ -254,6 +256,7 @@ pub(super) fn perform(
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -285,6 +288,7 @@ fn table(users: &[UserReport]) -> String {
             day(&user.password_set),
         ]
     };
+
     let head = [
         "user",
         "state",
@@ -294,6 +298,7 @@ fn table(users: &[UserReport]) -> String {
         "password set",
     ]
     .map(String::from);
+
     aligned(
         &std::iter::once(head)
             .chain(users.iter().map(row))
@@ -329,6 +334,7 @@ mod tests {
             "admin_roles": ["viewer"],
             "password_set": "2026-12-17T21:45:00.000Z",
         });
+
         assert_eq!(
             table(&[serde_json::from_value(user).expect("a user")]),
             "user  state   scopes      roles  admin roles  password set\n\

@@ -21,5 +21,6 @@ pub(super) fn version(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, 
             json!({ "version": VERSION, "os": os, "arch": arch })
         )?,
     }
+
     Ok(Exit::Ok)
 }

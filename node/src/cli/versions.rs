@@ -31,6 +31,7 @@ pub(super) fn versions(
         .fetch::<ClusterVersions>("/v1/cluster/versions", context)?;
     let mut apis = received_items::<VersionedApi>(&args.admin, &page.json)?;
     apis.retain(|api| args.api.as_ref().is_none_or(|wanted| api.api == *wanted));
+
     if let (Some(wanted), true) = (&args.api, apis.is_empty()) {
         let known: Vec<String> = page.items.iter().map(|api| printable(&api.api)).collect();
         let help = if known.is_empty() {
@@ -38,6 +39,7 @@ pub(super) fn versions(
         } else {
             format!("there are {}", known.join(", "))
         };
+
         return Err(CliError {
             exit: Exit::Failed,
             code: error::NO_API,
@@ -45,6 +47,7 @@ pub(super) fn versions(
             help: Some(help),
         });
     }
+
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", json_of_items(&apis))?,
         OutputFormat::Text if apis.is_empty() => writeln!(
@@ -57,6 +60,7 @@ pub(super) fn versions(
             apis.iter().map(|api| api_text(api)).collect::<String>()
         )?,
     }
+
     report_silent(&page.silent, terminal)?;
     Ok(Exit::Ok)
 }
@@ -76,17 +80,20 @@ fn api_text(api: &VersionedApi) -> String {
             ]);
             continue;
         }
+
         for (number, caller) in version.callers.iter().enumerate() {
             let [shown_name, shown_state] = if number == 0 {
                 [name.clone(), state.clone()]
             } else {
                 Default::default()
             };
+
             let who = if caller.caller.is_empty() {
                 "others".to_string()
             } else {
                 printable(&caller.caller)
             };
+
             rows.push([
                 shown_name,
                 shown_state,
@@ -97,6 +104,7 @@ fn api_text(api: &VersionedApi) -> String {
             ]);
         }
     }
+
     format!("{}\n{}", printable(&api.api), aligned(&rows))
 }
 
@@ -106,16 +114,19 @@ fn state(version: &VersionUsage) -> String {
         .deprecated
         .as_deref()
         .map(|time| format!("deprecated {}", day(time)));
+
     let end = version
         .sunset
         .as_deref()
         .map(|time| format!("ends {}", day(time)));
+
     let is_default = version.default.then(|| "default".to_string());
     let parts: Vec<String> = is_default
         .into_iter()
         .chain(deprecated)
         .chain(end)
         .collect();
+
     if parts.is_empty() {
         "-".into()
     } else {
@@ -143,6 +154,7 @@ mod tests {
                 "last": "2026-01-03T03:04:05.678Z",
             })
         };
+
         let api = json!({
             "api": "orders",
             "versions": [
@@ -162,6 +174,7 @@ mod tests {
                 },
             ],
         });
+
         let expected = "\
 orders
 version  state                                   caller  calls  first             last

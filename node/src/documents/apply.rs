@@ -66,6 +66,7 @@ impl Documents {
         if request.dry_run {
             return self.dry_run(&request).await;
         }
+
         let changed = self.apply(&request, stored).await;
         let result = match &changed {
             Ok(report) if !report.stored => return changed,
@@ -80,15 +81,18 @@ impl Documents {
                         request.author
                     ),
                 );
+
                 "taken_back"
             }
             Err(_) => "refused",
         };
+
         self.node
             .telemetry
             .metrics
             .counter(&CONFIG_CHANGES, &[result])
             .add(1);
+
         changed
     }
 
@@ -116,6 +120,7 @@ impl Documents {
                 .map(ToString::to_string)
                 .collect(),
         );
+
         if draft.is_same {
             report.members = Some(holding(&self.survey().await));
         } else if let Some(why) = &draft.unjudged
@@ -137,9 +142,11 @@ impl Documents {
                     .shown(&survey),
             ));
         }
+
         let before = draft.base.contents.clone();
         let after = request.clone();
         report.text_diff = Some(self.offload(move |it| it.text_diff(&before, &after)).await);
+
         Ok(report)
     }
 
@@ -157,11 +164,13 @@ impl Documents {
             }
             tokio::time::sleep(RECORDS_WAIT / 100).await;
         }
+
         if request.is_served_already {
             return Ok(self
                 .report_of_same(request, &self.draft_offloaded(request).await?)
                 .await);
         }
+
         let claim = self.claim(request).await?;
         let draft = self.draft_offloaded(request).await?;
         if !draft.is_needed() {
@@ -170,6 +179,7 @@ impl Documents {
         if !draft.diff.opened.is_empty() && !request.allow_open {
             return Err(ChangeError::Opens(draft.diff.opened));
         }
+
         let mut survey = self.survey().await;
         let skipped = leave_out(&mut survey, request)?;
         let mut trial = Trial::new(self, draft.change.lead(), request.accepts_refusals);
@@ -181,11 +191,13 @@ impl Documents {
                 .during(self.commit(request, &draft, &survey, (claim, stored)))
                 .await
         };
+
         let committed = tried.await;
         let (draft, silent) = match committed {
             Ok(committed) => committed,
             Err(error) => {
                 trial.take_back().await;
+
                 // Another operator may have stored the same text meanwhile.
                 let is_overtaken = matches!(error, ChangeError::Concurrent(_));
                 let again = if is_overtaken {
@@ -195,21 +207,25 @@ impl Documents {
                 } else {
                     None
                 };
+
                 return Ok(self
                     .report_of_same(request, &again.filter(|again| again.is_same).ok_or(error)?)
                     .await);
             }
         };
+
         survey
             .present
             .retain(|member| !silent.iter().any(|(name, _)| *name == member.name));
         survey.away.extend(silent);
+
         let mut report = draft.report_of_stored(request);
         report.trial = Some(trial.passed_stages());
         report.impact = Some(trial.impact(&survey));
         self.add_uptake(&mut report, &draft.change, survey, skipped)
             .await;
         report.left_behind = Some(self.left_behind(&draft.diff.abandoned_queues, true).await);
+
         Ok(report)
     }
 
@@ -225,6 +241,7 @@ impl Documents {
                     .iter()
                     .filter_map(|(name, edit)| Some((name, *changing.get(name)? == edit.content)))
                     .peekable();
+
                 if taken.peek().is_none() {
                     changing.extend(
                         request
@@ -234,6 +251,7 @@ impl Documents {
                     );
                     return Ok(Claim(self.clone(), request.clone()));
                 }
+
                 if let Some((name, _)) = taken.find(|(_, is_same)| !is_same || request.is_rollback)
                 {
                     return Err(ChangeError::Concurrent(format!(
@@ -241,6 +259,7 @@ impl Documents {
                     )));
                 }
             }
+
             ended.await;
         }
     }
@@ -265,6 +284,7 @@ impl Documents {
         (claim, stored): (Claim, impl FnOnce(&Change) + Send + 'static),
     ) -> Result<(Draft, Vec<MemberNote>), ChangeError> {
         let _turn = self.commit_turn.lock().await;
+
         // Other documents may have changed meanwhile, and the change has to fit them. Its own must
         // not have.
         let again = request.expecting(|document| {
@@ -275,6 +295,7 @@ impl Documents {
                     .and_then(|head| head.revision.parent),
             )
         });
+
         let is_current = self
             .offload(|it| it.composer.current(it.world.now()).id)
             .await
@@ -286,11 +307,13 @@ impl Documents {
                 .await
                 .map_err(|error| self.overtaken(error))?,
         };
+
         if !draft.is_needed() {
             return Err(ChangeError::Concurrent(
                 "the same change was applied first".into(),
             ));
         }
+
         // A route that is new with this change may have lost its provider during the trial.
         let protected: BTreeSet<&Arc<str>> = draft
             .change
@@ -298,12 +321,14 @@ impl Documents {
             .iter()
             .flat_map(|head| &head.revision.protected)
             .collect();
+
         let unprotected = tried
             .change
             .heads()
             .iter()
             .flat_map(|head| &head.revision.protected)
             .filter(|id| !protected.contains(id));
+
         let opened: Vec<Arc<str>> = draft
             .diff
             .opened
@@ -314,6 +339,7 @@ impl Documents {
         if !opened.is_empty() && !request.allow_open {
             return Err(ChangeError::Opens(opened));
         }
+
         let silent = self
             .prepare_everywhere(request, &draft.change, survey)
             .await?;
@@ -325,6 +351,7 @@ impl Documents {
             documents.offload(move |_| stored(&change)).await;
             Ok(())
         });
+
         storing
             .await
             .unwrap_or_else(|_| Err(ChangeError::NotWritten("the node ends".into())))
@@ -338,6 +365,7 @@ impl Documents {
         let latest = self
             .library
             .with_heads(|heads| heads.of(document).max_by_key(|head| head.order()).cloned());
+
         latest.map_or(error, |latest| {
             ChangeError::Concurrent(format!(
                 "another change was applied first: {}",
@@ -367,12 +395,15 @@ impl Documents {
                 Err(error) => refusals.push((member, error.sentence())),
             }
         }
+
         if !refusals.is_empty() {
             return Err(ChangeError::Members(refusals));
         }
+
         let has_accepted = |member: &Participant| {
             member.status.follows && silent.iter().all(|(name, _)| *name != member.name)
         };
+
         if change
             .heads()
             .iter()
@@ -381,6 +412,7 @@ impl Documents {
         {
             self.prepare_at_one(&survey.skipped, head).await?;
         }
+
         Ok(silent)
     }
 
@@ -396,6 +428,7 @@ impl Documents {
             let Err(error) = self.run_task(&member.name, Task::Prepare, head.id).await else {
                 return Ok(());
             };
+
             refusals.push((
                 member.name.clone(),
                 format!(
@@ -403,10 +436,12 @@ impl Documents {
                     error.sentence()
                 ),
             ));
+
             if error.is_fatal() {
                 break;
             }
         }
+
         if refusals.is_empty() {
             Ok(())
         } else {
@@ -439,9 +474,11 @@ impl Documents {
                 ));
             }
         }
+
         self.write_records(change.heads())
             .await
             .map_err(|error| ChangeError::NotWritten(error.to_string()))?;
+
         let ids: Vec<_> = change.heads().iter().map(|head| head.id).collect();
         self.offload(move |it| it.library.admit(&ids)).await;
         self.serving.work_available.notify_one();
@@ -450,11 +487,13 @@ impl Documents {
         } else {
             String::new()
         };
+
         self.log(
             "applied",
             id.short(),
             format!("applied: {}{others}", describe(change.lead())),
         );
+
         Ok(())
     }
 
@@ -468,9 +507,11 @@ impl Documents {
             records.write(edits)
         })
         .await?;
+
         if let Some(cluster_node) = &self.node.cluster_node {
             cluster_node.send_records(&written);
         }
+
         Ok(())
     }
 
@@ -495,6 +536,7 @@ impl Documents {
                         },
                     )
                     .await;
+
                 if !matches!(uptake, Ok(Uptake::NotYet))
                     || self.world.now().saturating_duration_since(begun) >= UPTAKE_WAIT
                 {
@@ -502,6 +544,7 @@ impl Documents {
                 }
             }
         };
+
         let mut is_overtaken = false;
         let mut serving = Vec::new();
         let mut with_files = Vec::new();
@@ -512,6 +555,7 @@ impl Documents {
             .filter(|it| it.status.serves_nothing)
             .map(|it| it.name.clone())
             .collect();
+
         for (name, uptake) in
             join_all(survey.present.into_iter().map(|member| wait(member.name))).await
         {
@@ -532,6 +576,7 @@ impl Documents {
                 Err(error) => missing.push((name, error.sentence())),
             }
         }
+
         serving.sort();
         with_files.sort();
         missing.sort();
@@ -550,6 +595,7 @@ impl Documents {
                     .iter()
                     .find_map(|head| it.conflict_of(&head.revision.document, head.id))
             };
+
             let conflict = self.offload(first).await;
             let left = waited_until.saturating_duration_since(self.world.now());
             if conflict.is_some()
@@ -587,15 +633,18 @@ fn leave_out(survey: &mut Survey, request: &ChangeRequest) -> Result<Vec<MemberN
     if !stopping.is_empty() {
         return Err(ChangeError::Members(stopping));
     }
+
     survey.skipped = survey
         .present
         .extract_if(.., |member| is_skipped(&member.name))
         .collect();
+
     skipped.extend(
         survey
             .skipped
             .iter()
             .map(|member| (member.name.clone(), "it was skipped".into())),
     );
+
     Ok(skipped)
 }

@@ -164,6 +164,7 @@ impl fmt::Display for ChangeError {
 
 fn some_of(all: Vec<String>, between: &str) -> String {
     const NAMED: usize = 5;
+
     match all.len().checked_sub(NAMED).filter(|more| *more > 0) {
         Some(more) => format!("{} and {more} more", all[..NAMED].join(between)),
         None => all.join(between),

@@ -97,6 +97,7 @@ impl Draft {
             named.unwrap_or(&self.change.heads()[0].revision.document),
             is_stored,
         );
+
         let has_several = request.named.is_none() || request.edits.len() > 1;
         ChangeReport {
             document: first.document,
@@ -131,6 +132,7 @@ impl Draft {
                 ..self.outcome(name, is_stored)
             }
         };
+
         let mut all: Vec<_> = request
             .edits
             .keys()
@@ -149,6 +151,7 @@ impl Draft {
             .list
             .version(document)
             .map(|version| version.revision.short());
+
         let head = self.change.of(document);
         DocumentOutcome {
             document: document.clone(),
@@ -176,6 +179,7 @@ impl Draft {
                 removed,
                 changed,
             } = std::mem::take(changes_in(&mut whole));
+
             let parts = self.gateways.iter().flat_map(|gateway| parts_of(gateway));
             let owners: HashMap<&str, &str> = parts
                 .filter_map(|(name, place)| Some((name, place.document()?)))
@@ -189,10 +193,12 @@ impl Draft {
                         list(changes_in(all.entry(owner).or_default())).push(name);
                     }
                 };
+
             add(added, |it| &mut it.added);
             add(removed, |it| &mut it.removed);
             add(changed, |it| &mut it.changed);
         }
+
         all
     }
 }

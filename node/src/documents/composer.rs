@@ -107,6 +107,7 @@ impl Unusable {
             errors().flat_map(|problem| [&problem.place].into_iter().chain(&problem.also));
         let are_all_unchanged =
             places.all(|at| at.document().is_some_and(|it| !is_among(changed, it)));
+
         if are_all_unchanged {
             errors().next()?.place.document()
         } else {
@@ -146,6 +147,7 @@ impl Composer {
         if let Some((_, version)) = current.as_ref().filter(|(of, _)| *of == generation) {
             return version.clone();
         }
+
         let version = self.merge(
             self.library.with_heads(Heads::clone),
             current.as_ref().map(|(_, before)| &**before),
@@ -166,6 +168,7 @@ impl Composer {
                 .differing(&version.merged.list)
                 .all(|(_, [stored, with_drafts])| stamp(with_drafts) >= stamp(stored))
         };
+
         let merged = |drafts: &[Change]| {
             let mut heads = current.merged.heads.clone();
             let added = drafts
@@ -177,6 +180,7 @@ impl Composer {
                 .then(|| self.merge(heads, Some(&current), now))
                 .filter(keeps_stored)
         };
+
         let fitting = || {
             drafts
                 .iter()
@@ -184,6 +188,7 @@ impl Composer {
                 .cloned()
                 .collect::<Vec<_>>()
         };
+
         merged(drafts)
             .or_else(|| merged(&fitting()))
             .unwrap_or_else(|| current.clone())
@@ -199,12 +204,14 @@ impl Composer {
         let fits = |before: &Contents, after: &Contents, changes: &[Arc<Head>]| {
             self.fits(before, after, changes)
         };
+
         let merged = heads.merge(
             list,
             similar.map(|similar| &similar.merged),
             |set| self.library.set(set),
             fits,
         );
+
         Arc::new(self.version(merged, similar, now))
     }
 
@@ -224,6 +231,7 @@ impl Composer {
             || merged.list.contents(),
             |it| merged.list.contents_after(&it.merged.list, &it.contents),
         );
+
         Version {
             id,
             contents,
@@ -247,6 +255,7 @@ impl Composer {
             self.check_addition(before, after, changes)?;
             *lock(&self.fitting) = Some(addition);
         }
+
         Ok(())
     }
 
@@ -269,10 +278,12 @@ impl Composer {
             }
             Err(unusable) => return Err(unusable.summary()),
         };
+
         let consented: BTreeSet<&Arc<str>> = changes
             .iter()
             .flat_map(|change| &change.revision.opened)
             .collect();
+
         let seen_protected = changes.iter().flat_map(|change| &change.revision.protected);
         let now_open = seen_protected
             .filter(|id| {
@@ -282,6 +293,7 @@ impl Composer {
                     .is_some_and(|route| !route.protection().is_protected())
             })
             .cloned();
+
         let before = self.check(before, &[]).ok();
         if let Some(taken) = before.as_ref().and_then(|before| {
             config::taken_ids(&before.gateway, &after)
@@ -290,9 +302,11 @@ impl Composer {
         }) {
             return Err(taken.message);
         }
+
         let opened = before
             .map(|before| config::opened_by_change(&before.gateway, &after))
             .unwrap_or_default();
+
         match now_open.chain(opened).find(|id| !consented.contains(id)) {
             Some(id) => Err(format!(
                 "route `{id}` was protected, and would be open to every caller"
@@ -328,6 +342,7 @@ impl Composer {
                 assembler.assemble(&path, &*source, documents)
             })?);
         };
+
         let each_alone = |unprepared: &[(Arc<str>, String)]| {
             let fallbacks = Fallbacks {
                 unprepared,
@@ -337,6 +352,7 @@ impl Composer {
                 assembler.assemble_each_alone(&path, &*source, documents, fallbacks)
             })?)
         };
+
         let first = each_alone(fallbacks.unprepared)?;
         match self.rest_of_held_sets(&first.gateway, contents, fallbacks) {
             rest if rest.is_empty() => Ok(first),
@@ -356,10 +372,12 @@ impl Composer {
         if gateway.held.is_empty() || served.carried.documents().is_empty() {
             return Vec::new();
         }
+
         let is_served = |name: &str, content: BlobId| {
             served.carried.content(name) == self.library.content(content).as_ref()
                 && !served.held.documents.contains_key(name)
         };
+
         let mut sets = BTreeMap::new();
         for name in gateway.held.documents.keys() {
             let head = self.library.with_heads(|heads| {
@@ -370,6 +388,7 @@ impl Composer {
             });
             sets.extend(head.and_then(|head| Some((head.revision.set?, name))));
         }
+
         let mut rest = BTreeMap::new();
         for (id, set, held) in sets
             .into_iter()
@@ -385,6 +404,7 @@ impl Composer {
                         .any(|head| head.revision.content == Some(content) && is_later(head))
                 })
             };
+
             let waits = |name: &Arc<str>, content: BlobId| {
                 contents.get(name) == Some(&content)
                     && !is_served(name, content)
@@ -392,6 +412,7 @@ impl Composer {
                     && !gateway.held.documents.contains_key(name)
                     && !is_among(fallbacks.changed, name)
             };
+
             let waiting = set
                 .documents
                 .into_iter()
@@ -403,6 +424,7 @@ impl Composer {
                 )
             }));
         }
+
         rest.into_iter().collect()
     }
 
@@ -427,6 +449,7 @@ impl Composer {
                 .list
                 .version(name)
                 .filter(|served| served.content.is_some())?;
+
             match merged
                 .served_head(name)
                 .cloned()
@@ -437,6 +460,7 @@ impl Composer {
                 None => Some([name.clone()].into()),
             }
         };
+
         let (before, all) = &mut *lock(&self.confinements);
         for name in merged.touched_since(before) {
             match patterns(name) {
@@ -445,6 +469,7 @@ impl Composer {
                 None => _ = Arc::make_mut(all).remove(name),
             }
         }
+
         *before = merged.clone();
         all.clone()
     }
@@ -470,6 +495,7 @@ impl Composer {
                     .map(|document| &document.name),
             )
             .cloned();
+
         let outdated: BTreeSet<Arc<str>> = names
             .filter(|name| served.carried.content(name) != content(name).as_ref())
             .collect();
@@ -477,15 +503,18 @@ impl Composer {
         if outdated.is_empty() || served.routes.is_empty() {
             return None;
         }
+
         let compare = |assembler: &mut Assembler, current: Option<&[Document]>| {
             assembler.newer_protection(served, outdated.clone(), current, &*source)
         };
+
         let read = reads_current.then(|| {
             self.with_documents(current, |assembler, documents| {
                 compare(assembler, Some(documents))
             })
             .ok()
         });
+
         Some(Arc::new(
             read.flatten()
                 .unwrap_or_else(|| compare(&mut Assembler::default(), None)),
@@ -506,16 +535,19 @@ impl Composer {
                 && now.saturating_duration_since(*at) < ASSEMBLED_FRESH
                 && it.gateway.sources == own.sources
         };
+
         if fallbacks.unprepared.is_empty()
             && let Some((_, _, assembled)) = lock(&self.assembled).iter().find(is_same)
         {
             return Ok(assembled.clone());
         }
+
         let assembled = self.assemble(own, contents, Some(fallbacks))?;
         if !assembled.gateway.held.is_empty() {
             // It depends on what is served, and on which document is being changed.
             return Ok(assembled);
         }
+
         // Freed without the lock.
         let _oldest = {
             let mut kept = lock(&self.assembled);
@@ -526,6 +558,7 @@ impl Composer {
                 None
             }
         };
+
         Ok(assembled)
     }
 
@@ -555,18 +588,21 @@ impl Composer {
             contents: last,
             documents,
         } = &mut *lock(&self.assembler);
+
         let read = |(name, id): (&Arc<str>, Option<BlobId>)| {
             let unreadable = || {
                 Unusable::Other(format!(
                     "the document `{name}` cannot be read by this release"
                 ))
             };
+
             Ok((
                 name.clone(),
                 id.map(|id| self.library.content(id).ok_or_else(unreadable))
                     .transpose()?,
             ))
         };
+
         for (name, content) in contents
             .changes_since(last)
             .into_iter()
@@ -578,6 +614,7 @@ impl Composer {
                 .map_or_else(|at| at..at, |at| at..at + 1);
             documents.splice(at, content.map(|content| Document { name, content }));
         }
+
         *last = contents.clone();
         Ok(work(assembler, documents))
     }
@@ -607,6 +644,7 @@ mod tests {
             Library::open(DocumentStore::new(world.disk(), None), now),
             Box::new(|_| None),
         );
+
         let text = "[listen.main]\nbind = '127.0.0.1:8080'\n[[route]]\nmatch = '/'\n\
                     respond = { body = '' }\n";
         let configurations = [now, now + Duration::from_secs(1)].map(|at| {
@@ -619,6 +657,7 @@ mod tests {
             lock(&composer.assembled).insert(0, (Contents::default(), at, loaded.clone()));
             Arc::downgrade(&loaded.gateway)
         });
+
         composer.forget_stale(now + ASSEMBLED_FRESH);
         assert_eq!(configurations.map(|it| it.strong_count()), [0, 1]);
     }

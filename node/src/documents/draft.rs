@@ -77,9 +77,11 @@ impl Documents {
                 }
             }
         }
+
         if request.named.is_some() {
             return Ok(request);
         }
+
         let mut needed = BTreeSet::new();
         for (name, edit) in &request.edits {
             let is_same = current.contents.get(name).copied()
@@ -87,10 +89,12 @@ impl Documents {
                     .content
                     .as_ref()
                     .map(|content| BlobId::of(&encode_content(content)));
+
             let beyond = request
                 .confinement
                 .as_ref()
                 .filter(|patterns| !is_within_confinement(patterns, name));
+
             if let Some(patterns) = beyond
                 && !is_same
             {
@@ -102,15 +106,18 @@ impl Documents {
                 );
                 return Err(ChangeError::Confined(why));
             }
+
             if !is_same {
                 needed.insert(name.clone());
             }
         }
+
         if needed.is_empty() {
             // One stays, of which the draft finds that it changes nothing.
             needed.extend(request.edits.keys().next().cloned());
             request.is_served_already = true;
         }
+
         request.unchanged = request
             .edits
             .keys()
@@ -118,6 +125,7 @@ impl Documents {
             .cloned()
             .collect();
         request.edits.retain(|name, _| needed.contains(name));
+
         Ok(request)
     }
 
@@ -128,6 +136,7 @@ impl Documents {
         } else {
             self.composer.current(now)
         };
+
         let changed: Vec<Arc<str>> = request.edits.keys().cloned().collect();
         let contents = self.contents_after(request, &base)?;
         let uses_node_values =
@@ -136,10 +145,12 @@ impl Documents {
         if request.is_rollback && new.gateway.routes.is_empty() && !old.routes.is_empty() {
             return Err(ChangeError::LeavesNoRoute);
         }
+
         let taken_ids = config::taken_ids(&old, &new.gateway);
         if !taken_ids.is_empty() && !request.replaces_files {
             return Err(ChangeError::Invalid(taken_ids));
         }
+
         self.check_new_warnings(request, &base, &new.warnings)?;
         let diff = config::diff_of_change(&old, &new.gateway);
         let is_same = if request.replaces_files {
@@ -147,6 +158,7 @@ impl Documents {
         } else {
             contents == base.contents
         };
+
         if let Some(patterns) = &request.confinement {
             let earlier = self.before_own_change(request, &base, &contents);
             let is_own = |document: &str| is_within_confinement(patterns, document);
@@ -157,6 +169,7 @@ impl Documents {
                 ));
             }
         }
+
         let change = self.revisions(request, &base, &contents, (&new.gateway, &diff.opened))?;
         let mut warnings = new.warnings;
         let is_changed = |document: &str| is_among(&changed, document);
@@ -166,6 +179,7 @@ impl Documents {
                 .chain(&warning.also)
                 .any(|place| place.document().is_some_and(is_changed))
         });
+
         let unjudged = match request
             .is_of_viewer
             .then(|| config::asks_about_values(&old, &new.gateway))
@@ -182,6 +196,7 @@ impl Documents {
             )),
             None => None,
         };
+
         Ok(Draft {
             change,
             base,
@@ -207,12 +222,14 @@ impl Documents {
                 .as_ref()
                 .map(|content| self.library.add(encode_content(content), self.world.now()))
                 .transpose()?;
+
             let served = Expectation::Revision(
                 base.merged
                     .list
                     .version(name)
                     .map(|version| version.revision),
             );
+
             let is_same = base.contents.get(name) == content.as_ref();
             let is_expected =
                 [Expectation::Any, served].contains(&edit.expected) && !request.is_served_already;
@@ -221,12 +238,14 @@ impl Documents {
             }
             contents.set(name, content);
         }
+
         let names = base.merged.list.len()
             + request
                 .edits
                 .keys()
                 .filter(|name| !base.merged.list.has(name))
                 .count();
+
         if contents.len() > DOCUMENTS_MAX.max(base.contents.len())
             || names > NAMES_MAX.max(base.merged.list.len())
         {
@@ -238,6 +257,7 @@ impl Documents {
                 "{limit}; put several routes into one document, or use a name again"
             )));
         }
+
         Ok(contents)
     }
 
@@ -270,17 +290,21 @@ impl Documents {
             confinement: request.confinement.as_deref().unwrap_or_default().to_vec(),
             ..base.merged.next_revision(name, &self.name, list, wall)
         };
+
         let mut revisions: Vec<DocumentRevision> = request.edits.keys().map(revision).collect();
+
         // A folder without a change ends no conflict.
         if request.is_served_already {
             for revision in &mut revisions {
                 revision.settles.clear();
             }
         }
+
         // Routes of other documents may be opened, too.
         if let Some(lead) = revisions.last_mut() {
             lead.opened = opened.to_vec();
         }
+
         Ok(Change::new(revisions, &base.merged, &self.library, now)?)
     }
 
@@ -306,6 +330,7 @@ impl Documents {
                 .unwrap_or_default();
             errors.retain(|error| known.iter().all(|known| known.message != error.message));
         }
+
         if errors.is_empty() {
             Ok(())
         } else {
@@ -325,12 +350,14 @@ impl Documents {
         if !request.is_rollback {
             return None;
         }
+
         let name = request.named.as_ref()?;
         let last = self
             .library
             .head(base.merged.list.version(name)?.revision)?;
         let is_own =
             last.revision.author == request.author || !last.revision.confinement.is_empty();
+
         let stamp = last.revision.set.map_or(Some(last.revision.stamp), |set| {
             Some(self.library.set(set)?.stamp)
         })?;
@@ -348,6 +375,7 @@ impl Documents {
                     .content
             }
         };
+
         let had_parent = last.revision.parent.is_some() || last.revision.set.is_some();
         if !(is_own
             && had_parent
@@ -358,12 +386,14 @@ impl Documents {
         {
             return None;
         }
+
         let contents = base
             .merged
             .list
             .names()
             .filter_map(|name| Some((name.clone(), then(name)?)))
             .collect();
+
         Some(self.composer.check(&contents, &[]).ok()?.gateway)
     }
 
@@ -396,6 +426,7 @@ impl Documents {
                     } {
                         return Ok((served, new));
                     }
+
                     // Loading what the node has crashed with would keep a rollback from ever
                     // passing.
                     let has_crashed = self
@@ -416,10 +447,12 @@ impl Documents {
                 Err(unusable) => return Err(unusable.into()),
             }
         }
+
         let new = self.composer.check(contents, changed).map_err(refused)?;
         if request.replaces_files {
             return Ok((own, new));
         }
+
         let old = self
             .composer
             .check(&base.contents, &[])
@@ -429,6 +462,7 @@ impl Documents {
                     unusable.summary()
                 ))
             })?;
+
         Ok((old.gateway, new))
     }
 }

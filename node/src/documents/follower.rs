@@ -63,6 +63,7 @@ impl Documents {
         };
         let Some(hold) = hold else { return };
         self.note(CrashGuard::suspend).await;
+
         // A node whose last good documents are the current ones has nothing to hold back.
         if served.is_none_or(|served| served.contents != self.current().contents) {
             self.log_hold(&hold.why);
@@ -79,6 +80,7 @@ impl Documents {
                 pending.sort_by_key(|change| std::cmp::Reverse(change.stamp));
                 self.fetch_changes(&pending).await;
             }
+
             let changed = self.node.records.document_changed.notified();
             if self.pending_changes().is_empty() {
                 backoff.reset();
@@ -118,6 +120,7 @@ impl Documents {
                 break;
             }
         }
+
         // What is missing is asked for again.
         let _ = self.fetch_revisions(&ids, false, &pending[0].node).await;
         if !self
@@ -151,6 +154,7 @@ impl Documents {
                 }
                 None => woken.await,
             }
+
             self.library.guard(|guard| guard.advance(self.world.now()));
         }
     }
@@ -184,6 +188,7 @@ impl Documents {
                 format!("{error}; changes of other nodes are served, and this node takes none"),
             );
         }
+
         stored
     }
 
@@ -208,15 +213,18 @@ impl Documents {
                 )
                 .await;
             }
+
             self.composer.forget_assembled();
             self.jobs.forget_unclaimed(self.world.now());
             super::lock(&self.partial_blobs).forget_old(self.world.now());
             self.announce_own_changes().await;
+
             // Tidying would drop the blobs that a long transfer has brought so far.
             if self.is_transferring() {
                 sleep(FETCH_AGAIN_MAX).await;
                 continue;
             }
+
             // Each round goes one revision further back in the history.
             for _ in 0..=HISTORY_KEPT {
                 let now = self.world.now();
@@ -224,9 +232,11 @@ impl Documents {
                 if missing.is_empty() || self.fetch_blobs(&missing, "").await == 0 {
                     break;
                 }
+
                 // A set that has come may let its change be served.
                 self.serving.work_available.notify_one();
             }
+
             // An error is logged, and the next write tries again.
             let _ = self.store().await;
             if self.library.with_heads(|heads| heads.latest().is_some()) {
@@ -250,6 +260,7 @@ impl Documents {
                 .cloned()
                 .collect::<Vec<_>>()
         });
+
         for head in own {
             let record = head.record();
             if self.node.records.with_document_records(|records| {

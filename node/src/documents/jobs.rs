@@ -49,6 +49,7 @@ impl Jobs {
         if jobs.contains_key(&id) {
             return Ok(());
         }
+
         jobs.retain(|_, job| {
             !job.is_answered || now.saturating_duration_since(job.asked) < ANSWERED_KEPT
         });
@@ -58,6 +59,7 @@ impl Jobs {
         if jobs.len() >= JOBS_MAX {
             return Err(format!("it is already checking {JOBS_MAX} drafts"));
         }
+
         let (sender, result) = watch::channel(None);
         jobs.insert(
             id,
@@ -68,6 +70,7 @@ impl Jobs {
             },
         );
         tokio::spawn(async move { sender.send_replace(Some(work.await)) });
+
         Ok(())
     }
 
@@ -80,6 +83,7 @@ impl Jobs {
         let Some(mut result) = job else {
             return Some(Err(RESTARTED.into()));
         };
+
         let ended = tokio::time::timeout(CALL_WAIT, result.wait_for(Option::is_some))
             .await
             .ok()?
@@ -88,6 +92,7 @@ impl Jobs {
         lock(&self.0)
             .entry(id)
             .and_modify(|job| job.is_answered = true);
+
         ended.or_else(|| Some(Err(PANICKED.into())))
     }
 

@@ -45,6 +45,7 @@ impl Documents {
                     continue;
                 }
             };
+
             let (waiting, dead, is_whole) = counts;
             let way = format!("`shoal queues move {name} --to QUEUE` moves them");
             let rest = if is_whole {
@@ -52,6 +53,7 @@ impl Documents {
             } else {
                 ", and perhaps more that cannot be counted now"
             };
+
             if waiting + dead > 0 || !is_whole {
                 sentences.push(format!(
                     "queue `{name}` leaves {waiting} waiting messages and {dead} dead letters \
@@ -59,6 +61,7 @@ impl Documents {
                 ));
             }
         }
+
         sentences
     }
 
@@ -76,6 +79,7 @@ impl Documents {
             ];
             pages.extend(answers.into_iter().flatten().map(|answer| answer.page));
         }
+
         let sum = |name: &str| {
             pages
                 .iter()
@@ -83,6 +87,7 @@ impl Documents {
                 .filter_map(|page| page[name].as_u64())
                 .sum()
         };
+
         (
             sum("waiting"),
             sum("dead"),

@@ -227,9 +227,11 @@ impl Documents {
         } else {
             Vec::new()
         };
+
         let name = |head: &Arc<cluster::documents::Head>| {
             format!("{} {}", head.revision.document, head.id.short())
         };
+
         MemberStatus {
             follows: self.is_source(),
             revision: self.gateway().revision.to_string(),
@@ -291,6 +293,7 @@ impl Documents {
         {
             return Uptake::NotYet;
         }
+
         let uptake = self.uptake(&change);
         let has_lost = move |it: &Self| it.conflict_of(&change.document, change.revision).is_some();
         if uptake == Uptake::Serves && self.offload(has_lost).await {
@@ -311,12 +314,14 @@ impl Documents {
         let panics =
             restarts.map(|(_, _, count)| count).sum::<u64>() + self.node.connections.panics();
         let snapshot = self.node.snapshot.load_full();
+
         // Endpoints count a failure before its route does, so they are read last.
         let mut seen = Observation {
             answers: answer_counts(&snapshot, &self.node.telemetry),
             panics,
             ..Observation::default()
         };
+
         // No endpoint has answered these requests.
         let of_store = [
             CacheResult::Hit,
@@ -324,6 +329,7 @@ impl Documents {
             CacheResult::Region,
         ]
         .map(CacheResult::as_str);
+
         for (labels, count) in self
             .node
             .telemetry
@@ -336,6 +342,7 @@ impl Documents {
                 .entry(labels[0].split(':').next().unwrap_or_default().into())
                 .or_default() += count;
         }
+
         seen.in_trials = self.serving.state().answers_in_trials.clone();
         let watch = trial.and_then(|trial| self.serving.state().watches.get(&trial).cloned());
         let queues = self.node.queues.all().into_iter().filter(|queue| {
@@ -343,12 +350,14 @@ impl Documents {
                 .as_ref()
                 .is_none_or(|watch| watch.changes_queue(&queue.name))
         });
+
         seen.answers.extend(queues.map(|queue| {
             (
                 format!("{QUEUE_PREFIX}{}", queue.name),
                 queue.status().answers,
             )
         }));
+
         let services = snapshot.services.iter().filter(|live| {
             watch
                 .as_ref()
@@ -359,17 +368,20 @@ impl Documents {
             .filter(|(_, answers)| answers.total > 0);
         seen.answers
             .extend(services.map(|(name, answers)| (format!("{SERVICE_PREFIX}{name}"), answers)));
+
         if let Some(watch) = watch {
             (seen.changed_routes, seen.waiting) =
                 (watch.changed_routes(), watch.waiting(&snapshot));
             seen.earlier_failures = watch.earlier_failures(&snapshot, &seen.answers);
         }
+
         seen
     }
 
     async fn work(self: Arc<Self>, task: Task, revision: BlobId, from: Arc<str>) -> JobResult {
         self.wait_until_known(&from).await;
         self.fetch_revisions(&[revision], true, &from).await?;
+
         let change = self
             .offload(move |it| it.library.change(revision))
             .await
@@ -380,6 +392,7 @@ impl Documents {
                  or that of {from}"
             ));
         }
+
         // A node that has crashed with the current documents loads them again only when it chooses
         // to.
         let has_crashed = self
@@ -391,11 +404,14 @@ impl Documents {
         if task == Task::Prepare && !self.is_source() || task != Task::Trial && has_crashed {
             return Ok(Value::Null);
         }
+
         if task == Task::Prepare {
             return self.prepare(&change).await.map(|_| Value::Null);
         }
+
         // A crash with a draft says nothing about the configuration that is served.
         self.note(CrashGuard::suspend).await;
+
         let result = match task {
             Task::Trial => self.begin_trial(change).await,
             _ => {
@@ -409,9 +425,11 @@ impl Documents {
                 .await
             }
         };
+
         if self.serving.state().trials.is_empty() {
             self.note(CrashGuard::resume).await;
         }
+
         result
     }
 
@@ -436,6 +454,7 @@ impl Documents {
             .await
             .ok_or("it cannot read the list of the change")?;
         let changed = change.documents();
+
         self.assemble_served(&contents, unprepared, changed.clone())
             .await
             .map_err(|unusable| match unusable.other_document(&changed) {
@@ -467,12 +486,14 @@ impl Documents {
         loop {
             let gateway = self.draft_gateway(change, &unprepared).await?;
             self.check_queue_owners(&gateway, &changed).await?;
+
             // A member that has it on trial has prepared it.
             let prepared = if Arc::ptr_eq(&gateway, &self.gateway()) {
                 Ok(())
             } else {
                 self.host()?.prepare(gateway.clone()).await
             };
+
             match prepared {
                 Err(error) if unprepared.note(&error, &changed) => {}
                 prepared => {
@@ -493,6 +514,7 @@ impl Documents {
         if let Some(why) = self.first_dead_endpoint(draft.clone()).await {
             return Ok(json!({ "refused": why }));
         }
+
         let begin = move |it: &Self| {
             (
                 TrialWatch::begin(
@@ -503,12 +525,15 @@ impl Documents {
                 it.observation(None),
             )
         };
+
         let (mut watch, before) = self.offload(begin).await;
+
         // Loading may take longer than a lease.
         self.serving
             .state()
             .trials
             .insert(id, (change, self.world.now() + 12 * LEASE));
+
         self.refresh().await;
         watch.endpoints.switched();
         self.serving.state().watches.insert(id, Arc::new(watch));
@@ -517,10 +542,12 @@ impl Documents {
             .answers_before_trial
             .get_or_insert_with(|| before.answers.clone());
         self.serving.work_available.notify_one();
+
         if let Err(why) = self.renew_trial(id) {
             self.end_trial(id).await;
             return Err(why);
         }
+
         Ok(json!(before))
     }
 
@@ -530,6 +557,7 @@ impl Documents {
         let Some(before) = self.serving.state().answers_before_trial.take() else {
             return;
         };
+
         let now = self.observation(None).answers;
         let in_trials = &mut self.serving.state().answers_in_trials;
         add_growth(in_trials, &before, &now);
@@ -552,6 +580,7 @@ impl Documents {
             .get_mut(&trial)
             .ok_or("it has restarted, or has not heard from this node for five seconds")?;
         *until = now + LEASE;
+
         let change = change.clone();
         let content = |document: &str| {
             Some(
@@ -564,6 +593,7 @@ impl Documents {
                     .content,
             )
         };
+
         if change
             .heads()
             .iter()
@@ -574,6 +604,7 @@ impl Documents {
                 |hold| hold.why.clone(),
             ));
         }
+
         drop(state);
         if let Some((_, held)) = self
             .gateway()
@@ -584,6 +615,7 @@ impl Documents {
         {
             return Err(held.why.clone());
         }
+
         self.library.touch(trial, now);
         Ok(())
     }
@@ -599,6 +631,7 @@ impl Documents {
             self.clone()
                 .try_endpoints(draft.clone(), service, endpoints)
         });
+
         let mut results =
             futures_util::stream::iter(tries.collect::<Vec<_>>()).buffered(CONNECTS_AT_ONCE);
         while let Some(result) = results.next().await {
@@ -606,6 +639,7 @@ impl Documents {
                 return result;
             }
         }
+
         None
     }
 
@@ -622,6 +656,7 @@ impl Documents {
             .upstreams
             .name_servers
             .for_draft(&draft, ConnectingPart::Service(service.name.clone()));
+
         for endpoint in endpoints {
             let located = LocatedEndpoint::from_configuration(Endpoint {
                 tls: false,
@@ -637,12 +672,14 @@ impl Documents {
                 )
                 .await
                 .err()?;
+
             failure = Some(format!(
                 "{} of service `{}` accepts no connection: {error}",
                 located.endpoint.authority(),
                 service.name
             ));
         }
+
         failure
     }
 }

@@ -105,6 +105,7 @@ impl Impact {
             .failures
             .iter()
             .map(|(name, error)| (name.clone(), error.sentence()));
+
         let older = survey
             .older
             .iter()
@@ -113,6 +114,7 @@ impl Impact {
             .chain(older)
             .chain(survey.away.iter().cloned())
             .collect();
+
         DraftImpact {
             text: self.report.text(),
             report: self.report.clone(),
@@ -143,10 +145,12 @@ impl Documents {
         else {
             return Vec::new();
         };
+
         let others = view
             .members
             .values()
             .filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
+
         others
             .map(|it| OtherMember {
                 name: it.name.clone(),
@@ -168,6 +172,7 @@ impl Documents {
                     .iter()
                     .any(|other| other.is_alive && *other.name == *member)
         };
+
         while !is_known() && self.world.now() < ends {
             tokio::time::sleep(GOSSIP_WAIT / 50).await;
         }
@@ -185,6 +190,7 @@ impl Documents {
             .cluster_node
             .as_ref()
             .ok_or(CallError::Silent("this node is in no cluster".into()))?;
+
         cluster_node
             .document_page(member, page, query, within)
             .await
@@ -209,6 +215,7 @@ impl Documents {
             )
             .map_err(unreadable)?,
         };
+
         serde_json::from_value(reply.map_err(CallError::Refused)?).map_err(unreadable)
     }
 
@@ -228,6 +235,7 @@ impl Documents {
             revision,
             from: self.name.clone(),
         };
+
         let mut progress = None;
         while self.world.now() < progress.unwrap_or(begun).min(begun + TRANSFER_MAX) + JOB_TIMEOUT {
             let mut reply: Value = match self
@@ -241,9 +249,11 @@ impl Documents {
                 }
                 reply => reply?,
             };
+
             if let Some(done) = reply.get_mut("done") {
                 return Ok(done.take());
             }
+
             if reply["transferring"] == true {
                 let now = self.world.now();
                 progress = Some(now);
@@ -251,6 +261,7 @@ impl Documents {
                     .await;
             }
         }
+
         Err(CallError::Refused(format!(
             "it has not loaded the change in {} s",
             JOB_TIMEOUT.as_secs()
@@ -269,6 +280,7 @@ impl Documents {
             let name = member.name.clone();
             async move { (name.clone(), self.run_task(&name, task, revision).await) }
         };
+
         let Some((first, others)) = members.split_first() else {
             return Vec::new();
         };
@@ -276,6 +288,7 @@ impl Documents {
         if !matches!(&results[0].1, Err(error) if error.is_fatal()) {
             results.extend(join_all(others.iter().map(run).collect::<Vec<_>>()).await);
         }
+
         results
     }
 
@@ -301,6 +314,7 @@ impl Documents {
                 Err(error) => impact.failures.push((name, error)),
             }
         }
+
         impact
     }
 
@@ -329,6 +343,7 @@ impl Documents {
             };
             (member, status)
         };
+
         let mut survey = Survey::default();
         for (
             OtherMember {
@@ -357,6 +372,7 @@ impl Documents {
                 )),
             }
         }
+
         survey.present.sort_by_key(
             |Participant {
                  status,
@@ -373,11 +389,13 @@ impl Documents {
                 )
             },
         );
+
         survey.present.push(Participant {
             name: self.name.clone(),
             region,
             status: self.member_status(),
         });
+
         survey
     }
 }

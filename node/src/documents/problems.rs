@@ -12,9 +12,11 @@ impl Documents {
                 state.hold.as_ref().map(|hold| hold.why.clone()),
             )
         };
+
         if let Some(cause) = hold {
             found.add(ProblemKind::DocumentHeld, "all documents", cause);
         }
+
         for HeldNote {
             document,
             closed,
@@ -26,12 +28,14 @@ impl Documents {
             } else {
                 "an earlier version is served"
             };
+
             found.add(
                 ProblemKind::DocumentHeld,
                 document,
                 format_args!("{state}: {why}"),
             );
         }
+
         if let Some(error) = self
             .library
             .trouble()
@@ -39,12 +43,14 @@ impl Documents {
         {
             found.add(ProblemKind::DiskFailing, node, error);
         }
+
         for change in self.pending_changes() {
             let state = if self.is_transferring() {
                 "is still fetching"
             } else {
                 "cannot fetch"
             };
+
             let cause = format_args!("{node} {state} the change that was made at {}", change.node);
             found.add(
                 ProblemKind::RecordsDiffer,
@@ -52,6 +58,7 @@ impl Documents {
                 cause,
             );
         }
+
         for conflict in seen.iter().flat_map(|seen| seen.merged.conflicts()) {
             found.add(
                 ProblemKind::ChangeNotServed,

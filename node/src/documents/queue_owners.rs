@@ -17,6 +17,7 @@ impl Documents {
             let Some(config) = configs.find(|it| it.name == queue.name) else {
                 continue;
             };
+
             let Some(document) = config
                 .place
                 .document()
@@ -24,14 +25,17 @@ impl Documents {
             else {
                 continue;
             };
+
             if queue.has_files() && !queue.status().is_open {
                 // Files that cannot be read are not delivered from either.
                 let _ = queue.with_files(|_| Ok(())).await;
             }
+
             let status = queue.status().clone();
             let Some(owner) = status.owner.filter(|owner| **owner != *document) else {
                 continue;
             };
+
             let mut left = status.waiting + status.dead;
             if matches!(config.store, QueueStore::Redis { .. }) {
                 let stream = RedisQueue {
@@ -50,6 +54,7 @@ impl Documents {
                         )
                     })?;
             }
+
             if left > 0 {
                 let way = "choose another name, or let that document deliver or discard them first";
                 return Err(format!(
@@ -58,6 +63,7 @@ impl Documents {
                 ));
             }
         }
+
         Ok(())
     }
 }

@@ -44,11 +44,13 @@ pub(super) fn describe(head: &Head) -> String {
     } else {
         ""
     };
+
     let why = if revision.message.is_empty() {
         String::new()
     } else {
         format!(": {}", revision.message)
     };
+
     format!(
         "{} {}{removed} by {} at {}{why}",
         revision.document,
@@ -80,6 +82,7 @@ pub(super) fn member_report(member: &Participant) -> MemberDocuments {
         closed,
         why,
     };
+
     MemberDocuments {
         name: member.name.clone(),
         source: if status.follows { "cluster" } else { "file" }.into(),
@@ -101,6 +104,7 @@ pub(crate) fn draft_problems(problems: &[ConfigProblem]) -> Vec<DraftProblem> {
         .iter()
         .filter(|it| it.is_error() || !has_errors)
         .take(PROBLEMS_MAX);
+
     let one = |problem: &ConfigProblem| DraftProblem {
         severity: if problem.is_error() {
             "error"
@@ -117,6 +121,7 @@ pub(crate) fn draft_problems(problems: &[ConfigProblem]) -> Vec<DraftProblem> {
         column: problem.place.column,
         text: problem.render(),
     };
+
     shown.map(one).collect()
 }
 
@@ -152,6 +157,7 @@ fn conflict_report(conflict: &Conflict, version: &Version) -> DocumentConflict {
             ),
         ),
     };
+
     let restore = format!("shoal rollback {document} {}", conflict.change.id.short());
     let dismiss = match version
         .merged
@@ -162,6 +168,7 @@ fn conflict_report(conflict: &Conflict, version: &Version) -> DocumentConflict {
         Some(served) => format!("shoal rollback {document} {}", served.revision.short()),
         None => format!("shoal config remove {document}"),
     };
+
     DocumentConflict {
         summary: revision_summary(&conflict.change),
         state: state.into(),
@@ -202,6 +209,7 @@ impl Documents {
             } else {
                 [None; 3]
             };
+
             Some((
                 name.to_string(),
                 ListedDocument {
@@ -214,6 +222,7 @@ impl Documents {
                 },
             ))
         };
+
         current
             .contents
             .names()
@@ -226,6 +235,7 @@ impl Documents {
 
     fn summary(&self, current: &Version, name: &str) -> Option<RevisionSummary> {
         let served = current.merged.list.version(name)?;
+
         // The list may have come before the revision.
         let unknown = || RevisionSummary {
             document: name.into(),
@@ -233,6 +243,7 @@ impl Documents {
             at: served.node.clone(),
             ..RevisionSummary::default()
         };
+
         Some(
             self.library
                 .head(served.revision)
@@ -286,17 +297,20 @@ impl Documents {
             .heads
             .documents()
             .filter(|name| document.is_none_or(|document| ***name == *document));
+
         let key = |head: &Head| format!("{:016x}{}", !head.revision.stamp, head.id.short());
         let all: BTreeMap<String, Arc<Head>> = names
             .flat_map(|name| self.library.history(name))
             .map(|head| (key(&head), head))
             .collect();
+
         let one = |(key, head): (String, Arc<Head>)| {
             let conflict = current
                 .merged
                 .conflicts_of(&head.revision.document)
                 .into_iter()
                 .find(|conflict| conflict.change.id == head.id);
+
             let is_served = current
                 .merged
                 .list
@@ -306,6 +320,7 @@ impl Documents {
                 Some(conflict) => conflict_report(&conflict, &current).state,
                 None => if is_served { "served" } else { "replaced" }.into(),
             };
+
             (
                 key,
                 ListedRevision {
@@ -314,6 +329,7 @@ impl Documents {
                 },
             )
         };
+
         all.into_iter()
             .filter(|(key, _)| after.is_none_or(|after| **key > *after))
             .take(count)
@@ -343,6 +359,7 @@ impl Documents {
         });
         let (items, mut survey) = tokio::join!(conflicts, self.survey());
         survey.present.sort_by(|a, b| a.name.cmp(&b.name));
+
         let members = survey.present.iter().map(member_report).collect();
         ConfigConflicts {
             items,
@@ -361,6 +378,7 @@ impl Documents {
                 .iter()
                 .all(|it| it.change.id != conflict.change.id)
         };
+
         let touched: BTreeSet<&Arc<str>> = now.merged.touched_since(before).collect();
         for conflict in &touched
             .into_iter()
@@ -384,11 +402,13 @@ impl Documents {
             let state = self.serving.state();
             (state.seen.clone(), state.hold.is_some())
         };
+
         let Some(seen) =
             seen.filter(|seen| self.is_source() || seen.merged.heads.latest().is_some())
         else {
             return;
         };
+
         let metrics = &self.node.telemetry.metrics;
         let held = HeldNote::all(&self.gateway());
         let labels: BTreeSet<[&str; 2]> = held
@@ -398,9 +418,11 @@ impl Documents {
         metrics.remove_series(&CONFIG_DOCUMENT_HELD, |values| {
             !labels.contains(&[&*values[0], &*values[1]])
         });
+
         for values in &labels {
             metrics.gauge(&CONFIG_DOCUMENT_HELD, values).set(1.0);
         }
+
         metrics
             .gauge(&CONFIG_HELD, &[])
             .set(f64::from(u8::from(is_held || !held.is_empty())));
@@ -423,6 +445,7 @@ impl Documents {
             } else {
                 String::new()
             };
+
             content_diff(
                 before.as_ref(),
                 edit.content.as_ref(),
@@ -430,6 +453,7 @@ impl Documents {
                 ["served", "draft"],
             )
         };
+
         let mut text = String::new();
         let mut edits = request.edits.iter();
         while text.len() < TEXT_DIFF_MAX
@@ -437,12 +461,14 @@ impl Documents {
         {
             text += &of_document(edit);
         }
+
         if edits.len() > 0 {
             text += &format!(
                 "the lines of {} more documents are not shown\n",
                 edits.len()
             );
         }
+
         (!request.replaces_files).then_some(text)
     }
 
@@ -454,10 +480,12 @@ impl Documents {
                 self.library.content(content).map(Some)
             })
         };
+
         let before = head
             .revision
             .parent
             .map_or(Some(None), |parent| content(&*self.library.head(parent)?))?;
+
         Some(content_diff(
             before.as_ref(),
             content(head)?.as_ref(),
@@ -492,6 +520,7 @@ fn content_diff(
             })
             .collect()
     };
+
     let before = files(before);
     let after = files(after);
     let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();
@@ -501,9 +530,11 @@ fn content_diff(
         if old == new {
             return None;
         }
+
         let (path, _) = after.get(key).or(before.get(key))?;
         Some(file_diff(&format!("{directory}{path}"), old, new, sides))
     };
+
     keys.into_iter().filter_map(one).collect()
 }
 
@@ -511,6 +542,7 @@ fn file_diff(path: &str, old: &[u8], new: &[u8], [before, after]: [&str; 2]) -> 
     /// The most differing lines that are shown. The comparison takes time in proportion to all
     /// lines times the differing ones.
     const DIFFERING_MAX: usize = 2_000;
+
     let (Ok(old), Ok(new)) = (std::str::from_utf8(old), std::str::from_utf8(new)) else {
         return format!("{path} differs\n");
     };
@@ -518,9 +550,11 @@ fn file_diff(path: &str, old: &[u8], new: &[u8], [before, after]: [&str; 2]) -> 
     for line in old.lines() {
         *surplus.entry(line).or_default() += 1;
     }
+
     for line in new.lines() {
         *surplus.entry(line).or_default() -= 1;
     }
+
     match surplus
         .values()
         .map(|count| count.unsigned_abs())

@@ -183,6 +183,7 @@ impl Documents {
         if self.is_source() {
             self.switch_to(&current, wanted.clone()).await;
         }
+
         self.follow_confinements().await;
         self.follow_held(&wanted).await;
         let seen = self.serving.state().seen.replace(current.clone());
@@ -220,9 +221,11 @@ impl Documents {
                     )
                 })
             };
+
             state
                 .trials
                 .retain(|_, (change, until)| *until > now && !is_stored(change.lead()));
+
             let ServingState {
                 trials, watches, ..
             } = &mut *state;
@@ -233,6 +236,7 @@ impl Documents {
                 .map(|(change, _)| change.clone())
                 .collect()
         };
+
         self.offload(move |it| {
             (
                 it.composer.current(now),
@@ -252,6 +256,7 @@ impl Documents {
                 state.retry_held_at.take_if(|at| *at <= now).is_some(),
             )
         };
+
         if wanted.merged.heads.latest().is_none() {
             // The first change of a cluster has failed its trial. Otherwise the node has lost its
             // changes, and keeps what it serves.
@@ -262,14 +267,17 @@ impl Documents {
                 self.serving.state().hold = None;
                 return;
             }
+
             wanted = self.composer.earlier(Default::default(), now);
         }
+
         let is_same = served
             .as_ref()
             .is_some_and(|served| served.contents == wanted.contents);
         if !is_same && hold.as_ref().is_some_and(|hold| !hold.allows(&wanted, now)) {
             return;
         }
+
         let is_trial = wanted.id != current.id;
         let mut diff = None;
         if !is_same {
@@ -283,6 +291,7 @@ impl Documents {
                 }
             })
             .await;
+
             match self.load(&wanted, is_trial, false).await {
                 Ok(changed) => diff = changed,
                 Err(why) => return self.hold(&wanted, why).await,
@@ -291,6 +300,7 @@ impl Documents {
             // What is served stays if this fails.
             diff = self.load(&wanted, is_trial, true).await.ok().flatten();
         }
+
         self.settle(wanted.clone(), is_trial);
         self.plan_retry(self.world.now().saturating_duration_since(now));
         if let Some(diff) = diff {
@@ -323,6 +333,7 @@ impl Documents {
             if is_retry && gateway.held.documents == self.gateway().held.documents {
                 return Ok(None);
             }
+
             match host.serve(gateway, is_trial).await {
                 Err(error) if unprepared.note(&error, &[]) => {}
                 served => return served.map(Some).map_err(|error| error.to_string()),
@@ -348,6 +359,7 @@ impl Documents {
                 now,
             )
         };
+
         Ok(self.offload(assemble).await?.gateway)
     }
 
@@ -370,12 +382,15 @@ impl Documents {
                     }
                 });
             }
+
             state.hold.take()
         };
+
         if !is_trial {
             self.node.snapshot.load().end_trials(&*self.world);
             self.note_answers_of_trials();
         }
+
         self.publish_readiness();
         if held.is_some() {
             self.log(
@@ -408,6 +423,7 @@ impl Documents {
         } else {
             "has no configuration"
         };
+
         self.log(
             "held",
             &*self.name,
@@ -460,6 +476,7 @@ impl Documents {
                     .all(|it| seen.merged.list.knows(&it.document, &it.node, it.stamp))
             })
         };
+
         self.until(|| {
             self.serving
                 .state()
@@ -478,6 +495,7 @@ impl Documents {
 
     async fn until(&self, holds: impl Fn() -> bool) {
         let mut attempts = self.serving.attempts.subscribe();
+
         // The sender lives as long as `self`.
         while !holds() && attempts.changed().await.is_ok() {}
     }
@@ -498,6 +516,7 @@ impl Documents {
             .differing(&before)
             .filter_map(|(_, [served, _])| Some(served?.revision))
             .collect();
+
         let what = match changed.first().and_then(|id| self.library.head(*id)) {
             Some(head) if changed.len() == 1 => describe(&head),
             Some(head) if head.revision.set.is_some() && changed.len() < now.contents.len() => {
@@ -509,11 +528,13 @@ impl Documents {
             }
             _ => format!("{} documents", now.contents.len()),
         };
+
         let (kind, verb) = if is_trial {
             ("on_trial", "on trial")
         } else {
             ("served", "served")
         };
+
         self.log(
             kind,
             now.id.short(),
@@ -532,6 +553,7 @@ impl Documents {
         let own = Arc::new(own);
         self.composer.forget_assembled();
         let served = self.gateway();
+
         // The admin API keeps the providers' names from its start, and with documents the same name
         // would mean one of `main`.
         if own.config.source != served.config.source && self.has_operator_rules {
@@ -539,6 +561,7 @@ impl Documents {
                 "with [[admin.operators]], a change of `source` in [config] needs a restart".into(),
             ));
         }
+
         let mut reload = OwnReload {
             gateway: own.clone(),
             own,
@@ -549,11 +572,13 @@ impl Documents {
         if reload.own.config.source == ConfigOrigin::File {
             return Ok(reload);
         }
+
         let version = if self.is_source() {
             self.serving.state().served.clone()
         } else {
             Some(self.wanted().await.0)
         };
+
         reload.version = version.filter(|version| !version.merged.list.is_empty());
         let mut assembled = self.add_documents(&mut reload).await;
         if assembled.is_err()
@@ -568,6 +593,7 @@ impl Documents {
             reload.version = Some(self.wanted().await.0);
             assembled = self.add_documents(&mut reload).await;
         }
+
         assembled.map(|()| reload)
     }
 
@@ -588,6 +614,7 @@ impl Documents {
         let Some(version) = reload.version.clone() else {
             return Ok(());
         };
+
         let own = reload.own.clone();
         let unprepared = reload.unprepared.clone();
         let assemble = move |it: &Self| {
@@ -603,6 +630,7 @@ impl Documents {
             let is_newly_closed = |name: &str| {
                 gateway.held.is(name, HeldState::Closed) && !served.held.is(name, HeldState::Closed)
             };
+
             match gateway
                 .held
                 .documents
@@ -617,6 +645,7 @@ impl Documents {
                 None => Ok(gateway),
             }
         };
+
         reload.gateway = self.offload(assemble).await?;
         Ok(())
     }
@@ -628,6 +657,7 @@ impl Documents {
         if state.served.is_none() {
             state.guarded = None;
         }
+
         match &mut state.hold {
             hold if reload.gateway.config.source == ConfigOrigin::File => {
                 *hold = None;
@@ -636,6 +666,7 @@ impl Documents {
             Some(hold) if !hold.is_after_crashes() => hold.retry_at = self.world.now(),
             _ => {}
         }
+
         drop(state);
         self.plan_retry(Duration::ZERO);
         self.publish_readiness();

@@ -41,6 +41,7 @@ impl PartKind {
         struct Routes {
             route: Vec<toml::Spanned<toml::Table>>,
         }
+
         let text =
             strip_bom(std::str::from_utf8(content.files.get(place.file_in_document()?)?).ok()?);
         if self != Self::Route {
@@ -51,6 +52,7 @@ impl PartKind {
                     .get(name)?
             ));
         }
+
         let line: usize = text
             .split_inclusive('\n')
             .take(place.line.saturating_sub(1) as usize)
@@ -62,6 +64,7 @@ impl PartKind {
                 .take(place.column.saturating_sub(1) as usize)
                 .map(char::len_utf8)
                 .sum::<usize>();
+
         let routes = toml::from_str::<Routes>(text).ok()?.route;
         routes
             .into_iter()
@@ -80,6 +83,7 @@ impl PartKind {
         for value in spec.values_mut() {
             remove_nulls(value);
         }
+
         spec.retain(|_, value| !value.is_null());
         let file = match self {
             Self::Route if spec.get("id").is_some_and(|id| id != name) => {
@@ -91,6 +95,7 @@ impl PartKind {
             }
             Self::Service | Self::Limit => json!({ self.word(): { name: spec } }),
         };
+
         let text = toml::to_string(&file).map_err(|error| {
             format!("`spec` has a value that no configuration file can have: {error}")
         })?;
@@ -140,6 +145,7 @@ impl Documents {
                 .find(|it| it.name.as_str() == name)
                 .map(|it| (json!(it), &it.place))?,
         };
+
         let Value::Object(description) = described else {
             return None;
         };

@@ -63,6 +63,7 @@ pub(super) fn blobs_page(library: &Library, query: &str, reply_max: usize) -> Op
         let Some(blob) = library.blob(id) else {
             continue;
         };
+
         let rest = blob.get(from..)?;
         let piece = &rest[..rest.len().min(reply_max - reply.len())];
         reply.put_slice(&id.0);
@@ -73,12 +74,14 @@ pub(super) fn blobs_page(library: &Library, query: &str, reply_max: usize) -> Op
             break;
         }
     }
+
     Some(reply.freeze())
 }
 
 fn next_piece(reply: &mut Bytes) -> Option<Piece> {
     let mut id = BlobId([0; 32]);
     reply.try_copy_to_slice(&mut id.0).ok()?;
+
     let (length, taken) = (
         reply.try_get_u32().ok()? as usize,
         reply.try_get_u32().ok()? as usize,
@@ -107,6 +110,7 @@ impl Documents {
                     .flat_map(|id| it.library.missing(*id, with_list))
                     .collect::<Vec<_>>()
             };
+
             let missing = self.offload(missing).await;
             if missing.is_empty() {
                 return Ok(());
@@ -115,6 +119,7 @@ impl Documents {
                 break;
             }
         }
+
         Err("it could not fetch the change from any member, or has no room for it".into())
     }
 
@@ -130,6 +135,7 @@ impl Documents {
             .unwrap_or_default();
         sources.rotate_left(first);
         sources.sort_by_key(|source| *source.name != *author);
+
         let mut missing = ids.to_vec();
         for source in sources.iter().take(SOURCES_MAX) {
             for some in missing.chunks(ASKED_MAX) {
@@ -139,6 +145,7 @@ impl Documents {
             }
             missing.retain(|id| self.library.blob(*id).is_none());
         }
+
         ids.len() - missing.len()
     }
 
@@ -147,12 +154,14 @@ impl Documents {
     async fn fetch_from(self: &Arc<Self>, member: &OtherMember, mut ids: &[BlobId]) -> Option<()> {
         let mut pace = TransferPace::default();
         let mut last_reply = None;
+
         // Each reply brings a part of the first blob, or ends at least one.
         while let Some(first) = ids.first().copied() {
             if self.library.blob(first).is_some() {
                 ids = &ids[1..];
                 continue;
             }
+
             let offset = lock(&self.partial_blobs).length(first);
             let query = format!(
                 "{offset}:{}",
@@ -161,6 +170,7 @@ impl Documents {
                     .collect::<Vec<_>>()
                     .join(",")
             );
+
             let asked = self.world.now();
             let mut reply = match self
                 .ask(
@@ -179,10 +189,12 @@ impl Documents {
                 }
                 Err(_) => return None,
             };
+
             let now = self.world.now();
             let is_full = reply.len() >= pace.bytes();
             last_reply = Some(now);
             pace.received(reply.len(), now.saturating_duration_since(asked));
+
             while !reply.is_empty() {
                 let piece = next_piece(&mut reply)?;
                 ids = &ids[ids.iter().position(|id| *id == piece.id)?..];
@@ -191,6 +203,7 @@ impl Documents {
                     if piece.id == first { offset } else { 0 },
                     now,
                 );
+
                 if let Some(blob) = whole {
                     self.offload(move |it| it.library.add(blob, now))
                         .await
@@ -201,10 +214,12 @@ impl Documents {
                     return None;
                 }
             }
+
             if !is_full {
                 break;
             }
         }
+
         Some(())
     }
 

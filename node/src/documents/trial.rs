@@ -90,12 +90,14 @@ impl Trial {
             .filter(|member| member.status.follows)
             .cloned()
             .collect();
+
         if stages.is_empty() {
             return Ok(());
         }
         let Some(first) = following.first() else {
             return Ok(());
         };
+
         let impact = self.documents.impact(&following, self.revision).await;
         match impact.failures.first() {
             Some((name, error)) if error.is_fatal() && *name == first.name => {
@@ -112,6 +114,7 @@ impl Trial {
             }
             None => self.impact = Some(impact),
         }
+
         let mut better = None;
         for stage in &stages {
             // This node should outlive the trial, so it is tried only if it is alone or has the
@@ -123,6 +126,7 @@ impl Trial {
                 member.name == first.name
                     || stage.scope == TrialScope::Region && is_in_region(member)
             };
+
             let (tried, others): (Vec<&Participant>, Vec<&Participant>) =
                 following.iter().partition(is_tried);
             let (report, look) = self.during(self.stage(stage, &tried, &others)).await?;
@@ -132,6 +136,7 @@ impl Trial {
                 .is_some_and(|requests| requests < REQUESTS_MIN);
             better = if has_too_few { look.busiest } else { None };
         }
+
         if let Some(better) = better {
             let (tried, others): (Vec<&Participant>, Vec<&Participant>) = following
                 .iter()
@@ -139,6 +144,7 @@ impl Trial {
             let (report, _) = self.during(self.stage(&stages[0], &tried, &others)).await?;
             self.stages.push(report);
         }
+
         Ok(())
     }
 
@@ -154,6 +160,7 @@ impl Trial {
             .iter()
             .map(|member| member.name.clone())
             .filter(|name| !on_trial.contains(name));
+
         let others = others
             .enumerate()
             .filter(|(at, name)| *at < CONTROLS_MAX || *name == self.documents.name)
@@ -163,6 +170,7 @@ impl Trial {
             .into_iter()
             .filter_map(|(name, seen)| Some((name, seen.ok()?)))
             .collect();
+
         let watched = join_all(
             tried
                 .iter()
@@ -175,6 +183,7 @@ impl Trial {
             .collect::<Result<Vec<Watched>, ChangeError>>()?;
         let ends = world.now() + stage.duration;
         let interval = LOOK_INTERVAL.max(stage.duration / LOOKS_MAX);
+
         // The first look in the second half.
         let mut halfway = None;
         loop {
@@ -190,6 +199,7 @@ impl Trial {
                 }
                 continue;
             }
+
             // After slow looks too little time may lie between the two.
             if let Some((at, earlier)) = halfway
                 .filter(|(at, _)| asked_at.saturating_duration_since(*at) >= stage.duration / 4)
@@ -202,6 +212,7 @@ impl Trial {
                     }
                 }
             }
+
             let report = TrialStageReport {
                 stage: stage.to_string(),
                 members: watched.iter().map(|(name, _)| name.clone()).collect(),
@@ -230,6 +241,7 @@ impl Trial {
                 .map_err(|error| taken_back(&member, &error))
                 .map(|seen| (member, seen));
         }
+
         super::lock(&self.members).push(member.clone());
         let begun = self
             .documents
@@ -241,6 +253,7 @@ impl Trial {
                 }
                 error => taken_back(&member, &error),
             })?;
+
         match begun["refused"].as_str() {
             Some(why) => Err(ChangeError::TakenBack((member, why.into()))),
             None => Ok((member, serde_json::from_value(begun).unwrap_or_default())),
@@ -253,6 +266,7 @@ impl Trial {
             self.observe(names(watched), Some(self.revision)),
             self.observe(names(controls), None)
         );
+
         let mut evidence = Evidence::default();
         let mut changed = BTreeSet::new();
         let mut changed_requests = 0;
@@ -266,9 +280,11 @@ impl Trial {
                     "it has panicked; its log says where".into(),
                 )));
             }
+
             let earlier = |seen: &Observation, route: &str| {
                 seen.earlier_failures.get(route).copied().unwrap_or(0)
             };
+
             evidence.add_tried(&before.answers, &now.answers, |route| {
                 earlier(&now, route).saturating_sub(earlier(before, route))
             });
@@ -279,9 +295,11 @@ impl Trial {
                 .keys()
                 .map(|id| hits_of(id, before, &now))
                 .sum::<u64>();
+
             changed.extend(now.changed_routes);
             waiting.push(now.waiting);
         }
+
         let mut busy = Vec::new();
         for ((name, before), (_, now)) in controls.iter().zip(others) {
             let Ok(now) = now else { continue };
@@ -292,11 +310,13 @@ impl Trial {
                 name.clone(),
             ));
         }
+
         let busiest = busy
             .into_iter()
             .filter(|(_, requests, _)| *requests >= REQUESTS_MIN)
             .max()
             .map(|(.., name)| name);
+
         let impact = self.impact.as_ref().map(|impact| &impact.report);
         let forecast = |route: Option<&str>, statuses: &RangeInclusive<u16>| {
             let of = |report: &ImpactReport| Forecast {
@@ -305,6 +325,7 @@ impl Trial {
             };
             impact.map(of).unwrap_or_default()
         };
+
         match verdict::rise(&evidence, self.accepts_refusals, forecast) {
             Some(rise) => {
                 let members: Vec<Arc<str>> = names(watched);
@@ -354,10 +375,12 @@ impl Trial {
                 documents
                     .offload(move |it| it.library.touch(revision, it.world.now()))
                     .await;
+
                 // A trial that has ended is noticed at the next look.
                 self.tell_members(Call::Renew { trial: revision }).await;
             }
         };
+
         tokio::select! {
             biased;
             done = work => done,
@@ -380,6 +403,7 @@ impl Trial {
             })
             .await;
         };
+
         join_all(members.into_iter().map(end_at)).await;
     }
 
@@ -410,6 +434,7 @@ fn requests_to(routes: &BTreeSet<String>, before: &Observation, now: &Observatio
         .answers
         .iter()
         .filter(|(id, _)| routes.contains(*id) || routes.contains(without_version(id)));
+
     let earlier = |id: &str| before.answers.get(id).map_or(0, |before| before.total);
     answers
         .map(|(id, answers)| {
@@ -465,6 +490,7 @@ mod tests {
                     last.clone()
                 })
             };
+
             until_rolled_back(end_trial).await;
             assert_eq!(calls, expected, "{busy_calls} times busy, then {last:?}");
         }

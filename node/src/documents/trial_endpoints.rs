@@ -20,6 +20,7 @@ pub(super) fn endpoints_to_try(
             .iter()
             .filter(|endpoint| !endpoint.drain && endpoint.weight > 0)
     }
+
     let changed = config::diff(served, draft).affected_routes(draft);
     let before = used_services(served, served.routes.iter());
     let mut known: HashSet<(Arc<str>, u16)> = before
@@ -27,12 +28,14 @@ pub(super) fn endpoints_to_try(
         .flat_map(|it| active(it))
         .map(|it| (it.host.clone(), it.port))
         .collect();
+
     let mut groups = Vec::new();
     for service in used_services(draft, changed.iter().copied()).into_values() {
         let new =
             active(service).filter(|endpoint| known.insert((endpoint.host.clone(), endpoint.port)));
         groups.extend(new.map(|endpoint| (service.clone(), vec![endpoint.clone()])));
     }
+
     let mut gained = HashSet::new();
     for route in changed {
         let had = used_services(served, served.routes.get(route.id.as_str()).into_iter());
@@ -45,6 +48,7 @@ pub(super) fn endpoints_to_try(
             }
         }
     }
+
     groups
 }
 
@@ -61,6 +65,7 @@ pub(super) fn used_services<'g>(
                 .chain(route.inner_routes())
                 .any(|route| route.processors().contains(name))
         };
+
         let processors = gateway
             .processors
             .iter()
@@ -74,6 +79,7 @@ pub(super) fn used_services<'g>(
                 .map(|service| (&service.name, service)),
         );
     }
+
     used
 }
 
@@ -88,13 +94,16 @@ mod tests {
                 "[service.shop]\nendpoints = [{shop}]\n[service.spare]\n\
                  endpoints = [\"http://127.0.0.1:9\"]\n"
             );
+
             for (path, service) in routes {
                 text += &format!("[[route]]\nmatch = \"/{path}\"\nservice = \"{service}\"\n");
             }
+
             config::load_text("a.toml".as_ref(), &text, &config::OsSource::default())
                 .gateway
                 .expect("it is valid")
         };
+
         let one = "\"http://127.0.0.1:1\"";
         let two = "\"http://127.0.0.1:1\", \"http://127.0.0.1:2\"";
         let ports = |before, after| -> Vec<Vec<u16>> {
@@ -103,6 +112,7 @@ mod tests {
                 .map(|(_, group)| group.iter().map(|endpoint| endpoint.port).collect())
                 .collect()
         };
+
         let shop = [("a", "shop")];
         assert!(ports(gateway(two, &shop), gateway(one, &shop)).is_empty());
         assert_eq!(ports(gateway(one, &shop), gateway(two, &shop)), [[2]]);

@@ -47,6 +47,7 @@ impl TrialWatch {
                 .iter()
                 .any(|it| changed_services.contains(it.name.as_str()))
         };
+
         let changed = diff.affected_routes(draft);
         let used = served
             .gateway
@@ -55,21 +56,25 @@ impl TrialWatch {
             .flat_map(|route| route.services())
             .map(|service| service.name.clone())
             .collect();
+
         let watched = used_services(draft, changed.iter().copied())
             .into_keys()
             .cloned()
             .collect();
+
         let services = changed
             .iter()
             .flat_map(|route| route.services())
             .map(|service| service.name.clone())
             .collect();
+
         let changed_routes = changed.iter().map(|route| route.id.to_string()).collect();
         let delivering = draft
             .queues
             .iter()
             .filter(|queue| leads_to_changed(&queue.route))
             .map(|queue| queue.config.name.to_string());
+
         let changed_queues = diff
             .queues
             .added
@@ -78,6 +83,7 @@ impl TrialWatch {
             .map(ToString::to_string)
             .chain(delivering)
             .collect();
+
         let endpoints = EndpointWatch::begin(served, upstreams, &used, watched);
         Self {
             endpoints,
@@ -127,6 +133,7 @@ impl TrialWatch {
         if failures.is_empty() {
             return BTreeMap::new();
         }
+
         let of_any: u64 = failures
             .iter()
             .filter(|(service, _)| !self.used.contains(*service))
@@ -139,11 +146,13 @@ impl TrialWatch {
                     .copied()
                     .unwrap_or_default();
             }
+
             let route = self
                 .served
                 .routes
                 .get(id)
                 .or_else(|| self.served.routes.get(without_version(id)));
+
             let names: BTreeSet<&ServiceName> = route
                 .into_iter()
                 .flat_map(|route| route.services())
@@ -155,6 +164,7 @@ impl TrialWatch {
                     .filter_map(|name| failures.get(name))
                     .sum::<u64>()
         };
+
         let failing = answers.iter().filter(|(_, answers)| answers.failed > 0);
         failing
             .map(|(id, _)| (id.clone(), of_route(id)))

@@ -31,6 +31,7 @@ pub(super) fn hunks(old: &str, new: &str) -> String {
             }
         }
     }
+
     text
 }
 

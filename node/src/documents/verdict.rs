@@ -134,6 +134,7 @@ impl Evidence {
                 answers.total.saturating_sub(earlier),
             );
         }
+
         add_growth(&mut self.tried, &AnswerCounts::new(), &tried);
     }
 
@@ -174,6 +175,7 @@ impl Share {
         let add = |sum: Self, answers: &RouteAnswers| {
             Self(sum.0 + (class.count)(answers), sum.1 + answers.total)
         };
+
         match route {
             Some(route) => counts.get(route).into_iter().fold(Self(0, 0), add),
             None => counts
@@ -197,6 +199,7 @@ impl Share {
         } else {
             usual
         };
+
         let expected =
             (usual.ratio() + foretold + foretold.min(1.0 - foretold) * FORETOLD_MARGIN).min(1.0);
         let ours = self.1 as f64;
@@ -227,9 +230,11 @@ pub(super) fn rise(
         .keys()
         .filter(|route| !route.is_empty())
         .map(|route| Some(route.as_str()));
+
     routes.chain([None]).find_map(|route| {
         let queue = route.and_then(|id| id.strip_prefix(QUEUE_PREFIX));
         let service = route.and_then(|id| id.strip_prefix(SERVICE_PREFIX));
+
         // A message that is refused becomes a dead letter.
         CLASSES
             .iter()
@@ -243,10 +248,12 @@ pub(super) fn rise(
                         .iter()
                         .map(|statuses| forecast(route, statuses))
                 };
+
                 let usual = |route| {
                     [&evidence.others, &evidence.earlier]
                         .map(|counts| Share::of(counts, route, class))
                 };
+
                 let mut usual = match usual(route) {
                     // Also in a new queue, a message that is refused becomes a dead letter.
                     known if queue.is_some() || service.is_some() => known.to_vec(),
@@ -258,6 +265,7 @@ pub(super) fn rise(
                     [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
                     known => known.to_vec(),
                 };
+
                 usual.sort_by_key(|share| share.1 == 0);
                 let compared = 1 + usize::from(usual[1].1 > 0);
                 let share_of = |route| {
@@ -268,6 +276,7 @@ pub(super) fn rise(
                         .sum::<f64>()
                         .min(1.0)
                 };
+
                 let mut foretold = share_of(route);
                 if route.is_none() {
                     // The routes may share the requests of the trial otherwise than those of the
@@ -280,6 +289,7 @@ pub(super) fn rise(
                         .max(by_route.sum::<f64>() / tried.1 as f64)
                         .min(1.0);
                 }
+
                 usual[..compared]
                     .iter()
                     .all(|usual| tried.exceeds(*usual, foretold))
@@ -295,6 +305,7 @@ pub(super) fn rise(
                             (None, Some(route)) => format!(" of route `{route}`"),
                             (None, None) => String::new(),
                         };
+
                         let usual = 100.0 * usual[0].ratio();
                         let is_refusal = class.is_refusal && queue.is_none();
                         let hint = if is_refusal {
@@ -302,11 +313,13 @@ pub(super) fn rise(
                         } else {
                             ""
                         };
+
                         let hint = if queue.is_some() {
                             "; `shoal queues replay` sends the dead letters of this trial again"
                         } else {
                             hint
                         };
+
                         let description = format!(
                             "{} of {} answers{of} were {}, against {usual:.1} % without the \
                              change{hint}",
@@ -333,6 +346,7 @@ pub(super) fn hang(
     let bucket = REQUEST_BOUNDS
         .partition_point(|bound| u128::from(*bound) <= waited.as_nanos())
         .checked_sub(1)?;
+
     now.iter().find_map(|now| {
         let then = then
             .iter()
@@ -343,6 +357,7 @@ pub(super) fn hang(
         );
         let all = now.usual[REQUEST_BOUNDS.len()];
         let usual = Share(all.saturating_sub(now.usual[bucket]), all);
+
         // Callers that wait for each answer send few requests to an endpoint that hangs, and so
         // does the balancer.
         let by_chance = ((usual.0 + 1) as f64 / (usual.1 + 2) as f64).powf(unanswered.0 as f64);
@@ -384,6 +399,7 @@ mod tests {
                 })
                 .collect()
         };
+
         rise(
             &Evidence {
                 tried: counts(tried),
@@ -416,6 +432,7 @@ mod tests {
             why.as_deref(),
             Some("20 of 20 answers of route `small` were 5xx, against 0.0 % without the change")
         );
+
         assert!(
             judged(
                 &[("a", 31, 0, 15)],
@@ -441,6 +458,7 @@ mod tests {
             None,
             "the service fails for all nodes"
         );
+
         assert_eq!(
             judged(&failing, &failing, &calm, 0.0),
             None,
@@ -484,6 +502,7 @@ mod tests {
                 },
             )
         };
+
         let tried = [counts("large", 100_000, 0), counts("new", 50, 50)].into();
         let evidence = Evidence {
             tried,
@@ -497,6 +516,7 @@ mod tests {
             })
             .is_some()
         };
+
         assert_eq!(
             [rises(false, true), rises(true, true), rises(false, false)],
             [true, false, false]
@@ -515,12 +535,14 @@ mod tests {
                 },
             )
         };
+
         let tried = [counts("closed", 480, 480), counts("other", 70, 0)].into();
         let evidence = Evidence {
             tried,
             earlier: [counts("other", 1_000, 0)].into(),
             others: AnswerCounts::new(),
         };
+
         let forecast = |route: Option<&str>, statuses: &RangeInclusive<u16>| match route {
             Some("closed") if statuses.contains(&403) => Forecast {
                 share: 1.0,
@@ -547,6 +569,7 @@ mod tests {
                 },
             )])
         };
+
         let judged = |earlier_failures| {
             let mut evidence = Evidence::default();
             evidence.add_tried(&counts(1_000, 0), &counts(1_160, 80), |_| earlier_failures);
@@ -556,6 +579,7 @@ mod tests {
                 evidence.requests(),
             )
         };
+
         assert_eq!(
             [0, 20, 80, 500].map(judged),
             [(true, 160), (true, 140), (false, 80), (false, 80)]
@@ -574,6 +598,7 @@ mod tests {
                     usual.0 + usual.1
                 }
             });
+
             let is_new = in_flight_before == 0;
             let now = WaitingEndpoint {
                 sent: 2 * sent_then,
@@ -594,6 +619,7 @@ mod tests {
             )
             .is_some()
         };
+
         assert!(
             hangs(40, 0, 0, (1_000, 0)) && hangs(40, 0, 0, (0, 0)) && hangs(40, 20, 3, (1_000, 0))
         );

@@ -67,6 +67,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         workers,
         environment: variables,
     } = opened;
+
     let world = outbound.world.clone();
     let startup_settings = StartupSettings::new(&first.gateway);
     let state_dir = first.gateway.node.state_dir.clone();
@@ -76,6 +77,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         telemetry.clone(),
         state_dir.as_deref(),
     ));
+
     let snapshot = Arc::new(CurrentSnapshot::new(first));
     let listeners = Arc::<Listeners>::default();
     let logins = Arc::<Logins>::default();
@@ -86,6 +88,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         &limiter,
         cluster_node.clone().map(|member| member as _),
     );
+
     let environment = DocumentEnvironment {
         records: records.clone(),
         cluster_node: cluster_node.clone(),
@@ -97,6 +100,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         queues: queues.clone(),
         telemetry: telemetry.clone(),
     };
+
     let acme = Arc::new(Acme {
         snapshot: snapshot.clone(),
         outbound: outbound.clone(),
@@ -107,6 +111,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         issued: Arc::default(),
         state: Default::default(),
     });
+
     let documents = Documents::new(environment, composer, serving);
     let environment = ObjectEnvironment {
         outbound: outbound.clone(),
@@ -116,17 +121,20 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         cluster_node: cluster_node.clone(),
     };
     let objects = Objects::new(&snapshot.load().gateway, environment);
+
     let quotas = Arc::new(QuotaTask {
         world: world.clone(),
         limiter: limiter.clone(),
         store: node_store.clone(),
         cluster_node: cluster_node.clone(),
     });
+
     let limit_usage = Arc::new(LimitUsage {
         limiter: limiter.clone(),
         supervision: supervision.clone(),
         cluster_node: cluster_node.clone(),
     });
+
     let usage = usage(&snapshot, &telemetry, &records, &outbound, &cluster_node);
     let token_service = TokenService {
         world: world.clone(),
@@ -136,6 +144,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         cluster_node: cluster_node.clone(),
         used_assertions: Default::default(),
     };
+
     Arc::new_cyclic(|node: &Weak<Node>| {
         let node = node.clone();
         let refresh_metrics = move || {
@@ -143,6 +152,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
                 update_metrics(&node);
             }
         };
+
         let requests = RequestEnvironment {
             world: world.clone(),
             workers,
@@ -174,6 +184,7 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
                 refresh_metrics,
             ),
         };
+
         Node {
             world,
             telemetry,
@@ -234,5 +245,6 @@ fn usage(
             }
         }),
     };
+
     Usage::new(environment, node.state_dir.as_deref())
 }

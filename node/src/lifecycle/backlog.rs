@@ -37,6 +37,7 @@ fn backlog_of(node: &Node, is_counted: impl Fn(&QueueStatus) -> bool) -> NodeBac
         .map(|queue| (queue.name.to_string(), queue.status().clone()));
     let queues =
         queues.filter(|(_, status)| status.waiting + status.dead > 0 && is_counted(status));
+
     NodeBacklog {
         node: node.records.origin.to_string(),
         queues: queues
@@ -52,13 +53,16 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
     while let Some(cluster) = &node.cluster_node {
         sleep(PUBLISH_INTERVAL).await;
         let queues = node.requests.queues.all();
+
         // Its last word has to stay until the files are read, and after it has left.
         let is_unsure = |queue: &Arc<Queue>| {
             queue.has_files() && !queue.status().is_open || queue.status().is_stopped
         };
+
         if node.records.catching_up().is_some() || queues.iter().any(is_unsure) {
             continue;
         }
+
         let wall = node.world.wall_time();
         let name = &node.records.origin;
         if is_first {
@@ -81,6 +85,7 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
                 }
             }
         }
+
         is_first = false;
         let is_passing = |status: &QueueStatus| {
             status
@@ -88,6 +93,7 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
                 .oldest
                 .is_some_and(|oldest| oldest + PUBLISH_INTERVAL > wall)
         };
+
         // The records log a disk that fails.
         let _ = cluster
             .publish_backlog(
@@ -96,6 +102,7 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
             )
             .await;
     }
+
     std::future::pending().await
 }
 
@@ -108,6 +115,7 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
             .delivery
             .idle_until
             .is_none_or(|time| time < deadline);
+
         // Other nodes deliver what a broker has.
         status.broker.is_none()
             && status.waiting > 0
@@ -115,19 +123,24 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
             && is_in_time
             && node.snapshot.load().queue(&queue.name).is_some()
     };
+
     while queues.iter().any(can_deliver) && node.world.now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
+
     for queue in &queues {
         queue.status().is_stopped = true;
     }
+
     let deadline = deadline.max(node.world.now() + LAST_DELIVERIES);
     let is_busy = |queue: &Arc<Queue>| {
         Some(queue.status().delivery).is_some_and(|it| it.in_flight > 0 || it.is_recording)
     };
+
     while queues.iter().any(is_busy) && node.world.now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
+
     let name = node.snapshot.load().gateway.node.name.clone();
     for (queue, status) in queues
         .iter()
@@ -141,6 +154,7 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
              that directory has them",
             queue.name
         );
+
         node.telemetry.events.log(
             "leaving",
             Event::new(
@@ -152,6 +166,7 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
             ),
         );
     }
+
     if let Some(cluster) = &node.cluster_node
         && queues.iter().all(|queue| queue.status().is_open)
     {
@@ -161,6 +176,7 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
         )
         .await;
     }
+
     if had_backlog {
         sleep(LAST_WORD).await;
     }

@@ -33,19 +33,23 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
     let is_behind = lacks_records
         || node.documents.is_source() && (is_new || node.records.catching_up().is_some());
     node.status.set_behind(is_behind);
+
     let first = node.snapshot.load().gateway.revision.clone();
     let node = node.clone();
     async move {
         if !is_behind {
             return;
         }
+
         while node.records.catching_up().is_some() {
             sleep(RECORDS_CHECK_INTERVAL).await;
         }
+
         let is_late = lacks_records && node.world.now() >= begun + LATE;
         if node.documents.is_source() {
             wait_for_documents(&node, is_new).await;
         }
+
         // The quotas that the node has started with are asked for from its start on.
         if is_late || node.snapshot.load().gateway.revision != first {
             node.quotas.ask_peers_again().await;

@@ -96,6 +96,7 @@ impl ScratchState {
             keys,
             pods,
         } = self;
+
         let shared = SharedState {
             upstreams,
             limiter,
@@ -107,6 +108,7 @@ impl ScratchState {
             now: world.now(),
             previous: None,
         };
+
         Preparation::new(gateway, &shared, &[])
     }
 }
@@ -119,6 +121,7 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
     let prepared = scratch.prepare(&gateway);
     let mut warnings = expiring_certificates(&gateway, &prepared, wall);
     warnings.extend(prepared.snapshot.iter().flat_map(password_file_warnings));
+
     warnings.extend(
         prepared
             .snapshot
@@ -127,6 +130,7 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
     );
     warnings.extend(prepared.snapshot.iter().flat_map(unmapped_paths));
     warnings.extend(memory_without_effect(&gateway, &*world));
+
     let mut problems = prepared.into_problems();
     if let Some(Err(error)) = gateway
         .redis
@@ -141,10 +145,12 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
             },
         });
     }
+
     let with_own_authorities = gateway
         .acme
         .as_ref()
         .filter(|settings| settings.ca.is_some());
+
     if let Some(Err(error)) =
         with_own_authorities.map(|settings| acme::load_tls(settings, &scratch.roots, &*world))
     {
@@ -156,6 +162,7 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
             },
         });
     }
+
     for queue in gateway.queues.iter().map(|queue| &queue.config) {
         if let Some(Err(error)) = queue
             .store
@@ -172,6 +179,7 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
             });
         }
     }
+
     FileReport { warnings, problems }
 }
 
@@ -196,6 +204,7 @@ fn expiring_certificates(
                 } else {
                     format!("{days} days")
                 };
+
                 let message = format!(
                     "the certificate {} of {part} expires in {when}",
                     file.display()
@@ -204,6 +213,7 @@ fn expiring_certificates(
             }
         }
     };
+
     for ListenerSettings { listener, tls, .. } in prepared
         .listeners
         .iter()
@@ -214,6 +224,7 @@ fn expiring_certificates(
             check(&format!("[listen.{}]", listener.name), &listener.place, tls);
         }
     }
+
     if let (Ok(Some(tls)), Some((file, _))) = (&prepared.admin_tls, gateway.sources.first()) {
         check(
             "[admin]",
@@ -225,6 +236,7 @@ fn expiring_certificates(
             tls,
         );
     }
+
     found
 }
 
@@ -232,6 +244,7 @@ fn memory_without_effect(gateway: &GatewayConfig, world: &dyn World) -> Option<C
     if gateway.node.memory.is_none() || world.disk().read(Path::new("/proc/self/status")).is_ok() {
         return None;
     }
+
     let (file, _) = gateway.sources.first()?;
     Some(ConfigProblem::memory_not_measured(SourceLocation {
         file: Arc::new(file.clone()),
@@ -257,6 +270,7 @@ fn password_file_warnings(snapshot: &Snapshot) -> Vec<ConfigProblem> {
             }));
         }
     }
+
     found
 }
 
@@ -271,6 +285,7 @@ fn keys_of_wrong_size(snapshot: &Snapshot, wall: SystemTime) -> Vec<ConfigProble
             .unused_keys
             .into_iter()
             .filter(|key| matches!(key.why, KeyFault::Size(_)));
+
         found.extend(keys.map(|key| {
             ConfigProblem::key_size(
                 live.provider.place.clone(),
@@ -278,17 +293,20 @@ fn keys_of_wrong_size(snapshot: &Snapshot, wall: SystemTime) -> Vec<ConfigProble
             )
         }));
     }
+
     found
 }
 
 fn unmapped_paths(snapshot: &Snapshot) -> Vec<ConfigProblem> {
     const HELP: &str = "correct the option `google.api.http`; until then, callers reach the method \
                         by POST /package.Service/Method";
+
     let mut found = Vec::new();
     for live in snapshot.services.iter() {
         let Some(transcoder) = live.methods.as_ref().and_then(GrpcMethods::transcoder) else {
             continue;
         };
+
         found.extend(transcoder.unmapped_paths().iter().map(|path| {
             let place = path.place.as_ref().unwrap_or(&live.service.place);
             ConfigProblem::unmapped_path(
@@ -298,6 +316,7 @@ fn unmapped_paths(snapshot: &Snapshot) -> Vec<ConfigProblem> {
             )
         }));
     }
+
     found
 }
 
@@ -312,6 +331,7 @@ impl DryRun {
             .require_admin_tls()?;
         let ScratchState { world, limiter, .. } = scratch;
         rollout.snapshot.activate_limits(&limiter, &*world);
+
         Ok(Self {
             world,
             limiter,
@@ -335,6 +355,7 @@ impl DryRun {
                 .map(|address| address.port())
                 .collect(),
         };
+
         ExplainContext {
             world: &*self.world,
             snapshot: &self.rollout.snapshot,

@@ -39,9 +39,11 @@ pub(super) async fn follow(objects: Arc<Objects>, switch: Weak<ConfigurationSwit
                     Some(switch.node.world.now() + RETRY_WAIT)
                 }
             };
+
             drop(switch);
             objects.wait(due).await;
         }
     };
+
     tokio::join!(serve, objects.write());
 }

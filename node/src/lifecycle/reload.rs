@@ -179,9 +179,11 @@ impl ConfigFiles {
             if after == before {
                 break;
             }
+
             before = after;
             loaded = self.load_offloaded(world).await;
         }
+
         (loaded, before)
     }
 
@@ -203,6 +205,7 @@ impl ConfigFiles {
                 watched(running, files),
             );
         };
+
         let mut reload = match running.node.documents.begin_reload(gateway).await {
             Ok(reload) => reload,
             Err(unusable) => {
@@ -217,10 +220,13 @@ impl ConfigFiles {
                         error: Some(why),
                     },
                 };
+
                 return (outcome, watched(running, files));
             }
         };
+
         let gateway = reload.gateway.clone();
+
         // The routes and listeners of objects are added later, and stay as long as the file asks
         // for them.
         let served = if gateway.kubernetes.is_some() {
@@ -228,6 +234,7 @@ impl ConfigFiles {
         } else {
             running.gateway()
         };
+
         if let Some(error) = missing_section(&served, &gateway)
             && !allow_empty
         {
@@ -240,6 +247,7 @@ impl ConfigFiles {
                 watched(running, files),
             );
         }
+
         let mut applied = running.switch.apply(gateway).await;
         while let Err(error) = &applied
             && running
@@ -250,6 +258,7 @@ impl ConfigFiles {
         {
             applied = running.switch.apply(reload.gateway.clone()).await;
         }
+
         let outcome = match applied {
             Ok(diff) => {
                 let revision = reload.gateway.revision.clone();
@@ -263,12 +272,14 @@ impl ConfigFiles {
                 if matches!(error, StartError::InDocument { .. }) {
                     running.count_rejected_revision();
                 }
+
                 ReloadOutcome::Rejected {
                     problems: loaded.problems,
                     error: Some(error.to_string()),
                 }
             }
         };
+
         (outcome, watched(running, files))
     }
 
@@ -281,12 +292,14 @@ impl ConfigFiles {
         mut report: impl FnMut(ReloadOutcome),
     ) {
         let world = running.world().clone();
+
         // A file may have changed since the start has read it.
         let (loaded, before) = self
             .load_consistent(&world, &watched(running, Vec::new()))
             .await;
         let (outcome, mut watched) = Self::apply(running, loaded, false).await;
         let mut seen = stamps_as_read(&world, &watched, before).await;
+
         match &outcome {
             ReloadOutcome::Applied { diff, .. } if diff.is_empty() => {}
             _ => {
@@ -294,12 +307,14 @@ impl ConfigFiles {
                 report(outcome);
             }
         }
+
         loop {
             let request = tokio::select! {
                 // Without a sender this branch is disabled, and files are still watched.
                 Some(request) = requests.recv() => Some(request),
                 () = tokio::time::sleep(CHECK_INTERVAL) => None,
             };
+
             // A change of documents may have named other secrets. They are read once more, because
             // they may have changed since.
             if running
@@ -310,17 +325,20 @@ impl ConfigFiles {
             {
                 watched = self::watched(running, watched);
             }
+
             if let Some(key_vault) = running.node.outbound.key_vault.clone()
                 && request.is_some()
             {
                 key_vault.refresh_all(&*world).await;
             }
+
             let now = stamps(&world, &watched).await;
             if now != seen {
                 wait_until_unchanged(&world, &watched, now).await;
             } else if request.is_none() {
                 continue;
             }
+
             let by = reload_audit::reload_trigger(request.as_ref());
             let ReloadRequest { allow_empty, reply } = request.unwrap_or_default();
             let (loaded, before) = self.load_consistent(&world, &watched).await;
@@ -329,10 +347,12 @@ impl ConfigFiles {
             (outcome, watched) = Self::apply(running, loaded, allow_empty).await;
             reload_audit::record_reload(&running.node, by, &served, &outcome).await;
             seen = stamps_as_read(&world, &watched, before).await;
+
             if let Some(reply) = reply {
                 // Fails if the operator's connection has ended. The result is also in the log.
                 let _ = reply.send(outcome.result());
             }
+
             outcome.publish(&self.path, by, running);
             report(outcome);
         }
@@ -350,10 +370,12 @@ impl ReloadOutcome {
                 } else {
                     format!("; at the next start: {}", diff.later.join(", "))
                 };
+
                 let kept = diff
                     .kept
                     .as_ref()
                     .map_or(String::new(), |why| format!("; as it was: {why}"));
+
                 // A certificate or a secret may have changed although the files have not.
                 let changed = if diff.is_empty() {
                     "nothing in the files has changed; certificates and secrets were read again"
@@ -361,6 +383,7 @@ impl ReloadOutcome {
                 } else {
                     diff.to_string()
                 };
+
                 let opened = diff
                     .warning()
                     .map_or(String::new(), |text| format!("; warning: {text}"));
@@ -388,6 +411,7 @@ impl ReloadOutcome {
                     .raise(ProblemKind::ReloadRefused, name, &event.text, None)
             }
         }
+
         telemetry.events.add(event);
     }
 
@@ -406,9 +430,11 @@ impl ReloadOutcome {
                 {
                     text += &format!(": {} {} {}", first.place, first.code, first.message);
                 }
+
                 ("not_reloaded", path.to_string())
             }
         };
+
         Event::new(
             EventKind::Config,
             what,
@@ -464,6 +490,7 @@ fn missing_section(current: &config::GatewayConfig, new: &config::GatewayConfig)
              `shoal apply` them first"
         ));
     }
+
     Some(format!(
         "it has no {part}, and {served} are served now; if that is intended, use \
          `shoal reload --allow-empty`"
@@ -653,15 +680,18 @@ mod tests {
             if name == "main" {
                 return Ok(MAIN.into());
             }
+
             let route = format!(
                 "[[route]]\nid = \"{name}\"\nmatch = \"/{name}\"\n\
                  respond = {{ body = \"{revision}\" }}\n"
             );
+
             if name == "a" {
                 let mut reads = self.reads.lock().expect("no test panics in here");
                 *reads += 1;
                 *revision += u64::from((self.deploys)(*reads));
             }
+
             Ok(route.into())
         }
 
@@ -708,10 +738,12 @@ mod tests {
             real: RealWorld::new(),
             disk,
         });
+
         let files = ConfigFiles {
             path: "main.toml".into(),
             environment: Arc::default(),
         };
+
         let watched = ["main.toml", "a.toml", "b.toml"].map(PathBuf::from);
         let (loaded, _) = files.load_consistent(&world, &watched).await;
         let gateway = loaded

@@ -50,12 +50,14 @@ pub(super) async fn record_reload(
                     format!("{}  {} {}", problem.place, problem.code, problem.message)
                 })
             };
+
             (
                 AuditChanges::refused(&error.clone().or_else(first).unwrap_or_default()),
                 REFUSED,
             )
         }
     };
+
     let event = AuditEvent {
         who: by.into(),
         from: None,

@@ -63,6 +63,7 @@ impl Preparation {
                 .read(path)
                 .unwrap_or_else(|| disk.read(path))
         };
+
         let prepare = || Self {
             snapshot: Snapshot::prepare(gateway.clone(), shared, &read, wall),
             listeners: listener_settings(&gateway.listeners, previous, &read, wall),
@@ -73,6 +74,7 @@ impl Preparation {
                 .map(|tls| server_tls("[admin]", tls, (true, false), None, &read, wall))
                 .transpose(),
         };
+
         // Services, providers and certificates report their own panics, with their names. This is
         // for all the rest.
         prepare_part("the configuration", || Ok(prepare())).unwrap_or_else(|error| Self {
@@ -104,11 +106,13 @@ impl Preparation {
                 .expect("a snapshot fails for a reason")
                 .error
         })?;
+
         let listeners = self
             .listeners
             .into_iter()
             .collect::<Result<_, _>>()
             .map_err(|problem| problem.error)?;
+
         Ok(Rollout {
             snapshot: Arc::new(snapshot),
             listeners,
@@ -149,6 +153,7 @@ impl Rollout {
         if let Ok(tls) = self.admin_tls {
             node.listeners.admin_tls.store(tls);
         }
+
         node.telemetry
             .metrics
             .set_series_max(gateway.telemetry.max_series);
@@ -161,15 +166,19 @@ impl Rollout {
         node.outbound.upstreams.name_servers.set(&gateway.node.dns);
         node.outbound.upstreams.name_servers.guard.follow(&gateway);
         node.outbound.configure_redis(&gateway);
+
         if let Some(key_vault) = &node.outbound.key_vault {
             key_vault.mark_served(&gateway.files);
         }
+
         node.cache.store.set_config(&gateway.cache);
         if node.cluster_node.is_none() {
             set_limiter_seed(&node.limiter, &gateway);
         }
+
         self.snapshot.activate_limits(&node.limiter, &*node.world);
         rescale_buckets(node, true).await;
+
         let replaced = node.snapshot.replace(self.snapshot);
         node.outbound.pods.retain(&gateway);
         rescale_buckets(node, false).await;
@@ -180,16 +189,19 @@ impl Rollout {
         {
             tls.show_issued(&node.acme.issued);
         }
+
         if gateway.acme.is_some() || replaced.gateway.acme.is_some() {
             let acme = node.acme.clone();
             offload(&*node.world, move || acme.load()).await;
         }
+
         listeners::replace_listeners(
             node,
             &self.listeners,
             self.sockets,
             gateway.node.drain_bound,
         );
+
         let admin_tls = node.listeners.admin_tls.load_full();
         let certificates = self
             .listeners
@@ -199,6 +211,7 @@ impl Rollout {
         node.telemetry
             .stats
             .set_revision(&gateway.revision, certificates);
+
         // With thousands of services and routes this takes too long for a thread that serves, and
         // so does freeing the old ones.
         let node = node.clone();
@@ -243,6 +256,7 @@ fn listener_settings(
         let before = previous
             .iter()
             .find(|settings| settings.listener.name == listener.name);
+
         // The files of a Gateway never change under their paths, and there may be thousands.
         if let Some(same) = before
             .filter(|it| Arc::ptr_eq(&it.listener, listener) && listener.gateway_port.is_some())
@@ -250,6 +264,7 @@ fn listener_settings(
             all.push(Ok(same.clone()));
             continue;
         }
+
         let fingerprint = listener
             .tls
             .as_ref()
@@ -261,6 +276,7 @@ fn listener_settings(
             .chain(previous)
             .find(same)
             .and_then(|settings| settings.tls.clone());
+
         let tls = match (&listener.tls, known) {
             (None, _) => Ok(None),
             (Some(_), Some(known)) => Ok(Some(known)),
@@ -277,6 +293,7 @@ fn listener_settings(
                 .map(Some)
             }
         };
+
         all.push(match tls {
             Ok(tls) => Ok(Arc::new(ListenerSettings {
                 listener: listener.clone(),
@@ -289,6 +306,7 @@ fn listener_settings(
             }),
         });
     }
+
     all
 }
 
@@ -297,6 +315,7 @@ fn listener_settings(
 fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) -> u64 {
     let mut hash = FnvHasher::default();
     hash.write(format!("{tls:?} {http1} {http2}").as_bytes());
+
     let files = tls
         .certificates
         .iter()
@@ -307,6 +326,7 @@ fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) 
         // A file that cannot be read is reported when the certificate is loaded.
         hash.write(&read(file).unwrap_or_default());
     }
+
     hash.finish().max(1)
 }
 

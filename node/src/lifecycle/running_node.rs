@@ -98,6 +98,7 @@ impl RunningNode {
                 event.text
             ));
         }
+
         for listener in self.node.listeners.lock().values() {
             let listener = listener.borrow();
             for FailedHandshake { at, caller, reason } in lock(&listener.failed_handshakes).recent()
@@ -109,6 +110,7 @@ impl RunningNode {
                 ));
             }
         }
+
         lines.sort();
         lines.concat()
     }

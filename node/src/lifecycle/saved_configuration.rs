@@ -81,6 +81,7 @@ pub(crate) async fn save(
     else {
         return;
     };
+
     // A configuration without `state_dir` has a warning of its own.
     if let Err(error) = offload(world, move || store.keep_configuration(&saved.to_json())).await
         && error != StoreError::NoStateDir
@@ -191,17 +192,20 @@ mod tests {
                 .replace(&directory.path().join(name), text.as_bytes())
                 .expect("the disk takes it")
         };
+
         write(
             "shoal.toml",
             "include = [\"routes.d/*.toml\"]\n[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\n\
              token = { file = \"token\" }\n",
         );
+
         std::fs::create_dir(directory.path().join("routes.d")).expect("a folder");
         write(
             "routes.d/a.toml",
             "[[route]]\nmatch = \"/a\"\nrespond = { status = 204 }\n",
         );
         write("token", "0123456789abcdef0123456789abcdef");
+
         let files = crate::lifecycle::reload::ConfigFiles {
             path: directory.path().join("shoal.toml"),
             environment: Arc::default(),
@@ -218,6 +222,7 @@ mod tests {
         for name in ["shoal.toml", "routes.d/a.toml"] {
             write(name, "this is not a configuration");
         }
+
         let again = saved
             .clone()
             .load(world.disk(), Arc::default())

@@ -47,6 +47,7 @@ impl RunningNode {
                 format_duration(wait)
             )
         };
+
         format!(
             "{first}up to {} for requests in flight; {open} open",
             format_duration(bound)
@@ -69,12 +70,15 @@ impl RunningNode {
             node.world.wall_time(),
         ));
         node.advance_drain(DrainStage::Announced);
+
         let announced = node.world.now();
         while node.world.now() - announced < wait && node.listeners.connections.total() > 0 {
             sleep(POLL_INTERVAL.min(wait)).await;
         }
+
         // Load balancers without an open connection need the time to notice, too.
         sleep(wait.saturating_sub(node.world.now() - announced)).await;
+
         let closed = node.world.now();
         self.finish_requests(bound).await;
         backlog::deliver_until(node, closed + bound).await;
@@ -83,19 +87,23 @@ impl RunningNode {
             (closed + bound + LAST_STEPS_MAX - STORE_TIMEOUT)
                 .saturating_duration_since(node.world.now())
         };
+
         let _ = timeout(left(), async {
             tokio::join!(biased; node.quotas.save_all(), node.usage.finish())
         })
         .await;
+
         if let Some(cluster_node) = &node.cluster_node {
             let _ = timeout(left(), cluster_node.leave()).await;
         }
         node.advance_drain(DrainStage::Aborted);
+
         // Connections that are cut off write their lines of the access log as they end.
         self.wait_until_idle(LOG_FLUSH_TIMEOUT.min(left())).await;
         if cut_off > 0 {
             let _ = timeout(left(), node.usage.store_last()).await;
         }
+
         // Before the tasks end, because one of them may be sending at this moment.
         let exporters = async {
             tokio::join!(
@@ -103,14 +111,18 @@ impl RunningNode {
                 self.tasks.log_exporter.finish()
             )
         };
+
         let _ = timeout(EXPORT_TIMEOUT.min(left()), exporters).await;
+
         // An actor that a drill has stalled could not stop.
         for slot in node.supervision.tree().slots() {
             let _ = slot.drill(Drill::Release);
         }
+
         let _ = timeout(left(), self.root_watchdog.stop()).await;
         self.tasks.stop().await;
         node.requests.log_unread_counts(true);
+
         let _ = timeout(
             LOG_FLUSH_TIMEOUT.min(left()),
             self.tasks.log_exporter.finish(),
@@ -119,22 +131,26 @@ impl RunningNode {
         let last_lines = async {
             let _ = node.telemetry.access_log.flush(&*node.world).await;
         };
+
         let end_of_run = async {
             node.documents.stop().await;
             if let Some(directory) = &node.state_dir {
                 // If this fails, only the last bans are lost.
                 let _ = node.requests.bans.save(&*node.world, directory).await;
             }
+
             if let Some(store) = node.node_store.clone() {
                 // If this fails, the next start reports an unclean end.
                 let _ = offload(&*node.world, move || store.end_run()).await;
             }
         };
+
         // Standard output or the disk may be blocked for ever.
         let _ = timeout(STORE_TIMEOUT, async {
             tokio::join!(biased; last_lines, end_of_run)
         })
         .await;
+
         cut_off
     }
 
@@ -147,6 +163,7 @@ impl RunningNode {
             self.node.advance_drain(DrainStage::Closed);
             return self.wait_until_idle(bound).await;
         }
+
         let began = self.node.world.now();
         let earlier = serve_late_callers(&self.node);
         let late = || {
@@ -156,6 +173,7 @@ impl RunningNode {
                 .map(|live| live.borrow().open_connections.load(SeqCst))
                 .sum::<usize>()
         };
+
         self.wait_while(bound, || {
             earlier
                 .iter()
@@ -167,6 +185,7 @@ impl RunningNode {
             self.is_accepting() || late() > 0
         })
         .await;
+
         // What is left now are the connections of listeners that a reload has removed.
         let of_earlier = || {
             earlier
@@ -174,6 +193,7 @@ impl RunningNode {
                 .map(|live| live.open_connections.load(SeqCst))
                 .sum::<usize>()
         };
+
         let left = bound.saturating_sub(self.node.world.now() - began);
         self.wait_while(left, || {
             listeners.connections.total() > of_earlier() + late()

@@ -108,6 +108,7 @@ pub async fn start_with_options(
         seed: random_seed(&*world),
         epoch: world.now(),
     }));
+
     let events = Arc::<EventLog>::default();
     let outbound = Arc::new(Outbound {
         world: world.clone(),
@@ -120,6 +121,7 @@ pub async fn start_with_options(
         system_roots: SystemRoots::default(),
         proxy: options.proxy,
     });
+
     let keys = Arc::new(ApiKeyRegistry::default());
     outbound.pods.begin(&gateway).await;
     let shared = SharedState::new(&outbound, &limiter, &metrics, &keys);
@@ -128,6 +130,7 @@ pub async fn start_with_options(
             .into_rollout()?
             .require_admin_tls()
     };
+
     let mut rollout = prepare(&gateway)?;
     rollout.bind(&*world, &HeldAddresses::default()).await?;
     let admin_token = gateway
@@ -135,6 +138,7 @@ pub async fn start_with_options(
         .token
         .clone()
         .unwrap_or_else(|| random_token(&*world));
+
     let admin_socket = match gateway.admin.bind {
         Some(address) => Some(rollout::bind(&*world, "[admin]".to_string(), address).await?),
         None => None,
@@ -149,6 +153,7 @@ pub async fn start_with_options(
         library,
         saved_configuration::own_source(world.disk(), options.environment.clone()),
     ));
+
     // Only now, because the addresses and the folder are known to be this node's: a start that
     // fails at those is no crash.
     let (with_documents, serving) = composer.first(&gateway, &*world, prepare);
@@ -161,6 +166,7 @@ pub async fn start_with_options(
             rollout.snapshot = prepare(&gateway).map_or(rollout.snapshot, |again| again.snapshot);
         }
     }
+
     let gateway = rollout.snapshot.gateway.clone();
     let join = JoinOptions {
         insecure_dev: options.insecure_dev,
@@ -170,12 +176,14 @@ pub async fn start_with_options(
         extra_answer_time: options.extra_answer_time,
     };
     outbound.configure_redis(&gateway);
+
     let cache = Arc::new(ResponseCache::new(
         &world,
         &gateway.cache,
         &metrics,
         gateway.cluster.is_some(),
     ));
+
     let cluster_node = ClusterNode::open(
         &world,
         &gateway,
@@ -186,6 +194,7 @@ pub async fn start_with_options(
         &cache,
     )
     .await;
+
     let cluster_node = cluster_node.map_err(|error| StartError::Cluster(Box::new(error)))?;
     let records = Arc::new(
         open_records(
@@ -197,10 +206,12 @@ pub async fn start_with_options(
         )
         .await,
     );
+
     require_readable(records.last_error(), &gateway)?;
     if let Some(cluster_node) = &cluster_node {
         cluster_node.begin_catching_up(&records, &gateway).await;
     }
+
     let telemetry = Arc::new(Telemetry::new(
         metrics,
         events,
@@ -210,6 +221,7 @@ pub async fn start_with_options(
             .unwrap_or(cluster::per_worker::WORKER_SLOTS),
         &*world,
     ));
+
     let node = assemble(
         OpenedParts {
             telemetry,
@@ -226,6 +238,7 @@ pub async fn start_with_options(
         },
         rollout.snapshot.clone(),
     );
+
     let console = Console::new(
         world.clone(),
         &gateway.node.name,
@@ -238,6 +251,7 @@ pub async fn start_with_options(
     if let Some(directory) = &node.state_dir {
         node.requests.bans.restore(&*world, directory).await;
     }
+
     record_run(&node, &gateway.node.name).await;
     if node.objects.is_some() {
         rollout.release_sockets();
@@ -256,30 +270,37 @@ pub async fn start_with_options(
     node.documents
         .start(Arc::<ConfigurationSwitch>::downgrade(&switch))
         .await;
+
     if let Some(objects) = &node.objects {
         for watch in objects.watches() {
             tasks.add(watch);
         }
+
         if let Err(error) = super::objects::serve_first(objects, &switch).await {
             tasks.stop().await;
             return Err(error);
         }
+
         node.cluster_node.as_ref().inspect(|cluster| {
             cluster.reconsider_catching_up(&node.records, &node.snapshot.load().gateway)
         });
     }
+
     // Operators find the queues as soon as the node answers them.
     for queue in gateway.queues.iter() {
         node.requests.queues.get_or_add(&queue.config.name);
     }
+
     node.requests.queues.add_stored().await;
     if let Some(socket) = admin_socket {
         tasks.add(server::accept(backend.clone(), admin_token.clone(), socket));
     }
+
     saved_configuration::save(&*world, node.node_store.as_ref(), &gateway).await;
     let root_watchdog = tasks.start_actors(&backend);
     tasks.add(catch_up::begin(&node));
     node.status.set_started();
+
     let text = format!(
         "{} has started: shoal {}, revision {}",
         gateway.node.name,
@@ -293,6 +314,7 @@ pub async fn start_with_options(
         text,
         world.wall_time(),
     ));
+
     Ok(RunningNode {
         node,
         _backend: backend,
@@ -312,6 +334,7 @@ async fn open_node_store(
     if gateway.node.state_dir.is_none() && gateway.cluster.is_none() {
         return Ok(None);
     }
+
     let disk = world.disk();
     let directory = gateway.node.state_dir.clone();
     let opened = offload(&**world, move || {
@@ -320,6 +343,7 @@ async fn open_node_store(
     .await;
     let store = opened.map_err(StartError::Memory)?;
     require_readable(store.trouble(), gateway)?;
+
     Ok(Some(Arc::new(store)))
 }
 
@@ -366,17 +390,20 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
     // Only quotas of active limits can be restored. The rollout activates them again, which changes
     // nothing.
     first.activate_limits(&node.limiter, &*node.world);
+
     if node.cluster_node.is_none() {
         let fresh = random_seed(&*node.world);
         let seed = match node.node_store.clone() {
             Some(store) => offload(&*node.world, move || store.quota_hash_seed(|| fresh)).await,
             None => fresh,
         };
+
         node.limiter.set_quota_seed(seed);
         node.cache
             .secret
             .rcu(|secret| secret.with_cookies_from(&seed));
     }
+
     node.quotas.resume(&first.gateway.node.name);
 }
 
@@ -386,6 +413,7 @@ async fn record_run(node: &Node, name: &str) {
     let Some(store) = node.node_store.clone() else {
         return;
     };
+
     let wall = node.world.wall_time();
     if let Some(began) = offload(&*node.world, move || store.begin_run(wall)).await {
         let causes = "it was killed, crashed, lost power or could not write to its disk";
@@ -407,15 +435,19 @@ fn own_keyring(store: Option<&NodeStore>, world: &dyn World) -> Keyring {
         let words: [[u8; 8]; 4] = std::array::from_fn(|_| world.random_u64().to_le_bytes());
         SecretKey::new(std::array::from_fn(|at| words[at / 8][at % 8]))
     };
+
     if let Some(keyring) = store.and_then(NodeStore::keyring) {
         return keyring;
     }
+
     let pepper = store.and_then(NodeStore::pepper).unwrap_or_else(|| {
         let pepper = fresh();
+
         // If this fails, the store tries again with its next write.
         let _ = store.map(|store| store.keep_pepper(&pepper));
         pepper
     });
+
     Keyring::new([fresh(), pepper, fresh()])
 }
 

@@ -56,6 +56,7 @@ impl ConfigurationSwitch {
             Err(StartError::InDocument { .. }) => {}
             Err(_) => stats.config_rejected.add(1),
         }
+
         applied
     }
 
@@ -70,6 +71,7 @@ impl ConfigurationSwitch {
         let mut diff = offload(&*node.world, move || config::diff(&previous, &next)).await;
         diff.later = node.startup_settings.pending_changes(&gateway);
         node.outbound.pods.begin(&gateway).await;
+
         let rollout = self.bound(&gateway).await?;
         diff.kept = rollout.admin_tls.as_ref().err().map(ToString::to_string);
         if is_trial {
@@ -77,23 +79,27 @@ impl ConfigurationSwitch {
                 .snapshot
                 .begin_trial(&node.snapshot.load(), node.world.random_u64());
         }
+
         let trial = if is_trial {
             Some(self.trial_bans(&gateway).await)
         } else {
             None
         };
+
         rollout.snapshot.reporting.bans.trial.store(trial);
         node.requests.bans.set_on_trial(is_trial);
         rollout.commit(node).await;
         if let Some(objects) = &node.objects {
             objects.wake();
         }
+
         if !is_trial {
             diff.left_behind = node
                 .documents
                 .left_behind(&diff.abandoned_queues, false)
                 .await;
         }
+
         saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
         Ok(diff)
     }
@@ -135,6 +141,7 @@ impl ConfigurationSwitch {
         {
             self.bound(&base).await?.commit(&self.node).await;
         }
+
         Ok(self.node.snapshot.load().gateway.clone())
     }
 
@@ -161,15 +168,18 @@ impl ConfigurationSwitch {
                     // restart.
                     rollout.admin_tls = Ok(node.listeners.admin_tls.load_full());
                 }
+
                 rollout
                     .bind(&*node.world, &HeldAddresses::of(node, self.admin))
                     .await
                     .map(|()| rollout)
             };
+
             let (error, objects) = match (attempt.await, node.objects.clone()) {
                 (Err(error), Some(objects)) if attempts < ATTEMPTS_MAX => (error, objects),
                 (result, _) => return result,
             };
+
             let is_first = attempts == 0;
             offload(&*node.world, move || {
                 if objects.recover(&error, is_first) {

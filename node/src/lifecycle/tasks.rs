@@ -116,6 +116,7 @@ impl NodeTasks {
     pub(super) async fn stop(&mut self) {
         for task in self.unsupervised.drain(..) {
             task.abort();
+
             // The error says that it was aborted.
             let _ = task.await;
         }
@@ -134,6 +135,7 @@ impl NodeTasks {
                 .run(&*node.world, report_access_log_error)
                 .await
         })?;
+
         duties.add("acme", |node| node.acme.clone().run())?;
         duties.add("backlog", backlog::keep_publishing)?;
         duties.add("bans", |node| {
@@ -145,6 +147,7 @@ impl NodeTasks {
                 requests,
                 ..
             } = &*node;
+
             let bans = requests.bans.clone();
             let cluster_node = cluster_node.clone();
             let state_dir = node.state_dir.clone();
@@ -158,6 +161,7 @@ impl NodeTasks {
             }
             .run()
         })?;
+
         duties.add("cache-sweep", |node| {
             cache_sweep::run(
                 node.world.clone(),
@@ -165,6 +169,7 @@ impl NodeTasks {
                 node.cache.clone(),
             )
         })?;
+
         duties.add("events", |node| {
             watch::run(Arc::new(WatchedParts {
                 world: node.world.clone(),
@@ -175,11 +180,13 @@ impl NodeTasks {
                 events: node.telemetry.events.clone(),
             }))
         })?;
+
         if let Some(key_vault) = duties.node.outbound.key_vault.clone() {
             duties.add("key-vault", move |node| {
                 key_vault.clone().follow(node.world.clone())
             })?;
         }
+
         duties.add("log-export", move |_| logs.clone().run())?;
         if let Some(objects) = duties.node.objects.clone() {
             let switch = self.switch.clone();
@@ -187,6 +194,7 @@ impl NodeTasks {
                 objects::follow(objects.clone(), switch.clone())
             })?;
         }
+
         duties.add("pressure", |node| {
             let watch = PressureWatch {
                 world: node.world.clone(),
@@ -200,6 +208,7 @@ impl NodeTasks {
             };
             watch.run()
         })?;
+
         duties.add("problems", crate::admin::problems::keep_looking)?;
         duties.add("queues", move |node| {
             delivery::add_actors(node.requests.clone(), node.outbound.clone(), queues.clone())
@@ -213,6 +222,7 @@ impl NodeTasks {
         duties.add("ticks", async |node| {
             node.outbound.upstreams.count_ticks().await
         })?;
+
         duties.add("unread-requests", async |node| {
             node.telemetry
                 .stats
@@ -233,18 +243,21 @@ impl NodeTasks {
             cluster_node,
             ..
         } = &**node;
+
         log_unsupervised(&supervision.add_branch("queues", |queues| {
             log_unsupervised(&supervision.add_branch("node", |branch| {
                 self.add_duties(&Duties { node, branch }, queues.clone())
             }));
             Ok(())
         }));
+
         let member = cluster_node.clone().map(|member| member as _);
         let issuers = IssuerKeysTask {
             snapshot: snapshot.clone(),
             outbound: outbound.clone(),
             member,
         };
+
         log_unsupervised(&supervision.add_task("quotas", node.quotas.clone()));
         log_unsupervised(&supervision.add_task("usage", node.usage.clone()));
         log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
@@ -252,6 +265,7 @@ impl NodeTasks {
         log_unsupervised(
             &supervision.add_task("documents", Arc::new(Follower(node.documents.clone()))),
         );
+
         let load = Arc::<Mutex<RegionLoad>>::default();
         let task = LoadTask {
             world: outbound.world.clone(),
@@ -260,6 +274,7 @@ impl NodeTasks {
             cluster_node: cluster_node.clone(),
         };
         log_unsupervised(&supervision.add_task("overload", Arc::new(task)));
+
         if let Some(cluster_node) = cluster_node {
             let environment = MemberEnvironment {
                 snapshot: snapshot.clone(),
@@ -284,6 +299,7 @@ impl NodeTasks {
                     .add_branch("cluster", |branch| cluster_node.start(environment, branch)),
             );
         }
+
         supervision.start()
     }
 }

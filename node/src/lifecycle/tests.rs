@@ -56,18 +56,21 @@ async fn compare(configurations: u64, requests: u64) {
     let running = start(world.clone(), configuration(&mut random, &world))
         .await
         .expect("a node that starts");
+
     for _ in 0..configurations {
         let gateway = configuration(&mut random, &world);
         running
             .apply(gateway)
             .await
             .expect("a revision that can be served");
+
         for _ in 0..requests {
             world.pass(Duration::from_millis(random.below(100)));
             let request = random_request(&mut random);
             check(&running, &world, &request, &mut random, &mut outcomes);
         }
     }
+
     // The test would prove nothing if all requests had the same outcome.
     let rejections =
         "E4000 E4001 E4030 E4031 E4040 E4050 E4130 E4140 E4210 E4290 E4291 E4310 E5010";
@@ -114,17 +117,20 @@ fn check(
             .expect("every test request has an address"),
         40_000,
     );
+
     let caller = ConnectionContext::for_test(
         &node.requests,
         &listener,
         address,
         parsed.server_name.as_deref(),
     );
+
     let mut parts = parsed.parts.clone();
     let uri = parsed.parts.uri.clone();
     let snapshot = node.snapshot.load_full();
     let mut request_context = RequestContext::new(&caller, &parts, None);
     let mut kept = None;
+
     let arrival = Arrival {
         uri: &uri,
         declared_length: parsed.declared,
@@ -150,11 +156,13 @@ fn check(
         ),
         _ => (None, None),
     };
+
     let route = request_context
         .report
         .route
         .as_ref()
         .map(|live| live.route.id.to_string());
+
     let verdict = verdict(decision);
     let about = || format!("{request:?}\n{explanation}");
     assert_eq!(explanation.verdict, verdict, "{}", about());
@@ -164,6 +172,7 @@ fn check(
         "{}",
         about()
     );
+
     assert_eq!(
         explanation
             .service
@@ -182,6 +191,7 @@ fn check(
         "{}",
         about()
     );
+
     if explanation.understood.is_some() {
         assert_eq!(
             explanation
@@ -218,6 +228,7 @@ fn check(
         (ExplainVerdict::Health, _) => outcomes.count("health"),
         (ExplainVerdict::AwaitsIdentity, _) => outcomes.count("awaits identity"),
     }
+
     for other in &explanation.others {
         outcomes.count(if other.how == OtherRouteReason::Over {
             "over"
@@ -225,6 +236,7 @@ fn check(
             "not"
         });
     }
+
     if explanation
         .limits
         .iter()
@@ -232,6 +244,7 @@ fn check(
     {
         outcomes.count("shadow");
     }
+
     request_context.head_ready(http::StatusCode::OK);
 }
 
@@ -260,6 +273,7 @@ async fn an_explanation_takes_nothing_from_limits() {
         client_ip: Some([192, 0, 2, 1].into()),
         listener: None,
     };
+
     for _ in 0..3 {
         let explanation = explain(&running.node, &request).expect("an explanation");
         assert_eq!(explanation.verdict, ExplainVerdict::Respond { status: 204 });
@@ -325,6 +339,7 @@ fn load(text: &str, world: &OfflineWorld) -> Option<config::GatewayConfig> {
             "{problem}\n{text}"
         );
     }
+
     loaded.gateway
 }
 
@@ -339,6 +354,7 @@ fn random_configuration(random: &mut SeededRandom) -> String {
          [service.s1]\nendpoints = [\"http://127.0.0.1:3\"]\nbalance = { hash = \"client_ip\" }\n\
          [service.s2]\nendpoints = [\"http://127.0.0.1:4\"]\n",
     );
+
     if random.once_in(4) {
         let redirect = random.of(&["\"https\"", "{ port = 8443 }"]);
         let rule = random.of(&["drop", "keep", "reject"]);
@@ -347,6 +363,7 @@ fn random_configuration(random: &mut SeededRandom) -> String {
             &format!("redirect = {redirect}\nunderscores_in_headers = \"{rule}\"\nserve ="),
         );
     }
+
     for number in 0..3 {
         let rate = 1 + random.below(3);
         let burst = 1 + random.below(4);
@@ -358,9 +375,11 @@ fn random_configuration(random: &mut SeededRandom) -> String {
              mode = \"{mode}\"\nmissing = \"{missing}\"\n"
         );
     }
+
     for _ in 0..1 + random.below(12) {
         text += &random_route(random);
     }
+
     if random.once_in(2) {
         let limit = random.of(&["l0", "l1", "l2"]);
         text += &format!(
@@ -368,6 +387,7 @@ fn random_configuration(random: &mut SeededRandom) -> String {
              service = \"s1\"\nwebsocket = false\n"
         );
     }
+
     text
 }
 
@@ -377,11 +397,13 @@ fn random_route(random: &mut SeededRandom) -> String {
     } else {
         String::new()
     };
+
     let host = if random.once_in(2) {
         random.of(&["a.test", "*.a.test", "*.test", "b.a.test"])
     } else {
         ""
     };
+
     let mut path = String::new();
     for index in 0..random.below(3) {
         path += "/";
@@ -391,37 +413,44 @@ fn random_route(random: &mut SeededRandom) -> String {
             random.of(SEGMENTS).to_string()
         };
     }
+
     match random.below(4) {
         0 => path += "/**",
         1 => path += "/{rest=**}",
         _ if path.is_empty() => path += "/",
         _ => {}
     }
+
     let mut text = format!("[[route]]\nmatch = \"{methods}{host}{path}\"\n");
     let mut add = |line: String| {
         text += &line;
         text += "\n";
     };
+
     if random.once_in(4) {
         let wanted = random.of(&["\"1\"", "{ regex = \"[12]\" }", "{ present = true }"]);
         add(format!("headers = {{ x-a = {wanted} }}"));
     }
+
     if random.once_in(4) {
         let wanted = random.of(&["\"1\"", "{ regex = \"[12]\" }", "{ present = true }"]);
         add(format!("query = {{ q = {wanted} }}"));
     }
+
     if random.once_in(8) {
         add("path_regex = \"/(a|b).*\"".into());
     }
     if random.once_in(2) {
         add(format!("priority = {}", random.below(1_000)));
     }
+
     if random.once_in(8) {
         add(format!(
             "listen = [\"{}\"]",
             random.of(&["plain", "secure"])
         ));
     }
+
     if random.once_in(3) {
         let limit = random.of(&[
             "\"l0\"",
@@ -432,11 +461,13 @@ fn random_route(random: &mut SeededRandom) -> String {
         ]);
         add(format!("limit = [{limit}]"));
     }
+
     match random.below(6) {
         0 => add("allow = [\"192.0.2.0/24\", \"2001:db8::/32\"]".into()),
         1 => add("deny = [\"192.0.2.2\"]".into()),
         _ => {}
     }
+
     if random.once_in(3) {
         add("encoded_slash = \"keep\"".into());
     }
@@ -446,6 +477,7 @@ fn random_route(random: &mut SeededRandom) -> String {
     if random.once_in(3) {
         add("double_slash = \"keep\"\ndouble_escape = \"keep\"".into());
     }
+
     let captures = path.contains("{rest=**}");
     match random.below(6) {
         0 => add(format!(
@@ -462,6 +494,7 @@ fn random_route(random: &mut SeededRandom) -> String {
                  { service = \"s2\", weight = 1 }]"
                     .into(),
             );
+
             if random.once_in(2) {
                 add(format!(
                     "sticky = \"{}\"",
@@ -486,6 +519,7 @@ fn random_route(random: &mut SeededRandom) -> String {
             }
         }
     }
+
     text
 }
 
@@ -497,12 +531,14 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
             "%252F", "%e9",
         ];
         path += "/";
+
         path += if random.once_in(16) {
             random.of(&strange)
         } else {
             random.of(SEGMENTS)
         };
     }
+
     match random.below(24) {
         0 => path = "/readyz".into(),
         1 if random.once_in(4) => path += &"/long".repeat(40),
@@ -510,19 +546,23 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
         _ if path.is_empty() => path += "/",
         _ => {}
     }
+
     if random.once_in(3) {
         path += &format!("?q={}&r=1", random.of(VALUES));
     }
+
     let scheme = random.of(&["http", "http", "https"]);
     let mut headers = BTreeMap::new();
     let mut add = |name: &str, value: &str| {
         headers.insert(name.to_string(), HeaderValues::One(value.to_string()));
     };
+
     for name in ["x-a", "x-b"] {
         if random.once_in(2) {
             add(name, random.of(VALUES));
         }
     }
+
     match random.below(16) {
         0 => add(
             "host",
@@ -561,9 +601,11 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
         }
         _ => {}
     }
+
     if random.once_in(3) {
         add("cookie", random.of(&["c=1; d=2", "d=2", "c=", "c=3"]));
     }
+
     ExplainRequest {
         certificate: None,
         body: None,
@@ -599,12 +641,14 @@ impl OfflineWorld {
         let mut certificate = CertificateParams::new(names).expect("names");
         certificate.not_before = rcgen::date_time_ymd(2000, 1, 1);
         certificate.not_after = rcgen::date_time_ymd(2100, 1, 1);
+
         let certificate = certificate.self_signed(&key).expect("a certificate");
         let files = [("a.pem", certificate.pem()), ("a.key", key.serialize_pem())];
         let files = files
             .into_iter()
             .map(|(name, text)| (PathBuf::from(name), text.into_bytes()))
             .collect();
+
         Arc::new(Self {
             began: Instant::now(),
             passed: AtomicU64::new(0),

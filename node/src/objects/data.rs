@@ -58,6 +58,7 @@ impl Fetcher {
                     .is_none_or(|failure| failure.retry_at <= now)
             });
         }
+
         let lanes = wanted
             .chunks(wanted.len().div_ceil(LANES).max(1))
             .map(|lane| self.fetch_in_turn(lane, world));
@@ -79,6 +80,7 @@ impl Fetcher {
             } else {
                 Some(session.get(&key.path()).await)
             };
+
             match answer {
                 Some(Ok(object)) => {
                     let (kind, version) = (key.kind, version.clone());
@@ -95,6 +97,7 @@ impl Fetcher {
                 failed => {
                     let error = failed.and_then(Result::err);
                     is_away = !error.as_ref().is_some_and(ApiError::is_forbidden);
+
                     let earlier = lock(&self.failed).insert(
                         key.clone(),
                         Failure {
@@ -102,6 +105,7 @@ impl Fetcher {
                             is_forbidden: !is_away,
                         },
                     );
+
                     if let Some(error) = error
                         && earlier.is_none()
                     {
@@ -113,6 +117,7 @@ impl Fetcher {
                 }
             }
         }
+
         fetched
     }
 
@@ -153,18 +158,21 @@ fn read(kind: ObjectKind, object: &Value, version: Arc<str>) -> ObjectData {
             files.extend(content.map(|content| (key.clone(), content.into())));
         }
     }
+
     let read = |path: &std::path::Path| {
         let content = path.to_str().and_then(|key| files.get(key));
         content
             .map(|content| content.to_vec())
             .ok_or_else(|| std::io::Error::other("there is no such key"))
     };
+
     let pair_problem = tls::check_key_pair("tls.crt".as_ref(), "tls.key".as_ref(), &read)
         .err()
         .map(|error| error.to_string());
     let authorities_problem = tls::check_authorities("ca.crt".as_ref(), &read)
         .err()
         .map(|error| error.to_string());
+
     ObjectData {
         version,
         files,

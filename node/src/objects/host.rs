@@ -62,6 +62,7 @@ impl ObjectHost for NodeObjectHost {
         if !self.has_secrets {
             return Ok(());
         }
+
         let world = &self.world;
         let disk = self.world.disk();
         let wall = self.world.wall_time();
@@ -73,6 +74,7 @@ impl ObjectHost for NodeObjectHost {
             UpstreamTls::load(&service.tls, service.protocol, &self.roots, &read, wall)
                 .map_err(|error| error.to_string())?;
         }
+
         for provider in providers {
             let shared = SharedState {
                 upstreams: &Upstreams::default(),
@@ -94,6 +96,7 @@ impl ObjectHost for NodeObjectHost {
                     .map_err(|error| error.to_string())
             })??;
         }
+
         Ok(())
     }
 
@@ -109,12 +112,14 @@ impl ObjectHost for NodeObjectHost {
                 .iter()
                 .filter_map(|slice| EndpointSlice::read(slice).ok()),
         );
+
         let found = pods.find_up_to(
             PODS_MAX,
             &KubernetesServicePort::Number(port),
             config::AddressFamily::Auto,
             &Default::default(),
         );
+
         let endpoint = |pod: actors::service::pods::FoundPod| Endpoint {
             zone: pod.zone,
             drain: pod.is_ending,
@@ -124,6 +129,7 @@ impl ObjectHost for NodeObjectHost {
                 pod.address.port(),
             )
         };
+
         found
             .unwrap_or_default()
             .pods

@@ -61,6 +61,7 @@ impl SavedCopy {
                  API server"
             ));
         }
+
         store
     }
 
@@ -75,9 +76,11 @@ impl SavedCopy {
         if let Some(due) = progress.not_before.filter(|due| *due > now) {
             return Some(due);
         }
+
         (progress.clock, progress.not_before) = (Some(store.clock()), Some(now + PAUSE_MIN));
         progress.next = Some(Box::new(store.copy()));
         self.has_next.notify_one();
+
         None
     }
 
@@ -87,6 +90,7 @@ impl SavedCopy {
             let Some((path, content)) = self.path.clone().zip(self.progress().next.take()) else {
                 continue;
             };
+
             let disk = self.world.disk();
             let begun = self.world.now();
             let written =
@@ -95,6 +99,7 @@ impl SavedCopy {
             progress.not_before = progress.not_before.max(Some(
                 begun + self.world.now().saturating_duration_since(begun) * PAUSE_FACTOR,
             ));
+
             if let Err(error) = &written
                 && !progress.is_failing
             {
@@ -103,6 +108,7 @@ impl SavedCopy {
                      {error}"
                 ));
             }
+
             progress.is_failing = written.is_err();
             if written.is_err() {
                 progress.clock = None;

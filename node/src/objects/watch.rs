@@ -106,6 +106,7 @@ impl Inbox {
             };
             watches
         ];
+
         Self {
             content: Mutex::new(InboxContent {
                 changes: Vec::new(),
@@ -169,6 +170,7 @@ impl Inbox {
                 .iter()
                 .any(|watch| watch.state == WatchState::Failing)
         };
+
         let failed = any_fails(&content);
         let WatchStatus {
             is_listed,
@@ -179,6 +181,7 @@ impl Inbox {
             state,
         };
         self.wake();
+
         WatchTransition {
             earlier,
             has_turned: failed != any_fails(&content),
@@ -218,15 +221,18 @@ impl Watch {
             } else {
                 failures + 1
             };
+
             let state = self.state_after(&error, now.saturating_duration_since(started));
             if let Some(state) = state {
                 self.enter(state, Some(&error));
             }
+
             let longest = if state == Some(WatchState::Undefined) {
                 DEFINITION_WAIT
             } else {
                 RETRY_WAIT_MAX
             };
+
             sleep(backoff(
                 failures,
                 self.world.random_u64(),
@@ -257,15 +263,18 @@ impl Watch {
             self.inbox
                 .push(Change::Unknown(self.kind, self.namespace.clone()));
         }
+
         let WatchTransition {
             earlier,
             has_turned,
         } = self.inbox.set_state(self.position, state);
+
         let help = if error.is_some_and(ApiError::is_forbidden) {
             "; the Helm chart grants the required permissions"
         } else {
             ""
         };
+
         let error = error.map(ToString::to_string).unwrap_or_default();
         match state {
             WatchState::Failing if has_turned => {
@@ -295,6 +304,7 @@ impl Watch {
             }
             _ => {}
         }
+
         if has_turned && state != WatchState::Failing {
             self.log("api_back", "all objects are watched again".into());
         }
@@ -323,6 +333,7 @@ impl Watch {
                 .watch(&self.collection(), &version, WATCH_DURATION)
                 .await?;
             self.enter(WatchState::Watching, None);
+
             while let Some(event) = events.next(SILENCE_MAX).await? {
                 match event {
                     WatchEvent::Present(object) => self
@@ -334,10 +345,12 @@ impl Watch {
                     WatchEvent::Bookmark => {}
                 }
             }
+
             let lasted = self.world.now().saturating_duration_since(begun);
             if lasted < STABLE {
                 return Err(ApiError::Invalid("a watch has ended at once".into()));
             }
+
             if !may_resume(lasted, WATCH_DURATION) {
                 version = self.list().await?;
             } else if let Some(last) = events.version {
@@ -376,18 +389,22 @@ impl Watch {
                 }
                 page => ListPage::read(page?)?,
             };
+
             objects.extend(
                 page.items
                     .iter()
                     .map(|object| Object::read(self.kind, object)),
             );
+
             if page.next.is_none() {
                 self.inbox
                     .push(Change::List(self.kind, self.namespace.clone(), objects));
                 return Ok(page.version);
             }
+
             next = page.next;
         }
+
         Err(ApiError::Invalid("a list does not end".into()))
     }
 }

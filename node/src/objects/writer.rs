@@ -86,6 +86,7 @@ impl Writer {
         if busy.len() > WAITING_MAX / 2 || self.inbox.has_list() {
             return None;
         }
+
         let view = self
             .cluster_node
             .as_ref()
@@ -93,18 +94,21 @@ impl Writer {
         let rank = |key: &ObjectKey| {
             (!busy.contains(key)).then(|| view.as_ref().map_or(0, |view| rank(view, key)))
         };
+
         let (writes, next) = plan.due(
             objects,
             &rank,
             (world.now(), world.wall_time()),
             WAITING_MAX - busy.len(),
         );
+
         let mut queue = self.queue();
         queue
             .keys
             .extend(writes.iter().map(|write| write.key.clone()));
         self.waiting.add_permits(writes.len());
         queue.writes.extend(writes);
+
         // A node that has left changes the ranks.
         next.map(|next| next.min(world.now() + Duration::from_secs(1)))
     }
@@ -125,11 +129,13 @@ impl Writer {
             let Some(write) = self.queue().writes.pop_front() else {
                 continue;
             };
+
             let method = match write.method {
                 WriteMethod::Create => Method::POST,
                 WriteMethod::Patch => Method::PATCH,
                 WriteMethod::Delete => Method::DELETE,
             };
+
             let (result, word) = match session.send(method, &write.path, &write.body).await {
                 Ok(object) => (
                     WriteResult::Done(
@@ -155,9 +161,11 @@ impl Writer {
                             write.key
                         ));
                     }
+
                     (WriteResult::Failed, "failed")
                 }
             };
+
             self.telemetry
                 .metrics
                 .counter(&KUBERNETES_WRITES, &[word])
@@ -179,16 +187,19 @@ fn rank(view: &ClusterView, key: &ObjectKey) -> u32 {
             key.name.as_bytes(),
         ])
     };
+
     let serving = || {
         view.alive().filter(|member| {
             member.info.region == view.region && member.info.state == MemberState::Serving
         })
     };
+
     let own = if serving().any(|member| member.name == view.me) {
         score(&view.me)
     } else {
         0
     };
+
     serving()
         .filter(|member| score(&member.name) > own)
         .count()

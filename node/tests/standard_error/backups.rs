@@ -39,6 +39,7 @@ impl Machine {
             .envs(variables)
             .output()
             .expect("it runs");
+
         (
             done.status.success(),
             String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into(),
@@ -69,6 +70,7 @@ fn a_state_that_has_lost_its_keys_replaces_no_backup_until_the_loss_is_accepted(
     fs::create_dir(machine.folder.path().join("kept")).expect("a folder");
     machine.does("keys create acme");
     machine.does("backup -c a.toml --to single");
+
     let good = machine
         .does(BACKUP)
         .lines()
@@ -86,6 +88,7 @@ fn a_state_that_has_lost_its_keys_replaces_no_backup_until_the_loss_is_accepted(
             "{said}"
         );
     }
+
     assert_eq!(
         fs::read_dir(machine.folder.path().join("kept"))
             .expect("a folder")
@@ -105,6 +108,7 @@ fn a_state_that_has_lost_its_keys_replaces_no_backup_until_the_loss_is_accepted(
 fn a_regular_backup_that_fails_is_a_problem_which_no_single_backup_hides() {
     let machine = Machine::start(TempDir::new().expect("a folder"));
     assert!(!machine.shoal(BACKUP).0);
+
     machine.does("backup -c a.toml --to single");
     machine.until_status("kept is not a directory");
     machine.does("backup -c a.toml --forget");
@@ -119,6 +123,7 @@ fn a_node_that_has_lost_only_its_records_says_so_and_gets_no_backup_under_anothe
     fs::create_dir(path.join("kept")).expect("a folder");
     machine.does("keys create acme");
     machine.does(BACKUP);
+
     // The node notes its clients in the turn in which it reads this report.
     fs::write(path.join("a/backup.json"), r#"{"failure":"first turn"}"#).expect("a file");
     machine.until_status("first turn");
@@ -127,6 +132,7 @@ fn a_node_that_has_lost_only_its_records_says_so_and_gets_no_backup_under_anothe
 
     drop(machine.node);
     fs::write(path.join("a/records.redb"), "").expect("a file");
+
     let machine = Machine::start(machine.folder);
     machine.until_status("has lost all clients");
     fs::write(path.join("b.toml"), "[node]\nname = 'b'\nstate_dir = 'a'\n").expect("a file");

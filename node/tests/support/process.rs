@@ -36,6 +36,7 @@ impl Node {
             format!("[node]\nname = \"{name}\"\nworkers = 1\nstate_dir = \"{name}\"\n{log}{text}"),
         )
         .expect("a folder");
+
         command
             .args(["run", "-c"])
             .arg(&file)
@@ -44,6 +45,7 @@ impl Node {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
+
         let mut process = command
             .spawn()
             .expect("the program has been built for this test");
@@ -55,11 +57,13 @@ impl Node {
                 .map_while(Result::ok)
                 .try_for_each(|line| sender.send(line))
         });
+
         let mut node = Self {
             process,
             lines,
             log: Vec::new(),
         };
+
         // The last line that a node logs at its start.
         node.wait_for("  serves");
         node

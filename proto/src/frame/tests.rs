@@ -161,11 +161,13 @@ fn malformed_frames_are_refused_with_a_reason() {
         kind,
         why: why.into(),
     };
+
     let long = vec![1; BYTES_MAX + 1];
     let mut long_hello = vec![1, 0, 1, 0];
     long_hello.resize(4 + 1025, 0);
     let mut long_beat = vec![1, 0, 4, 0];
     long_beat.resize(4 + 33, 0);
+
     for (bytes, error) in [
         (&[][..], FrameError::TooShort { length: 0 }),
         (&[1, 0, 5], FrameError::TooShort { length: 3 }),
@@ -201,6 +203,7 @@ fn malformed_frames_are_refused_with_a_reason() {
     ] {
         assert_eq!(decode(bytes), Err(error));
     }
+
     for protobuf in [
         &[1, 0, 1, 0, 0x0a, 0xff][..],
         &[1, 0, 1, 0, 0x0a, 2, 0xff, 0xff],
@@ -220,6 +223,7 @@ fn unknown_kinds_are_no_error() {
         let bytes = frame.encode().expect("twelve bytes fit");
         assert_eq!(decode(&bytes), Ok(frame));
     }
+
     let mut flagged = Frame::Leave.encode().expect("it fits").to_vec();
     flagged[1] = 0x80;
     assert_eq!(
@@ -227,6 +231,7 @@ fn unknown_kinds_are_no_error() {
         Ok(Frame::Leave),
         "the second byte belongs to later releases"
     );
+
     let mut with_a_field_more = Frame::Hello(hello()).encode().expect("it fits").to_vec();
     with_a_field_more.extend([0x7a, 1, b'x']);
     assert_eq!(decode(&with_a_field_more), Ok(Frame::Hello(hello())));
@@ -238,6 +243,7 @@ fn frames_that_a_peer_would_reject_are_not_encoded() {
         ring: Ring::World,
         bytes: vec![7; length].into(),
     };
+
     let largest = gossip(Ring::BYTES_MAX);
     assert_eq!(
         decode(&largest.encode().expect("the largest fits")),
@@ -250,6 +256,7 @@ fn frames_that_a_peer_would_reject_are_not_encoded() {
             max: BYTES_MAX
         })
     );
+
     let wordy = Frame::Refusal(Refusal {
         reason: 0,
         message: "x".repeat(1100),
@@ -279,6 +286,7 @@ fn frames() -> impl Strategy<Value = Frame> {
             })
         },
     );
+
     prop_oneof![
         hellos,
         (0..40_i32, text()).prop_map(|(reason, message)| Frame::Refusal(Refusal {
@@ -330,6 +338,7 @@ impl Corruption {
         if bytes.is_empty() {
             return;
         }
+
         match self {
             Self::Flip(at, with) => {
                 let at = at % bytes.len();
@@ -379,6 +388,7 @@ mod fuzz {
             let mut bytes = vec![LAYOUT, 0];
             bytes.extend(kind.to_le_bytes());
             bytes.extend(body);
+
             match decode(&bytes) {
                 Ok(frame) => prop_assert!(
                     heap_size(&frame) <= 3 * bytes.len(),
@@ -402,6 +412,7 @@ mod fuzz {
             for corruption in &corruptions {
                 corruption.apply(&mut bytes);
             }
+
             if let Ok(frame) = decode(&bytes) {
                 prop_assert!(
                     heap_size(&frame) <= 3 * bytes.len(),

@@ -26,10 +26,12 @@ impl CoverageMap {
             if self.seen.len() < at + part.len() {
                 self.seen.resize(at + part.len(), 0);
             }
+
             for (chunk, seen) in part.chunks(CHUNK).zip(self.seen[at..].chunks_mut(CHUNK)) {
                 if is_zero(chunk) {
                     continue;
                 }
+
                 for (count, seen) in chunk.iter().zip(seen) {
                     let bit = count_range(*count);
                     if bit & !*seen != 0 {
@@ -39,8 +41,10 @@ impl CoverageMap {
                     }
                 }
             }
+
             at += part.len();
         });
+
         grew
     }
 }
@@ -111,6 +115,7 @@ mod counters {
         if length == 0 || known {
             return;
         }
+
         let part = COUNT.fetch_add(1, Relaxed);
         if part < PARTS {
             STARTS[part].store(start, Relaxed);

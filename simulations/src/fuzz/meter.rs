@@ -86,24 +86,28 @@ fn size(layout: Layout) -> isize {
 unsafe impl GlobalAlloc for MeteredAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         add_held(size(layout));
+
         // SAFETY: the caller fulfils the contract of the system's allocator.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         add_held(-size(layout));
+
         // SAFETY: the caller fulfils the contract of the system's allocator.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         add_held(size(layout));
+
         // SAFETY: the caller fulfils the contract of the system's allocator.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, new: usize) -> *mut u8 {
         add_held(new.cast_signed() - size(layout));
+
         // SAFETY: the caller fulfils the contract of the system's allocator.
         unsafe { System.realloc(pointer, layout, new) }
     }
@@ -122,6 +126,7 @@ mod tests {
             grows.reserve_exact(500);
             drop(Vec::<u8>::with_capacity(400));
         });
+
         drop(Vec::<u8>::with_capacity(5_000));
         assert_eq!(take_peak(), 1_000);
         assert_eq!(take_peak(), 0);

@@ -69,6 +69,7 @@ impl Mutator<'_> {
                 self.bytes(&mut input);
             }
         }
+
         input.truncate(self.length_max);
         input
     }
@@ -80,6 +81,7 @@ impl Mutator<'_> {
         if parts.is_empty() {
             return self.bytes(input);
         }
+
         let at = self.below(parts.len());
         match self.below(9) {
             0 if structure.is_list() => drop(parts.remove(at)),
@@ -124,9 +126,11 @@ impl Mutator<'_> {
                     Some(inner) if self.rng.one_in(2) => self.structured(inner, &mut body),
                     _ => self.bytes(&mut body),
                 }
+
                 parts[at].body = body;
             }
         }
+
         *input = structure.join(&parts);
     }
 
@@ -214,6 +218,7 @@ impl Mutator<'_> {
             }
             _ => {}
         }
+
         input.truncate(self.length_max);
     }
 
@@ -225,12 +230,14 @@ impl Mutator<'_> {
             1 => left.wrapping_add(self.rng.between(0..=4)).wrapping_sub(2),
             _ => EDGES[self.below(EDGES.len())].wrapping_sub(self.rng.between(0..=2)),
         };
+
         let width = 1 << self.below(4);
         let bytes = if self.rng.one_in(2) {
             number.to_le_bytes()[..width].to_vec()
         } else {
             number.to_be_bytes()[8 - width..].to_vec()
         };
+
         for (byte, new) in input[at..].iter_mut().zip(bytes) {
             *byte = new;
         }
@@ -246,6 +253,7 @@ impl Mutator<'_> {
             0 => EDGES[self.below(EDGES.len())],
             _ => (input.len() - until) as u64 + self.rng.between(0..=2),
         };
+
         let mut bytes = Vec::new();
         encode_varint(number, &mut bytes);
         input.splice(at..until, bytes);
@@ -260,6 +268,7 @@ impl Mutator<'_> {
         else {
             return;
         };
+
         let until = input[from..]
             .iter()
             .position(|byte| !byte.is_ascii_digit())

@@ -26,15 +26,18 @@ pub(super) fn of(
                 _ => at += size,
             }
         }
+
         // At size 1 the pass repeats until it removes nothing.
         if size > 1 || !cut {
             size /= 2;
         }
     }
+
     for at in 0..input.len() {
         if tries >= TRIES || input[at] == 0 {
             continue;
         }
+
         let mut plainer = input.clone();
         plainer[at] = 0;
         tries += 1;
@@ -42,6 +45,7 @@ pub(super) fn of(
             (input, why) = (plainer, finding);
         }
     }
+
     (why, input)
 }
 
@@ -53,6 +57,7 @@ fn kind(why: &str) -> String {
     } else {
         ""
     };
+
     if place.is_empty() {
         why.chars()
             .filter(|c| !c.is_ascii_digit())
@@ -73,6 +78,7 @@ mod tests {
             (input.contains(&7) && input.contains(&9))
                 .then(|| format!("it holds {} bytes", input.len()))
         };
+
         let input: Vec<u8> = (0..=255).collect();
         assert_eq!(
             of(input, "it holds 256 bytes".to_owned(), breaks),
@@ -86,6 +92,7 @@ mod tests {
             0..=3 => Some("it panics at b.rs:1:1: no".to_owned()),
             _ => Some(format!("it panics at a.rs:1:1: {}", input.len())),
         };
+
         let (why, input) = of(vec![1; 64], "it panics at a.rs:1:1: 64".to_owned(), breaks);
         assert_eq!(
             (why.as_str(), input),

@@ -52,6 +52,7 @@ impl InputStructure {
             head: head.to_vec(),
             body: body.to_vec(),
         };
+
         match self {
             Self::Plain => None,
             Self::Fields => fields(input, Vec::new()),
@@ -101,6 +102,7 @@ impl InputStructure {
                     }
                     input.extend(body);
                 }
+
                 input
             }
             Self::Split(at) => parts
@@ -132,6 +134,7 @@ fn fields(mut rest: &[u8], before: Vec<u8>) -> Option<Vec<InputPart>> {
             body: before,
         });
     }
+
     while !rest.is_empty() {
         let (tag, after) = varint(rest)?;
         let head = rest[..rest.len() - after.len()].to_vec();
@@ -148,12 +151,14 @@ fn fields(mut rest: &[u8], before: Vec<u8>) -> Option<Vec<InputPart>> {
             }
             _ => return None,
         };
+
         parts.push(InputPart {
             head,
             body: body.to_vec(),
         });
         rest = after;
     }
+
     Some(parts)
 }
 
@@ -176,6 +181,7 @@ pub(super) fn split_pieces(mut rest: &[u8]) -> Vec<&[u8]> {
         split_pieces.push(piece);
         rest = after;
     }
+
     split_pieces
 }
 
@@ -188,6 +194,7 @@ pub(super) fn join_pieces(split_pieces: impl IntoIterator<Item = impl AsRef<[u8]
         input.extend(length.to_le_bytes());
         input.extend(&piece[..usize::from(length)]);
     }
+
     input
 }
 
@@ -218,6 +225,7 @@ mod tests {
                 2,
             ),
         ];
+
         for (structure, input, count) in inputs {
             let parts = structure
                 .split(input)

@@ -130,6 +130,7 @@ mod tests {
     fn every_target_has_a_unique_name_and_accepts_its_seeds() {
         let names: BTreeSet<&str> = ALL.iter().map(|target| target.name).collect();
         assert_eq!(names.len(), ALL.len());
+
         for target in ALL {
             let refused: Vec<String> = run_on_new_thread(1, || {
                 let mut target_run = fuzz::TargetRun::new(target);
@@ -139,6 +140,7 @@ mod tests {
                     "{}",
                     target.name
                 );
+
                 seeds
                     .iter()
                     .map(|seed| target_run.read(seed))

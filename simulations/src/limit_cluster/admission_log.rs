@@ -51,6 +51,7 @@ impl IdealBuckets {
         if granted {
             *level -= 1.0;
         }
+
         (
             granted,
             Duration::from_secs_f64((self.burst - *level) / self.rate),
@@ -105,6 +106,7 @@ impl AdmissionLog {
         if to < from + span {
             return (f64::NAN, f64::NAN);
         }
+
         let (mut first, mut next) = (
             self.admitted.before(from),
             self.admitted.before(from + span),
@@ -115,6 +117,7 @@ impl AdmissionLog {
                 .iter()
                 .take_while(|token| **token < end)
                 .count();
+
             first += tokens[first..]
                 .iter()
                 .take_while(|token| **token < end - span)
@@ -122,6 +125,7 @@ impl AdmissionLog {
             least = least.min(next - first);
             most = most.max(next - first);
         }
+
         (least as f64, most as f64)
     }
 }

@@ -25,13 +25,16 @@ impl LimitCluster {
                 }
                 self.nodes[at].waits = waits;
             }
+
             for from in 1..requests.len() {
                 let to = self.rng.between(0..=from as u64) as usize;
                 requests.swap(from, to);
             }
+
             for at in requests {
                 self.ask(at);
             }
+
             while let Some(entry) = self
                 .retry_queue
                 .first_entry()
@@ -63,6 +66,7 @@ impl LimitCluster {
         if !self.nodes[at].up {
             return false;
         }
+
         let granted = self.decide(caller, at, refused_elsewhere);
         if granted && !refused_elsewhere {
             self.log.admit(self.now);
@@ -73,6 +77,7 @@ impl LimitCluster {
             self.retry_queue
                 .insert((retry_at, self.sequence), (at, caller, retries - 1));
         }
+
         granted
     }
 
@@ -86,6 +91,7 @@ impl LimitCluster {
             key,
             cost: 1,
         };
+
         let LimitClusterSetup {
             strict, backend, ..
         } = self.setup;
@@ -101,21 +107,25 @@ impl LimitCluster {
             );
             return granted;
         }
+
         let Some(strict) = strict else {
             if !refused_elsewhere {
                 return node.limiter.admit(&[take], now).is_granted();
             }
+
             let held = node.limiter.reserve(&[take], now);
             let granted = held.decision().is_granted();
             held.cancel(now);
             return granted;
         };
+
         let subject = node.limiter.limit_key(&node.policy, key);
         let (reply_sender, answer) = mpsc::channel();
         let request = DecisionRequest {
             cost: 1,
             time_to_full_us: node.limiter.time_to_full(key, now).as_micros() as u64,
         };
+
         match node.remote_decisions.ask(
             &node.view,
             subject,
@@ -136,6 +146,7 @@ impl LimitCluster {
                     item,
                     answer,
                 });
+
                 self.send(InFlightMessage {
                     from: at,
                     to: number(&owner),
@@ -144,6 +155,7 @@ impl LimitCluster {
                         ..LimitMessage::default()
                     },
                 });
+
                 false
             }
         }
@@ -191,6 +203,7 @@ impl LimitCluster {
                         if granted {
                             log.admit(elapsed);
                         }
+
                         let remote_verdict = RemoteVerdict {
                             granted,
                             time_to_full: Duration::from_micros(time_to_full),
@@ -204,6 +217,7 @@ impl LimitCluster {
                             remote_verdict,
                             start + *asked,
                         );
+
                         false
                     }
                     Err(_) if *until <= elapsed => {

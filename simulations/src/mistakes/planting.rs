@@ -27,6 +27,7 @@ pub(crate) fn plant(copy: &Path) -> Result<(), SimError> {
             "this is not the top level of a clone of shoal; run the command there".to_owned(),
         ));
     }
+
     if copy.exists() {
         return Err(SimError::Broken(format!(
             "{} exists; name a new folder for the copy",
@@ -48,6 +49,7 @@ fn copy_source(copy: &Path) -> io::Result<()> {
             "-z",
         ])
         .output()?;
+
     if !listed.status.success() {
         return Err(io::Error::other(format!(
             "git ls-files: {}",
@@ -65,6 +67,7 @@ fn copy_source(copy: &Path) -> io::Result<()> {
         fs::create_dir_all(file.parent().unwrap_or(copy))?;
         fs::copy(name, file)?;
     }
+
     Ok(())
 }
 

@@ -69,6 +69,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let authority = SimAuthority::new(seed, trace);
     let served = authority.clone();
     sim.host(AUTHORITY, move || served.clone().serve());
+
     let findings = Arc::default();
     let register = Arc::default();
     let setup = ClusterSetup {
@@ -92,6 +93,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         operator: &|node| ClusterOperator::new((seed, node), &plan, &findings, &register, trace),
         files: &|node| vec![(PathBuf::from(FILE), file(&plan, node).into_bytes())],
     };
+
     let mut sim_cluster = SimCluster::build(&mut sim, &plan, latencies, setup, trace, history);
     authority.lock().nodes = NODES
         .map(|name| SocketAddr::new(sim.lookup(name), NODE_PORT))
@@ -114,6 +116,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             (0..NODES.len()).for_each(|node| sim_cluster.kill(&mut sim, node, true));
             NODES.into_iter().for_each(|name| sim.bounce(name));
         }
+
         let stepped = sim.step();
         shim::advance_to(sim.elapsed());
         if !matches!(stepped, Ok(false)) {
@@ -130,6 +133,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             .filter(|at| **at > from && **at < to)
             .count()
     };
+
     let summary = format!(
         "orders at {:?} s, refused at {:?} s, issued at {:?} s, {} accounts; {} handshakes, \
          failed: {:?}",
@@ -148,6 +152,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         seen.good,
         seen.failed.first(),
     );
+
     let is_first_alone =
         asked_between(Duration::ZERO, LIFETIME * 2 / 3 - CLOCKS) == 1 && authority.accounts == 1;
     let has_waited = authority
@@ -157,6 +162,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         .refused_at
         .zip(authority.advised())
         .is_some_and(|(at, advised)| at < advised + ADVISED_AGE);
+
     let promises = [
         (
             160,
@@ -194,6 +200,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         .into_iter()
         .filter(|(.., holds)| !holds)
         .map(|(number, sentence, _)| Violation::new(number, sentence, summary.clone()));
+
     (summary.clone(), broken.collect())
 }
 
@@ -212,6 +219,7 @@ fn plan(rng: &mut SeededRng) -> ClusterPlan {
             .flat_map(|other| [(alone, other), (other, alone)])
             .collect(),
     };
+
     let crash = FaultKind::Crash {
         node: rng.between(0..=2) as usize,
         power: true,
@@ -229,6 +237,7 @@ fn plan(rng: &mut SeededRng) -> ClusterPlan {
             ends: killed + rng.millis(1_000..=15_000),
         },
     ];
+
     let places = NODES
         .map(|_| NodePlace {
             region: 0,
@@ -236,6 +245,7 @@ fn plan(rng: &mut SeededRng) -> ClusterPlan {
             starts: Duration::ZERO,
         })
         .into();
+
     ClusterPlan {
         nodes: NODES.to_vec(),
         places,
@@ -255,6 +265,7 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
         .with_safe_default_protocol_versions()?;
     let mut settings = settings.with_root_certificates(roots).with_no_client_auth();
     settings.resumption = tokio_rustls::rustls::client::Resumption::disabled();
+
     let connector = TlsConnector::from(Arc::new(settings));
     let is_slow = authority.lock().is_slow;
     sleep(if is_slow {
@@ -263,6 +274,7 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
         SERVED_FROM
     })
     .await;
+
     while shim::elapsed() < ENDS {
         let mut shown = Vec::new();
         for node in NODES {
@@ -271,11 +283,13 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
             else {
                 continue;
             };
+
             let shaken = timeout(
                 Duration::from_secs(2),
                 connector.connect(NAME.try_into()?, stream),
             )
             .await;
+
             let mut seen = lock(&seen);
             match shaken {
                 Ok(Ok(stream)) => {
@@ -298,6 +312,7 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
                 Ok(Err(_)) | Err(_) => {}
             }
         }
+
         let last = {
             let authority = authority.lock();
             authority
@@ -306,14 +321,17 @@ async fn call(authority: SimAuthority, seen: Arc<Mutex<Handshakes>>) -> turmoil:
                 .filter(|(at, _)| authority.refused_at.is_some_and(|refused| *at > refused))
                 .cloned()
         };
+
         if last.is_some_and(|(_, last)| {
             shown.iter().filter(|shown| **shown == last).count() == NODES.len()
         }) {
             lock(&seen).is_renewed_twice = true;
             break;
         }
+
         sleep(Duration::from_secs(10)).await;
     }
+
     Ok(())
 }
 

@@ -69,17 +69,20 @@ pub(super) fn run(
         draw_other_faults(&mut rng, &plan),
     ]
     .concat();
+
     let returning = if rng.one_in(2) {
         add_lost_purge(&mut rng, &mut plan, &mut changes)
     } else {
         None
     };
+
     plan.faults.sort_by_key(|fault| fault.begins);
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);
     let plan = Arc::new(plan);
     let mut run = CacheRun::new(seed, &plan, TICK, Conduct::Erratic, trace, history);
     run.ledger.lock().changes = changes;
+
     let ends = HEALED + CAUGHT_UP_WITHIN + CHECKED_FOR;
     let nodes = (0..plan.nodes.len()).flat_map(|node| [node; CALLERS_PER_NODE]);
     let callers = nodes
@@ -92,6 +95,7 @@ pub(super) fn run(
             )
         })
         .collect();
+
     let ended = run.play(callers, ends);
     let ledger = run.ledger.lock();
     (
@@ -115,6 +119,7 @@ async fn call(
         if returning == Some(caller.node) && RETURNING.contains(&shim::elapsed()) {
             continue;
         }
+
         let resource = Resource {
             page: PAGES[rng.below(PAGES.len())],
             item: rng.below(ITEMS),
@@ -143,11 +148,13 @@ fn draw_nodes(rng: &mut SeededRng) -> ClusterPlan {
             size
         ]
     });
+
     let places: Vec<NodePlace> = places.collect();
     let (nodes, endpoints) = (
         NODES[..places.len()].to_vec(),
         ENDPOINTS[..2 + sizes[2]].to_vec(),
     );
+
     ClusterPlan {
         nodes,
         places,
@@ -176,13 +183,16 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Change> {
             13..=15 => (Scope { page: None, item }, Means::Write),
             _ => (Scope { page, item }, Means::Write),
         };
+
         // A second change meets the fetches that the first has caused.
         for _ in 0..rng.between(1..=2) {
             changes.push(Change::new(due, rng.below(plan.nodes.len()), scope, means));
             due += rng.millis(100..=500);
         }
+
         due += rng.millis(0..=800);
     }
+
     changes.retain(|change| change.due < HEALED);
     changes
 }
@@ -195,6 +205,7 @@ fn draw_cuts(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
         begins: HEALED - rng.millis(3_000..=8_000),
         ends: HEALED,
     }];
+
     for _ in 0..rng.between(0..=2) {
         let begins = READY + rng.millis(2_000..=10_000);
         cuts.push(Fault {
@@ -203,6 +214,7 @@ fn draw_cuts(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
             ends: begins + rng.millis(100..=3_000),
         });
     }
+
     cuts
 }
 
@@ -219,6 +231,7 @@ fn draw_cut(rng: &mut SeededRng, plan: &ClusterPlan) -> FaultKind {
                 .collect(),
         )
     };
+
     let others: Vec<&str> = plan
         .nodes
         .iter()
@@ -230,6 +243,7 @@ fn draw_cut(rng: &mut SeededRng, plan: &ClusterPlan) -> FaultKind {
     } else {
         (&others, &apart)
     };
+
     FaultKind::cut(what, from, to, rng.one_in(4))
 }
 
@@ -244,6 +258,7 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
         } else {
             change.node
         };
+
         let kind = if rng.one_in(4) {
             FaultKind::Restart { node }
         } else {
@@ -252,6 +267,7 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
                 power: rng.one_in(2),
             }
         };
+
         let begins = change.due + rng.millis(0..=300);
         let ends = begins + rng.millis(1_200..=3_000);
         if ends <= HEALED
@@ -262,6 +278,7 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
             kills.push(Fault { kind, begins, ends });
         }
     }
+
     kills
 }
 
@@ -278,6 +295,7 @@ fn add_lost_purge(
             .iter()
             .all(|fault| fault.kind.ends_process() != Some(*node))
     };
+
     let node = plan.nodes_of(rng.below(2)).find(is_spared)?;
     let mut others = plan.nodes.clone();
     let cut = FaultKind::cut(
@@ -288,6 +306,7 @@ fn add_lost_purge(
     );
     let [parted, due, killed] =
         [1_500, 1_400, 400].map(|millis| HEALED - Duration::from_millis(millis));
+
     // A new node is sent all earlier purges and makes them anew, so one of the same resource would
     // replace the lost one.
     let Resource { page, item } = LOST;
@@ -301,16 +320,19 @@ fn add_lost_purge(
         },
         Means::Write,
     ));
+
     plan.faults.push(Fault {
         kind: cut,
         begins: parted,
         ends: HEALED,
     });
+
     plan.faults.push(Fault {
         kind: FaultKind::Crash { node, power: false },
         begins: killed,
         ends: HEALED,
     });
+
     Some(node)
 }
 
@@ -325,6 +347,7 @@ fn draw_other_faults(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
             ahead: rng.between(0..=7_200).cast_signed() - 3_600,
         });
     }
+
     let fault = |kind| {
         let begins = READY + rng.millis(1_000..=12_000);
         Fault {
@@ -333,5 +356,6 @@ fn draw_other_faults(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
             ends: begins + rng.millis(1_000..=4_000),
         }
     };
+
     kinds.into_iter().map(fault).collect()
 }

@@ -41,6 +41,7 @@ fn run_plan(seed: u64, plan: Plan, trace: &Trace) -> (String, Vec<Violation>) {
     ledger
         .failures
         .extend(played.err().map(|error| error.to_string()));
+
     (
         format!(
             "{}; {:?}, {:?}",

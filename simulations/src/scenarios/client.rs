@@ -21,6 +21,7 @@ pub(super) async fn connect(to: SocketAddr) -> Result<SendRequest<Full<Bytes>>, 
         // An error is reported by the request on this connection.
         let _ = connection.await;
     });
+
     Ok(sender)
 }
 
@@ -32,15 +33,18 @@ pub(super) async fn exchange(
         Ok(response) => response.into_parts(),
         Err(error) => return RequestOutcome::None(error.to_string()),
     };
+
     let id = head
         .headers
         .get("x-request")
         .and_then(|value| value.to_str().ok())
         .and_then(Id::parse);
+
     let again = head
         .headers
         .get(header::RETRY_AFTER)
         .and_then(|value| value.to_str().ok()?.parse().ok());
+
     match body.collect().await {
         Ok(body) => {
             let body = body.to_bytes();
@@ -48,6 +52,7 @@ pub(super) async fn exchange(
                 .iter()
                 .position(|byte| *byte == b'\n')
                 .unwrap_or(body.len());
+
             RequestOutcome::Whole {
                 status: head.status,
                 id,
@@ -107,6 +112,7 @@ impl<'a> AdminClient<'a> {
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::AUTHORIZATION, format!("Bearer {}", self.token));
         self.sender.ready().await?;
+
         let answer = self
             .sender
             .send_request(request.body(Full::from(body))?)

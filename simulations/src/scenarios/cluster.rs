@@ -197,6 +197,7 @@ impl NodeHost {
         if restarts == 0 {
             sleep(self.starts).await;
         }
+
         let ahead = lock(&self.clock).between(0..=2 * CLOCK);
         let of_all = if let NodeOperator::Usage(operator) = &self.operator {
             operator.clock_ahead().as_micros() as i64
@@ -205,6 +206,7 @@ impl NodeHost {
         };
         self.world
             .set_clock(of_all + ahead.cast_signed() - CLOCK.cast_signed());
+
         let files = ConfigFiles {
             path: self.file.clone(),
             environment: Arc::clone(&self.environment),
@@ -216,6 +218,7 @@ impl NodeHost {
                 .1
                 .gateway
         };
+
         let gateway = loaded.gateway.or_else(last);
         let gateway = gateway.ok_or_else(|| {
             format!(
@@ -223,11 +226,13 @@ impl NodeHost {
                 loaded.problems
             )
         })?;
+
         self.starts().push(NodeStart {
             at: shim::elapsed(),
             is_sound,
             serves: gateway.revision.clone(),
         });
+
         let given = StartOptions {
             insecure_dev: true,
             environment: Arc::clone(&self.environment),
@@ -235,11 +240,13 @@ impl NodeHost {
         };
         let running = start_with_options(Arc::new(self.world.clone()), gateway, given).await?;
         self.up.store(true, Relaxed);
+
         let admin = running
             .admin_address()
             .ok_or("this gateway has an admin listener")?;
         let (ask, asked) = mpsc::channel(1);
         running.set_reload_sender(ask);
+
         let work = async {
             match &self.operator {
                 NodeOperator::Members(operator) => {
@@ -266,14 +273,17 @@ impl NodeHost {
                 }
             }
         };
+
         tokio::select! {
             biased;
             done = work => done?,
             () = files.watch(&running, asked, |reloaded| self.note(&reloaded)) => {}
         }
+
         if let NodeOperator::Members(operator) = &self.operator {
             operator.count(&self.world);
         }
+
         drain_node::drain_node(running, &self.world, &self.drain_options, &self.history).await
     }
 
@@ -308,6 +318,7 @@ fn with_scaled_rates(text: &str, percent: u64) -> String {
     if percent == 100 {
         return text.to_owned();
     }
+
     for (_, limit) in table
         .get_mut("limit")
         .and_then(Value::as_table_mut)
@@ -322,6 +333,7 @@ fn with_scaled_rates(text: &str, percent: u64) -> String {
             limit.insert("rate".into(), scale_rate(rate, percent).to_string().into());
         }
     }
+
     toml::to_string(&table).expect("a parsed table can be serialised")
 }
 
@@ -378,12 +390,14 @@ impl SimCluster {
             drain_options,
             ..
         } = setup;
+
         for names in [&mut names, &mut moved] {
             names.insert(
                 SEEDS.to_owned(),
                 plan.seeds.iter().map(|seed| loopback(*seed)).collect(),
             );
         }
+
         let neighbours: BTreeMap<IpAddr, IpAddr> = (0..plan.nodes.len())
             .map(|number| (loopback(number), sim.lookup(plan.nodes[number])))
             .collect();
@@ -398,12 +412,14 @@ impl SimCluster {
             let world = SimWorld::new(name, seed, usize::MAX, names.clone(), trace.clone())
                 .with_neighbours(neighbours.clone())
                 .with_replacements(replacements);
+
             for (path, content) in (setup.files)(number) {
                 world
                     .disk()
                     .replace(&path, &content)
                     .expect("writing to the simulated disk cannot fail");
             }
+
             NodeHost {
                 number,
                 world,
@@ -421,11 +437,13 @@ impl SimCluster {
                 began: Arc::default(),
             }
         };
+
         let machines: Vec<NodeHost> = plan.nodes.iter().enumerate().map(machine).collect();
         for machine in &machines {
             let host = machine.clone();
             sim.host(plan.nodes[machine.number], move || host.clone().run());
         }
+
         latencies.set_all(plan, sim);
         let text = |machine: &NodeHost| {
             machine
@@ -434,10 +452,12 @@ impl SimCluster {
                 .read(&machine.file)
                 .expect("every node has a file")
         };
+
         let written = machines
             .iter()
             .map(|machine| String::from_utf8_lossy(&text(machine)).into_owned())
             .collect();
+
         Self {
             plan: Arc::clone(plan),
             latencies,
@@ -477,10 +497,12 @@ impl SimCluster {
                 _ => {}
             }
         }
+
         let (ended, back) = plan.turns(&mut self.active, sim.elapsed());
         for node in &ended {
             let machine = &self.machines[*node];
             machine.up.store(false, Relaxed);
+
             let is_restart = due.iter().any(|(kind, _)| {
                 matches!(
                     kind,
@@ -491,6 +513,7 @@ impl SimCluster {
                 machine.stop.notify_one();
                 continue;
             }
+
             let power = due.iter().any(|(kind, _)| {
                 **kind
                     == FaultKind::Crash {
@@ -500,9 +523,11 @@ impl SimCluster {
             });
             self.kill(sim, *node, power);
         }
+
         for node in back {
             sim.bounce(plan.nodes[node]);
         }
+
         ended
     }
 
@@ -510,6 +535,7 @@ impl SimCluster {
     pub(super) fn kill(&mut self, sim: &mut Sim<'_>, node: usize, power: bool) {
         let machine = &self.machines[node];
         machine.up.store(false, Relaxed);
+
         // turmoil drops the node's tasks, which may still write. A killed process does not, so the
         // disk is restored afterwards.
         let left = machine

@@ -120,16 +120,19 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         .tcp_capacity(1_024)
         .rng_seed(rng.draw())
         .build();
+
     let counts = Arc::new(LiveCounts::default());
     for host in &plan.endpoints {
         let counts = Arc::clone(&counts);
         sim.host(*host, move || serve(Arc::clone(&counts)));
     }
+
     let endpoints: Vec<IpAddr> = plan
         .endpoints
         .iter()
         .map(|host| sim.lookup(*host))
         .collect();
+
     let (findings, register) = (Arc::default(), Arc::default());
     let setup = ClusterSetup {
         seed,
@@ -156,6 +159,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         sim_cluster.advance(&mut sim);
         let stepped = sim.step();
         shim::advance_to(sim.elapsed());
+
         if sim.elapsed() >= BEGINS + Duration::from_secs(1) {
             let in_flight = counts.flood_in_flight.load(Relaxed);
             let max = if sim.elapsed() < BACK {
@@ -166,15 +170,18 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             *max = in_flight.max(*max);
             flood.push(in_flight);
         }
+
         if counts.holder_moved.load(Relaxed) == PLACES {
             found
                 .returned_after
                 .get_or_insert(sim.elapsed().saturating_sub(KILLED));
         }
+
         if !matches!(stepped, Ok(false)) {
             break stepped;
         }
     };
+
     for quarter in flood.chunks(50) {
         trace.line(
             "endpoint",
@@ -185,11 +192,13 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             ),
         );
     }
+
     found.flood_mean = flood.iter().sum::<u64>() as f64 / flood.len().max(1) as f64;
     (found.modest_served, found.modest_refused) = (
         counts.modest_served.load(Relaxed),
         counts.modest_refused.load(Relaxed),
     );
+
     let mut violations = found.violations();
     violations.extend(ended.err().map(|error| {
         Violation::new(
@@ -198,6 +207,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             error.to_string(),
         )
     }));
+
     (found.summary(), violations)
 }
 
@@ -211,6 +221,7 @@ impl PlaceFindings {
             modest_served,
             modest_refused,
         } = self;
+
         let returned =
             returned_after.map_or("never".to_owned(), |after| format!("after {after:.1?}"));
         format!(
@@ -245,6 +256,7 @@ impl PlaceFindings {
                 self.modest_served > 0 && self.modest_refused == 0,
             ),
         ];
+
         promises
             .into_iter()
             .filter(|(.., holds)| !holds)
@@ -259,11 +271,13 @@ fn plan(in_first_region: usize, killed: usize) -> ClusterPlan {
         zone: 1,
         starts: Duration::ZERO,
     };
+
     let regions = if in_first_region < NODES.len() { 2 } else { 1 };
     let (places, endpoints) = (
         (0..NODES.len()).map(place).collect(),
         ENDPOINTS[..regions].to_vec(),
     );
+
     let faults = vec![Fault {
         kind: FaultKind::Crash {
             node: killed,
@@ -272,6 +286,7 @@ fn plan(in_first_region: usize, killed: usize) -> ClusterPlan {
         begins: KILLED,
         ends: BACK,
     }];
+
     ClusterPlan {
         nodes: NODES.to_vec(),
         places,
@@ -305,6 +320,7 @@ async fn call(
             tokio::spawn(caller.run(number, SeededRng::of(rng.draw(), "caller")));
         }
     }
+
     sleep(ENDS - BEGINS).await;
     Ok(())
 }
@@ -331,6 +347,7 @@ impl TenantCaller {
                 Tenant::Holder => (self.killed + 1, ENDS),
                 Tenant::Modest => (turn, rng.millis(10..=300)),
             };
+
             let status = self.ask(node % NODES.len(), lasts).await;
             match (self.tenant, status) {
                 (Tenant::Modest, Some(StatusCode::OK)) => {
@@ -358,6 +375,7 @@ impl TenantCaller {
                 None => connect(self.nodes[node]).await.ok()?,
             };
             connection.ready().await.ok()?;
+
             let outcome = exchange(
                 &mut connection,
                 request
@@ -368,9 +386,11 @@ impl TenantCaller {
             let RequestOutcome::Whole { status, .. } = outcome else {
                 return None;
             };
+
             self.connections[node] = Some(connection);
             Some(status)
         };
+
         timeout(lasts + Duration::from_millis(300), asking)
             .await
             .ok()
@@ -400,6 +420,7 @@ async fn answer(
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
     };
+
     let is_from = |tenant: Tenant| text("x-tenant") == format!("{tenant:?}");
     let (lasts, flood) = (
         Duration::from_millis(text("x-lasts").parse().unwrap_or_default()),
@@ -409,10 +430,12 @@ async fn answer(
         .holder_moved
         .fetch_add((is_from(Tenant::Holder) && lasts == ENDS).into(), Relaxed);
     counts.flood_in_flight.fetch_add(flood, Relaxed);
+
     let work = tokio::spawn(async move {
         sleep(lasts).await;
         counts.flood_in_flight.fetch_sub(flood, Relaxed);
     });
+
     // Fails only when the run ends.
     let _ = work.await;
     Ok(Response::new(Full::from("ok\n")))

@@ -92,6 +92,7 @@ pub(super) fn run(
     let mut plan = draw::draw(&mut SeededRng::of(seed, "plan"));
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);
+
     let plan = Arc::new(plan);
     let count = plan.places.len();
     for (name, place) in plan.nodes.iter().zip(&plan.places) {
@@ -107,6 +108,7 @@ pub(super) fn run(
         .max_message_latency(PROMISES.latency_max)
         .tcp_capacity(1_024)
         .rng_seed(rng.draw());
+
     if rng.one_in(2) {
         builder.enable_random_order();
     }
@@ -118,6 +120,7 @@ pub(super) fn run(
         sim.host(*host, move || endpoint.clone().serve(ENDPOINT_PORT));
         names.insert(format!("{host}.internal"), vec![sim.lookup(*host)]);
     }
+
     let findings = Arc::new(Mutex::new(ClusterFindings::default()));
     let register = Arc::new(Mutex::new(KeyRegister::default()));
     let setup = ClusterSetup {
@@ -131,6 +134,7 @@ pub(super) fn run(
         operator: &|node| ClusterOperator::new((seed, node), &plan, &findings, &register, trace),
         files: &|node| vec![(PathBuf::from(FILE), file(&plan, node).into_bytes())],
     };
+
     let near = (Duration::from_millis(1), PROMISES.latency_max);
     let mut sim_cluster = SimCluster::build(
         &mut sim,
@@ -149,12 +153,14 @@ pub(super) fn run(
             CutsCaller::new(seed, number, node, Arc::clone(&machine.up), history.clone())
         })
         .collect();
+
     sim.client("caller", {
         let stop_callers = Arc::clone(&stop_callers);
         async move {
             for caller in callers {
                 tokio::spawn(caller.ask(Arc::clone(&stop_callers)));
             }
+
             // Connections that callers leave open need this host's runtime until they end.
             sleep(2 * PATIENCE).await;
             Ok(())
@@ -168,28 +174,34 @@ pub(super) fn run(
             let caller = u32::try_from(node).expect("there are few nodes");
             history.crashed(caller, sim.elapsed().saturating_sub(LOGGED_WITHIN));
         }
+
         if let Err(error) = sim.step() {
             trace.line("network", format_args!("the simulation ends: {error}"));
             break;
         }
+
         shim::advance_to(sim.elapsed());
         if sim.elapsed() >= calm {
             stop_callers.store(true, Relaxed);
         }
+
         if !is_draining && history.record().callers_done as usize == count {
             is_draining = true;
             sim_cluster.end();
         }
+
         if sim_cluster.left() == count {
             break;
         }
     }
+
     if let Err(error) = history.count_threads() {
         trace.line(
             "network",
             format_args!("the threads cannot be counted: {error}"),
         );
     }
+
     let findings = lock(&findings);
     let mut violations = CutsRecords {
         record: &history.record(),
@@ -199,6 +211,7 @@ pub(super) fn run(
     .violations();
     violations.extend(findings.violations(&plan.nodes));
     violations.extend(lock(&register).violations(&plan.nodes));
+
     (
         LinkFaults::none(),
         GatewayPromises {
@@ -215,6 +228,7 @@ fn file(plan: &ClusterPlan, node: usize) -> String {
     let endpoints = plan.endpoints.iter().zip(1..).map(|(host, region)| {
         format!("{{ url = \"http://{host}.internal:{ENDPOINT_PORT}\", region = \"r{region}\" }}")
     });
+
     format!(
         r#"
         [node]

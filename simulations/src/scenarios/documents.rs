@@ -77,6 +77,7 @@ pub(super) fn run(
     ]
     .concat();
     plan.faults.sort_by_key(|fault| fault.begins);
+
     let healed = plan.end().max(LAST_CHANGE + Duration::from_secs(3));
     plan.nodes.push(NEWCOMER);
     plan.places.push(NodePlace {
@@ -84,11 +85,13 @@ pub(super) fn run(
         zone: 1,
         starts: healed,
     });
+
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);
     let plan = Arc::new(plan);
     let mut run = DocumentRun::new(seed, &plan, TICK, trace, history);
     run.ledger.lock().changes = changes;
+
     let ended = play(&mut run, healed + SETTLED_WITHIN);
     let ledger = run.ledger.lock();
     (
@@ -130,6 +133,7 @@ fn draw_nodes(rng: &mut SeededRng) -> ClusterPlan {
         zone: 1,
         starts: Duration::ZERO,
     });
+
     ClusterPlan {
         nodes: NODES[..count].to_vec(),
         places: places.collect(),
@@ -149,6 +153,7 @@ fn draw_cut(rng: &mut SeededRng, plan: &ClusterPlan) -> Fault {
         ),
         rng.millis(6_000..=9_000),
     );
+
     Fault {
         kind,
         begins,
@@ -166,6 +171,7 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan, cut: Duration) -> Vec<C
             Action::Put(Content::Service(LIVE_ENDPOINT)),
         ),
     ];
+
     let (clash, swap) = (CLASHES[rng.below(CLASHES.len())], rng.below(2));
     for region in 0..2 {
         let nodes: Vec<usize> = plan.nodes_of(region).collect();
@@ -181,8 +187,10 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan, cut: Duration) -> Vec<C
             ));
         }
     }
+
     // Most runs have no `allow_open`, because one such change excuses every open route after it.
     let may_open = rng.one_in(3);
+
     // Any later change of a document ends its conflict, so half of the runs leave the pair alone.
     let spared = if rng.one_in(2) { &clash[..] } else { &[] };
     for _ in 0..RANDOM_CHANGES {
@@ -197,6 +205,7 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan, cut: Duration) -> Vec<C
             ..Change::new(due, rng.below(plan.nodes.len()), document, action)
         });
     }
+
     changes
 }
 
@@ -220,6 +229,7 @@ fn draw_action(rng: &mut SeededRng, spared: &[(&str, Action)]) -> (&'static str,
         ("orders", ROUTES),
         ("carts", ROUTES),
     ];
+
     let documents: Vec<_> = DOCUMENTS
         .into_iter()
         .filter(|(name, _)| spared.iter().all(|(other, _)| other != name))
@@ -231,6 +241,7 @@ fn draw_action(rng: &mut SeededRng, spared: &[(&str, Action)]) -> (&'static str,
         3 => Action::Restore(rng.below(10)),
         _ => Action::Put(contents[rng.below(contents.len())]),
     };
+
     (document, action)
 }
 
@@ -248,6 +259,7 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
             });
         }
     }
+
     for _ in 0..rng.between(1..=3) {
         // During a change or soon after it, at its node or at another one.
         let change = &changes[changes.len() - 1 - rng.below(RANDOM_CHANGES)];
@@ -256,6 +268,7 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
         } else {
             change.node
         };
+
         let begins = change.due + rng.millis(0..=if change.with_trial { 1_500 } else { 300 });
         let kind = if rng.one_in(5) {
             FaultKind::Restart { node }
@@ -265,6 +278,7 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
                 power: rng.one_in(2),
             }
         };
+
         let ends = begins + rng.millis(1_200..=3_000);
         let earlier: Vec<&Fault> = kills
             .iter()
@@ -278,6 +292,7 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
             kills.push(Fault { kind, begins, ends });
         }
     }
+
     kills
 }
 
@@ -296,6 +311,7 @@ fn draw_other_faults(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
             ends: begins + rng.millis(3_000..=15_000),
         });
     }
+
     if rng.one_in(2) {
         let mut others = plan.nodes.clone();
         let alone = others.remove(rng.below(others.len()));
@@ -309,5 +325,6 @@ fn draw_other_faults(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
             ends: begins + rng.millis(2_000..=6_000),
         });
     }
+
     faults
 }

@@ -31,6 +31,7 @@ pub(super) async fn drain_node(
     let began = shim::elapsed();
     running.drain(drain_options.wait, drain_options.bound).await;
     let drained_in = shim::elapsed() - began;
+
     // Tasks that were told to end need one more turn of the runtime.
     sleep(Duration::from_millis(5)).await;
     let left = Left {
@@ -39,6 +40,7 @@ pub(super) async fn drain_node(
         tasks: Handle::current().metrics().num_alive_tasks(),
         drained_in,
     };
+
     let log = drain_options
         .access_log
         .map_or(Ok(Vec::new()), |log| world.disk().read(Path::new(log)))?;
@@ -47,6 +49,7 @@ pub(super) async fn drain_node(
         .logged
         .extend(String::from_utf8_lossy(&log).lines().filter_map(logged));
     record.left.push(left);
+
     Ok(())
 }
 

@@ -30,6 +30,7 @@ pub(super) fn run(seed: u64, size: Option<ClusterSize>, trace: &Trace) -> Vec<Vi
         table.few_tokens_per_node(nodes.into(), regions.into());
         return table.violations;
     }
+
     table.overload("3 nodes, 1 region", 3, 1, RELIABLE);
     table.overload("3 nodes, 3 regions", 3, 3, RELIABLE);
     table.overload("30 nodes, 3 regions", 30, 3, RELIABLE);
@@ -130,6 +131,7 @@ impl MeasurementTable<'_> {
 
     fn row(&mut self, what: &str, measure: &str, promised: RangeInclusive<f64>, measured: f64) {
         let promise = format!("{} to {}", promised.start(), promised.end());
+
         // The sum of an empty range of floats is -0.0.
         let measured = measured + 0.0;
         let line = format!("{what:56} {measure:28} {promise:>14} {measured:>8.3}");
@@ -140,6 +142,7 @@ impl MeasurementTable<'_> {
                 line.clone(),
             ));
         }
+
         self.line(line);
     }
 
@@ -164,11 +167,13 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, nodes, regions)
         });
         cluster.run(seconds(25.0), &evenly(asked, nodes));
+
         let rate = rate as f64;
         let what = &format!("four times the rate, {what}");
         let (least, most) = cluster.log.windows(1.0, 5.0, 25.0);
         self.row(what, "any second, of the rate", 0.9..=1.05, most / rate);
         self.row(what, "the least of any second", 0.9..=1.05, least / rate);
+
         let (least, most) = cluster.log.windows(10.0, 5.0, 25.0);
         self.row(what, "any ten seconds", 0.99..=1.01, most / 10.0 / rate);
         self.row(
@@ -193,6 +198,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, nodes, regions)
         });
         cluster.run(seconds(35.0), &evenly(400.0, nodes));
+
         let (least, most) = cluster.log.windows(10.0, 5.0, 35.0);
         let what = &format!("four times 100 a second, {nodes} nodes, {regions} regions");
         self.row(what, "any ten seconds", 0.97..=1.03, most / 1_000.0);
@@ -219,12 +225,14 @@ impl MeasurementTable<'_> {
                 burst,
                 ..LimitClusterSetup::new(self.seed, 5, 2)
             });
+
             let mut node = 0;
             while cluster.now < seconds(seconds_played) {
                 cluster.run(cluster.now + seconds(1.0 / asked), &evenly(0.0, 5));
                 cluster.ask(node % 5);
                 node += 1;
             }
+
             let admitted =
                 cluster.log.admitted(0.0, seconds_played) / cluster.log.ideal(0.0, seconds_played);
             self.row(
@@ -244,12 +252,14 @@ impl MeasurementTable<'_> {
                 burst: 10,
                 ..LimitClusterSetup::new(self.seed, 5, 2)
             });
+
             for volley in 0..20 {
                 cluster.run(seconds(f64::from(volley * every)), &evenly(0.0, 5));
                 for asked in 0..150 {
                     cluster.ask(asked % 5);
                 }
             }
+
             let until = f64::from(20 * every);
             cluster.run(seconds(until), &evenly(0.0, 5));
             let admitted = cluster.log.admitted(5.0, until) / (10.0 * (until - 5.0));
@@ -274,6 +284,7 @@ impl MeasurementTable<'_> {
             burst: 5,
             ..LimitClusterSetup::new(self.seed, nodes, regions)
         });
+
         let mut rng = SeededRng::of(self.seed, "caller");
         let mut wrong = 0;
         let mut next = Duration::ZERO;
@@ -286,10 +297,12 @@ impl MeasurementTable<'_> {
                 next = cluster.now + rng.millis(1_000..=9_000);
             }
         }
+
         let what = format!("5 a minute, one caller, {nodes} nodes, {regions} regions");
         if regions == 1 {
             self.row(&what, "decided otherwise", 0.0..=0.0, f64::from(wrong));
         }
+
         // State from another region is as old as the latency. A token that became available less
         // than a tenth of a second ago may therefore be granted to the next request only, or not
         // before the end.
@@ -303,6 +316,7 @@ impl MeasurementTable<'_> {
             count: 20,
             per: Duration::from_secs(60),
         };
+
         let loopback = LimitNetworkOptions {
             near: (100, 1_500),
             far: (100, 1_500),
@@ -314,6 +328,7 @@ impl MeasurementTable<'_> {
             network: loopback,
             ..LimitClusterSetup::new(self.seed, 5, 2)
         });
+
         let no_requests = evenly(0.0, 5);
         let mut requests = 0;
         let mut wrong = 0;
@@ -329,11 +344,13 @@ impl MeasurementTable<'_> {
                 .iter()
                 .position(|known| *known == name)
                 .expect("it is one of the five");
+
             // The first request must not come before the first millisecond has passed.
             cluster.run(Duration::from_millis(millis + 1), &no_requests);
             requests += 1;
             wrong += u32::from(cluster.ask(node) != (status == Some("200")));
         }
+
         self.row(
             &format!("{requests} requests that real processes decided"),
             "decided otherwise",
@@ -351,6 +368,7 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(35.0), &load);
         cluster.heal();
         cluster.run(seconds(50.0), &load);
+
         let what = "one region of three cut off, demand as before";
         self.row(
             what,
@@ -373,6 +391,7 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(15.0), &load);
         cluster.cut(0, 1);
         cluster.run(seconds(45.0), &load);
+
         let (least, most) = cluster.log.windows(1.0, 15.0, 45.0);
         let what = "two regions of five nodes cut from each other";
         self.row(
@@ -381,6 +400,7 @@ impl MeasurementTable<'_> {
             0.95..=1.05,
             most / 1_000.0,
         );
+
         self.row(
             what,
             "the least second while they are",
@@ -398,6 +418,7 @@ impl MeasurementTable<'_> {
             cluster.hang_messages(seconds(0.7));
             cluster.run(seconds(15.0 + 5.0 * f64::from(round)), &load);
         }
+
         let what = format!("links hang for 0.7 s of every 5 s, 5 nodes, {regions} regions");
         let (least, most) = cluster.log.windows(1.0, 10.0, 40.0);
         self.row(&what, "any second", 0.95..=1.05, most / 1_000.0);
@@ -416,6 +437,7 @@ impl MeasurementTable<'_> {
         let one: RequestRate =
             Box::new(move |node, _| if node % regions == 0 { 400.0 } else { 0.0 });
         let all = evenly(5_000.0, 30);
+
         cluster.run(seconds(10.0), &one);
         (0..regions)
             .flat_map(|one| (0..one).map(move |other| (one, other)))
@@ -424,6 +446,7 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(30.0), &all);
         cluster.heal();
         cluster.run(seconds(45.0), &all);
+
         let what = format!("all {regions} regions cut off, demand moves everywhere");
         let most = 2.0 - 1.0 / regions as f64;
         self.row(
@@ -432,6 +455,7 @@ impl MeasurementTable<'_> {
             1.0..=(most * 100.0).ceil() / 100.0,
             cluster.log.admitted(15.0, 30.0) / 15_000.0,
         );
+
         self.row(
             &what,
             "the least second after it",
@@ -454,6 +478,7 @@ impl MeasurementTable<'_> {
             .flat_map(|one| (0..one).map(move |other| (one, other)))
             .for_each(|(one, other)| cluster.cut(one, other));
         cluster.run(seconds(40.0), &evenly(5_000.0, 30));
+
         let what = "all 3 regions cut off, and a new key for all of them";
         self.row(
             what,
@@ -475,6 +500,7 @@ impl MeasurementTable<'_> {
         let mut cluster = self.cluster(30, 3, RELIABLE);
         let load = evenly(3_000.0, 30);
         cluster.run(seconds(10.0), &load);
+
         let mut dead: Vec<usize> = (0..3)
             .filter_map(|region| cluster.owner_of(region))
             .collect();
@@ -483,6 +509,7 @@ impl MeasurementTable<'_> {
                 dead.push(other);
             }
         }
+
         dead.iter().for_each(|node| cluster.kill(*node));
         cluster.run(seconds(12.0), &load);
         cluster.update_visibility();
@@ -491,6 +518,7 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(26.0), &load);
         cluster.update_visibility();
         cluster.run(seconds(35.0), &load);
+
         let what = "the owners and three more of 30 nodes die";
         self.row(
             what,
@@ -504,6 +532,7 @@ impl MeasurementTable<'_> {
             0.97..=1.03,
             cluster.log.admitted(15.0, 25.0) / 10_000.0,
         );
+
         // Each of the six nodes starts with a full burst.
         self.row(
             "they come back",
@@ -523,6 +552,7 @@ impl MeasurementTable<'_> {
         let mut cluster = self.cluster(12, 1, RELIABLE);
         let load = evenly(3_000.0, 12);
         cluster.run(seconds(10.0), &load);
+
         (0..12).for_each(|node| {
             cluster.set_visible(
                 node,
@@ -533,6 +563,7 @@ impl MeasurementTable<'_> {
                 },
             )
         });
+
         cluster.run(seconds(25.0), &load);
         self.row(
             "two halves of a region, each with its owner",
@@ -540,6 +571,7 @@ impl MeasurementTable<'_> {
             0.95..=1.5,
             cluster.log.admitted(10.0, 25.0) / 15_000.0,
         );
+
         (0..12).for_each(|node| {
             cluster.set_visible(
                 node,
@@ -550,6 +582,7 @@ impl MeasurementTable<'_> {
                 },
             )
         });
+
         cluster.run(seconds(40.0), &load);
         self.row(
             "two thirds and a third of a region",
@@ -557,6 +590,7 @@ impl MeasurementTable<'_> {
             0.95..=1.5,
             cluster.log.admitted(26.0, 40.0) / 14_000.0,
         );
+
         cluster.update_visibility();
         cluster.run(seconds(50.0), &load);
         self.row(
@@ -575,6 +609,7 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(25.0), &load);
         cluster.change_rate(per_second(2_000), 200);
         cluster.run(seconds(40.0), &load);
+
         self.row(
             "the rate is halved",
             "from a second after it on",
@@ -602,16 +637,19 @@ impl MeasurementTable<'_> {
             if !one_way {
                 cluster.cut_one_way(1, 0);
             }
+
             cluster.run(seconds(30.0), &load);
             let (least, most) = cluster.log.windows(10.0, 10.0, 30.0);
             self.row(what, "any ten seconds", 0.98..=1.02, most / 10_000.0);
             self.row(what, "the least of any ten", 0.98..=1.02, least / 10_000.0);
         }
+
         let mut cluster = self.cluster(20, 2, RELIABLE);
         let load = evenly(3_000.0, 20);
         cluster.run(seconds(10.0), &load);
         cluster.cut_one_way(0, 1);
         cluster.run(seconds(30.0), &load);
+
         self.row(
             "one of two regions does not hear the other",
             "while it is so",
@@ -628,12 +666,14 @@ impl MeasurementTable<'_> {
             burst: 20,
             ..LimitClusterSetup::new(self.seed, 9, 3)
         });
+
         let load = evenly(600.0, 9);
         cluster.run(seconds(10.0), &load);
         (0..9).step_by(3).for_each(|node| cluster.kill(node));
         cluster.cut(0, 1);
         cluster.cut(0, 2);
         cluster.run(seconds(240.0), &load);
+
         let what = "a region of three dies";
         self.row(
             what,
@@ -657,6 +697,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, 30, 3)
         });
         cluster.run(seconds(25.0), &evenly(4_000.0, 30));
+
         let (least, most) = cluster.log.windows(10.0, 5.0, 25.0);
         let what = "every second request gives its token back";
         self.row(what, "any ten seconds", 0.98..=1.02, most / 10_000.0);
@@ -671,6 +712,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, 1, 1)
         });
         cluster.run(seconds(25.0), &evenly(4_000.0, 1));
+
         let (_, most) = cluster.log.windows(10.0, 5.0, 25.0);
         self.row(
             "every second request gives its token back, one node",
@@ -690,10 +732,12 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(10.0), &evenly(800.0, 30));
         cluster.run(seconds(25.0), &evenly(2_000.0, 30));
         cluster.run(seconds(40.0), &evenly(800.0, 30));
+
         let what = "twice the rate, and who is refused retries five times";
         let (least, most) = cluster.log.windows(10.0, 11.0, 25.0);
         self.row(what, "any ten seconds", 0.98..=1.02, most / 10_000.0);
         self.row(what, "the least of any ten", 0.98..=1.02, least / 10_000.0);
+
         let admitted = cluster.log.admitted(28.0, 40.0) / cluster.log.ideal(28.0, 40.0);
         self.row(
             "and less than the rate again",
@@ -709,12 +753,14 @@ impl MeasurementTable<'_> {
             backend: LimitBackend::Redis,
             ..LimitClusterSetup::new(self.seed, 30, 3)
         });
+
         let load = evenly(3_000.0, 30);
         cluster.run(seconds(15.0), &load);
         cluster.store_answers = false;
         cluster.run(seconds(30.0), &load);
         cluster.store_answers = true;
         cluster.run(seconds(45.0), &load);
+
         let what = "a Redis counts";
         self.row(
             what,
@@ -728,6 +774,7 @@ impl MeasurementTable<'_> {
             0.9..=2.0,
             cluster.log.windows(1.0, 15.0, 30.0).1 / 1_000.0,
         );
+
         self.row(
             "it is lost",
             "from five seconds on",
@@ -753,6 +800,7 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, 10, 2)
         });
         cluster.run(seconds(15.0), &evenly(20.0 * callers as f64, 10));
+
         let what = "300 callers at 10 nodes, each at twice its rate";
         self.row(
             what,
@@ -775,11 +823,13 @@ impl MeasurementTable<'_> {
             within: StrictScope::Cluster,
             wait: Duration::from_millis(300),
         });
+
         let lost = network.lost / 10;
         let rate = Rate {
             count: 60,
             per: Duration::from_secs(60),
         };
+
         let nodes = 30;
         let mut cluster = LimitCluster::new(LimitClusterSetup {
             rate,
@@ -788,12 +838,14 @@ impl MeasurementTable<'_> {
             strict,
             ..LimitClusterSetup::new(self.seed, nodes, 3)
         });
+
         for round in 0..15 {
             cluster.run(seconds(10.0 * f64::from(round)), &evenly(0.0, nodes));
             for asked in 0..2 * nodes {
                 cluster.ask(asked % nodes);
             }
         }
+
         cluster.run(seconds(151.0), &evenly(0.0, nodes));
         let admitted = cluster.log.admitted(0.0, 151.0) / cluster.log.ideal(0.0, 151.0);
         let what = format!("strict, 60 callers at once at 30 nodes, {lost} % lost");
@@ -806,6 +858,7 @@ impl MeasurementTable<'_> {
             within: StrictScope::Cluster,
             wait: Duration::from_millis(300),
         });
+
         let mut cluster = LimitCluster::new(LimitClusterSetup {
             rate: per_second(10),
             burst: 10,
@@ -814,6 +867,7 @@ impl MeasurementTable<'_> {
         });
         cluster.run(seconds(60.0), &evenly(asked, 3));
         cluster.run(seconds(61.0), &evenly(0.0, 3));
+
         let admitted = cluster.log.admitted(0.0, 61.0) / cluster.log.ideal(0.0, 61.0);
         self.row(
             &format!("strict, 10 a second, asked for {asked}"),
@@ -833,6 +887,7 @@ impl MeasurementTable<'_> {
                 ..LimitClusterSetup::new(self.seed, 30, 3)
             })
         };
+
         let mut rows = Vec::new();
         for (network, lost, most) in [(RELIABLE, 0, 1.1), (unreliable(), 10, 1.2)] {
             let mut cluster = cluster(5_000, network);
@@ -845,17 +900,20 @@ impl MeasurementTable<'_> {
                 cluster.log.admitted(0.0, 20.0) / 5_000.0,
             ));
         }
+
         let mut roaming = cluster(50, RELIABLE);
         for turn in 0..100 {
             roaming.run(roaming.now + seconds(0.4), &evenly(0.0, 30));
             roaming.ask(turn % 30);
         }
+
         rows.push((
             "50 a day, at one node after the other".into(),
             "of the quota",
             1.0..=1.0,
             roaming.log.admitted(0.0, 41.0) / 50.0,
         ));
+
         let mut cluster = cluster(5_000, RELIABLE);
         let load = evenly(500.0, 30);
         cluster.run(seconds(5.0), &load);
@@ -865,6 +923,7 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(30.0), &load);
         cluster.heal();
         cluster.run(seconds(40.0), &load);
+
         let what = "all 3 regions cut off with half of a quota left";
         rows.push((
             what.into(),
@@ -872,6 +931,7 @@ impl MeasurementTable<'_> {
             1.0..=2.3,
             cluster.log.admitted(0.0, 40.0) / 5_000.0,
         ));
+
         rows.push((
             what.into(),
             "after it",
@@ -880,6 +940,7 @@ impl MeasurementTable<'_> {
         ));
         (0..30).for_each(|node| cluster.restart_with_quotas(node));
         cluster.run(seconds(50.0), &load);
+
         rows.push((
             "all nodes are restarted once it is used up".into(),
             "after it",

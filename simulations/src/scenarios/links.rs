@@ -123,6 +123,7 @@ fn run(seed: u64, until: Duration) -> LinkRun {
         .max_message_latency(LATENCY_MAX)
         .tcp_capacity(1_024)
         .rng_seed(rng.draw());
+
     let mut sim = builder.build();
     let addresses: Vec<SocketAddr> = NODES
         .iter()
@@ -152,6 +153,7 @@ fn run(seed: u64, until: Duration) -> LinkRun {
             accepted_fingerprints: Vec::new(),
             build: "0".into(),
         };
+
         let trust = Arc::new(InsecureAuthenticator::new(name, Some("eu".into())));
         let peers = Peers::new(
             Arc::new(world.clone()),
@@ -161,6 +163,7 @@ fn run(seed: u64, until: Duration) -> LinkRun {
             PeerOptions::default(),
         );
         peers.set_targets(targets.clone());
+
         let answers = Arc::new(Mutex::new(Vec::new()));
         nodes.push((peers.clone(), events, Arc::clone(&answers)));
         let all_targets = targets.clone();
@@ -188,6 +191,7 @@ fn run(seed: u64, until: Duration) -> LinkRun {
                             ),
                             "there is a link"
                         );
+
                         let ask = AskRequest {
                             to: target.name.to_string(),
                             path: "/v1/members".into(),
@@ -197,22 +201,27 @@ fn run(seed: u64, until: Duration) -> LinkRun {
                         let reply = peers.ask(&target.name, ask).await.expect("it answers");
                         lock(&answers).push(String::from_utf8_lossy(&reply.body).into_owned());
                     }
+
                     std::future::pending().await
                 };
+
                 tokio::select! {
                     biased;
                     () = peers.serve(listener) => {}
                     () = peers.run() => {}
                     () = talk => {}
                 }
+
                 Ok(())
             }
         });
     }
+
     while sim.elapsed() < until {
         sim.step().expect("nothing ends early");
         shim::advance_to(sim.elapsed());
     }
+
     let mut events = Vec::new();
     let mut links = Vec::new();
     let mut answers = Vec::new();
@@ -227,11 +236,14 @@ fn run(seed: u64, until: Duration) -> LinkRun {
                 (pair.1, pair.0)
             }
         });
+
         let ways = views.iter().filter_map(|link| link.round_trip).collect();
         links.push((dialed.collect(), ways));
         answers.extend(lock(&asked).clone());
     }
+
     drop(sim);
+
     LinkRun {
         trace: trace.take(),
         events,
@@ -259,12 +271,14 @@ fn nodes_that_dial_each_other_have_one_working_link_per_pair() {
                 "{node}: {events:?}"
             );
         }
+
         assert!(
             !events
                 .iter()
                 .any(|event| event.contains("lost") || event.contains("refused")),
             "{node}: {events:?}"
         );
+
         // The node with the smaller name dials first.
         let pairs = others.iter().map(|other| {
             if *other < node {
@@ -282,6 +296,7 @@ fn nodes_that_dial_each_other_have_one_working_link_per_pair() {
             "{ways:?}"
         );
     }
+
     assert_eq!(run.answers.len(), 6);
     assert_eq!(run.answers[0], "a asked for /v1/members");
 }
@@ -290,6 +305,7 @@ fn nodes_that_dial_each_other_have_one_working_link_per_pair() {
 fn the_seed_determines_every_byte_between_peers() {
     let trace = |seed| {
         let whole = crate::run_on_new_thread(seed, move || run(seed, Duration::from_secs(3))).trace;
+
         // The order in which a stopped host drops its connections does not depend on the code under
         // test.
         whole
@@ -298,6 +314,7 @@ fn the_seed_determines_every_byte_between_peers() {
             .unwrap_or_default()
             .to_owned()
     };
+
     let one = trace(1);
     let again = trace(1);
     let other = trace(2);

@@ -91,16 +91,19 @@ pub(super) fn run(
     let runtime = runtime.expect("a runtime without sockets can always be built");
     let mut cluster = GossipCluster::new(seed, size, trace.clone());
     runtime.block_on(cluster.run());
+
     let mut violations = std::mem::take(&mut cluster.violations);
     if let Some(panic) = history.record().panics.first() {
         violations.push(Violation::new(9, "nothing panics", panic.clone()));
     }
+
     let summary = format!(
         "{} nodes in {} regions, {} restarts of gossip by itself",
         size.nodes,
         size.regions,
         cluster.ended.total()
     );
+
     (summary, violations)
 }
 
@@ -148,6 +151,7 @@ impl GossipEndCounts {
             GossipEndReason::Superseded { alive, .. } => format!("superseded, alive {alive}"),
             GossipEndReason::Forgotten { .. } => "forgotten".to_owned(),
         };
+
         *lock(&self.0).entry(kind).or_default() += 1;
     }
 
@@ -167,6 +171,7 @@ impl GossipCluster {
             near: 200..=2_000,
             far: 30_000..=60_000,
         };
+
         let slot = |number: u16| {
             let region = number % u16::from(size.regions);
             let place = number / u16::from(size.regions);
@@ -178,6 +183,7 @@ impl GossipCluster {
                 region: format!("r{region}").into(),
                 address,
             };
+
             MemberSlot {
                 sender,
                 zone: format!("z{}", place % 3).into(),
@@ -185,6 +191,7 @@ impl GossipCluster {
                 before: GossipTraffic::default(),
             }
         };
+
         Self {
             size,
             world: Arc::new(SimWorld::new(
@@ -231,6 +238,7 @@ impl GossipCluster {
             self.advance(Duration::from_secs(3) / u32::from(self.size.nodes))
                 .await;
         }
+
         (self.seed, self.starting) = (None, false);
         self.end("all start", phase, CONVERGED_WITHIN, &[]).await;
 
@@ -259,6 +267,7 @@ impl GossipCluster {
                 &[],
             )
             .await;
+
             let phase = self.begin_phase();
             dead.iter().for_each(|number| self.start(*number));
             self.end("they come back", phase, CONVERGED_WITHIN, &[])
@@ -276,6 +285,7 @@ impl GossipCluster {
             self.end("r0 is cut off", phase, CONVERGED_WITHIN, &regions[..1])
                 .await;
             self.advance(Duration::from_secs(20)).await;
+
             let phase = self.begin_phase();
             self.net.heal();
             self.end("r0 is back", phase, CONVERGED_WITHIN, &[]).await;
@@ -292,12 +302,14 @@ impl GossipCluster {
             .iter()
             .filter_map(|slot| slot.process.as_ref())
             .for_each(|process| self.refused += process.gossip.rejections());
+
         let refused = self.refused;
         self.write_line(&format!(
             "refused {refused:?}, without a link {}, ended {:?}",
             self.net.without_link(),
             self.ended.all()
         ));
+
         if refused.unreadable + refused.oversized + refused.forged + refused.crowded_out > 0 {
             self.violations.push(Violation::new(
                 103,
@@ -305,6 +317,7 @@ impl GossipCluster {
                 format!("{refused:?}"),
             ));
         }
+
         if self.ended.total() > 0 {
             self.violations.push(Violation::new(
                 104,
@@ -312,6 +325,7 @@ impl GossipCluster {
                 format!("{:?}", self.ended.all()),
             ));
         }
+
         delivery.abort();
     }
 
@@ -331,6 +345,7 @@ impl GossipCluster {
             self.links_announced_at = Some(Instant::now());
             self.net.announce_links();
         }
+
         let started = self.started.expect("`run` has set the start");
         shim::advance_to(Instant::now().duration_since(started));
     }
@@ -356,6 +371,7 @@ impl GossipCluster {
             region,
             address,
         } = slot.sender.clone();
+
         let generation =
             u64::try_from(shim::wall().as_millis()).expect("the simulated date fits into 64 bits");
         let member_info = MemberInfo {
@@ -370,6 +386,7 @@ impl GossipCluster {
             forget_after: cluster::member::REMEMBERED_FOR,
             health: BTreeMap::new(),
         };
+
         let me = GossipIdentity {
             cluster: "sim".into(),
             node,
@@ -382,6 +399,7 @@ impl GossipCluster {
             member_info.clone(),
         ));
         self.net.add_member(&slot.sender, Arc::clone(&gossip), seed);
+
         let runs = Arc::clone(&gossip);
         let endings = self.ended.clone();
         let task = tokio::spawn(async move {
@@ -393,9 +411,11 @@ impl GossipCluster {
                 {
                     runs.raise_generation(generation + 1);
                 }
+
                 sleep(Duration::from_millis(100)).await;
             }
         });
+
         let serves = Arc::clone(&gossip);
         tokio::spawn(async move {
             sleep(Duration::from_millis(500)).await;
@@ -404,6 +424,7 @@ impl GossipCluster {
                 ..member_info
             });
         });
+
         slot.process = Some(GossipProcess {
             generation,
             gossip,
@@ -431,6 +452,7 @@ impl GossipCluster {
             Kill,
             Start,
         }
+
         let in_a_region = u32::from(self.size.nodes).div_ceil(u32::from(self.size.regions));
         let stride = STRIDE.min(RESTARTED_WITHIN / in_a_region);
         let mut acts: Vec<(Duration, usize, Act)> = Vec::new();
@@ -444,12 +466,15 @@ impl GossipCluster {
                 } else {
                     Duration::ZERO
                 };
+
             if with_goodbye {
                 acts.push((at, number, Act::Goodbye));
             }
+
             acts.push((killed, number, Act::Kill));
             acts.push((killed + DOWN, number, Act::Start));
         }
+
         acts.sort_by_key(|(at, number, _)| (*at, *number));
         let mut now = Duration::ZERO;
         for (at, number, act) in acts {
@@ -498,12 +523,14 @@ impl GossipCluster {
             .gossip
             .view();
         let names = topology::representatives(&view, &region);
+
         // Leaves out one member if all represent the region, so that one is left to observe it.
         let living = self
             .slots
             .iter()
             .filter(|slot| *slot.sender.region == *region && slot.process.is_some())
             .count();
+
         let numbers = names
             .iter()
             .filter_map(|name| self.slots.iter().position(|slot| slot.sender.node == *name));
@@ -539,15 +566,19 @@ impl GossipCluster {
             self.advance(POLL_EVERY).await;
             wrong_view = self.wrong_view(apart);
         }
+
         let converged = happened.elapsed();
+
         // Rates over a short time are not meaningful.
         if began.elapsed() < QUIET {
             self.advance(QUIET - began.elapsed()).await;
         }
+
         let lasted = began.elapsed();
         let rate = |(slot, before): (&MemberSlot, &u64)| {
             ((slot.sent() - before) as f64 / lasted.as_secs_f64()) as u64
         };
+
         let started = self
             .slots
             .iter()
@@ -555,6 +586,7 @@ impl GossipCluster {
             .filter(|(slot, _)| slot.process.is_some() || slot.sent() > 0);
         let mut rates: Vec<u64> = started.map(rate).collect();
         rates.sort_unstable();
+
         let mean = rates.iter().sum::<u64>() / rates.len() as u64;
         let p99 = rates[(rates.len() - 1) * 99 / 100];
         let most = rates[rates.len() - 1];
@@ -566,6 +598,7 @@ impl GossipCluster {
         if let Some(wrong_view) = &wrong_view {
             self.write_line(&format!("still, {wrong_view}"));
         }
+
         if let Some(wrong_view) =
             wrong_view.or_else(|| (converged > within).then(|| format!("it took {took:.2} s")))
         {
@@ -575,6 +608,7 @@ impl GossipCluster {
                 format!("{what}: {wrong_view}"),
             ));
         }
+
         if most > BYTES_PER_SECOND {
             let evidence = format!("{what}: {most} B/s");
             self.violations.push(Violation::new(
@@ -593,12 +627,14 @@ impl GossipCluster {
             let Some(process) = &slot.process else {
                 continue;
             };
+
             let view = process.gossip.view();
             let mut expected = 0;
             for other in self.slots.iter().filter(|other| side(other) == side(slot)) {
                 let Some(alive) = &other.process else {
                     continue;
                 };
+
                 expected += 1;
                 let seen = view.members.get(&other.sender.node);
                 let right = |member: &&cluster::member::Member| {
@@ -606,6 +642,7 @@ impl GossipCluster {
                         && member.generation == alive.generation
                         && member.info.state == MemberState::Serving
                 };
+
                 if seen.filter(right).is_none() {
                     return Some(format!(
                         "{} sees {} as {seen:?}",
@@ -613,6 +650,7 @@ impl GossipCluster {
                     ));
                 }
             }
+
             let alive = view.alive().count();
             if alive != expected {
                 return Some(format!(
@@ -621,6 +659,7 @@ impl GossipCluster {
                 ));
             }
         }
+
         None
     }
 
@@ -637,6 +676,7 @@ impl GossipCluster {
             if !matrix.agrees() || matrix.rows.values().any(Option::is_none) {
                 unsound.push(Arc::clone(&slot.sender.node));
             }
+
             longest = longest.max(
                 view.rows
                     .values()
@@ -644,6 +684,7 @@ impl GossipCluster {
                     .max()
                     .unwrap_or(0),
             );
+
             let regions = view
                 .regions
                 .values()
@@ -653,6 +694,7 @@ impl GossipCluster {
                 unsound.push(format!("{} ({regions} regions)", slot.sender.node).into());
             }
         }
+
         self.write_line(&format!("longest row {longest} B"));
         if !unsound.is_empty() {
             let evidence = format!(

@@ -65,6 +65,7 @@ pub(super) fn run(
     for line in plan.describe().lines() {
         trace.line(crate::trace::PLAN, line);
     }
+
     let ledger = SharedLedger::new(trace.clone(), plan.documents.clone());
     ledger.lock().denies_street = plan.defaults().has_locks;
     let (played, logged) = shim::with_standard_error_kept(|| play(seed, &plan, &ledger, history));
@@ -72,10 +73,12 @@ pub(super) fn run(
     for line in logged.lines() {
         trace.line("log", line);
     }
+
     ledger.look_for_secrets("the log of a node", &logged);
     if let Err(error) = played {
         ledger.note(Promise::Truth, "run ends", error);
     }
+
     judge(&ledger)
 }
 
@@ -91,10 +94,12 @@ fn play(
         far: (TICK, 2 * TICK),
     };
     let mut sim = new_simulation(seed, TICK, latencies);
+
     // In this order, which gives them the addresses that the features name.
     let for_store = ledger.clone();
     sim.host("store", move || endpoint::serve(seed, for_store.clone()));
     sim.lookup("office");
+
     let for_street = ledger.clone();
     let habits = plan.habits.clone();
     sim.host("street", move || {
@@ -105,6 +110,7 @@ fn play(
             habits.clone(),
         )
     });
+
     let cluster_plan = Arc::new(ClusterPlan {
         nodes: NODES.to_vec(),
         // None starts by itself.
@@ -118,6 +124,7 @@ fn play(
         endpoints: vec!["store", "street"],
         ..ClusterPlan::default()
     });
+
     let setup = ClusterSetup {
         seed,
         file: texts::FILE.into(),
@@ -133,6 +140,7 @@ fn play(
         operator: &|_| NodeOperator::Remote,
         files: &|_| vec![(texts::FILE.into(), Vec::new())],
     };
+
     let trace = ledger.lock().trace.clone();
     let mut cluster = SimCluster::build(&mut sim, &cluster_plan, latencies, setup, &trace, history);
     let orders = Rc::new(RefCell::new(Vec::new()));
@@ -146,6 +154,7 @@ fn play(
         members: BTreeSet::new(),
         running: BTreeSet::new(),
     };
+
     let callers = caller::keep_calling(
         ledger.clone(),
         SeededRng::of(seed, "office"),
@@ -156,6 +165,7 @@ fn play(
         tokio::task::spawn_local(callers);
         Operator::new(machines, seed).work().await
     });
+
     loop {
         for order in orders.take() {
             match order {
@@ -163,6 +173,7 @@ fn play(
                 ProcessOrder::Kill(node) => cluster.kill(&mut sim, node, false),
             }
         }
+
         if sim.step().map_err(|error| error.to_string())? {
             return Ok(());
         }
@@ -185,6 +196,7 @@ fn judge(ledger: &Ledger) -> (String, Vec<Violation>) {
             }
         }
     }
+
     coverage::write(ledger, &known);
     let violation = |finding: Finding| {
         let (number, sentence) = finding.promise.invariant();
@@ -198,6 +210,7 @@ fn judge(ledger: &Ledger) -> (String, Vec<Violation>) {
             ),
         )
     };
+
     let served = ledger.calls.iter().filter(|call| call.is_served()).count();
     (
         format!(

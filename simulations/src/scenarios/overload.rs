@@ -122,6 +122,7 @@ pub(super) fn run(
     let plan = draw(nodes.unwrap_or(usual_nodes), fault, &mut rng);
     let cluster = &plan.cluster;
     let times = plan.times;
+
     let mut sim = turmoil::Builder::new()
         .epoch(std::time::SystemTime::UNIX_EPOCH + shim::EPOCH)
         .simulation_duration(2 * PATIENCE)
@@ -131,6 +132,7 @@ pub(super) fn run(
         .tcp_capacity(4_096)
         .rng_seed(rng.draw())
         .build();
+
     let stay = vec![(ENDPOINT_PORT, false)];
     let endpoints = RegionEndpoints {
         stay,
@@ -139,6 +141,7 @@ pub(super) fn run(
         places: ServicePlaces::default(),
     };
     sim.host(SERVICE, move || endpoints.clone().serve());
+
     let findings = Arc::<Mutex<ClusterFindings>>::default();
     let register = Arc::default();
     let setup = ClusterSetup {
@@ -152,6 +155,7 @@ pub(super) fn run(
         operator: &|node| ClusterOperator::new((seed, node), cluster, &findings, &register, trace),
         files: &|node| vec![(PathBuf::from(FILE), file(&plan, node).into_bytes())],
     };
+
     let near = (Duration::from_millis(1), PROMISES.latency_max);
     let mut sim_cluster = SimCluster::build(
         &mut sim,
@@ -181,8 +185,10 @@ pub(super) fn run(
         asked: Arc::clone(&asked),
         trace: trace.clone(),
     };
+
     sim.client("callers", async move {
         callers.ask(SeededRng::of(seed, "callers")).await;
+
         // Connections that callers leave open need this host's runtime until they end.
         sleep(2 * PATIENCE).await;
         Ok(())
@@ -193,6 +199,7 @@ pub(super) fn run(
     let survivors = cluster.nodes.len() - usize::from(kill_at.is_some());
     while sim.elapsed() < PATIENCE && sim_cluster.left() < survivors {
         sim_cluster.advance(&mut sim);
+
         // Which node is the oldest depends on the clocks of the nodes, so the plan cannot name it.
         if kill_at.take_if(|at| *at <= sim.elapsed()).is_some() {
             let node = decider(cluster, &lock(&findings));
@@ -203,33 +210,40 @@ pub(super) fn run(
             sim_cluster.machines[node].up.store(false, Relaxed);
             sim.crash(cluster.nodes[node]);
         }
+
         if drain_at.take_if(|at| *at <= sim.elapsed()).is_some() {
             sim_cluster.end();
         }
+
         if let Err(error) = sim.step() {
             trace.line("network", format_args!("the simulation ends: {error}"));
             break;
         }
+
         shim::advance_to(sim.elapsed());
     }
+
     if let Err(error) = history.count_threads() {
         trace.line(
             "network",
             format_args!("the threads cannot be counted: {error}"),
         );
     }
+
     let figures = SpikeFigures::of(&lock(&asked), &times, times.ends - JUDGED);
     let violations = if fault.is_some() {
         figures.violations_with_fault(SERVICE)
     } else {
         figures.violations(SERVICE)
     };
+
     let fault = fault.map_or_else(String::new, |fault| format!(" with {fault:?}"));
     let summary = format!(
         "to {} callers at {} nodes{fault}: {figures}",
         plan.callers,
         cluster.nodes.len()
     );
+
     (
         LinkFaults::none(),
         GatewayPromises {
@@ -248,6 +262,7 @@ fn draw(nodes: usize, fault: Option<SpikeFault>, rng: &mut SeededRng) -> Overloa
     } else {
         (FIRST_REQUEST, FIRST_REQUEST + BEFORE)
     };
+
     let place = |_| NodePlace {
         region: 0,
         zone: 1,
@@ -257,6 +272,7 @@ fn draw(nodes: usize, fault: Option<SpikeFault>, rng: &mut SeededRng) -> Overloa
             Duration::ZERO
         },
     };
+
     let mut cluster = ClusterPlan {
         // turmoil needs static names. The process runs one scenario, so the leak is bounded.
         nodes: (1..=nodes)
@@ -268,17 +284,20 @@ fn draw(nodes: usize, fault: Option<SpikeFault>, rng: &mut SeededRng) -> Overloa
         is_long: nodes > POLLED_OFTEN_MAX,
         ..ClusterPlan::default()
     };
+
     let fault_at = if is_start {
         cluster.started()
     } else {
         begins + rng.millis(0..=3_000)
     };
+
     let ends = JUDGED
         + if fault.is_some() {
             fault_at + FAULT_SETTLING
         } else {
             begins + SETTLING
         };
+
     if fault == Some(SpikeFault::Cut) {
         let (one, two) = cluster.nodes.split_at(1 + rng.below(nodes - 1));
         let kind = FaultKind::cut(
@@ -287,12 +306,14 @@ fn draw(nodes: usize, fault: Option<SpikeFault>, rng: &mut SeededRng) -> Overloa
             two,
             false,
         );
+
         cluster.faults.push(Fault {
             kind,
             begins: fault_at,
             ends,
         });
     }
+
     let callers = if rng.one_in(2) { 1 } else { 1_000 };
     OverloadPlan {
         cluster: Arc::new(cluster),
@@ -326,6 +347,7 @@ fn route(path: &str, importance: Importance) -> SpikeRoute {
         header::HOST,
         header::HeaderValue::from_static("shop.example"),
     )]);
+
     SpikeRoute {
         importance,
         port: NODE_PORT,

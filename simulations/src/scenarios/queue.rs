@@ -91,6 +91,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let found = SharedFindings::default();
     let of_endpoint = found.clone();
     sim.host(ENDPOINT.0, move || serve(of_endpoint.clone()));
+
     let endpoint = sim.lookup(ENDPOINT.0);
     let findings = Arc::default();
     let register = Arc::default();
@@ -114,6 +115,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             )]
         },
     };
+
     let mut sim_cluster = SimCluster::build(&mut sim, &plan, latencies, setup, trace, history);
     let nodes = NODES.map(|name| SocketAddr::new(sim.lookup(name), NODE_PORT));
     let of_callers = found.clone();
@@ -127,12 +129,15 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
                 of_callers.clone(),
             ));
         }
+
         sleep(CALM - BEGINS + Duration::from_secs(1)).await;
         while of_callers.lock().missing().next().is_some() && shim::elapsed() < ENDS {
             sleep(Duration::from_millis(200)).await;
         }
+
         Ok(())
     });
+
     let ended = loop {
         sim_cluster.advance(&mut sim);
         let stepped = sim.step();
@@ -141,10 +146,12 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             break stepped;
         }
     };
+
     let found = found.lock();
     let accepted = found.accepted.len();
     let missing = found.missing().count();
     let twice = found.answered.values().filter(|times| **times > 1).count();
+
     let Findings {
         refused,
         altered,
@@ -155,6 +162,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         "202: {accepted}, 503: {refused}; {missing} missing, {twice} delivered again, \
          {altered} altered, {overtaking} out of order"
     );
+
     let promises = [
         (
             150,
@@ -174,6 +182,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         .into_iter()
         .filter(|(.., holds)| !holds)
         .map(|(number, sentence, _)| Violation::new(number, sentence, summary.clone()));
+
     (summary.clone(), broken.collect())
 }
 
@@ -186,6 +195,7 @@ fn plan(rng: &mut SeededRng) -> ClusterPlan {
         begins: at(1),
         ends: at(3),
     }];
+
     for turn in 1..8 {
         let node = rng.between(0..=2) as usize;
         let kind = match if turn == 1 { 0 } else { rng.between(0..=4) } {
@@ -197,12 +207,14 @@ fn plan(rng: &mut SeededRng) -> ClusterPlan {
             },
             _ => FaultKind::Restart { node },
         };
+
         faults.push(Fault {
             kind,
             begins: at(2 * turn) + rng.millis(0..=300),
             ends: at(2 * turn) + rng.millis(900..=1_900),
         });
     }
+
     let places = NODES
         .map(|_| NodePlace {
             region: 0,
@@ -210,6 +222,7 @@ fn plan(rng: &mut SeededRng) -> ClusterPlan {
             starts: Duration::ZERO,
         })
         .into();
+
     ClusterPlan {
         nodes: NODES.to_vec(),
         places,
@@ -239,6 +252,7 @@ async fn call(caller: u64, node: SocketAddr, mut rng: SeededRng, found: SharedFi
                 None => connect(node).await.ok()?,
             };
             connection.ready().await.ok()?;
+
             let outcome = exchange(
                 &mut connection,
                 request
@@ -249,9 +263,11 @@ async fn call(caller: u64, node: SocketAddr, mut rng: SeededRng, found: SharedFi
             let RequestOutcome::Whole { status, .. } = outcome else {
                 return None;
             };
+
             kept = Some(connection);
             Some(status)
         };
+
         match timeout(Duration::from_millis(500), asking)
             .await
             .ok()
@@ -261,6 +277,7 @@ async fn call(caller: u64, node: SocketAddr, mut rng: SeededRng, found: SharedFi
             Some(_) => found.lock().refused += 1,
             None => {}
         }
+
         sleep(rng.millis(50..=250)).await;
     }
 }
@@ -288,12 +305,14 @@ async fn answer(
     let received = request.into_body().collect().await?.to_bytes();
     let mut found = found.lock();
     found.altered += u64::from(received != body(sent));
+
     found.overtaking += u64::from(
         found
             .accepted
             .range((sent.0, 0)..sent)
             .any(|earlier| !found.answered.contains_key(earlier)),
     );
+
     let status = if sent.1 % 11 == 5 && found.failed_once.insert(sent) {
         StatusCode::REQUEST_TIMEOUT
     } else {
@@ -304,6 +323,7 @@ async fn answer(
             StatusCode::OK
         }
     };
+
     Ok(Response::builder()
         .status(status)
         .body(Full::default())

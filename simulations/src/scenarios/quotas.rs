@@ -81,6 +81,7 @@ pub(super) fn run(
     let (mut plan, last_starts) = draw(&mut rng);
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);
+
     let plan = Arc::new(plan);
     let latencies = Latencies {
         near: (Duration::from_millis(1), Duration::from_millis(2)),
@@ -95,9 +96,11 @@ pub(super) fn run(
         .tcp_capacity(1_024)
         .rng_seed(rng.draw())
         .build();
+
     plan.endpoints
         .iter()
         .for_each(|host| sim.host(*host, || async { Ok(()) }));
+
     let (findings, register) = (Arc::default(), Arc::default());
     let setup = ClusterSetup {
         seed,
@@ -110,6 +113,7 @@ pub(super) fn run(
         operator: &|node| ClusterOperator::new((seed, node), &plan, &findings, &register, trace),
         files: &|node| vec![(PathBuf::from(FILE), file(&plan, node).into_bytes())],
     };
+
     let mut sim_cluster = SimCluster::build(&mut sim, &plan, latencies, setup, trace, history);
     let outcomes = Rc::new(RefCell::new(Vec::new()));
     let nodes = NODES.map(|name| SocketAddr::new(sim.lookup(name), NODE_PORT));
@@ -117,6 +121,7 @@ pub(super) fn run(
         "caller",
         call(nodes, last_starts, Rc::clone(&outcomes), trace.clone()),
     );
+
     let ended = loop {
         sim_cluster.advance(&mut sim);
         let stepped = sim.step();
@@ -125,6 +130,7 @@ pub(super) fn run(
             break stepped;
         }
     };
+
     let outcomes = outcomes.take();
     let mut violations = violations(&outcomes);
     violations.extend(ended.err().map(|error| {
@@ -134,10 +140,12 @@ pub(super) fn run(
             error.to_string(),
         )
     }));
+
     let served: Vec<String> = outcomes
         .iter()
         .map(|outcome| outcome.served.to_string())
         .collect();
+
     (
         format!("200: {} of {LEFT} that were left", served.join(", ")),
         violations,
@@ -157,6 +165,7 @@ fn violations(outcomes: &[RoundOutcome]) -> Vec<Violation> {
         );
         Some(Violation::new(number, sentence, evidence))
     };
+
     let checked = [
         check(
             49,
@@ -172,6 +181,7 @@ fn violations(outcomes: &[RoundOutcome]) -> Vec<Violation> {
             it.ready_after <= READY_WITHIN
         }),
     ];
+
     checked.into_iter().flatten().collect()
 }
 
@@ -183,6 +193,7 @@ fn draw(rng: &mut SeededRng) -> (ClusterPlan, [Duration; 3]) {
         zone: 1,
         starts: Duration::ZERO,
     };
+
     let regions = if in_first_region < NODES.len() { 2 } else { 1 };
     let (places, endpoints) = (
         (0..NODES.len()).map(place).collect(),
@@ -195,6 +206,7 @@ fn draw(rng: &mut SeededRng) -> (ClusterPlan, [Duration; 3]) {
         seeds: vec![0],
         ..ClusterPlan::default()
     };
+
     let mut begins = FIRST_ROUND;
     let last_starts = ROUNDS.map(|restarted| {
         let first = rng.between(0..=4) as usize;
@@ -207,15 +219,18 @@ fn draw(rng: &mut SeededRng) -> (ClusterPlan, [Duration; 3]) {
                     power: rng.one_in(2),
                 }
             };
+
             plan.faults.push(Fault {
                 kind,
                 begins,
                 ends: begins + rng.millis(1_200..=2_000),
             });
         }
+
         begins += ROUND_INTERVAL;
         plan.end()
     });
+
     (plan, last_starts)
 }
 
@@ -234,10 +249,12 @@ async fn call(
             }
         }
     }
+
     for (restarted, last_start) in ROUNDS.into_iter().zip(last_starts) {
         connections.clear();
         sleep(last_start.saturating_sub(shim::elapsed())).await;
         connections = connect_when_ready(nodes).await;
+
         let ready_after = shim::elapsed().saturating_sub(last_start);
         let (mut served, mut refused_in_a_row) = (0, 0);
         for node in (0..NODES.len()).cycle() {
@@ -246,10 +263,12 @@ async fn call(
             } else {
                 refused_in_a_row += 1;
             }
+
             if refused_in_a_row == 2 * NODES.len() {
                 break;
             }
         }
+
         let outcome = RoundOutcome {
             restarted,
             ready_after,
@@ -258,6 +277,7 @@ async fn call(
         trace.line("caller", format_args!("{outcome:?}"));
         outcomes.borrow_mut().push(outcome);
     }
+
     Ok(())
 }
 
@@ -272,6 +292,7 @@ async fn connect_when_ready(nodes: [SocketAddr; 5]) -> Vec<SendRequest<Full<Byte
             sleep(TICK).await;
         }
     }
+
     connections
 }
 
@@ -286,9 +307,11 @@ async fn is_served(
         .ready()
         .await
         .map_err(|error| error.to_string())?;
+
     let request = Request::get(path)
         .header(header::HOST, "shop.example")
         .header("x-tenant", tenant);
+
     match exchange(
         connection,
         request

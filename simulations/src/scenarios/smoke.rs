@@ -79,6 +79,7 @@ pub(super) fn run(
         .max_message_latency(PROMISES.latency_max)
         .tcp_capacity(1_024)
         .rng_seed(rng.draw());
+
     if rng.one_in(2) {
         builder.enable_random_order();
     }
@@ -110,6 +111,7 @@ pub(super) fn run(
                 let caller = SmokeCaller::new(seed, number, node, history.clone());
                 tokio::spawn(caller.ask(requests, Arc::clone(&together), calm));
             }
+
             // Connections that callers leave open need this host's runtime until they end.
             sleep(2 * PATIENCE).await;
             Ok(())
@@ -123,6 +125,7 @@ pub(super) fn run(
             trace.line("network", format_args!("the simulation ends: {error}"));
             break;
         }
+
         shim::advance_to(sim.elapsed());
         let record = history.record();
         let all_asked = record.exchanges.len() == (callers * requests) as usize;
@@ -130,20 +133,24 @@ pub(super) fn run(
             // By then the last bytes of the last request have arrived.
             draining_at = Some(sim.elapsed() + 2 * PROMISES.latency_max);
         }
+
         if draining_at == Some(sim.elapsed()) {
             trace.line("network", "the node is told to drain");
             stop.notify_one();
         }
+
         if !record.left.is_empty() && record.callers_done == callers {
             break;
         }
     }
+
     if let Err(error) = history.count_threads() {
         trace.line(
             "network",
             format_args!("the threads cannot be counted: {error}"),
         );
     }
+
     (faults, PROMISES, Vec::new())
 }
 
@@ -156,6 +163,7 @@ fn gateway(world: &SimWorld) -> GatewayConfig {
         attempts,
         ..
     } = PROMISES;
+
     let text = format!(
         r#"
         [node]
@@ -201,12 +209,14 @@ fn gateway(world: &SimWorld) -> GatewayConfig {
         retries = attempts - 1,
         log = LOG,
     );
+
     let loaded = config::load_text(Path::new("/etc/shoal.toml"), &text, world);
     assert!(
         loaded.problems.is_empty(),
         "the gateway of this scenario has no mistakes: {:?}",
         loaded.problems
     );
+
     loaded.gateway.expect("a gateway without problems exists")
 }
 

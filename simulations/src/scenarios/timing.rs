@@ -44,6 +44,7 @@ async fn make_key(site: &Site) -> (String, String) {
         .admin(0, Method::POST, "/v1/apikeys", json!({ "client": "acme" }))
         .await;
     assert_eq!(status, 201, "{made}");
+
     (
         made["id"].as_str().expect("an id").to_owned(),
         format!("x-api-key: {}\r\n", made["key"].as_str().expect("a key")),
@@ -58,12 +59,14 @@ fn all_nodes_know_a_key_and_its_revocation_within_a_second() {
         for node in 0..5 {
             assert_eq!(site.get(node, "/", &key).await, 200, "node {node}");
         }
+
         assert_eq!(
             site.admin(4, Method::DELETE, &format!("/v1/apikeys/{id}"), json!(null))
                 .await
                 .0,
             200
         );
+
         sleep(ms(1_000) - 5 * AT_ONCE).await;
         for node in 0..5 {
             assert_eq!(site.get(node, "/", &key).await, 401, "node {node}");
@@ -82,14 +85,17 @@ fn guesses_of_keys_delay_no_caller_that_has_a_key() {
                 .await;
             caller.answer().await.0
         };
+
         for _ in 0..10 {
             assert_eq!(ask("x-api-key: guess\r\n").await, 401);
         }
+
         let (status, took) = timed(ask("x-api-key: guess\r\n")).await;
         assert!(
             status == 401 && took >= ms(1_000),
             "{status} after {took:?}"
         );
+
         let (status, took) = timed(ask(&key)).await;
         assert!(status == 200 && took < AT_ONCE, "{status} after {took:?}");
     });
@@ -138,6 +144,7 @@ fn an_actor_that_hangs_is_shown_within_150_ms() {
                 .0,
                 202
             );
+
             for path in [
                 "/v1/actors?limit=500".to_owned(),
                 format!("/v1/actors/{}", pool.replace('/', "%2F")),
@@ -174,6 +181,7 @@ fn callers_are_told_in_time_that_all_endpoints_are_dead_or_silent() {
              deadlines = {{ first_byte = \"100ms\" }}\n{route}"
         )
     };
+
     play(
         1,
         service("dead", [1, 2, 3]) + &service("silent", site::PORTS),
@@ -246,6 +254,7 @@ fn a_body_that_moves_may_take_longer_than_the_bounds_and_deadlines() {
                 sleep(ms(200)).await;
                 caller.send(&digit.to_string()).await;
             }
+
             assert_eq!(caller.answer().await, (200, "0123456789".to_owned()));
         },
     );
@@ -264,6 +273,7 @@ fn an_endpoint_has_its_time_from_when_a_slow_caller_has_ended() {
                         "POST /late HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n{sent}"
                     ))
                     .await;
+
                 sleep(ms(pause)).await;
                 caller.send("0\r\n\r\n").await;
                 assert_eq!(caller.answer().await.0, 200, "{sent:?}");
@@ -282,6 +292,7 @@ fn an_endpoint_that_has_been_sent_a_body_has_no_more_time_than_others() {
             caller
                 .send("POST /silent HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\n\r\nhello")
                 .await;
+
             let ((status, _), took) = timed(caller.answer()).await;
             assert!(
                 status == 504 && (ms(3_000)..ms(4_000)).contains(&took),
@@ -303,6 +314,7 @@ fn a_transparent_route_lets_its_caller_pause_for_longer_than_the_default_bounds(
                 sleep(ms(40_000)).await;
                 caller.send("b").await;
             }
+
             assert_eq!(caller.answer().await.0, expected);
         });
     }
@@ -349,6 +361,7 @@ fn an_idle_connection_is_kept_as_long_as_the_bound_says() {
                 caller.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
                 assert_eq!(caller.answer().await.0, 200);
             }
+
             let (said, took) = timed(caller.rest()).await;
             assert!(
                 said.is_empty() && took < ms(1_000),
@@ -372,6 +385,7 @@ fn a_caller_that_stands_still_is_ended_when_its_bound_says() {
             "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nhello",
         ),
     ];
+
     for (bound, sent) in cases {
         play(
             1,
@@ -425,6 +439,7 @@ fn work_in_the_background_that_one_node_has_charged_is_not_charged_by_another_a_
                 ))
                 .await;
             assert_eq!(caller.answer().await.0, 200);
+
             sleep(ms(1_000)).await;
             let metrics = site.metrics(node).await;
             let is_minimum = |line: &str| {

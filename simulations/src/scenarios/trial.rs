@@ -75,12 +75,14 @@ fn example(scene: &Scene) -> String {
                         importance = \"critical\"\n";
         return named.replace("[service.shop]\n", "[service.shop]\noverload = true\n") + checkout;
     }
+
     if scene.name == "bans" {
         return named + "\n[ban.guessing]\ncount = [401]\nafter = \"20/min\"\n";
     }
     if scene.name != "store" {
         return named;
     }
+
     // From another region a reply takes a whole round trip.
     let store = "\n[redis]\naddress = \"redis.internal:6379\"\nwait = \"150ms\"\n";
     named.replace("[limit.search]\n", "[limit.search]\nbackend = \"redis\"\n") + store
@@ -132,6 +134,7 @@ impl TrialOptions {
             Some(file) => SimConfig::read(file, environment)?,
             None => SimConfig::of(&example(scene))?,
         };
+
         let lacks = match scene.name {
             "store" if sim_config.gateway.redis.is_none() => Some("has no [redis]"),
             "invented-keys"
@@ -156,21 +159,25 @@ impl TrialOptions {
             }
             _ => None,
         };
+
         if let Some(lacks) = lacks {
             return Err(format!(
                 "the file {lacks}, which is what `{}` is about",
                 scene.name
             ));
         }
+
         if scene.name == "bans" {
             sim_config.play_bans()?;
         }
+
         let regions = sim_config.regions.len();
         if regions > REGIONS_MAX {
             return Err(format!(
                 "the file names {regions} regions, and up to {REGIONS_MAX} can be played"
             ));
         }
+
         Ok(Self {
             scene,
             sim_config,
@@ -237,6 +244,7 @@ fn plan(sim_config: &SimConfig, nodes: usize) -> ClusterPlan {
         store,
         ..ClusterPlan::default()
     };
+
     for (region, name) in sim_config.regions.iter().enumerate() {
         let name = label(region, name);
         plan.endpoints.push(host(format!("{name}-endpoints")));
@@ -249,6 +257,7 @@ fn plan(sim_config: &SimConfig, nodes: usize) -> ClusterPlan {
             });
         }
     }
+
     plan
 }
 
@@ -275,18 +284,21 @@ pub(super) fn run(
         rng: SeededRng::of(seed, "script"),
     };
     (scene.write)(&mut script);
+
     // Shifts each fault by up to 0.9 s, because nodes poll files and other things on full seconds.
     for fault in &mut script.plan.faults {
         let late = script.rng.millis(1..=900);
         fault.begins += late;
         fault.ends += late;
     }
+
     script.plan.faults.sort_by_key(|fault| fault.begins);
     trace.planned(script.plan.faults.len());
     remove_indexes(&mut script.plan.faults, &without);
     let script = Arc::new(script);
     let plan = Arc::new(script.plan.clone());
     history.record().disks_lose_data = plan.has_unreliable_disk();
+
     let (flows, routes_without_request) = demand::flows(&sim_config);
     let flows = Arc::new(flows);
     let mut spiked = Vec::new();
@@ -304,12 +316,14 @@ pub(super) fn run(
         .tick_duration(if plan.is_long { LONG_TICK } else { TICK })
         .tcp_capacity(4_096)
         .rng_seed(SeededRng::of(seed, "trial").draw());
+
     if script.spike.is_some() {
         // The way from callers to nodes counts towards being in time.
         builder
             .min_message_latency(LATENCIES.near.0)
             .max_message_latency(LATENCIES.near.1);
     }
+
     let mut sim = builder.build();
     let (stay, leave) = sim_config.ports();
     let moved = Arc::new(AtomicBool::new(false));
@@ -323,17 +337,20 @@ pub(super) fn run(
         };
         sim.host(*host, move || endpoints.clone().serve());
     }
+
     let hosts: Vec<IpAddr> = plan
         .endpoints
         .iter()
         .map(|host| sim.lookup(*host))
         .collect();
+
     let stored = store::StoreDecisions::default();
     let store = plan.store.map(|host| {
         let stored = Arc::clone(&stored);
         sim.host(host, move || store::serve(Arc::clone(&stored)));
         sim.lookup(host)
     });
+
     let named = |moved| {
         sim_config
             .names(moved)
@@ -341,6 +358,7 @@ pub(super) fn run(
             .map(|(name, ip)| (name, vec![ip]))
             .collect()
     };
+
     let findings = Arc::new(Mutex::new(ClusterFindings::default()));
     let register = Arc::new(Mutex::new(KeyRegister::default()));
     let setup = ClusterSetup {
@@ -367,6 +385,7 @@ pub(super) fn run(
             up: Arc::clone(&sim_cluster.machines[number].up),
         })
         .collect();
+
     let mut callers = Vec::new();
     for region in (0..plan.regions()).filter(|_| script.spike.is_none()) {
         for (flow, what) in flows.iter().enumerate() {
@@ -388,6 +407,7 @@ pub(super) fn run(
             }));
         }
     }
+
     let spike_callers = spiked
         .iter()
         .enumerate()
@@ -404,6 +424,7 @@ pub(super) fn run(
             asked: Arc::clone(&spiked.asked),
             trace: trace.clone(),
         });
+
     let spike_callers: Vec<SpikeCallers> = spike_callers.collect();
     let port = sim_config
         .gateway
@@ -415,12 +436,14 @@ pub(super) fn run(
             .map(|node| SocketAddr::new(nodes[node].address, port))
             .collect()
     };
+
     let regions: Vec<_> = sim_config
         .regions
         .iter()
         .enumerate()
         .map(|(region, name)| (&**name, addresses(region)))
         .collect();
+
     let guessers = guessers::for_rules(&sim_config.gateway.bans, &regions);
     let enough = Arc::clone(&over);
     let guessing = guessers.clone();
@@ -430,13 +453,16 @@ pub(super) fn run(
         for caller in callers {
             tokio::spawn(caller.ask(Arc::clone(&enough)));
         }
+
         for (caller, guesser) in guessing.into_iter().enumerate() {
             tokio::spawn(guesser.guess(caller));
         }
+
         for callers in spike_callers {
             let rng = SeededRng::of(seed, &format!("callers of service {}", callers.service));
             tokio::spawn(callers.ask(rng));
         }
+
         sleep(2 * patience).await;
         Ok(())
     });
@@ -445,6 +471,7 @@ pub(super) fn run(
         let addresses: Vec<IpAddr> = nodes.iter().map(|node| node.address).collect();
         let from = Duration::from_secs(from);
         let to = Duration::from_secs(to);
+
         // Connections that these clients leave open need their host's runtime until they end.
         match by {
             ExtraClientKind::InvalidClient => {
@@ -463,6 +490,7 @@ pub(super) fn run(
                     rng: SeededRng::of(seed, "stranger"),
                     trace: trace.clone(),
                 };
+
                 sim.client("stranger", async move {
                     invalid_client.send_invalid_bytes().await;
                     sleep(2 * patience).await;
@@ -494,6 +522,7 @@ pub(super) fn run(
     let expected = plan.nodes.len() + restarts;
     let mut is_draining = false;
     let mut broke_off = None;
+
     while sim.elapsed() < patience && sim_cluster.left() < expected {
         sim_cluster.advance(&mut sim);
         let left = plan
@@ -501,11 +530,13 @@ pub(super) fn run(
             .iter()
             .any(|fault| fault.kind == FaultKind::Move && fault.ends <= sim.elapsed());
         moved.store(left, Relaxed);
+
         if let Err(error) = sim.step() {
             trace.line("network", format_args!("the simulation ends: {error}"));
             broke_off = Some(error.to_string());
             break;
         }
+
         shim::advance_to(sim.elapsed());
         if !is_draining && sim.elapsed() >= lasts {
             is_draining = true;
@@ -513,43 +544,51 @@ pub(super) fn run(
             sim_cluster.end();
         }
     }
+
     if let Err(error) = history.count_threads() {
         trace.line(
             "network",
             format_args!("the threads cannot be counted: {error}"),
         );
     }
+
     let reads = sim_cluster
         .machines
         .iter()
         .map(|machine| machine.reads().clone())
         .collect();
+
     let starts = sim_cluster
         .machines
         .iter()
         .map(|machine| machine.starts().clone())
         .collect();
+
     let lasted = sim.elapsed();
     let near: Vec<IpAddr> = plan
         .nodes_of(0)
         .map(|node| sim.lookup(plan.nodes[node]))
         .collect();
     drop(sim);
+
     let asked = std::mem::take(&mut *lock(&asked));
     let findings = std::mem::take(&mut *lock(&findings));
     let stored = std::mem::take(&mut *lock(&stored));
+
     // Nodes in other regions may not get the reply of the store in time.
     let stored = stored
         .into_iter()
         .filter(|(_, from)| near.contains(from))
         .map(|(at, _)| at)
         .collect();
+
     let left_within = history
         .record()
         .left
         .iter()
         .map(|left| left.drained_in)
         .collect();
+
     let run = TrialRun {
         script,
         sim_config,
@@ -567,11 +606,13 @@ pub(super) fn run(
         broke_off,
         file,
     };
+
     let mut violations = promises::violations(&run);
     violations.extend(run.spiked.iter().flat_map(SpikedService::violations));
     violations.extend(guessers::violations(&run.guessers));
     violations.extend(run.findings.violations(&plan.nodes));
     violations.extend(lock(&register).violations(&plan.nodes));
+
     (
         LinkFaults::none(),
         GatewayPromises {

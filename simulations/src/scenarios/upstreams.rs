@@ -101,6 +101,7 @@ pub(super) fn run(
         .max_message_latency(PROMISES.latency_max)
         .tcp_capacity(1_024)
         .rng_seed(rng.draw());
+
     if rng.one_in(2) {
         builder.enable_random_order();
     }
@@ -147,6 +148,7 @@ pub(super) fn run(
                         .ask(Arc::clone(&stop_callers)),
                 );
             }
+
             // Connections that callers leave open need this host's runtime until they end.
             sleep(2 * PATIENCE).await;
             Ok(())
@@ -161,26 +163,31 @@ pub(super) fn run(
             trace.line("network", format_args!("the simulation ends: {error}"));
             break;
         }
+
         shim::advance_to(sim.elapsed());
         if sim.elapsed() >= calm {
             stop_callers.store(true, Relaxed);
         }
+
         let record = history.record();
         if !is_draining && record.callers_done == callers {
             is_draining = true;
             trace.line("network", "the node is told to drain");
             stop.notify_one();
         }
+
         if !record.left.is_empty() {
             break;
         }
     }
+
     if let Err(error) = history.count_threads() {
         trace.line(
             "network",
             format_args!("the threads cannot be counted: {error}"),
         );
     }
+
     let findings = lock(&findings);
     let violations = UpstreamsRecords {
         record: &history.record(),
@@ -188,6 +195,7 @@ pub(super) fn run(
         plan: &plan,
     }
     .violations();
+
     (LinkFaults::none(), PROMISES, violations)
 }
 
@@ -203,6 +211,7 @@ fn gateway(world: &SimWorld, probes: bool) -> GatewayConfig {
     } else {
         String::new()
     };
+
     let endpoints: Vec<String> = ENDPOINTS
         .iter()
         .map(|host| format!("\"http://{host}.internal:{ENDPOINT_PORT}\""))
@@ -255,12 +264,14 @@ fn gateway(world: &SimWorld, probes: bool) -> GatewayConfig {
         ejected = EJECTED_MAX.as_millis(),
         log = LOG,
     );
+
     let loaded = config::load_text(Path::new("/etc/shoal.toml"), &text, world);
     assert!(
         loaded.gateway.is_some(),
         "the gateway of this scenario has no mistakes: {:?}",
         loaded.problems
     );
+
     loaded.gateway.expect("a gateway without mistakes exists")
 }
 

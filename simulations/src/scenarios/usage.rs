@@ -31,6 +31,7 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
             .err()
             .map(|why| Violation::new(175, "nodes start, stop and make reports in time", why)),
     );
+
     (promises::summary(&ledger), violations)
 }
 
@@ -48,8 +49,10 @@ fn play(run: &mut UsageRun, rng: &mut SeededRng, seed: u64) -> Result<(), String
         run.stop(node)?;
         run.start(node)?;
     }
+
     run.ask(&running)?;
     run.cut(false);
+
     // Links that have lost messages are replaced meanwhile.
     run.wait(Duration::from_secs(2))?;
     run.compare("the cut", &running)?;
@@ -59,6 +62,7 @@ fn play(run: &mut UsageRun, rng: &mut SeededRng, seed: u64) -> Result<(), String
         run.stop(node)?;
         run.start(node)?;
     }
+
     run.compare("the rolling restart", &running)?;
 
     run.wait(rng.millis(200..=1_000))?;
@@ -74,6 +78,7 @@ fn play(run: &mut UsageRun, rng: &mut SeededRng, seed: u64) -> Result<(), String
         *node = if place == renamed { NEWCOMER } else { *node };
         run.start(*node)?;
     }
+
     run.compare("the new pods", &running)?;
 
     // Nobody asks meanwhile, because a report makes all nodes store their counts.
@@ -91,11 +96,13 @@ fn play(run: &mut UsageRun, rng: &mut SeededRng, seed: u64) -> Result<(), String
         }
         _ => run.wait(rng.millis(7_000..=12_000))?,
     }
+
     run.ledger.lock().kill = Some((victim, shim::elapsed()));
     run.kill(victim, rng.one_in(2));
     if rng.one_in(2) {
         run.empty_disk(victim);
     }
+
     run.wait(rng.millis(100..=1_000))?;
     run.start(victim)?;
     run.compare("the kill", &running)

@@ -105,6 +105,7 @@ impl StoredFile {
             return;
         };
         self.content = durable;
+
         for change in changes {
             match (rng.between(0..=2), change) {
                 (0, _) => {}
@@ -180,12 +181,14 @@ impl MemoryDisk {
         for file in files.by_path.values_mut() {
             file.open = false;
         }
+
         if let Some(rng) = power {
             files
                 .by_path
                 .values_mut()
                 .for_each(|file| file.lose_power(rng));
         }
+
         files
     }
 
@@ -285,13 +288,16 @@ impl Disk for MemoryDisk {
             check_space(&self.faults, path)?;
             files.put(path, b"");
         }
+
         let file = files.by_path.get_mut(path).ok_or_else(|| not_found(path))?;
         if std::mem::replace(&mut file.open, true) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         self.trace(path, "opened at", &file.content);
         let identity = file.identity;
         drop(files);
+
         let host = self.host;
         let trace = self.trace.clone();
         let files = Arc::clone(&self.files);
@@ -316,6 +322,7 @@ impl Disk for MemoryDisk {
         {
             return Err(io::ErrorKind::IsADirectory.into());
         }
+
         let stamp = self.stamp(path)?;
         let host = self.host;
         let trace = self.trace.clone();
@@ -352,6 +359,7 @@ impl Disk for MemoryDisk {
             }
             None => files.put(path, content),
         }
+
         self.trace(path, "longer by", content);
         Ok(())
     }
@@ -361,6 +369,7 @@ impl Disk for MemoryDisk {
         if !files.by_path.keys().any(|path| path.starts_with(folder)) {
             return Err(not_found(folder));
         }
+
         Ok(files
             .by_path
             .keys()
@@ -453,6 +462,7 @@ impl DiskFile for MemoryFile {
             if !self.faults.forgetful.load(Relaxed) {
                 file.unsynced = None;
             }
+
             file.modified = shim::wall();
             self.trace.line(
                 self.host,
@@ -478,10 +488,12 @@ impl DiskFile for MemoryFile {
         else {
             return Ok(false);
         };
+
         if std::mem::replace(&mut file.open, true) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         self.is_ours.store(true, Relaxed);
+
         Ok(true)
     }
 }
@@ -503,6 +515,7 @@ mod tests {
         let path = Path::new("/etc/shoal.toml");
         disk.replace(path, b"one")
             .expect("writing to the simulated disk cannot fail");
+
         let first = disk.stamp(path).expect("the file was written");
         disk.append(path, b" two")
             .expect("writing to the simulated disk cannot fail");
@@ -524,6 +537,7 @@ mod tests {
             disk.replace(Path::new(path), b"")
                 .expect("writing to the simulated disk cannot fail");
         }
+
         assert_eq!(
             disk.list(Path::new("/a")).expect("the folder has files"),
             [Path::new("/a/b"), Path::new("/a/z")]
@@ -543,6 +557,7 @@ mod tests {
         let file = disk
             .open(path)
             .expect("opening a file on the simulated disk cannot fail");
+
         let old = [1; 4 * SECTOR];
         let new = [2; 4 * SECTOR];
         file.write_at(0, &old)
@@ -550,6 +565,7 @@ mod tests {
         file.sync().expect("syncing the simulated disk cannot fail");
         file.write_at(0, &new)
             .expect("writing to the simulated disk cannot fail");
+
         let after = |seed| {
             let files = disk.surviving_files(Some(&mut SeededRng::of(seed, "power")));
             files
@@ -558,8 +574,10 @@ mod tests {
                 .map(|file| file.content.iter().filter(|byte| **byte == 2).count() / SECTOR)
                 .expect("it is there")
         };
+
         let found: std::collections::BTreeSet<usize> = (0..60).map(after).collect();
         assert_eq!(found, std::collections::BTreeSet::from([0, 1, 2, 3, 4]));
+
         disk.restore(disk.surviving_files(None));
         assert_eq!(
             disk.read(path).expect("it is there"),
@@ -579,12 +597,14 @@ mod tests {
             disk.open(path).err().map(|error| error.kind()),
             Some(io::ErrorKind::WouldBlock)
         );
+
         file.write_at(2, b"abc")
             .expect("writing to the simulated disk cannot fail");
         file.sync().expect("syncing the simulated disk cannot fail");
         file.resize(4)
             .expect("resizing a file on the simulated disk cannot fail");
         drop(file);
+
         let file = disk.open(path).expect("the file is closed");
         let mut read = [1; 4];
         file.read_at(0, &mut read).expect("it has four bytes");

@@ -71,6 +71,7 @@ impl AsyncRead for SimStream {
             }
             Err(error) => self.trace(format_args!("cannot read: {}", error.kind())),
         }
+
         Poll::Ready(result)
     }
 }
@@ -84,6 +85,7 @@ impl AsyncWrite for SimStream {
         if self.host_state.disk.has_crashed() {
             return Poll::Pending;
         }
+
         let bandwidth = lock(&self.host_state.bandwidths)
             .get(&self.stream.peer_addr()?.ip())
             .copied();
@@ -92,15 +94,18 @@ impl AsyncWrite for SimStream {
         } else {
             usize::MAX
         };
+
         let bytes = &bytes[..bytes.len().min(self.host_state.write_max).min(room)];
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         if let (Some(bandwidth), Ok(written)) = (bandwidth, &result) {
             self.pacing.charge(*written, bandwidth, shim::elapsed());
         }
+
         match &result {
             Ok(written) => self.trace_bytes("wrote", &bytes[..*written]),
             Err(error) => self.trace(format_args!("cannot write: {}", error.kind())),
         }
+
         Poll::Ready(result)
     }
 

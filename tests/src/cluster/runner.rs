@@ -28,6 +28,7 @@ impl NodeRunner {
                 .build()
                 .expect("a runtime")
         };
+
         Self {
             runtime: (!clock::is_paused()).then(build),
             host: None,
@@ -60,11 +61,13 @@ impl NodeRunner {
         if let Some(host) = self.host.take() {
             host.kill();
         }
+
         if let Some(runtime) = self.runtime.take() {
             tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE))
                 .await
                 .expect("a runtime ends");
         }
+
         for address in addresses {
             // This fails only if another test has been given the port in this very moment.
             let _ = ports::keep(address);

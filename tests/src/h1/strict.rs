@@ -17,6 +17,7 @@ pub fn request_faults(head: &Head) -> Vec<String> {
             if method.is_empty() || !method.bytes().all(is_token) {
                 fault(format!("the method {method:?}"));
             }
+
             if !(target.starts_with('/') && is_target(target)
                 || (*method, *target) == ("OPTIONS", "*"))
             {
@@ -25,6 +26,7 @@ pub fn request_faults(head: &Head) -> Vec<String> {
         }
         _ => fault(format!("the request line {:?}", head.start)),
     }
+
     match head.fields.all("host").as_slice() {
         [host]
             if !host.is_empty()
@@ -33,9 +35,11 @@ pub fn request_faults(head: &Head) -> Vec<String> {
                     .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte)) => {}
         hosts => fault(format!("the hosts {hosts:?}")),
     }
+
     if let Err(what) = head.framing() {
         fault(what);
     }
+
     for name in [
         "keep-alive",
         "proxy-connection",
@@ -49,11 +53,13 @@ pub fn request_faults(head: &Head) -> Vec<String> {
             fault(format!("{name}, which is not an endpoint's business"));
         }
     }
+
     for te in head.fields.all("te") {
         if te != "trailers" {
             fault(format!("te: {te}"));
         }
     }
+
     let upgrade = head.fields.all("upgrade");
     match (head.fields.all("connection").as_slice(), upgrade.as_slice()) {
         ([], []) | (["upgrade"], ["websocket"]) => {}
@@ -61,11 +67,13 @@ pub fn request_faults(head: &Head) -> Vec<String> {
             fault(format!("connection {connection:?} and upgrade {upgrade:?}"))
         }
     }
+
     for (name, _) in &head.fields.0 {
         if name.contains('_') {
             fault(format!("an underscore in {name}"));
         }
     }
+
     faults
 }
 

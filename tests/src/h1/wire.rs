@@ -59,6 +59,7 @@ impl Wire {
             {
                 return Ok(Some(self.buffer.drain(..end + 4).collect()));
             }
+
             if self.fill().await? == 0 {
                 return if self.buffer.is_empty() {
                     Ok(None)

@@ -58,6 +58,7 @@ impl Container {
             "--die-with-parent",
             "--clearenv",
         ]);
+
         // What the image has.
         command.args([
             "--ro-bind",
@@ -67,6 +68,7 @@ impl Container {
             "usr/lib",
             "/lib",
         ]);
+
         command.args([
             "--ro-bind-try",
             "/usr/lib64",
@@ -75,6 +77,7 @@ impl Container {
             "usr/lib64",
             "/lib64",
         ]);
+
         command
             .args(["--ro-bind", "/proc", "/proc", "--dev", "/dev", "--ro-bind"])
             .arg(&machine.program)
@@ -83,26 +86,31 @@ impl Container {
             .arg("--ro-bind")
             .arg(machine.folder.join("hosts"))
             .arg("/etc/hosts");
+
         for mount in self.spec["volumeMounts"].as_array().into_iter().flatten() {
             assert!(
                 mount.get("subPath").is_none(),
                 "files of a ConfigMap that are mounted alone never change"
             );
+
             let how = if mount["readOnly"] == true {
                 "--ro-bind"
             } else {
                 "--bind"
             };
+
             command
                 .arg(how)
                 .arg(volumes.path(&text(&mount["name"])))
                 .arg(text(&mount["mountPath"]));
         }
+
         if let Some(folder) = account {
             command
                 .arg("--ro-bind")
                 .arg(folder)
                 .arg("/var/run/secrets/kubernetes.io/serviceaccount");
+
             let address = machine.cluster.address;
             command.args([
                 "--setenv",
@@ -115,9 +123,11 @@ impl Container {
                 &address.port().to_string(),
             ]);
         }
+
         for (name, value) in variables {
             command.args(["--setenv", &name, &value]);
         }
+
         command.args(["--remount-ro", "/", ENTRYPOINT]);
         command.args(self.spec["args"].as_array().into_iter().flatten().map(text));
         command
@@ -125,6 +135,7 @@ impl Container {
             .stdout(log.try_clone().expect("a file can be shared"))
             .stderr(log)
             .kill_on_drop(true);
+
         self.restarts += u32::from(self.exit.is_some());
         (self.exit, self.started, self.ready) = (None, false, false);
         self.process = Some(command.spawn().expect("bubblewrap is installed"));
@@ -150,6 +161,7 @@ impl Container {
         let Some(id) = self.process.as_ref().and_then(Child::id) else {
             return;
         };
+
         let children =
             std::fs::read_to_string(format!("/proc/{id}/task/{id}/children")).unwrap_or_default();
         for child in children.split_whitespace() {
@@ -167,6 +179,7 @@ impl Container {
             (None, Some(code)) => json!({ "terminated": { "exitCode": code } }),
             (None, None) => json!({ "waiting": { "reason": "ContainerCreating" } }),
         };
+
         let (name, image) = (&self.spec["name"], &self.spec["image"]);
         json!({
             "name": name,

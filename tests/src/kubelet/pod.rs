@@ -50,6 +50,7 @@ impl PodRunner {
                 .map(Container::new)
                 .collect()
         };
+
         Self {
             key: format!(
                 "{}/{}",
@@ -76,12 +77,14 @@ impl PodRunner {
             let Some(pod) = self.find(&objects) else {
                 return;
             };
+
             if !pod["metadata"]["deletionTimestamp"].is_null() {
                 let grace = pod["metadata"]["deletionGracePeriodSeconds"]
                     .as_u64()
                     .expect("a time");
                 return self.end(Duration::from_secs(grace), seen).await;
             }
+
             let phase = self.advance(pod, &objects).await;
             self.report(phase).await;
             if phase == "Succeeded" || phase == "Failed" {
@@ -108,6 +111,7 @@ impl PodRunner {
         else {
             return;
         };
+
         let (namespace, account) = (
             text(&pod["metadata"]["namespace"]),
             text(&pod["spec"]["serviceAccountName"]),
@@ -127,11 +131,13 @@ impl PodRunner {
         if self.volumes.update(pod, self.address, objects).is_err() {
             return "Pending";
         }
+
         let policy = text(&pod["spec"]["restartPolicy"]);
         for index in 0..self.first.len() {
             if self.first[index].is_running() {
                 return "Pending";
             }
+
             match self.first[index].exit {
                 Some(0) => {}
                 Some(_) if policy == "Never" => return "Failed",
@@ -143,6 +149,7 @@ impl PodRunner {
                 }
             }
         }
+
         let mut containers = std::mem::take(&mut self.containers);
         for container in &mut containers {
             if container.is_running() {
@@ -154,12 +161,14 @@ impl PodRunner {
                 self.start(container, pod, objects);
             }
         }
+
         self.containers = containers;
         let exits: Option<Vec<i32>> = self
             .containers
             .iter()
             .map(|container| container.exit)
             .collect();
+
         match exits {
             Some(exits) if policy != "Always" => {
                 if exits.iter().all(|exit| *exit == 0) {
@@ -181,6 +190,7 @@ impl PodRunner {
                 .append(true)
                 .open(self.machine.folder.join(file))
                 .expect("a file");
+
             container.start(
                 &self.machine,
                 &self.volumes,
@@ -203,6 +213,7 @@ impl PodRunner {
         let Some(get) = container.spec[probe].get("httpGet") else {
             return true;
         };
+
         let ports = container.spec["ports"].as_array().into_iter().flatten();
         let named = || {
             ports
@@ -211,6 +222,7 @@ impl PodRunner {
                 .expect("a port of the container")["containerPort"]
                 .as_u64()
         };
+
         let port = get["port"].as_u64().or_else(named).expect("a number");
         let address = SocketAddr::new(self.address, port as u16);
         let asked = async {
@@ -226,6 +238,7 @@ impl PodRunner {
                     .status,
             )
         };
+
         timeout(Duration::from_secs(1), asked).await.ok().flatten() == Some(200)
     }
 
@@ -241,6 +254,7 @@ impl PodRunner {
                 return;
             }
         }
+
         // This kills what still runs.
         self.containers.clear();
         let removal = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": self.id } });
@@ -259,6 +273,7 @@ impl PodRunner {
                 "status": if holds { "True" } else { "False" },
             })
         };
+
         let statuses =
             |containers: &[Container]| containers.iter().map(Container::status).collect::<Vec<_>>();
         let status = json!({
@@ -274,6 +289,7 @@ impl PodRunner {
             "initContainerStatuses": statuses(&self.first),
             "containerStatuses": statuses(&self.containers),
         });
+
         if status != self.status {
             let answer = self
                 .machine

@@ -62,10 +62,12 @@ impl Volumes {
                     .expect("the folder of all pods")
                     .join(format!("{namespace}.{}", text(&claim["claimName"])));
                 fs::create_dir_all(&kept).expect("a folder");
+
                 if !self.path(&name).exists() {
                     fs::create_dir_all(&self.folder).expect("a folder");
                     symlink(&kept, self.path(&name)).expect("a link");
                 }
+
                 continue;
             } else {
                 assert!(
@@ -75,11 +77,13 @@ impl Volumes {
                 fs::create_dir_all(self.path(&name)).expect("a folder");
                 continue;
             };
+
             if self.written.get(&name) != Some(&files) {
                 replace_files(&self.path(&name), &files);
                 self.written.insert(name, files);
             }
         }
+
         Ok(())
     }
 }
@@ -103,12 +107,14 @@ fn files(
     let Some(items) = volume["items"].as_array() else {
         return all.collect();
     };
+
     let named = |key: &str| {
         items
             .iter()
             .find(|item| item["key"] == key)
             .map(|item| text(&item["path"]))
     };
+
     all.filter_map(|(key, content)| Some((named(&key)?, content)))
         .collect()
 }
@@ -126,9 +132,11 @@ fn replace_files(volume: &Path, files: &BTreeMap<String, Vec<u8>>) {
     }) + 1;
     let new = volume.join(format!("..{version}"));
     fs::create_dir(&new).expect("a folder");
+
     for (name, content) in files {
         fs::write(new.join(name), content).expect("a file");
     }
+
     symlink(new.file_name().expect("a name"), volume.join("..data_tmp")).expect("a link");
     fs::rename(volume.join("..data_tmp"), &data).expect("a link can be replaced");
     for name in files
@@ -137,6 +145,7 @@ fn replace_files(volume: &Path, files: &BTreeMap<String, Vec<u8>>) {
     {
         symlink(Path::new("..data").join(name), volume.join(name)).expect("a link");
     }
+
     if let Some(old) = old {
         for entry in fs::read_dir(volume.join(&old)).expect("a folder").flatten() {
             let name = entry.file_name();
@@ -144,6 +153,7 @@ fn replace_files(volume: &Path, files: &BTreeMap<String, Vec<u8>>) {
                 fs::remove_file(volume.join(name)).expect("a link");
             }
         }
+
         fs::remove_dir_all(volume.join(old)).expect("a folder");
     }
 }
@@ -185,6 +195,7 @@ fn value(
             _ => panic!("{field} is not known to the kubelet of the tests"),
         });
     }
+
     if let Some(secret) = from.get("secretKeyRef") {
         let found = objects.get(
             "secrets",
@@ -200,5 +211,6 @@ fn value(
         })?;
         return Ok(String::from_utf8(STANDARD.decode(content).expect("base64")).expect("text"));
     }
+
     Ok(text(&variable["value"]))
 }

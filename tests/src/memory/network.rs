@@ -87,16 +87,19 @@ impl Network {
         if !address.ip().is_loopback() && !address.ip().is_unspecified() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
+
         let address = self.with_port(address);
         if self.port_at(address).is_some() {
             return Err(io::ErrorKind::AddrInUse.into());
         }
+
         let port = host.open(Port {
             address,
             host: host.clone(),
             backlog: Mutex::default(),
         });
         lock(&self.0).ports.push(Arc::downgrade(&port));
+
         Ok(MemoryListener(port))
     }
 
@@ -107,17 +110,20 @@ impl Network {
         {
             sleep(SYN_INTERVAL).await;
         }
+
         host.stop_if_killed().await;
         let Some(port) = self.port_at(address) else {
             // Otherwise a loop that tries again at once would never reach its timeout.
             clock::begin_step();
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
+
         let ip = if address.is_ipv4() {
             IpAddr::from(Ipv4Addr::LOCALHOST)
         } else {
             address.ip()
         };
+
         let from = self.with_port(SocketAddr::new(ip, 0));
         let (near, far) = Pipe::pair((host, from), (&port.host, address));
         let mut backlog = lock(&port.backlog);
@@ -125,6 +131,7 @@ impl Network {
         if let Some(acceptor) = backlog.acceptor.take() {
             acceptor.wake();
         }
+
         Ok(near)
     }
 
@@ -141,6 +148,7 @@ impl Network {
                     && bound.port() == address.port()
                     && bound.is_ipv4() == address.is_ipv4())
         };
+
         lock(&self.0)
             .ports
             .iter()
@@ -156,6 +164,7 @@ impl Network {
         if state.written_at != Some(Instant::now()) {
             state.writes = 0;
         }
+
         let writes = 1 + bytes / WRITE_BYTES;
         state.writes += writes;
         if state.writes > FREE_WRITES {

@@ -79,6 +79,7 @@ impl Pipe {
                 ..Direction::default()
             }))
         });
+
         let arrival = || (near.0.is_node && far.0.is_node).then(|| Box::pin(sleep(LATENCY)));
         (
             Self {
@@ -114,11 +115,13 @@ impl Close for Socket {
     fn close(&self) {
         let mut incoming = lock(&self.incoming);
         let mut outgoing = lock(&self.outgoing);
+
         // RFC 1122, section 4.2.2.13: closing a socket with unread data resets the connection.
         if incoming.resets_at_close || !incoming.unread.is_empty() {
             incoming.is_reset = true;
             outgoing.is_reset = true;
         }
+
         incoming.is_closed = true;
         outgoing.is_finished = true;
         wake(&mut incoming.writer);
@@ -141,29 +144,35 @@ impl AsyncRead for Pipe {
         let budget = ready!(poll_proceed(cx));
         let this = self.get_mut();
         let mut incoming = lock(&this.socket.incoming);
+
         // Only a killed node reads from a socket that is closed.
         if incoming.is_closed || (incoming.unread.is_empty() && !incoming.is_finished) {
             incoming.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let mut arrived = incoming.unread.len();
         if let Some(arrival) = &mut this.arrival {
             arrived -= incoming.written_now();
             if arrived == 0 && !incoming.unread.is_empty() {
                 arrival.as_mut().reset(Instant::now() + LATENCY);
+
                 // It lies in the future, so this only registers the task.
                 let _ = arrival.as_mut().poll(cx);
                 return Poll::Pending;
             }
         }
+
         budget.made_progress();
         if incoming.unread.is_empty() && incoming.is_reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
+
         let count = arrived.min(into.remaining());
         into.put_slice(&incoming.unread[..count]);
         incoming.unread.advance(count);
         wake(&mut incoming.writer);
+
         Poll::Ready(Ok(()))
     }
 }
@@ -187,11 +196,13 @@ impl AsyncWrite for Pipe {
         if outgoing.is_reset || outgoing.is_finished {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
+
         let before = outgoing.unread.len();
         if before >= outgoing.capacity {
             outgoing.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         budget.made_progress();
         for piece in pieces {
             let room = outgoing.capacity - outgoing.unread.len();
@@ -199,11 +210,13 @@ impl AsyncWrite for Pipe {
                 .unread
                 .extend_from_slice(&piece[..piece.len().min(room)]);
         }
+
         // The first write to a closed socket succeeds, and is answered by a reset.
         outgoing.is_reset = outgoing.is_closed;
         wake(&mut outgoing.reader);
         let written = outgoing.unread.len() - before;
         outgoing.latest = Some((Instant::now(), outgoing.written_now() + written));
+
         Poll::Ready(Ok(written))
     }
 

@@ -22,8 +22,10 @@ async fn check_ends_of_connections() {
     let mut near = TcpStream::connect(address).await.unwrap();
     let (mut far, from) = listener.accept().await.unwrap();
     assert_eq!(from, near.local_addr().unwrap());
+
     near.shutdown().await.unwrap();
     assert_eq!(far.read(&mut [0]).await.unwrap(), 0);
+
     far.write_all(b"late").await.unwrap();
     drop(far);
     assert_eq!(
@@ -87,6 +89,7 @@ async fn a_timer_fires_beside_traffic_that_never_pauses() {
             far.read_u8().await.unwrap();
         }
     };
+
     assert!(
         tokio::time::timeout(Duration::from_secs(1), traffic)
             .await
@@ -112,6 +115,7 @@ async fn a_killed_node_loses_its_port_its_connections_and_its_locks() {
         .host_at(listener.address())
         .unwrap()
         .kill();
+
     assert_eq!(
         endpoint
             .accept()

@@ -20,6 +20,7 @@ pub async fn mirror() -> Origin {
                 .iter()
                 .map(|line| format!("{line}\r\n"))
                 .collect();
+
             let body = asked.get("body").map_or(sent, |body| body.into());
             exchange
                 .answer(
@@ -40,6 +41,7 @@ pub async fn serving(keys: &str, files: &[(&str, &str)]) -> (Gateway, Origin, Te
     files
         .iter()
         .for_each(|(name, text)| std::fs::write(folder.path().join(name), text).expect("a file"));
+
     let keys = keys.replace("DIR", &folder.path().display().to_string());
     (
         Gateway::start(&format!("{ADMIN}{}", in_front_of(&origin.url(), &keys))).await,
@@ -56,6 +58,7 @@ pub async fn send(
 ) -> Answer {
     let mut caller = Caller::connect(address).await;
     let length = format!("content-length: {}", body.as_ref().len());
+
     // A body that is refused by its head may not be read.
     let _ = caller
         .try_send(
@@ -66,6 +69,7 @@ pub async fn send(
             .concat(),
         )
         .await;
+
     caller
         .answer_to(line.split(' ').next().expect("a method"))
         .await

@@ -21,6 +21,7 @@ pub async fn counter() -> Origin {
                 .iter()
                 .map(|line| format!("{line}\r\n"))
                 .collect();
+
             let status = asked.get("status").unwrap_or("200");
             let pad = asked
                 .get("pad")
@@ -30,6 +31,7 @@ pub async fn counter() -> Origin {
             } else {
                 format!("{number}{}", ".".repeat(pad))
             };
+
             exchange
                 .answer(&format!("{status} Said"), &fields, body)
                 .await

@@ -47,5 +47,6 @@ pub async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
             );
         }
     }
+
     assert_eq!(origin.count(), 12);
 }

@@ -17,6 +17,7 @@ pub async fn admin_as(token: &str, gateway: &Gateway, line: &str, body: Value) -
     )
     .await;
     assert!(answer.status < 300, "{line}: {}", answer.text());
+
     answer
 }
 
@@ -35,6 +36,7 @@ pub async fn serving(main: &str, message: &str) -> (Gateway, TempDir) {
         folder.path()
     ))
     .await;
+
     let document = json!({ "main": "document.toml", "files": { "document.toml": main } });
     admin(
         &gateway,
@@ -42,6 +44,7 @@ pub async fn serving(main: &str, message: &str) -> (Gateway, TempDir) {
         document,
     )
     .await;
+
     (gateway, folder)
 }
 

@@ -18,11 +18,13 @@ impl Converted {
                 .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n")
                 .collect::<String>()
         };
+
         let found = self
             .text
             .split("\n\n")
             .map(squeezed)
             .find(|table| table.contains(&format!("\nid = \"{id}\"\n")));
+
         found.unwrap_or_else(|| panic!("no route {id} in\n{}", self.text))
     }
 
@@ -46,6 +48,7 @@ pub async fn convert(files: &[(&str, &str)], flags: &[&str]) -> Converted {
         .expect("a folder");
         fs::write(path(name), text).expect("a file");
     }
+
     let output = shoal(&[&["convert", &path(files[0].0)], flags].concat(), &[], "").await;
     let [text, said] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).expect("a text"));
@@ -59,6 +62,7 @@ pub async fn convert(files: &[(&str, &str)], flags: &[&str]) -> Converted {
         .await;
         assert!(checked.status.success(), "{text}{checked:?}");
     }
+
     Converted {
         status: output.status.code().expect("a status"),
         text,

@@ -6,6 +6,7 @@ use std::{fs, path::Path};
 pub fn write_folder(within: &Path, documents: &[(&str, &str)]) {
     let folder = within.join("all");
     fs::create_dir_all(&folder).expect("a folder");
+
     let index: String = documents
         .iter()
         .map(|(name, _)| format!("[{name}]\r\nfile = \"{name}.toml\"\r\n"))

@@ -27,6 +27,7 @@ impl Shop {
         let key = SigningKey::new("one");
         let issuer = Issuer::start(&[&key]).await;
         let node = cluster.founder("a", "eu").with(&own_file("")).start().await;
+
         let text = format!(
             "[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = {}\n[service.shop]\n\
              endpoints = ['{}']\n\
@@ -35,6 +36,7 @@ impl Shop {
             issuer.claims(json!({}))["aud"],
             origin.url()
         );
+
         let shop = Self {
             node,
             text,
@@ -43,6 +45,7 @@ impl Shop {
             _kept: (origin, cluster),
         };
         shop.apply(file).await;
+
         // The sample knows a caller only once the provider has its keys.
         let has_keys = async || {
             shop.node.call("GET /v1/auth", "").await.json()[0]["issuer"]["keys"][0].is_object()
@@ -79,6 +82,7 @@ impl Shop {
                     .claims(json!({ "sub": client, "client_id": client }))
             )
         );
+
         ask(
             self.node.main(),
             request(line, &[headers, &[&token]].concat(), body),
@@ -109,12 +113,14 @@ impl Shop {
                 .flatten()
                 .filter_map(Value::as_str)
                 .collect();
+
             let [line, body] = ["line", "body"].map(|key| made[key].as_str().expect("a text"));
             let client = format!("c{number}");
             if self.send(&client, line, &headers, body).await.status != 200 {
                 refused.insert(client);
             }
         }
+
         refused
     }
 }

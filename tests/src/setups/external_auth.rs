@@ -14,6 +14,7 @@ pub async fn guarded(service: &str, provider: &str, route: &str) -> (Gateway, Or
         })
     })
     .await;
+
     (
         Gateway::start(&text(service, provider, &origin, route)).await,
         origin,
@@ -26,6 +27,7 @@ pub fn text(service: &str, provider: &str, origin: &Origin, route: &str) -> Stri
     } else {
         "timeout = \"10s\"\n"
     };
+
     let provider = format!(
         "[auth.sso]\ntype = \"external\"\nurl = \"{service}/oauth2/auth?allowed_groups=staff\"\n\
          {timeout}{provider}\n"

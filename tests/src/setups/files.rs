@@ -12,6 +12,7 @@ pub fn site(files: &[&str]) -> TempDir {
             .and_then(|()| fs::write(path, name))
             .expect("it can be written");
     }
+
     top
 }
 

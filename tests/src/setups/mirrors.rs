@@ -32,6 +32,7 @@ pub fn differences(report: &Value, are_noise: bool) -> Vec<String> {
         .into_iter()
         .flatten()
         .filter(|it| it["is_noise"] == are_noise);
+
     let mut found: Vec<_> = all
         .map(|it| {
             ["path", "difference"]

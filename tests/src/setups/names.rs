@@ -35,6 +35,7 @@ pub async fn reached(gateway: &Gateway) -> (usize, bool) {
         .await;
         assert_eq!((answer.status, answer.text().as_str()), (200, "ok"));
     }
+
     let head = format!(
         "GET /v1/upstreams HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\n\r\n",
         gateway.admin_token()

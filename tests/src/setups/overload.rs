@@ -47,5 +47,6 @@ pub fn crowd(address: SocketAddr, callers: usize) -> JoinSet<()> {
             caller.get("/browse").await;
         }
     };
+
     (0..callers).map(call).collect()
 }

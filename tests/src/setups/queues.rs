@@ -30,6 +30,7 @@ pub async fn admin(gateway: &Gateway, line: &str, body: Value) -> Answer {
          content-length: {}\r\n",
         body.len()
     );
+
     ask(
         address,
         format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -60,6 +61,7 @@ pub async fn scripted() -> Origin {
             let target = exchange.request.target.clone();
             let body = String::from_utf8(exchange.body().await?).expect("text");
             seen.lock().expect("no panic").push(target.clone());
+
             let times = seen
                 .lock()
                 .expect("no panic")
@@ -96,6 +98,7 @@ pub async fn until_state(
             "{}",
             page.text()
         );
+
         (page.json()["state"] == state).then(|| page.json())
     })
     .await

@@ -27,6 +27,7 @@ impl Reader {
                 .display(),
             std::env::var("PATH").unwrap_or_default()
         );
+
         Self {
             folder: tempfile::tempdir().expect("a folder"),
             ip: Ipv4Addr::new(127, 100 + high % 100, low, number),
@@ -66,11 +67,13 @@ impl Reader {
             traps.to_string() + &commands.replace("127.0.0.1", &self.ip.to_string()),
         )
         .expect("a file");
+
         self.run(
             "timeout 600 bash pasted > printed 2>&1 || echo \"the shell has ended with $?\" >> \
              printed",
         )
         .await;
+
         (
             self.read("printed"),
             self.read("failed").lines().map(String::from).collect(),
@@ -84,6 +87,7 @@ impl Reader {
             self.ip
         );
         fs::write(self.folder.path().join("shoal.toml"), text).expect("a file");
+
         let node = self
             .shell(&format!("exec env {variables} shoal run > printed 2>&1"))
             .spawn()
@@ -92,6 +96,7 @@ impl Reader {
             self.read("printed").contains("  serves")
         })
         .await;
+
         (node, self.read("printed"))
     }
 }

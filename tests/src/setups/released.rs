@@ -58,6 +58,7 @@ pub async fn check_format_1(data: &ReleasedData, node: &Gateway) {
         ],
     )
     .await;
+
     check_keys(
         data,
         node,
@@ -65,6 +66,7 @@ pub async fn check_format_1(data: &ReleasedData, node: &Gateway) {
             .map(|name| (name, "GET /orders/1", 401)),
     )
     .await;
+
     let operators = [
         ("GRAFANA", "GET /metrics", 200),
         ("GRAFANA", "GET /v1/members", 403),
@@ -85,12 +87,14 @@ pub async fn check_format_2(data: &ReleasedData, node: &Gateway) {
         ],
     )
     .await;
+
     check_keys(
         data,
         node,
         &["PRUNED", "IMPORTED_REVOKED", "SECRET"].map(|name| (name, "GET /orders/1", 401)),
     )
     .await;
+
     let imported = call(
         node.main(),
         "GET /orders/1",
@@ -102,6 +106,7 @@ pub async fn check_format_2(data: &ReleasedData, node: &Gateway) {
         (imported.get("x-caller"), imported.get("x-ref")),
         (Some("hooli"), Some("H-1"))
     );
+
     for (user, password, status) in [
         ("ana", "ANA", 200),
         ("ana", "ANA_OLD", 401),
@@ -120,6 +125,7 @@ pub async fn check_format_2(data: &ReleasedData, node: &Gateway) {
             "{password}"
         );
     }
+
     for (client, secret, status) in [
         ("acme", "SECRET", 200),
         ("acme", "SECRET_OLD", 401),

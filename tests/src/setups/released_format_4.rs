@@ -36,12 +36,14 @@ impl Stored {
             Origin::saying("200 OK", "25793").await,
             Origin::saying("200 OK", "25794").await,
         ];
+
         let mut data = ReleasedData::of_format(4)
             .with_stand_in(BILLING_PORT, billing.address)
             .with_stand_in(ISSUER_PORT, issuer.address);
         for (port, endpoint) in ENDPOINT_PORTS.into_iter().zip(&endpoints) {
             data = data.with_stand_in(port, endpoint.address);
         }
+
         let expected = serde_json::from_str(&data.text("expected.json")).expect("JSON");
         Self {
             data,
@@ -57,6 +59,7 @@ impl Stored {
         // Before any request, which would count.
         self.check_usage(node).await;
         self.check_sessions(node).await;
+
         for (port, cookie) in self.expected["sticky"].as_object().expect("cookies") {
             let answer = call(
                 node.main(),
@@ -70,6 +73,7 @@ impl Stored {
                 (port, None)
             );
         }
+
         let condition = format!("if-none-match: {}", text(&self.expected["etag"]));
         assert_eq!(
             call(node.main(), "GET /page.txt", &[&condition], "")
@@ -77,6 +81,7 @@ impl Stored {
                 .status,
             304
         );
+
         self.check_queues(node, has_books).await;
     }
 
@@ -86,6 +91,7 @@ impl Stored {
             has_all_of(&usage["items"], &self.expected["usage"]["items"]),
             "{usage}"
         );
+
         for gap in list(&self.expected["usage"]["missing"]) {
             assert!(
                 list(&usage["missing"])
@@ -94,6 +100,7 @@ impl Stored {
                 "{gap} is not in {usage}"
             );
         }
+
         let keys = command_json(node, "keys list").await;
         assert!(has_all_of(&keys, &self.expected["keys"]), "{keys}");
     }
@@ -111,6 +118,7 @@ impl Stored {
             )
             .await
         };
+
         let last_request = || {
             self.endpoints[0]
                 .requests()
@@ -118,6 +126,7 @@ impl Stored {
                 .expect("a request")
                 .fields
         };
+
         for user in ["ann", "large", "later"] {
             assert_eq!(visit(user).await.status, 200, "{user}");
             let fields = last_request();
@@ -132,9 +141,11 @@ impl Stored {
                 "{user}"
             );
         }
+
         for user in ["own-logout", "by-operator", "by-issuer"] {
             assert_eq!(visit(user).await.status, 401, "{user}");
         }
+
         eventually("a refreshed session", async || {
             visit("due").await.status == 200
                 && last_request().get("authorization") == Some("Bearer renewed")
@@ -152,6 +163,7 @@ impl Stored {
             if !has_books {
                 row.as_object_mut().expect("an object").remove("books");
             }
+
             eventually(&row.to_string(), async || {
                 list(&admin(node, "/v1/cluster/queues").await["items"])
                     .iter()
@@ -172,9 +184,11 @@ impl Stored {
                     .to_string(),
                 );
             }
+
             if message["kind"] == "left" {
                 continue;
             }
+
             let caller = format!("x-api-key: {}", text(&self.expected["key"]));
             let key = message["key"]
                 .as_str()
@@ -201,6 +215,7 @@ impl Stored {
             // 7 says that the other member has not answered.
             ReleasedData::command(node, &format!("queues {order}"), &[0, 7]).await;
         }
+
         until("the messages", || {
             self.billing
                 .requests()
@@ -210,6 +225,7 @@ impl Stored {
                 >= undelivered.len()
         })
         .await;
+
         let requests = self.billing.requests();
         let mut arrived: Vec<String> = requests
             .iter()
@@ -238,6 +254,7 @@ pub async fn call(address: SocketAddr, line: &str, fields: &[&str], body: &str) 
     } else {
         vec![&*length, "content-type: application/json"]
     };
+
     ask(
         address,
         request(line, &[&own, fields].concat(), body).replace("shop.test", HOST),
@@ -282,6 +299,7 @@ pub async fn issuer() -> Origin {
                     "jwks_uri": url("/keys"),
                 }),
             };
+
             exchange
                 .answer(
                     "200 OK",

@@ -34,6 +34,7 @@ impl Stored {
         for (port, endpoint) in ENDPOINT_PORTS.into_iter().zip(&endpoints) {
             data = data.with_stand_in(port, endpoint.address);
         }
+
         let expected = serde_json::from_str(&data.text("expected.json")).expect("JSON");
         Self {
             data,
@@ -55,8 +56,10 @@ impl Stored {
             has_all_of(&usage["items"], &self.expected["usage"]),
             "{usage}"
         );
+
         let quota = command_json(node, "limits status large acme").await;
         assert!(has_all_of(&quota, &self.expected["quota"]), "{quota}");
+
         self.check_sessions(node).await;
         self.check_affinity(node).await;
         eventually("the books of the queue", async || {
@@ -75,20 +78,24 @@ impl Stored {
             list(&self.expected["bans"]).len(),
             "{bans}"
         );
+
         for ban in list(&self.expected["bans"]) {
             let mut said = list(&bans["items"])
                 .iter()
                 .find(|said| said["subject"] == ban["subject"])
                 .expect("it is listed")
                 .clone();
+
             // The end is converted between two clocks, so it is compared to the minute.
             assert_eq!(
                 text(&said["until"]).get(..16),
                 text(&ban["until"]).get(..16)
             );
+
             said["until"] = ban["until"].clone();
             assert!(has_all_of(&said, ban), "{said} is not {ban}");
         }
+
         for (client, status) in [("globex", 429), ("initech", 429), ("acme", 200)] {
             assert_eq!(
                 call(node.main(), "GET /keyed/a", &[&self.key_of(client)], "")
@@ -107,6 +114,7 @@ impl Stored {
                 .await
                 .status
         };
+
         let log_out = async |user: &str| {
             let cookie = cookie(user);
             let fields = [
@@ -118,6 +126,7 @@ impl Stored {
             ];
             call(node.main(), "POST /login/logout", &fields, "").await
         };
+
         let last_request = || {
             self.endpoints[0]
                 .requests()
@@ -125,6 +134,7 @@ impl Stored {
                 .expect("a request")
                 .fields
         };
+
         for user in ["ann", "large"] {
             assert_eq!(visit(user).await, 200, "{user}");
             assert_eq!(
@@ -133,6 +143,7 @@ impl Stored {
             );
             assert_eq!(last_request().get("x-team"), Some("blue"));
         }
+
         for (user, status) in [
             ("again-0", 401),
             ("again-1", 401),
@@ -148,10 +159,12 @@ impl Stored {
                 && last_request().get("authorization") == Some("Bearer renewed")
         })
         .await;
+
         // The cookie says that `team` came from user info, which no longer has it, and `email` from
         // the ID token.
         assert_eq!(last_request().get("x-team"), None);
         assert_eq!(last_request().get("x-email"), Some("due@released.test"));
+
         self.issuer
             .until("the stored refresh token", |request| {
                 request.text().contains("refresh_token=refresh-due")
@@ -167,6 +180,7 @@ impl Stored {
             "{}",
             logout.text()
         );
+
         log_out("replacing").await;
         assert_eq!(visit("replaced").await, 401);
     }
@@ -178,6 +192,7 @@ impl Stored {
         for port in ENDPOINT_PORTS.map(|port| port.to_string()) {
             let cookie = format!("cookie: {}", text(&self.expected["split"][&port]));
             let session = format!("mcp-session-id: {}", text(&self.expected["mcp"][&port]));
+
             // A single request could reach the right endpoint by chance.
             for _ in 0..6 {
                 let answer = call(node.main(), "GET /split", &[&cookie], "").await;
@@ -201,6 +216,7 @@ impl Stored {
             has_all_of(&history["items"], &self.expected["history"]),
             "{history}"
         );
+
         let status = async |line: &str| call(node.main(), line, &[], "").await.status;
         let served = async || {
             [
@@ -210,6 +226,7 @@ impl Stored {
             ]
         };
         assert_eq!(served().await, [201, 202, 404]);
+
         // 7 says that the other member has not answered.
         ReleasedData::command(node, "rollback changed", &[0, 7]).await;
         eventually("the rollback of all three documents", async || {
@@ -234,6 +251,7 @@ pub async fn issuer() -> Origin {
                 "end_session_endpoint": url("/end_session"),
                 "jwks_uri": url("/keys"),
             });
+
             let (status, answer) = match &*exchange.request.target {
                 "/token" => (
                     "200 OK",
@@ -251,6 +269,7 @@ pub async fn issuer() -> Origin {
                 ),
                 _ => ("200 OK", discovery),
             };
+
             exchange
                 .answer(
                     status,

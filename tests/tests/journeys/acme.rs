@@ -25,6 +25,7 @@ async fn an_authority_that_asks_to_wait_is_left_alone_after_a_restart_and_on_req
         "[acme]\ndirectory = \"http://{}/\"\naccept_terms = true\n",
         authority.local_addr().expect("it is bound")
     );
+
     let counted = asked.clone();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = authority.accept().await {
@@ -39,6 +40,7 @@ async fn an_authority_that_asks_to_wait_is_left_alone_after_a_restart_and_on_req
             let _ = stream.write_all((head + body).as_bytes()).await;
         }
     });
+
     let folder = tempfile::tempdir().expect("a folder");
     let text = alone(folder.path())
         + &listeners("127.0.0.1:0", &format!("acme = {API:?}"))
@@ -50,12 +52,14 @@ async fn an_authority_that_asks_to_wait_is_left_alone_after_a_restart_and_on_req
         before["acme"]["last_error"],
         "the CA says `rateLimited`: too many of them"
     );
+
     assert!(
         Authority::new()
             .try_call(gateway.main(), API, None)
             .await
             .is_err()
     );
+
     gateway.drain(Duration::ZERO, Duration::ZERO).await;
 
     let gateway = Gateway::start(&text).await;
@@ -77,6 +81,7 @@ fn the_check_names_what_an_order_needs() {
         + &listeners("127.0.0.1:80", "acme = [\"a.test\"]")
         + acme;
     assert!(read(&whole).is_ok());
+
     for (written, instead, expected) in [
         (acme, "", "there is no [acme]"),
         ("accept_terms = true", "", "accept_terms = true"),

@@ -27,6 +27,7 @@ async fn call(gateway: &Gateway, line: &str, body: &str) -> Answer {
         "{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\
          content-length: {length}\r\n"
     );
+
     ask(
         address,
         format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -53,6 +54,7 @@ async fn actors(gateway: &Gateway) -> BTreeMap<String, Value> {
                 actor.clone(),
             );
         }
+
         match page["next"].as_str() {
             Some(next) => cursor = format!("&cursor={next}"),
             None => return actors,
@@ -75,6 +77,7 @@ async fn settled(gateway: &Gateway, expected: &BTreeMap<String, u64>) {
         (restarts(&seen) == *expected && seen.values().all(|actor| actor["state"] == "running"))
             .then_some(())
     });
+
     if waited.await.is_none() {
         let differs: Vec<_> = seen
             .iter()
@@ -101,6 +104,7 @@ async fn staffed(gateway: &Gateway, expected: &[&str]) {
             .map(|name| format!("root/services/{name}/service")),
     );
     wanted.sort();
+
     eventually("the services' actors", async || {
         let actors = actors(gateway).await;
         let all_run = actors.values().all(|actor| actor["state"] == "running");
@@ -144,9 +148,11 @@ impl Trickle {
                         failed.push(format!("{} {}", answer.status, answer.text()));
                     }
                 }
+
                 (served, failed)
             }
         });
+
         Self { stop, task }
     }
 
@@ -173,6 +179,7 @@ async fn killing_every_actor_costs_no_request() {
         one.url(),
         other.url()
     );
+
     let gateway = Gateway::start(&text).await;
     let before = actors(&gateway).await;
     let mut expected = restarts(&before);
@@ -185,6 +192,7 @@ async fn killing_every_actor_costs_no_request() {
     );
 
     let trickle = Trickle::start(&gateway);
+
     // Children before their parents. A quarter of the shards, because more that fail at a time make
     // their supervisor give up, as it should. For the same reason five children of the root are
     // left to other journeys.
@@ -201,10 +209,12 @@ async fn killing_every_actor_costs_no_request() {
         .filter(|id| !others.iter().any(|other| id.starts_with(other)))
         .cloned()
         .collect();
+
     let kept = |id: &&String| {
         id.split_once("shard:")
             .is_none_or(|(_, number)| number.parse::<u64>().is_ok_and(|number| number % 4 == 0))
     };
+
     for victim in all.iter().filter(kept) {
         assert_eq!(
             drill(&gateway, json!({ "actor": victim, "do": "kill" }))
@@ -213,6 +223,7 @@ async fn killing_every_actor_costs_no_request() {
             202,
             "{victim}"
         );
+
         let below = format!("{victim}/");
         for (_, restarts) in expected
             .iter_mut()
@@ -220,6 +231,7 @@ async fn killing_every_actor_costs_no_request() {
         {
             *restarts += 1;
         }
+
         settled(&gateway, &expected).await;
         let history = call(
             &gateway,
@@ -232,12 +244,14 @@ async fn killing_every_actor_costs_no_request() {
         let [.., ended, runs] = &lives[..] else {
             panic!("{history}")
         };
+
         assert_eq!(
             ended["exit"]["text"], "panicked during kill: killed by a drill",
             "{history}"
         );
         assert_eq!(runs["exit"], Value::Null, "{history}");
     }
+
     trickle.served_all().await;
 
     let metrics = call(&gateway, "GET /metrics", "").await.text();
@@ -247,6 +261,7 @@ async fn killing_every_actor_costs_no_request() {
             .lines()
             .find_map(|line| line.strip_prefix(&start)?.parse::<u64>().ok())
     };
+
     assert_eq!(
         (line("shard"), line("pool"), line("supervisor")),
         (Some(16), Some(2), Some(4)),
@@ -264,6 +279,7 @@ async fn the_tasks_of_the_node_are_restarted_and_the_access_log_goes_on() {
     let gateway = Gateway::start(&text).await;
     let mut expected = restarts(&actors(&gateway).await);
     settled(&gateway, &expected).await;
+
     for victim in [
         "root/node/access-log",
         "root/node/pressure",
@@ -277,6 +293,7 @@ async fn the_tasks_of_the_node_are_restarted_and_the_access_log_goes_on() {
             202,
             "{victim}"
         );
+
         expected
             .iter_mut()
             .filter(|(id, _)| id.starts_with(victim))
@@ -284,6 +301,7 @@ async fn the_tasks_of_the_node_are_restarted_and_the_access_log_goes_on() {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
         settled(&gateway, &expected).await;
     }
+
     get(gateway.main(), "/afterwards").await;
     until("its line", || {
         std::fs::read_to_string(&log).is_ok_and(|lines| lines.contains("/afterwards"))
@@ -298,6 +316,7 @@ async fn an_actor_that_hangs_is_shown_and_delays_no_request() {
         Gateway::start(&(format!("{ADMIN}{DRILLS}") + &in_front_of(&origin.url(), ""))).await;
     let pool = format!("root/services/up/pool:{}", authority(&origin));
     staffed(&gateway, &["up", &pool["root/services/".len()..]]).await;
+
     let ordered = drill(
         &gateway,
         json!({ "actor": pool, "do": "stall", "for": "60s" }),
@@ -320,6 +339,7 @@ async fn an_actor_that_hangs_is_shown_and_delays_no_request() {
                 .expect("the pool is in the tree"),
             _ => &shown,
         };
+
         assert_eq!(
             (&actor["state"], &actor["busy"]["with"]),
             (&json!("running"), &json!("stall")),
@@ -330,6 +350,7 @@ async fn an_actor_that_hangs_is_shown_and_delays_no_request() {
             "{shown}"
         );
     }
+
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 
     assert_eq!(
@@ -338,6 +359,7 @@ async fn an_actor_that_hangs_is_shown_and_delays_no_request() {
             .status,
         202
     );
+
     let inside = eventually_some("an answer from inside", async || {
         let actor = call(&gateway, &format!("GET /v1/actors/{}", segment(&pool)), "")
             .await
@@ -358,9 +380,11 @@ async fn nothing_can_be_broken_where_drills_are_not_allowed() {
         &["up", &format!("up/pool:{}", authority(&origin))],
     )
     .await;
+
     drill(&gateway, order.clone()).await.refuses(403, "E9016");
     gateway.reload(&text(DRILLS)).await.expect("a good text");
     assert_eq!(drill(&gateway, order.clone()).await.status, 202);
+
     drill(&gateway, json!({ "actor": "root/nobody", "do": "kill" }))
         .await
         .refuses(404, "E9017");
@@ -385,10 +409,12 @@ async fn places_follow_the_configuration_and_keep_their_ids() {
             endpoints.join(", ")
         )
     };
+
     let sorted = |mut ids: Vec<String>| {
         ids.sort();
         ids
     };
+
     let gateway =
         Gateway::start(&(ADMIN.to_string() + &service("a", &[0, 1], "") + &service("b", &[0], "")))
             .await;
@@ -399,6 +425,7 @@ async fn places_follow_the_configuration_and_keep_their_ids() {
         )
         .await
     };
+
     let pool =
         |service: &str, index: usize| format!("{service}/pool:{}", authority(&origins[index]));
     check(vec![
@@ -424,12 +451,14 @@ async fn places_follow_the_configuration_and_keep_their_ids() {
         pool("c", 1),
     ])
     .await;
+
     let seen = actors(&gateway).await;
     assert_eq!(
         seen[&format!("root/services/{}", pool("a", 0))]["restarts"],
         0,
         "what stays is not started again"
     );
+
     for gone in [
         "root/services/b".to_string(),
         format!("root/services/{}", pool("a", 1)),
@@ -438,6 +467,7 @@ async fn places_follow_the_configuration_and_keep_their_ids() {
             .await
             .refuses(410, "E9018");
     }
+
     call(&gateway, "GET /v1/actors/root%2Fservices%2Fd", "")
         .await
         .refuses(404, "E9017");
@@ -462,6 +492,7 @@ async fn an_ejection_by_the_first_requests_of_a_service_is_counted() {
         actors(&gateway).await["root/services/a/service"]["last"],
         "rest"
     );
+
     eventually("the ejection in the metrics", async || {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
         let metrics = call(&gateway, "GET /metrics", "").await;
@@ -471,6 +502,7 @@ async fn an_ejection_by_the_first_requests_of_a_service_is_counted() {
             .any(|line| line.starts_with("shoal_upstream_ejections_total") && !line.ends_with(" 0"))
     })
     .await;
+
     assert_ne!(
         actors(&gateway).await["root/services/a/service"]["last"],
         "rest"
@@ -488,6 +520,7 @@ async fn among_many_services_one_that_is_seldom_used_closes_its_connections_with
             ""
         }
     };
+
     let service = |number| {
         format!(
             "[service.s{number}]\nendpoints = ['{}']\n{}\n[[route]]\nmatch = '/{number}'\n\
@@ -496,6 +529,7 @@ async fn among_many_services_one_that_is_seldom_used_closes_its_connections_with
             pool(number)
         )
     };
+
     let gateway =
         Gateway::start(&(ADMIN.to_string() + &(0..=200).map(service).collect::<String>())).await;
     let with_actors = async || {
@@ -505,9 +539,11 @@ async fn among_many_services_one_that_is_seldom_used_closes_its_connections_with
             .filter(|it| it["kind"] == "service" && it["last"] != "rest")
             .count()
     };
+
     for number in 0..200 {
         assert_eq!(get(gateway.main(), &format!("/{number}")).await.status, 200);
     }
+
     eventually("the actors of the first services", async || {
         with_actors().await == 200
     })
@@ -519,6 +555,7 @@ async fn among_many_services_one_that_is_seldom_used_closes_its_connections_with
     })
     .await;
     assert_eq!(with_actors().await, 200);
+
     eventually("its actors", async || {
         for _ in 0..30 {
             assert_eq!(get(gateway.main(), "/200").await.status, 200);
@@ -550,12 +587,14 @@ async fn what_an_endpoint_that_has_left_still_carries_may_end_and_does_not_stay_
             + &in_front_of(url, "")
                 .replace("\n\n[[route]]", "\npool = { drain = \"1s\" }\n\n[[route]]")
     };
+
     let gateway = Gateway::start(&text(&origin.url())).await;
     let mut caller = websocket::open(&gateway, "/chat").await;
     gateway
         .reload(&text(&other.url()))
         .await
         .expect("a good text");
+
     websocket::echo(&mut caller, "still here").await;
     until("the end of the socket", || origin.open() == 0).await;
     staffed(&gateway, &["up", &format!("up/pool:{}", authority(&other))]).await;
@@ -571,6 +610,7 @@ async fn a_node_that_leaves_stops_its_actors_even_those_that_stand_still() {
         &["up", &format!("up/pool:{}", authority(&origin))],
     )
     .await;
+
     for id in ["root/limits/shard:63", "root/services/up"] {
         assert_eq!(
             drill(
@@ -583,6 +623,7 @@ async fn a_node_that_leaves_stops_its_actors_even_those_that_stand_still() {
             "{id}"
         );
     }
+
     assert_eq!(
         within(
             "the end of the node",
@@ -601,6 +642,7 @@ async fn a_root_that_fails_again_and_again_is_named_as_the_reason_and_is_soon_ba
     let pool = format!("up/pool:{}", authority(&origin));
     staffed(&gateway, &["up", &pool]).await;
     let trickle = Trickle::start(&gateway);
+
     for life in 1..=6 {
         let killed = eventually("the root", async || {
             drill(&gateway, json!({ "actor": "root", "do": "kill" }))
@@ -615,6 +657,7 @@ async fn a_root_that_fails_again_and_again_is_named_as_the_reason_and_is_soon_ba
         })
         .await;
     }
+
     // The root may be left out of an id.
     let refused = eventually_some("a refusal that says why", async || {
         let answer = drill(

@@ -11,6 +11,7 @@ async fn seen(node: &str, fields: &[&str]) -> Recorded {
             .status,
         200
     );
+
     origin.request()
 }
 
@@ -31,6 +32,7 @@ async fn by_default_no_proxy_is_trusted() {
     assert_eq!(seen.fields.get("x-forwarded-for"), Some("127.0.0.1"));
     assert_eq!(seen.fields.get("x-forwarded-proto"), Some("http"));
     assert_eq!(seen.fields.get("x-forwarded-host"), Some("shop.test"));
+
     for name in [
         "x-forwarded-port",
         "x-forwarded-user",
@@ -139,6 +141,7 @@ async fn no_route_and_no_limit_believes_a_stranger() {
                           respond = { body = \"office\" }\n\
                           [[route]]\nmatch = \"/counted\"\nlimit = [\"1/h per header:x-real-ip\"]\n\
                           respond = { body = \"counted\" }\n";
+
     let trusting = format!("[node]\ntrusted_proxies = [\"127.0.0.1\"]\n{ROUTES}");
     for (text, field, expected) in [
         (ROUTES, "x-forwarded-proto: https", "anybody"),
@@ -156,6 +159,7 @@ async fn no_route_and_no_limit_believes_a_stranger() {
             "{field}"
         );
     }
+
     let gateway = Gateway::start(ROUTES).await;
     assert_eq!(
         ask(
@@ -166,6 +170,7 @@ async fn no_route_and_no_limit_believes_a_stranger() {
         .status,
         200
     );
+
     ask(
         gateway.main(),
         request("GET /counted", &["x-real-ip: 192.0.2.2"], ""),
@@ -186,6 +191,7 @@ async fn an_endpoint_gets_each_added_header_once_whether_or_not_a_route_reads_it
             h2.address
         );
         let gateway = Gateway::start(&format!("{}{to_h2}{more}", in_front_of(&h1.url(), ""))).await;
+
         for path in ["/h1", "/h2"] {
             let sent = "host: Shop.Test.\r\nx-request-id: mine\r\nx-forwarded-for: 192.0.2.9\r\n\
                         cdn-loop: other";
@@ -194,6 +200,7 @@ async fn an_endpoint_gets_each_added_header_once_whether_or_not_a_route_reads_it
                 format!("GET {path} HTTP/1.1\r\n{sent}\r\n\r\n"),
             )
             .await;
+
             let values = |name: &str| -> Vec<String> {
                 match path {
                     "/h1" => h1
@@ -211,6 +218,7 @@ async fn an_endpoint_gets_each_added_header_once_whether_or_not_a_route_reads_it
                         .collect(),
                 }
             };
+
             assert_eq!(
                 values("x-request-id"),
                 [answer.fields.get("x-request-id").expect("an id")],
@@ -227,8 +235,10 @@ async fn an_endpoint_gets_each_added_header_once_whether_or_not_a_route_reads_it
                 "{path} {more}"
             );
         }
+
         assert_eq!(h1.request().fields.all("host"), ["shop.test"]);
         assert_eq!(h2.requests()[0].uri.host(), Some("shop.test"));
+
         if !more.is_empty() {
             assert_eq!(
                 ask(

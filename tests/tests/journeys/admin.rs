@@ -14,6 +14,7 @@ async fn call(address: SocketAddr, line: &str, fields: &[&str], body: &str) -> A
         "{line} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {}\r\n",
         body.len()
     );
+
     for field in fields {
         request += &format!("{field}\r\n");
     }
@@ -45,6 +46,7 @@ async fn a_parameter_from_a_variable_reaches_the_endpoint_and_no_operator() {
         origin.request().target,
         format!("/a?key={secret}&plain=visible")
     );
+
     let question =
         json!({ "method": "GET", "url": format!("http://{}/a", gateway.main()) }).to_string();
     for (line, body) in [
@@ -94,6 +96,7 @@ async fn every_page_asks_for_the_token() {
             );
         }
     }
+
     // Wrong guesses do not lock out operators with the right token.
     assert_eq!(
         call(gateway.admin(), "GET /v1/config", &[TOKEN], "")
@@ -145,12 +148,15 @@ async fn a_route_is_shown_with_everything_about_it() {
     for path in ["/routes/all", "/v1/routes/all"] {
         let answer = call(gateway.admin(), &format!("GET {path}"), &[TOKEN], "").await;
         assert_eq!(answer.status, 200);
+
         let route = answer.json();
         let text = route.to_string();
         assert_eq!(route["id"], "all", "{text}");
+
         for part in ["/**", "up", "100/s", "test.toml"] {
             assert!(text.contains(part), "{part}: {text}");
         }
+
         let tag = answer.fields.get("etag").expect("a tag").to_string();
         let again = call(
             gateway.admin(),
@@ -161,12 +167,14 @@ async fn a_route_is_shown_with_everything_about_it() {
         .await;
         assert_eq!((again.status, again.body.len()), (304, 0));
     }
+
     assert_eq!(
         call(gateway.admin(), "GET /routes/none", &[TOKEN], "")
             .await
             .status,
         404
     );
+
     let list = call(gateway.admin(), "GET /v1/routes", &[TOKEN], "").await;
     assert!(list.text().contains("\"all\""), "{}", list.text());
 }
@@ -181,6 +189,7 @@ async fn the_configuration_is_shown_without_its_secrets() {
         "{}",
         config.text()
     );
+
     let revision = gateway.running().gateway().revision.0.to_string();
     assert!(
         config.text().contains(&revision),
@@ -195,6 +204,7 @@ async fn a_token_is_made_where_none_is_given() {
     let other = Gateway::start("[admin]\nbind = \"127.0.0.1:0\"\n").await;
     assert_ne!(one.admin_token(), other.admin_token());
     assert!(one.admin_token().len() >= 32);
+
     let bearer = format!("authorization: Bearer {}", one.admin_token());
     assert_eq!(
         call(one.admin(), "GET /v1/config", &[&bearer], "")
@@ -237,6 +247,7 @@ async fn an_explanation_agrees_with_what_happens() {
         )
         .await;
         assert_eq!(answer.status, 200, "{line}: {}", answer.text());
+
         let explained = answer.json();
         assert_eq!(explained["verdict"]["kind"], kind, "{line}: {explained}");
         assert_eq!(
@@ -244,6 +255,7 @@ async fn an_explanation_agrees_with_what_happens() {
             route,
             "{line}: {explained}"
         );
+
         let served = ask(gateway.main(), shoal_tests::request(line, &[], "")).await;
         if let Some(status) = explained["verdict"]["status"].as_u64() {
             assert_eq!(u64::from(served.status), status, "{line}: {explained}");
@@ -259,6 +271,7 @@ async fn a_request_that_nearly_met_a_route_is_told_what_it_lacks() {
     let respond = |matched: &str| {
         format!("[[route]]\nid = \"near\"\nmatch = \"{matched}\"\nrespond = {{ status = 204 }}\n")
     };
+
     for (matched, url, why) in [
         (
             "shop.test/a",
@@ -282,6 +295,7 @@ async fn a_request_that_nearly_met_a_route_is_told_what_it_lacks() {
             &question,
         )
         .await;
+
         let near = &answer.json()["others"][0];
         assert_eq!(
             (&near["id"], &near["reason"]),
@@ -299,6 +313,7 @@ async fn asking_changes_nothing() {
         &(ADMIN.to_string() + &in_front_of(&origin.url(), "limit = \"1/h per client_ip\"")),
     )
     .await;
+
     let question = json!({ "method": "GET", "url": "http://shop.test/" }).to_string();
     for _ in 0..5 {
         let answer = call(
@@ -315,6 +330,7 @@ async fn asking_changes_nothing() {
             answer.text()
         );
     }
+
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     assert_eq!(origin.count(), 1);
 }
@@ -329,6 +345,7 @@ async fn admin_is_not_reached_through_a_route_nor_a_route_through_admin() {
             "{path} is the endpoint's"
         );
     }
+
     let before = origin.count();
     assert_eq!(
         call(gateway.admin(), "GET /anything", &[TOKEN], "")
@@ -369,6 +386,7 @@ async fn admin_speaks_tls_where_it_is_told_to() {
         ))
         .await;
     assert_eq!(answer.status, 200, "{}", answer.text());
+
     let mut plain = Caller::connect(gateway.admin()).await;
     let _ = plain
         .try_send("GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n")
@@ -385,6 +403,7 @@ async fn callers_are_served_anew_though_the_certificate_of_admin_has_expired() {
             format!("[[route]]\nmatch = \"/**\"\nrespond = {{ status = {status}, body = \"\" }}\n");
         format!("{answers}{ADMIN}tls = {}\n", files.toml())
     };
+
     let gateway = Gateway::start(&text(201)).await;
     authority.issue_expired("admin", &["127.0.0.1", "admin.test"]);
     gateway
@@ -392,6 +411,7 @@ async fn callers_are_served_anew_though_the_certificate_of_admin_has_expired() {
         .await
         .expect("the route is sound");
     assert_eq!(get(gateway.main(), "/").await.status, 202);
+
     let mut caller = authority.call(gateway.admin(), "admin.test").await;
     let answer = caller
         .ask("GET /livez HTTP/1.1\r\nhost: admin.test\r\n\r\n")
@@ -410,6 +430,7 @@ async fn connections_without_a_token_keep_no_operator_out() {
                 .expect("the listener takes it"),
         );
     }
+
     assert_eq!(
         call(gateway.admin(), "GET /v1/config", &[TOKEN], "")
             .await
@@ -427,6 +448,7 @@ async fn a_slow_caller_does_not_hold_admin() {
         caller.send("GET /livez HTT").await;
         slow.push(caller);
     }
+
     assert_eq!(
         call(gateway.admin(), "GET /livez", &[], "").await.status,
         200

@@ -10,6 +10,7 @@ fn attempts(line: &Value) -> Vec<String> {
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let told = |attempt: &Value| {
         assert!(attempt["duration_ms"].as_f64().is_some(), "{line}");
         let status = attempt["status"]
@@ -21,6 +22,7 @@ fn attempts(line: &Value) -> Vec<String> {
             attempt["outcome"].as_str().unwrap_or_default()
         )
     };
+
     all.iter().map(told).collect()
 }
 
@@ -43,6 +45,7 @@ async fn a_request_that_was_tried_again_names_the_endpoint_that_failed() {
     for _ in 0..2 {
         assert_eq!(get(logging.gateway.main(), "/").await.status, 200);
     }
+
     let lines = logging.lines(2).await;
     let retried = lines
         .iter()
@@ -65,6 +68,7 @@ async fn an_answer_that_was_not_wanted_is_an_attempt_with_its_status() {
     for _ in 0..2 {
         assert_eq!(get(logging.gateway.main(), "/").await.status, 200);
     }
+
     let lines = logging.lines(2).await;
     let retried = lines
         .iter()
@@ -84,6 +88,7 @@ async fn a_request_that_went_well_at_once_has_no_attempts_in_its_line() {
     let origin = Origin::ok().await;
     let logging = Logging::start("", &in_front_of(&origin.url(), "")).await;
     get(logging.gateway.main(), "/").await;
+
     let line = &logging.lines(1).await[0];
     assert_eq!(
         (line.get("attempts"), &line["upstream"]),
@@ -105,6 +110,7 @@ async fn a_request_that_failed_says_how_its_only_attempt_ended() {
         })
     })
     .await;
+
     let failing = Origin::saying("500 Internal Server Error", "no").await;
     for (endpoint, status, outcome) in [
         (&down, 502, "refused"),
@@ -117,6 +123,7 @@ async fn a_request_that_failed_says_how_its_only_attempt_ended() {
             format!("deadlines = {{ first_byte = \"{first_byte}\" }}\nretry = {{ max = 0 }}");
         let logging = Logging::start("", &in_front_of(&format!("http://{endpoint}"), &keys)).await;
         call(&logging.gateway).await;
+
         let line = &logging.lines(1).await[0];
         assert_eq!(
             (&line["status"], attempts(line)),

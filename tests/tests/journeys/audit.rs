@@ -16,6 +16,7 @@ async fn order(gateway: &Gateway, line: &str, body: Value) -> Value {
     )
     .await;
     assert!(answer.status < 300, "{line}: {}", answer.text());
+
     answer.json()
 }
 
@@ -40,12 +41,14 @@ async fn a_change_is_written_down_with_what_there_was_before() {
     )
     .await;
     let key = format!("/v1/apikeys/{}", made["id"].as_str().expect("an id"));
+
     order(
         &gateway,
         "PATCH /v1/clients/acme",
         json!({ "plan": "silver" }),
     )
     .await;
+
     order(
         &gateway,
         "PATCH /v1/clients/acme",
@@ -58,6 +61,7 @@ async fn a_change_is_written_down_with_what_there_was_before() {
         json!({ "scopes": ["read", "write"] }),
     )
     .await;
+
     let endpoint = format!("/v1/upstreams/up/endpoints/{}/drain", other.address);
     order(&gateway, &format!("POST {endpoint}"), json!({})).await;
     order(
@@ -74,6 +78,7 @@ async fn a_change_is_written_down_with_what_there_was_before() {
         .iter()
         .map(|entry| (entry["what"].as_str().expect("a word"), &entry["changed"]))
         .collect();
+
     let from_to = |from: Value, to: Value| json!({ "from": from, "to": to });
     let expected = [
         (
@@ -100,6 +105,7 @@ async fn a_change_is_written_down_with_what_there_was_before() {
             json!({ "plan": from_to(Value::Null, json!("silver")) }),
         ),
     ];
+
     for (entry, (what, changed)) in said.iter().zip(&expected) {
         assert_eq!(*entry, (*what, changed), "{page:#}");
     }

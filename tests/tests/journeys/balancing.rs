@@ -17,6 +17,7 @@ async fn three(keys: &str, weights: [u32; 3]) -> (Gateway, [Origin; 3]) {
         "[service.up]\nendpoints = [{}]\n{keys}\n[[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
         endpoints.join(", ")
     );
+
     (Gateway::start(&text).await, origins)
 }
 
@@ -50,6 +51,7 @@ async fn every_balance_asks_every_endpoint_and_none_of_weight_zero() {
         for _ in 0..60 {
             assert_eq!(caller.get("/").await.status, 200);
         }
+
         let counts = counts(&origins);
         assert!(
             counts[0] > 0 && counts[1] > 0 && counts[2] == 0,
@@ -70,6 +72,7 @@ async fn an_endpoint_that_is_busy_is_asked_less() {
             free.url()
         );
         let gateway = Gateway::start(&text).await;
+
         // Some get stuck; each makes it less likely that another one does.
         let mut callers = Vec::new();
         for _ in 0..40 {
@@ -82,6 +85,7 @@ async fn an_endpoint_that_is_busy_is_asked_less() {
             .await;
             callers.push(caller);
         }
+
         assert!(
             stuck.count() <= 10,
             "{balance}: {} of 40 got stuck",
@@ -103,6 +107,7 @@ async fn the_same_key_goes_to_the_same_endpoint() {
                 .text(),
         );
     }
+
     for _ in 0..3 {
         for (user, expected) in first.iter().enumerate() {
             let again = caller
@@ -112,11 +117,13 @@ async fn the_same_key_goes_to_the_same_endpoint() {
             assert_eq!(&again, expected, "user {user}");
         }
     }
+
     assert!(
         counts(&origins).into_iter().all(|count| count > 0),
         "{:?}",
         counts(&origins)
     );
+
     // The same on another node.
     let urls: Vec<String> = origins
         .iter()
@@ -127,6 +134,7 @@ async fn the_same_key_goes_to_the_same_endpoint() {
          match = \"/**\"\nservice = \"up\"\n",
         urls.join(", ")
     );
+
     let other = Gateway::start(&text).await;
     let mut caller = Caller::connect(other.main()).await;
     for (user, expected) in first.iter().enumerate() {
@@ -152,6 +160,7 @@ async fn a_popular_key_spills_over_before_it_drowns_its_endpoint() {
         .iter()
         .map(|origin| format!("\"{}\"", origin.url()))
         .collect();
+
     let text = format!(
         "[service.up]\nendpoints = [{}]\nbalance = {{ hash = \"header:x-user\", bound = 1.5 }}\n\
          [[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
@@ -159,6 +168,7 @@ async fn a_popular_key_spills_over_before_it_drowns_its_endpoint() {
     );
     let gateway = Gateway::start(&text).await;
     let mut callers = Vec::new();
+
     for count in 1..=30 {
         let mut caller = Caller::connect(gateway.main()).await;
         caller
@@ -170,7 +180,9 @@ async fn a_popular_key_spills_over_before_it_drowns_its_endpoint() {
         .await;
         callers.push(caller);
     }
+
     let counts = counts(&origins);
+
     // Half as much again as a fair share of ten, and one that is rounded up.
     assert!(
         counts.iter().all(|count| *count <= 16) && counts.iter().max() > Some(&10),

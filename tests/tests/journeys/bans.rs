@@ -65,6 +65,7 @@ async fn send(node: &Node, from: &str, path: &str, key: &str) -> Answer {
             "x-api-key"
         }
     );
+
     ask(
         node.main(),
         request(&format!("GET {path}"), &[&from, &key], ""),
@@ -100,12 +101,14 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
         .as_str()
         .expect("a key")
         .to_string();
+
     for from in ["203.0.113.7", "10.0.0.1", "127.0.0.1"] {
         for path in ["/keyed", "/nothing", "/keyed"] {
             assert_eq!(status(&node, from).await, 200);
             send(&node, from, path, "wrong").await;
         }
     }
+
     until_status(&[&node], "203.0.113.7", 429).await;
     for (path, key) in [
         ("/open", ""),
@@ -123,6 +126,7 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
                 .is_some_and(|wait: u32| (1..=600).contains(&wait))
         );
     }
+
     let login = request(
         "POST /auth",
         &["x-forwarded-for: 203.0.113.7", "content-length: 0"],
@@ -131,6 +135,7 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
     ask(node.main(), login).await.refuses(429, "E4294");
     assert_eq!(send(&node, "203.0.113.7", "/keyed", &key).await.status, 200);
     assert_eq!(send(&node, "203.0.113.7", "/readyz", "").await.status, 200);
+
     for other in ["203.0.113.8", "10.0.0.1", "127.0.0.1"] {
         assert_eq!(status(&node, other).await, 200, "{other}");
     }
@@ -144,6 +149,7 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
         ),
         (&json!(1), &json!("203.0.113.7"), &json!("guessing"))
     );
+
     let explained = node
         .post(
             "/v1/explain",
@@ -160,6 +166,7 @@ async fn an_address_is_banned_at_its_threshold_and_only_valid_keys_pass() {
         "{explained}"
     );
     assert_eq!(node.metric("shoal_bans{ban=\"guessing\"}").await, 1.0);
+
     node.until_page("/v1/events", |page| {
         page.to_string()
             .contains("203.0.113.7 is banned for 10m by the rule guessing")
@@ -195,21 +202,25 @@ async fn a_client_is_banned_everywhere_for_its_own_requests_and_not_for_those_wi
         .status
             < 300
     );
+
     let with = async |key: &Value, path: &str| {
         send(&node, "10.0.0.1", path, key["key"].as_str().expect("a key"))
             .await
             .status
     };
+
     for _ in 0..5 {
         assert_eq!(
             (with(&revoked, "/keyed").await, with(&valid, "/keyed").await),
             (401, 200)
         );
     }
+
     assert_eq!(
         [with(&valid, "/gone").await, with(&valid, "/gone").await],
         [410; 2]
     );
+
     eventually("the ban", async || with(&valid, "/keyed").await == 429).await;
     assert_eq!(with(&other, "/keyed").await, 200);
 }
@@ -219,6 +230,7 @@ async fn a_rule_in_shadow_mode_lists_a_caller_and_refuses_nothing() {
     let cluster = Cluster::new();
     let node = seat(&cluster, "a", "eu").start().await;
     send(&node, "2001:db8::7", "/conflict", "").await;
+
     let listed = node
         .until_page("/v1/bans?search=2001:db8::9", |page| page["count"] == 1)
         .await;
@@ -242,6 +254,7 @@ async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
         .status,
         200
     );
+
     assert_eq!(
         (
             status(&node, "203.0.113.9").await,
@@ -249,6 +262,7 @@ async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
         ),
         (429, 200)
     );
+
     let lifted = node
         .post("/v1/bans/lift", json!({ "address": "203.0.113.9" }))
         .await
@@ -257,10 +271,12 @@ async fn an_operator_bans_a_network_and_is_told_what_is_wrong_with_an_order() {
         (&lifted["lifted"], &lifted["still_banned_by"]),
         (&json!(0), &json!(["203.0.113.0/24"]))
     );
+
     node.until_page("/v1/audit", |page| {
         page.to_string().contains("203.0.113.0/24 for 1h")
     })
     .await;
+
     for (order, help) in [
         (json!({ "address": "127.0.0.1" }), "trusted proxy"),
         (json!({ "address": "0.0.0.0/0" }), "at most a /8"),
@@ -294,6 +310,7 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
             .start_on(link.world(US))
             .await
     };
+
     let in_us = async |name: &str| {
         seat(&cluster, name, "us")
             .joins(&a)
@@ -301,6 +318,7 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
             .start_on(link.world(EU))
             .await
     };
+
     let b = in_eu("b").await;
     let c = in_eu("c").await;
     let d = in_us("d").await;
@@ -309,10 +327,12 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
     let eu = [&a, &b, &c];
     let us = [&d, &e];
     all_see_all(&all).await;
+
     for node in all {
         node.until_metric("shoal_cluster_links{state=\"up\"}", |links| links == 4.0)
             .await;
     }
+
     let guess = async |from: &str, nodes: &[&Node]| {
         for node in nodes {
             send(node, from, "/keyed", "wrong")
@@ -320,6 +340,7 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
                 .refuses(401, "E4011");
         }
     };
+
     guess("203.0.113.1", &[&a, &d]).await;
     guess("203.0.113.2", &[&b, &e, &c]).await;
     until_status(&all, "203.0.113.2", 429).await;
@@ -329,6 +350,7 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
         .await;
     guess("203.0.113.3", &eu).await;
     guess("203.0.113.4", &[&d, &e, &d]).await;
+
     until_status(&eu, "203.0.113.3", 429).await;
     until_status(&us, "203.0.113.4", 429).await;
     assert_eq!(
@@ -338,6 +360,7 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
         ),
         (200, 200)
     );
+
     e.post("/v1/bans/lift", json!({ "address": "203.0.113.2" }))
         .await;
 
@@ -350,6 +373,7 @@ async fn strikes_at_five_nodes_add_up_on_each_side_of_a_cut_and_a_lift_wins_afte
     ] {
         until_status(&all, from, wanted).await;
     }
+
     until_status(&[&in_eu("f").await], "203.0.113.3", 429).await;
 }
 
@@ -360,6 +384,7 @@ async fn a_rule_with_routes_counts_and_refuses_only_there() {
     let route = |id: &str| {
         format!("[[route]]\nid = '{id}'\nmatch = '/{id}'\nauth = 'none'\nrespond.status = 418\n")
     };
+
     let node = seat(&cluster, "a", "eu")
         .with(&[rule.into(), route("tea-1"), route("tea-2"), route("coffee")].concat())
         .start()
@@ -368,6 +393,7 @@ async fn a_rule_with_routes_counts_and_refuses_only_there() {
     for path in ["/coffee", "/coffee", "/coffee", "/tea-1", "/tea-1"] {
         assert_eq!(status(path).await, 418, "{path}");
     }
+
     eventually("the ban", async || status("/tea-2").await == 429).await;
     assert_eq!(
         [status("/coffee").await, status("/nothing").await],
@@ -396,6 +422,7 @@ async fn a_lone_node_has_its_bans_after_a_restart_and_starts_with_a_damaged_file
             .status,
         200
     );
+
     node.post("/v1/bans", json!({ "address": "203.0.113.8" }))
         .await;
     let saved = || {
@@ -403,6 +430,7 @@ async fn a_lone_node_has_its_bans_after_a_restart_and_starts_with_a_damaged_file
             .expect("it is whole")
             .bans
     };
+
     eventually("the operator's ban in the file", async || {
         saved()
             .iter()
@@ -419,6 +447,7 @@ async fn a_lone_node_has_its_bans_after_a_restart_and_starts_with_a_damaged_file
         ],
         [200, 429]
     );
+
     node.kill().await;
     std::fs::write(&file, "shoal bans 1\ndamaged").expect("a file");
     assert_eq!(status(&seat.start().await, "203.0.113.8").await, 200);

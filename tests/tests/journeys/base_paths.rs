@@ -39,6 +39,7 @@ async fn rewritten_links_lose_the_base_path() {
         "",
     )
     .await;
+
     let gateway = Gateway::start(
         &(service(&origin.url(), "base_path = \"/api/\"") + "response.links = \"rewrite\"\n"),
     )
@@ -56,11 +57,13 @@ async fn a_response_from_below_another_base_path_is_not_used() {
     let text = |base: &str| {
         service(&origin.url(), &format!("base_path = \"{base}\"")) + "cache = { ttl = \"1h\" }\n"
     };
+
     let gateway = Gateway::start(&text("/v1")).await;
     for base in ["/v1", "/v1", "/v2"] {
         gateway.reload(&text(base)).await.expect("a reload");
         assert_eq!(get(gateway.main(), "/shop/a").await.status, 200);
     }
+
     assert_eq!(
         origin
             .requests()
@@ -82,6 +85,7 @@ async fn deliveries_get_the_base_path_once_and_probes_do_not() {
         folder.path(),
         origin.url()
     );
+
     let gateway = Gateway::start(&text).await;
     assert_eq!(
         ask(

@@ -27,11 +27,13 @@ async fn the_endpoint_gets_the_changed_request_and_the_caller_the_changed_respon
          [auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'",
         issuer.url()
     );
+
     let (gateway, origin, _) = serving(&keys, &[]).await;
     let token = format!(
         "Bearer {}",
         key.sign(&issuer.claims(json!({ "name": "A \"B\"", "teams": [1, 2] })))
     );
+
     let body = r#"{"qty": 2, "Price": 1, "big": 123456789012345678901234567890, "WHO": "root", "none": []}"#;
     let fields = [
         JSON,
@@ -49,6 +51,7 @@ async fn the_endpoint_gets_the_changed_request_and_the_caller_the_changed_respon
         ),
         (sent, false)
     );
+
     let expected =
         r#"{"data":{"count": 2, "big": 123456789012345678901234567890,"for":"dear A \"B\""}}"#;
     assert_eq!(
@@ -91,15 +94,18 @@ async fn a_stored_response_is_changed_for_each_caller_and_has_a_tag_of_its_own()
         "",
     )
     .await;
+
     let tag = first.fields.get("etag").expect("a tag");
     let expected = format!(r#"{{"a":"{pad}"}}"#);
     assert!(
         tag.starts_with("\"v1~e") && first.text() == expected,
         "{first:?}"
     );
+
     for fields in [&["range: bytes=0-11"], &["if-none-match: \"v1\""]] {
         assert_eq!(send(main, "GET /", fields, "").await.text(), expected);
     }
+
     let held = send(
         main,
         "GET /",
@@ -108,11 +114,13 @@ async fn a_stored_response_is_changed_for_each_caller_and_has_a_tag_of_its_own()
     )
     .await;
     assert_eq!((held.status, held.fields.get("etag")), (304, Some(tag)));
+
     let head = send(main, "HEAD /", &[], "").await;
     assert_eq!(
         (head.fields.get("etag"), head.fields.get("content-length")),
         (Some(tag), None)
     );
+
     let packed = send(main, "GET /", &["accept-encoding: gzip"], "").await;
     assert_eq!(
         (packed.fields.get("etag"), origin.count()),
@@ -130,6 +138,7 @@ async fn a_large_body_is_changed_like_a_small_one() {
         &[],
     )
     .await;
+
     let list = |item: &str| format!("[{}]", vec![item; 20_000].join(","));
     assert_eq!(
         send(
@@ -156,6 +165,7 @@ async fn the_service_of_one_version_serves_another() {
         origin.url()
     ))
     .await;
+
     assert_eq!(
         send(
             gateway.main(),
@@ -188,6 +198,7 @@ async fn explain_shows_what_the_endpoint_would_get_without_its_secrets() {
         &[],
     )
     .await;
+
     let question =
         json!({ "method": "POST", "url": "http://a/", "body": r#"{"a":1,"b":2}"# }).to_string();
     let explained = admin(&gateway, "POST /v1/explain", &question).await.json();
@@ -207,6 +218,7 @@ async fn explain_shows_what_the_endpoint_would_get_without_its_secrets() {
         .await;
         peers::printed(&output)
     };
+
     let said = explain(
         "http://a/legacy/a%26b",
         r#"{"items":[{"name":"<tea>","qty":2}]}"#,
@@ -219,6 +231,7 @@ async fn explain_shows_what_the_endpoint_would_get_without_its_secrets() {
         ),
         "{said}"
     );
+
     let said = explain(
         "http://a/v2/orders",
         r#"{"items":[{"name":"tea","qty":0}]}"#,
@@ -243,10 +256,12 @@ async fn a_body_that_an_edit_made_personal_has_a_validator_of_its_own() {
         )
         .await
     };
+
     let held = format!(
         "if-none-match: {}",
         ask(&["who: ann"]).await.fields.all("etag").concat()
     );
+
     for (who, told) in [("who: ann", Some("\"7\"")), ("who: bob", None)] {
         ask(&[
             who,
@@ -254,6 +269,7 @@ async fn a_body_that_an_edit_made_personal_has_a_validator_of_its_own() {
             "if-modified-since: Thu, 01 Jan 2026 00:00:00 GMT",
         ])
         .await;
+
         let sent = origin.last().fields;
         assert_eq!(
             (sent.get("if-none-match"), sent.get("if-modified-since")),
@@ -272,6 +288,7 @@ async fn text_with_accents_reaches_the_endpoint_in_headers() {
     .await;
     send(gateway.main(), "GET /?city=K%C3%B6ln", &["who: Jörg"], "").await;
     let sent = origin.request().fields;
+
     // The endpoint keeps each byte as a character.
     let text = |name| {
         String::from_utf8(

@@ -26,6 +26,7 @@ async fn a_head_beyond_its_bound_is_431() {
     let (gateway, origin) = bounded("head_size = \"8KiB\"", "").await;
     let head = |size: usize| request("GET /", &[&format!("x-a: {}", "b".repeat(size))], "");
     assert_eq!(status_of(&gateway, head(8_000)).await, 200);
+
     for size in [8_192, 10_000, 40_000, 200_000] {
         assert_eq!(status_of(&gateway, head(size)).await, 431, "{size}");
     }
@@ -44,6 +45,7 @@ async fn the_default_head_is_32_kib() {
         .await,
         200
     );
+
     assert_eq!(
         status_of(
             &gateway,
@@ -62,6 +64,7 @@ async fn more_fields_than_the_bound_are_431() {
         ("head_count = 200", 200, 201),
     ] {
         let (gateway, origin) = bounded(bounds, "").await;
+
         // `host` is one of them.
         let head = |count: usize| request("GET /", &vec!["x-a: b"; count - 1], "");
         assert_eq!(status_of(&gateway, head(within)).await, 200, "{bounds}");
@@ -80,6 +83,7 @@ async fn a_target_beyond_its_bound_is_414() {
             .status,
         200
     );
+
     get(gateway.main(), &format!("/{}", "a".repeat(8_192)))
         .await
         .refuses(414, "E4140");
@@ -101,6 +105,7 @@ async fn a_body_beyond_its_bound_is_413() {
         .status,
         200
     );
+
     ask(
         gateway.main(),
         request("POST /", &["content-length: 11"], ""),
@@ -123,12 +128,14 @@ async fn a_body_beyond_its_bound_is_413() {
         .status,
         200
     );
+
     ask(
         gateway.main(),
         chunked("5\r\n01234\r\n6\r\n56789a\r\n0\r\n\r\n"),
     )
     .await
     .refuses(413, "E4130");
+
     let seen = origin.requests();
     assert!(
         seen.iter()
@@ -158,11 +165,13 @@ async fn a_body_of_http_2_beyond_its_bound_is_413() {
             .await
             .expect("a whole answer")
     };
+
     push.send(hyper::body::Frame::data("01234".into()))
         .expect("the caller takes it");
     push.send(hyper::body::Frame::data("56789a".into()))
         .expect("the caller takes it");
     assert_eq!(within("a refusal", answer).await.status, 413);
+
     // One stream was refused, not the connection.
     assert_eq!(caller.get("/").await.status, 200);
 }
@@ -180,6 +189,7 @@ async fn the_default_body_is_one_mib_and_a_route_may_lift_it() {
     )
     .await
     .refuses(413, "E4130");
+
     let answer = ask(
         gateway.main(),
         request(
@@ -207,7 +217,9 @@ async fn a_head_of_http_2_beyond_its_bound_is_431() {
             .status,
         431
     );
+
     let long = http2::request(http::Method::GET, "/").header("x-a", "b".repeat(10_000));
+
     // Either the limit was announced and the caller keeps to it, or it is told.
     if let Ok(answer) = caller
         .try_send(long.body(http2::nothing()).expect("a request"))
@@ -215,6 +227,7 @@ async fn a_head_of_http_2_beyond_its_bound_is_431() {
     {
         assert_eq!(answer.status(), 431);
     }
+
     let target = http2::request(http::Method::GET, &format!("/{}", "a".repeat(8_192)));
     if let Ok(answer) = caller
         .try_send(target.body(http2::nothing()).expect("a request"))
@@ -226,5 +239,6 @@ async fn a_head_of_http_2_beyond_its_bound_is_431() {
             answer.status()
         );
     }
+
     assert_eq!(origin.count(), 0);
 }

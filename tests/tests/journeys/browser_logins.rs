@@ -20,6 +20,7 @@ async fn an_operator_signs_a_user_out_at_a_node_that_cannot_wait_for_members() {
             } else {
                 ("200 OK", json!({ "user": "ann", "providers": ["staff"] }))
             };
+
             exchange
                 .answer(
                     status,
@@ -30,6 +31,7 @@ async fn an_operator_signs_a_user_out_at_a_node_that_cannot_wait_for_members() {
         })
     })
     .await;
+
     let (exit, out, err) = sign_out(&earlier.url(), "any", &[]).await;
     assert_eq!(
         (exit, out.as_str()),

@@ -13,6 +13,7 @@ async fn the_endpoint_answers_a_browser_where_the_route_says_nothing() {
     let service = |name: &str, origin: &Origin| {
         format!("[service.{name}]\nendpoints = [\"{}\"]\n", origin.url())
     };
+
     let text = service("shop", &shop)
         + &service("other", &other)
         + "[[route]]\nmatch = \"GET /x\"\nservice = \"other\"\n"
@@ -21,6 +22,7 @@ async fn the_endpoint_answers_a_browser_where_the_route_says_nothing() {
         + "[[route]]\nmatch = \"OPTIONS /named\"\nservice = \"other\"\n"
         + "[[route]]\nmatch = \"POST /fixed\"\nrespond = {}\n"
         + "[[route]]\nmatch = \"/**\"\nrespond = { status = 404 }\n";
+
     let gateway = Gateway::start(&text).await;
     for (path, fields, status, seen) in [
         ("/x", &ASKS[..], 200, (1, 0)),
@@ -41,5 +43,6 @@ async fn the_endpoint_answers_a_browser_where_the_route_says_nothing() {
         );
         assert_eq!((shop.count(), other.count()), seen, "{path}");
     }
+
     assert_eq!(shop.request().method, "OPTIONS");
 }

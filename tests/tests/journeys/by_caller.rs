@@ -27,12 +27,14 @@ impl Site {
             })
         })
         .await;
+
         let directory = tempfile::tempdir().expect("a directory");
         for (name, content) in files.iter().chain(&[("secret", SECRET)]) {
             let file = directory.path().join(name);
             std::fs::create_dir_all(file.parent().expect("it is in one")).expect("a directory");
             std::fs::write(file, content).expect("a file");
         }
+
         let provider = "[auth.users]\ntype = 'jwt'\nsecret.file = '$DIR/secret'\n\
                         require_exp = false\nplan_claim = 'tier'\nplan = 'free'\n";
         let text = (provider.to_string() + &text(&origin.url()))
@@ -88,6 +90,7 @@ async fn callers_of_a_cached_me_get_only_their_own_response_and_no_claim_leaves_
         .new_tree(&mut runner)
         .expect("subjects")
         .current();
+
     for keys in [
         "cache.per = 'all'",
         "cache.per = 'client'\ntransparent = true",
@@ -97,6 +100,7 @@ async fn callers_of_a_cached_me_get_only_their_own_response_and_no_claim_leaves_
             &[],
         )
         .await;
+
         let mut served = HashSet::new();
         for subject in subjects.iter().chain(subjects.iter().rev()) {
             let answer = site.get("/me", json!({ "user": subject })).await;
@@ -107,6 +111,7 @@ async fn callers_of_a_cached_me_get_only_their_own_response_and_no_claim_leaves_
                 assert!(is_odd || subject.starts_with('.'), "{subject:?} is refused");
                 continue;
             }
+
             // As a server reads it that decodes before it splits.
             let read = String::from_utf8(config::percent::decode(answer.text().as_bytes()).into())
                 .expect("text");
@@ -122,8 +127,10 @@ async fn callers_of_a_cached_me_get_only_their_own_response_and_no_claim_leaves_
                 answer.fields.get("cache-control"),
                 Some("private, max-age=3600")
             );
+
             served.insert(subject);
         }
+
         assert!(served.len() > 5);
         assert_eq!(
             site.origin.count(),
@@ -161,6 +168,7 @@ async fn callers_whose_numbers_differ_beyond_64_bits_stay_apart() {
             .await;
             assert_eq!(answer.text(), format!("{before}{number}"));
         }
+
         assert_eq!(site.origin.count(), 2);
     }
 }
@@ -227,6 +235,7 @@ async fn neither_a_kept_slash_nor_a_capture_leads_to_another_caller() {
             "[[route]]\nmatch = '/me/{{rest=**}}'\nservice = 's'\n\
              request.path = '/users/{{claim.user}}/{{rest}}'\n{key}"
         );
+
         let site = Site::start(
             |url| format!("[service.s]\nendpoints = ['{url}']\n{route}"),
             &[],
@@ -237,6 +246,7 @@ async fn neither_a_kept_slash_nor_a_capture_leads_to_another_caller() {
                 .await,
             of_slash
         );
+
         for user in ["a/../bob", "/bob", "bob/", "./bob"] {
             assert_eq!(
                 site.outcome("/me/x", json!({ "user": user })).await,
@@ -244,6 +254,7 @@ async fn neither_a_kept_slash_nor_a_capture_leads_to_another_caller() {
                 "{user}"
             );
         }
+
         for target in [
             "/me/..%2Fbob",
             "/me/..%2Fme/x",
@@ -268,6 +279,7 @@ async fn a_capture_does_not_move_the_callers_value_to_another_segment() {
         site.outcome("/me/orders", json!({ "user": "ann" })).await,
         "/orders/ann"
     );
+
     for target in ["/me/", "/me/orders/bob", "/me/orders%2Fbob"] {
         assert_eq!(
             site.outcome(target, json!({ "user": "ann" })).await,
@@ -284,6 +296,7 @@ async fn a_claim_does_not_choose_another_grpc_method() {
             rpc Get(User) returns (User) { option (google.api.http) = { get: "/users/{id}" }; }
             rpc List(User) returns (User) { option (google.api.http) = { get: "/users/all" }; }
         }"#;
+
     let text = "[service.s]\nendpoints = ['h2c://127.0.0.1:1']\ngrpc.proto = '$DIR/users.proto'\n\
                 [[route]]\nmatch = '/me'\nservice = 's'\nrequest.path = '/users/{claim.user}'";
     let site = Site::start(|_| text.into(), &[("users.proto", proto)]).await;
@@ -303,6 +316,7 @@ async fn a_claim_does_not_choose_another_operation_of_the_services_document() {
         "paths": { "/users/{id}": read, "/users/all": read },
     })
     .to_string();
+
     for way in [
         "service = 's'",
         "service = 'plain'\noperations_by = 'client'\noperations.shop.service = 's'",
@@ -311,6 +325,7 @@ async fn a_claim_does_not_choose_another_operation_of_the_services_document() {
             "openapi = '$DIR/api.json'\n[[route]]\nmatch = '/me'\n{way}\n\
              request.path = '/users/{{claim.user}}'"
         );
+
         let route = route + "\n[service.plain]\nendpoints = ['http://127.0.0.1:1']";
         let site = Site::start(
             |url| format!("[service.s]\nendpoints = ['{url}']\n{route}"),
@@ -334,6 +349,7 @@ async fn each_caller_gets_its_own_files() {
         &[("www/ann/a.txt", "of ann"), ("www/bob/a.txt", "of bob")],
     )
     .await;
+
     for (user, expected) in [("ann", "of ann"), ("bob", "of bob"), ("..", "E4303")] {
         assert_eq!(
             site.outcome("/a.txt", json!({ "user": user })).await,
@@ -356,12 +372,14 @@ async fn a_claim_chooses_the_service_and_its_rules_and_its_cached_responses() {
         ("*", "E4304"),
         ("", "E4303"),
     ];
+
     for (tenant, expected) in cases.iter().chain(&cases) {
         assert_eq!(
             site.outcome("/a", json!({ "tenant": tenant })).await,
             *expected
         );
     }
+
     assert_eq!(site.origin.count(), 2);
 }
 
@@ -426,6 +444,7 @@ async fn a_template_sees_no_credential_and_has_the_type_that_its_name_says() {
         &[("a.txt.j2", "of {{ headers }}")],
     )
     .await;
+
     let answer = site.get("/", json!({})).await;
     assert!(
         answer.text().contains("host") && !answer.text().contains("Bearer"),
@@ -448,6 +467,7 @@ async fn messages_with_one_id_for_the_paths_of_two_tenants_are_both_delivered() 
         &[],
     )
     .await;
+
     for tenant in ["acme", "globex"] {
         assert_eq!(
             site.send("POST /7", json!({ "sub": "ann", "tenant": tenant }))
@@ -455,6 +475,7 @@ async fn messages_with_one_id_for_the_paths_of_two_tenants_are_both_delivered() 
                 .status,
             202
         );
+
         site.origin
             .until("the tenant's message", |request| {
                 request.target == format!("/{tenant}")

@@ -50,6 +50,7 @@ async fn order(gateway: &Gateway, line: &str, content: Value) -> Answer {
          content-length: {}\r\n",
         content.len()
     );
+
     ask(
         address,
         format!("{head}content-type: application/json\r\n\r\n{content}"),
@@ -71,12 +72,14 @@ async fn a_response_is_served_until_it_expires_and_then_validated() {
         (first.text(), status(&first)),
         ("1".into(), "shoal; fwd=uri-miss; stored".into())
     );
+
     machine.skip(Duration::from_secs(30));
     let hit = send(gateway.main(), "GET /a", &[]).await;
     assert_eq!(
         (hit.text(), status(&hit), hit.fields.get("date")),
         ("1".into(), "shoal; hit".into(), first.fields.get("date"))
     );
+
     assert!(
         hit.fields
             .get("age")
@@ -90,6 +93,7 @@ async fn a_response_is_served_until_it_expires_and_then_validated() {
     assert_eq!(body(gateway.main(), "/a?other", &[]).await, "2");
 
     machine.skip(Duration::from_secs(30));
+
     let confirmed = send(
         gateway.main(),
         "GET /a",
@@ -137,6 +141,7 @@ async fn what_may_not_be_stored_is_fetched_again_and_the_response_says_why() {
             format!("shoal; fwd=uri-miss; detail={why}")
         );
     }
+
     assert_eq!(
         body(gateway.main(), "/silent", &[]).await,
         body(gateway.main(), "/silent", &[]).await
@@ -177,24 +182,29 @@ async fn heads_conditions_and_ranges_are_answered_from_a_stored_response() {
         ],
     )
     .await;
+
     assert_eq!(
         (first.status, origin.request().fields.get("if-none-match")),
         (304, None),
         "the whole response is fetched for others"
     );
+
     let head = send(main, "HEAD /", &[]).await;
     assert_eq!(
         (head.status, head.fields.get("content-length"), head.text()),
         (200, Some("10"), String::new())
     );
+
     let part = send(main, "GET /", &["range: bytes=0-2"]).await;
     assert_eq!(
         (part.status, part.fields.get("content-range"), part.text()),
         (206, Some("bytes 0-2/10"), "1..".into())
     );
+
     let beyond = send(main, "GET /", &["range: bytes=10-"]).await;
     beyond.refuses(416, "E4160");
     assert_eq!(beyond.fields.get("content-range"), Some("bytes */10"));
+
     send(main, "GET /other", &["cache-control: only-if-cached"])
         .await
         .refuses(504, "E5043");
@@ -216,6 +226,7 @@ async fn a_range_of_an_unknown_response_goes_to_the_endpoint_and_a_small_whole_i
             } else {
                 1 << 30
             };
+
             let fields =
                 format!("cache-control: max-age=60\r\ncontent-range: bytes 0-1/{length}\r\n");
             match exchange.request.fields.has("range") {
@@ -229,6 +240,7 @@ async fn a_range_of_an_unknown_response_goes_to_the_endpoint_and_a_small_whole_i
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "cache = true")).await;
     for path in ["/large", "/small"] {
         assert_eq!(
@@ -236,6 +248,7 @@ async fn a_range_of_an_unknown_response_goes_to_the_endpoint_and_a_small_whole_i
             "ab"
         );
     }
+
     let from_cache = async || {
         body(
             gateway.main(),
@@ -244,6 +257,7 @@ async fn a_range_of_an_unknown_response_goes_to_the_endpoint_and_a_small_whole_i
         )
         .await
     };
+
     eventually("the whole", async || from_cache().await == "cd").await;
     assert_eq!(origin.count(), 3);
 }
@@ -271,6 +285,7 @@ async fn each_variant_is_stored_on_its_own_also_by_a_header_that_shoal_adds() {
                 .await,
             );
         }
+
         assert_eq!(
             bodies,
             [first, first + 1, first, first + 1].map(|number| number.to_string()),
@@ -291,6 +306,7 @@ async fn a_stored_response_is_compressed_once_and_served_over_both_protocols() {
         gzip,
     ];
     let first = send(gateway.main(), "GET /", &fields).await;
+
     let second = send(gateway.main(), "GET /", &fields).await;
     assert!(
         first.body == second.body
@@ -308,6 +324,7 @@ async fn a_stored_response_is_compressed_once_and_served_over_both_protocols() {
         .status,
         304
     );
+
     let metrics = order(&gateway, "GET /metrics", json!({})).await.text();
     let compressed = metrics
         .lines()
@@ -328,6 +345,7 @@ async fn operators_see_what_is_stored_and_why_not() {
          requests.share = \"100%\"",
     )
     .await;
+
     for (path, field) in [
         ("/a", MINUTE),
         ("/a", MINUTE),
@@ -335,6 +353,7 @@ async fn operators_see_what_is_stored_and_why_not() {
     ] {
         body(gateway.main(), path, &[field]).await;
     }
+
     let admin = gateway.admin().to_string();
     let token = gateway.admin_token();
     let run = async |arguments: &[&str]| {
@@ -349,12 +368,14 @@ async fn operators_see_what_is_stored_and_why_not() {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     let shown = run(&["cache"]).await;
     assert!(
         shown.contains("all anonymous 1 2 KiB 33 % 1 0 0 0 0 2 0")
             && shown.contains("all 1 set_cookie the response has"),
         "{shown}"
     );
+
     let explain = async |url| run(&["explain", "GET", url]).await;
     let stored = explain("http://shop.test/a").await;
     let unstored = explain("http://shop.test/b").await;
@@ -367,6 +388,7 @@ async fn operators_see_what_is_stored_and_why_not() {
         unstored.contains("the last response was not stored: the response has Set-Cookie"),
         "{unstored}"
     );
+
     let requests = order(&gateway, "GET /v1/requests", json!({})).await.json();
     let unstored = requests["items"]
         .as_array()
@@ -378,6 +400,7 @@ async fn operators_see_what_is_stored_and_why_not() {
         (&unstored["cache"], &unstored["not_stored"]),
         (&json!("miss"), &json!("set_cookie"))
     );
+
     let told = run(&["requests", unstored["request_id"].as_str().expect("an id")]).await;
     assert!(
         told.contains(
@@ -407,6 +430,7 @@ async fn each_range_of_entries_has_a_response_of_its_own() {
             expected
         );
     }
+
     assert_eq!(
         body(
             gateway.main(),
@@ -417,6 +441,7 @@ async fn each_range_of_entries_has_a_response_of_its_own() {
         "4"
     );
     assert_eq!(origin.requests()[3].fields.get("range"), Some("0-9"));
+
     let part = send(
         gateway.main(),
         "GET /",
@@ -445,6 +470,7 @@ async fn parameters_that_the_route_removes_or_does_not_keep_share_a_response() {
                 "{query} {target}"
             );
         }
+
         assert_eq!(origin.requests()[0].target, "/?page=1");
     }
 }

@@ -34,6 +34,7 @@ impl Partners {
         params
             .distinguished_name
             .push(DnType::CommonName, "partners");
+
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
             .expect("a certificate");
         let (ca, log) = (
@@ -41,6 +42,7 @@ impl Partners {
             server.folder().join("access.log"),
         );
         std::fs::write(&ca, issuer.pem()).expect("a file");
+
         let Files { cert, key } = server.issue("gateway", &["shop.test"]);
         let text = format!(
             r#"
@@ -60,6 +62,7 @@ impl Partners {
             {}"#,
             in_front_of(&origin.url(), route)
         );
+
         Self {
             gateway: Gateway::start(&text).await,
             origin,
@@ -84,6 +87,7 @@ impl Partners {
         params
             .distinguished_name
             .push(DnType::CommonName, common_name);
+
         let file = self.server.folder().join(format!("{common_name}.pem"));
         std::fs::write(
             &file,
@@ -94,6 +98,7 @@ impl Partners {
                 + &key.serialize_pem(),
         )
         .expect("a file");
+
         Files {
             cert: file.clone(),
             key: file,
@@ -124,6 +129,7 @@ impl Partners {
              content-length: {}\r\n",
             body.len()
         );
+
         ask(
             address,
             format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -145,6 +151,7 @@ async fn endpoints_and_the_log_learn_whose_certificate_it_is() {
         "fingerprint",
     ]
     .map(|field| format!("x-{field} = \"{{cert.{field}}}\""));
+
     let partners = Partners::new("", &format!("request.set = {{ {} }}", set.join(", "))).await;
     assert_eq!(
         partners
@@ -156,6 +163,7 @@ async fn endpoints_and_the_log_learn_whose_certificate_it_is() {
             .status,
         200
     );
+
     for (name, expected) in [
         ("x-shoal-client", Some("Ann Lee")),
         ("x-subject", Some(r"CN=Ann Lee,O=Acme\, Inc.")),
@@ -168,12 +176,14 @@ async fn endpoints_and_the_log_learn_whose_certificate_it_is() {
     ] {
         assert_eq!(partners.told(name).as_deref(), expected, "{name}");
     }
+
     assert_eq!(
         partners
             .told("x-fingerprint")
             .filter(|hash| hash.len() == 64),
         partners.told("x-shoal-key")
     );
+
     let log = partners.server.folder().join("access.log");
     let line = until_some("a line", || {
         std::fs::read_to_string(&log)
@@ -185,6 +195,7 @@ async fn endpoints_and_the_log_learn_whose_certificate_it_is() {
         line.trim_end(),
         r#"Ann\x20Lee "CN=Ann Lee,O=Acme\x5C, Inc.""#
     );
+
     partners.ask(None, &[]).await.refuses(401, "E4010");
     get(partners.gateway.listener("plain"), "/")
         .await
@@ -236,6 +247,7 @@ async fn a_client_has_one_bucket_over_resumed_sessions_and_both_protocols() {
             200
         );
     }
+
     let mut h2 = H2Caller::over(
         tls(
             partners.server.connector(&["h2"], Some(&ann)),
@@ -246,6 +258,7 @@ async fn a_client_has_one_bucket_over_resumed_sessions_and_both_protocols() {
         .expect("a handshake"),
     )
     .await;
+
     h2.get("/").await;
     assert_eq!(
         partners
@@ -293,6 +306,7 @@ async fn a_certificate_counts_beside_other_credentials_as_the_route_says() {
             partners.issue("ann"),
             format!("x-api-key: {}", made["key"].as_str().expect("a key")),
         );
+
         for ((shows, field), expected) in [
             (Some(&ann), "x-cn: root"),
             (None, &key),
@@ -348,6 +362,7 @@ async fn explain_says_who_a_certificate_is_or_why_it_is_refused() {
             "listener": listener,
             "certificate": pem,
         });
+
         assert_eq!(
             partners.order("/v1/explain", question).await["auth"][0][member],
             expected

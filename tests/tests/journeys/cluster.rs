@@ -25,6 +25,7 @@ async fn nodes_of_two_regions_see_each_other_and_say_so() {
             (&json!(node.name), &json!(["a", "b", "c"])),
             "{views:#}"
         );
+
         for view in views["views"].as_array().expect("a list") {
             assert_eq!(
                 (&view["told_by"], &view["why"]),
@@ -37,9 +38,11 @@ async fn nodes_of_two_regions_see_each_other_and_say_so() {
                 "{views:#}"
             );
         }
+
         for region in ["eu", "us"] {
             assert_eq!(views["regions"][region]["reachable"], true, "{views:#}");
         }
+
         let members = node.members().await;
         let shown =
             |name: &str| ["region", "zone", "seen", "self"].map(|key| members[name][key].clone());
@@ -52,6 +55,7 @@ async fn nodes_of_two_regions_see_each_other_and_say_so() {
                 json!(node.name == "c")
             ]
         );
+
         node.until_metric("shoal_cluster_links{state=\"up\"}", |links| links == 2.0)
             .await;
         assert_eq!(
@@ -64,6 +68,7 @@ async fn nodes_of_two_regions_see_each_other_and_say_so() {
             2.0
         );
         assert_eq!(node.metric("shoal_cluster_configurations").await, 1.0);
+
         let metrics = node.get("/metrics").await.text();
         for kind in
             "hello refusal gossip beat leave limits records load places purges bans ask unknown"
@@ -88,6 +93,7 @@ async fn nodes_may_be_started_in_any_order() {
         alone.until_sees(&[(&alone.name, "alive")]).await;
         get(alone.main(), "/").await.refuses(404, "E4040");
     }
+
     let first = first
         .with_keys(&format!("bind = \"{address}\""))
         .start()
@@ -111,6 +117,7 @@ async fn any_node_answers_for_any_member() {
                 meant.name,
                 asked.name
             );
+
             let actors = asked
                 .get(&page("actors?limit=500&under=root%2Fcluster"))
                 .await;
@@ -123,8 +130,10 @@ async fn any_node_answers_for_any_member() {
                     .json()["id"],
                 "root/cluster/door"
             );
+
             let refusal = asked.get(&page("routes/nowhere")).await;
             assert_eq!((refusal.status, refusal.code().as_str()), (404, "E9009"));
+
             asked.get(&page("nonsense")).await.refuses(404, "E9008");
             asked.get(&page("views")).await.refuses(404, "E9008");
             asked
@@ -132,6 +141,7 @@ async fn any_node_answers_for_any_member() {
                 .await
                 .refuses(405, "E9010");
         }
+
         asked
             .get("/v1/members/d/config")
             .await
@@ -145,11 +155,13 @@ async fn a_node_that_leaves_is_not_reported_as_failed() {
     let (_seats, [a, b, c]) = together(cluster.three()).await;
     let told = b.post("/v1/leave", json!({ "wait": false })).await;
     assert_eq!((told.status, &told.json()["name"]), (202, &json!("b")));
+
     b.drained(Duration::ZERO, Duration::from_secs(1)).await;
     for node in [&a, &c] {
         node.until_sees(&[("a", "alive"), ("b", "left"), ("c", "alive")])
             .await;
     }
+
     // A node that has left is not reported as failed, even after the time in which a failure is
     // noticed.
     let later = Instant::now();
@@ -161,8 +173,10 @@ async fn a_node_that_leaves_is_not_reported_as_failed() {
                 0.0
             );
         }
+
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     let views = a.get("/v1/views").await.json();
     assert_eq!(
         (&views["members"], &views["disagree"]),
@@ -179,6 +193,7 @@ async fn a_node_that_drains_is_shown_to_drain() {
         c.post("/v1/leave", json!({ "wait": true })).await.status,
         202
     );
+
     let drained = tokio::spawn(c.drained(Duration::from_secs(2), Duration::from_secs(1)));
     for node in [&a, &b] {
         node.until_page("/v1/members/c", |member| {
@@ -186,6 +201,7 @@ async fn a_node_that_drains_is_shown_to_drain() {
         })
         .await;
     }
+
     drained.await.expect("a drain does not panic");
     for node in [&a, &b] {
         node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "left")])
@@ -211,7 +227,9 @@ async fn configurations_that_differ_are_shown() {
             );
         }
     }
+
     let [a, b, c] = nodes;
+
     // What is about one node alone differs from node to node, and is no difference.
     let text = format!(
         "{}\n[listen.main]\nbind = \"127.0.0.1:0\"\n",
@@ -219,6 +237,7 @@ async fn configurations_that_differ_are_shown() {
     );
     let gateway = shoal_tests::gateway::read(&text).expect("a good text");
     c.running().apply(gateway).await.expect("it can be served");
+
     for node in [&a, &b, &c] {
         node.until_metric("shoal_cluster_configurations", |different| different == 1.0)
             .await;
@@ -235,6 +254,7 @@ async fn a_node_finds_the_others_by_what_it_remembers_alone() {
         node.kill().await;
         let alone = cluster.seat(&seat.name, &seat.region);
         assert_eq!(alone.keys, "", "no member is configured");
+
         back.push(alone.start().await);
         for node in back.iter().chain([&a]) {
             node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "alive")])
@@ -262,12 +282,14 @@ async fn a_cluster_that_was_down_altogether_is_back_without_a_seed() {
     for seat in cluster.three() {
         seats.push(seat.with_keys(&format!("bind = \"{}\"", unused_address())));
     }
+
     let seats: [_; 3] = seats.try_into().unwrap_or_else(|_| unreachable!("three"));
     let (mut seats, nodes) = together(seats).await;
     for (seat, node) in seats.iter().zip(nodes) {
         both_are_remembered(seat.state_dir()).await;
         node.kill().await;
     }
+
     let mut nodes = Vec::new();
     for seat in &mut seats {
         seat.keys = seat
@@ -278,6 +300,7 @@ async fn a_cluster_that_was_down_altogether_is_back_without_a_seed() {
             .collect();
         nodes.push(seat.start().await);
     }
+
     all_see_all(&nodes.iter().collect::<Vec<_>>()).await;
 }
 
@@ -302,6 +325,7 @@ async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
             served
         }
     });
+
     let ids = [
         "certificate",
         "door",
@@ -316,18 +340,22 @@ async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
         "cache",
     ]
     .map(|duty| format!("root/cluster/{duty}"));
+
     for id in ids.iter().chain([&"root/cluster".to_string()]) {
         let killed = a
             .post("/v1/drills", json!({ "actor": id, "do": "kill" }))
             .await;
         assert_eq!(killed.status, 202, "{id}: {}", killed.text());
+
         let path = format!("/v1/actors/{}", id.replace('/', "%2F"));
         a.until_page(&path, |actor| {
             actor["restarts"].as_u64() > Some(0) && actor["state"] == "running"
         })
         .await;
     }
+
     all_see_all(&[&a, &b, &c]).await;
+
     // Gossip may tell of a member before the link to it is back.
     let all_tell = |views: &Value| {
         views
@@ -336,6 +364,7 @@ async fn whatever_fails_below_the_cluster_costs_no_request_and_comes_back() {
             .iter()
             .all(|view| view["told_by"] == "itself")
     };
+
     a.until_page("/v1/views", |views| {
         views["disagree"] == json!([]) && all_tell(&views["views"])
     })
@@ -361,6 +390,7 @@ async fn orders_about_the_cluster_are_checked() {
             .await
             .refuses(422, "E9015");
     }
+
     for body in [
         json!({}),
         json!({ "name": "b", "region": "eu" }),
@@ -373,6 +403,7 @@ async fn orders_about_the_cluster_are_checked() {
             .await
             .refuses(422, "E9015");
     }
+
     for (body, status, code) in [
         (json!({ "name": "b" }), 404, "E9031"),
         (json!({ "region": "us" }), 404, "E9031"),
@@ -383,9 +414,11 @@ async fn orders_about_the_cluster_are_checked() {
             .await
             .refuses(status, code);
     }
+
     for body in [json!({}), json!({ "wait": "yes" }), json!(true)] {
         alone.post("/v1/leave", body).await.refuses(422, "E9015");
     }
+
     for path in ["/v1/members/join", "/v1/members/forget", "/v1/leave"] {
         alone.get(path).await.refuses(405, "E9010");
         alone
@@ -393,6 +426,7 @@ async fn orders_about_the_cluster_are_checked() {
             .await
             .refuses(400, "E9014");
     }
+
     for path in [
         "/v1/members?limit=0",
         "/v1/members?region=eu",
@@ -401,6 +435,7 @@ async fn orders_about_the_cluster_are_checked() {
     ] {
         alone.get(path).await.refuses(400, "E9011");
     }
+
     // Seeds that do not answer do no harm.
     let asked = alone
         .post(
@@ -418,6 +453,7 @@ async fn a_node_is_told_where_the_cluster_is_while_it_runs() {
     let [a, b, _] = cluster.three();
     let a = a.start().await;
     let b = b.start().await;
+
     // A name will do as well.
     let asked = a
         .post(

@@ -28,6 +28,7 @@ async fn a_region_without_a_signer_and_a_failing_renewal_are_problems_until_one_
     a.kill().await;
     until_problem(&b, "signer_missing", true).await;
     until_problem(&b, "renewal_failing", true).await;
+
     let _a = signer.joins(&b).start().await;
     until_problem(&b, "signer_missing", false).await;
     until_problem(&b, "renewal_failing", false).await;
@@ -60,6 +61,7 @@ async fn a_key_that_a_forgotten_node_makes_with_a_removed_pepper_brings_that_bac
             .status,
         201
     );
+
     b.kill().await;
     a.until_sees(&[("a", "alive"), ("b", "gone")]).await;
     a.post("/v1/members/forget", json!({ "name": "b" })).await;
@@ -73,6 +75,7 @@ async fn a_key_that_a_forgotten_node_makes_with_a_removed_pepper_brings_that_bac
         .json()["old"],
         json!([])
     );
+
     a.kill().await;
 
     let b = second.start().await;
@@ -81,6 +84,7 @@ async fn a_key_that_a_forgotten_node_makes_with_a_removed_pepper_brings_that_bac
         .await
         .json()["key"]
         .take();
+
     let a = first.joins(&b).start().await;
     let is_valid = async || {
         a.post("/v1/apikeys/verify", json!({ "key": key }))

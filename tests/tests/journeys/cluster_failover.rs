@@ -50,6 +50,7 @@ async fn until_levels(node: &Node, expected: &[(bool, u64, u64)]) {
             })
             .collect()
     };
+
     node.until_page("/v1/upstreams", |page| levels(page) == expected)
         .await;
 }
@@ -72,12 +73,14 @@ async fn another_region_is_chosen_by_what_regions_say_and_never_against_what_was
     let us = Origin::ok().await;
     let ap = Origin::at(flaky).await;
     let cluster = Cluster::new();
+
     // The region `eu` has its own endpoint down. The one of `us` answers `eu`, and does not answer
     // the nodes of `us`.
     let a = serving(
         cluster.enrolled("a", "eu"),
         &[("eu", own), ("us", address(&us)), ("ap", flaky)],
     );
+
     let b = serving(cluster.enrolled("b", "us"), &[("us", doubtful)]);
     let (_seats, [a, b]) = together([a, b]).await;
     until_levels(&a, &[(false, 0, 0), (false, 1, 100), (true, 1, 0)]).await;
@@ -98,6 +101,7 @@ async fn another_region_is_chosen_by_what_regions_say_and_never_against_what_was
 
     let ap = Origin::at(flaky).await;
     until_levels(&a, &[(false, 0, 0), (false, 1, 100), (true, 1, 0)]).await;
+
     // It is healthy again there, and no node doubts it: both serve.
     let _well = Origin::at(doubtful).await;
     until_levels(&a, &[(false, 0, 0), (false, 1, 100)]).await;

@@ -21,6 +21,7 @@ async fn known(nodes: &[Node], admitted: u64) -> Vec<Value> {
             .await,
         );
     }
+
     pages
 }
 
@@ -40,6 +41,7 @@ async fn a_caller_gets_no_more_by_asking_another_node() {
         assert_eq!(get(node.main(), "/").await.status, 200);
         known(&nodes, turn).await;
     }
+
     for node in &nodes {
         // `remaining` comes from the owner. `reset_s` says that the owner's message has reached
         // this node's own bucket.
@@ -50,12 +52,14 @@ async fn a_caller_gets_no_more_by_asking_another_node() {
         })
         .await;
         get(node.main(), "/").await.refuses(429, "E4290");
+
         let top = node.get("/v1/limits/few/keys?top=5").await.json();
         assert_eq!(
             top["items"],
             json!([{ "key": ["127.0.0.1"], "refused": 1, "at_least": 1 }])
         );
     }
+
     assert_eq!(origin.count(), 3);
     let pages = known(&nodes, 3).await;
     assert!(
@@ -74,6 +78,7 @@ async fn a_limit_of_each_node_is_counted_by_each_node() {
         get(node.main(), "/").await.refuses(429, "E4290");
         assert_eq!(node.get(STATUS).await.json()["cluster"], Value::Null);
     }
+
     assert_eq!(origin.count(), 3);
 }
 
@@ -97,10 +102,12 @@ async fn a_node_that_is_started_again_brings_no_second_limit() {
     for _ in 0..3 {
         assert_eq!(get(nodes[0].main(), "/").await.status, 200);
     }
+
     known(&nodes, 3).await;
     let [a, b, c] = nodes;
     c.kill().await;
     let c = seats[2].start().await;
+
     // It sees no other node yet, and knows from its disk that there are some.
     let early = get(c.main(), "/").await.status;
     c.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "alive")])
@@ -111,6 +118,7 @@ async fn a_node_that_is_started_again_brings_no_second_limit() {
         "{} requests, the first of which was answered {early}",
         origin.count()
     );
+
     for node in [&a, &b] {
         get(node.main(), "/").await.refuses(429, "E4290");
     }
@@ -131,6 +139,7 @@ async fn what_is_asked_of_limits_wrongly_is_explained() {
             .await
             .refuses(status, code);
     }
+
     for (page, status, code) in [
         ("many/keys", 404, "E9024"),
         ("few/keys?top=0", 400, "E9011"),
@@ -141,12 +150,14 @@ async fn what_is_asked_of_limits_wrongly_is_explained() {
             .await
             .refuses(status, code);
     }
+
     let limits = nodes[0].get("/v1/limits").await.json();
     assert_eq!(
         (&limits["items"][0]["name"], &limits["items"][0]["rate"]),
         (&json!("few"), &json!("3/h")),
         "{limits:#}"
     );
+
     let worst = &limits["items"][0]["at_worst"];
     assert_eq!(
         (&worst["connected"], &worst["nodes_apart"], &worst["nodes"]),
@@ -164,11 +175,13 @@ fn agrees(page: &Value, served: &[Instant], restarts: usize) -> bool {
     else {
         return false;
     };
+
     let now = Instant::now();
     let in_that_time = served
         .iter()
         .filter(|served| now.duration_since(**served).as_secs_f64() < since)
         .count();
+
     // What a node had reported, and the owner that ended had not confirmed, is counted by the next
     // owner as well: at most the last five requests.
     admitted + more >= in_that_time as f64 && admitted <= (served.len() + 5 * restarts) as f64
@@ -186,11 +199,13 @@ async fn what_the_status_says_was_admitted_is_right_after_each_node_was_started_
                 served.push(Instant::now());
             }
         }
+
         for node in &nodes {
             // A node is heard a moment after it has admitted something.
             node.until_page(STATUS, |page| agrees(page, &served, round))
                 .await;
         }
+
         if let Some(seat) = seats.get_mut(round) {
             nodes.remove(0).kill().await;
             seat.keys = format!("join = [\"{}\"]\n", nodes[0].peers());
@@ -199,6 +214,7 @@ async fn what_the_status_says_was_admitted_is_right_after_each_node_was_started_
                 .iter()
                 .map(|node| (node.name.as_str(), "alive"))
                 .collect();
+
             for node in &nodes {
                 node.until_sees(&all).await;
             }

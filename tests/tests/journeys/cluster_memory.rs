@@ -26,6 +26,7 @@ async fn a_node_serves_without_anywhere_to_remember() {
         .with_token(token)
         .with(&in_front_of(&origin.url(), ""))
         .joins(&a);
+
     let b = nowhere.start().await;
     serves(&b).await;
     all_see_all(&[&a, &b]).await;
@@ -40,10 +41,12 @@ async fn a_folder_that_cannot_be_written_keeps_no_node_from_serving() {
     let founder = cluster.founder("a", "eu");
     let token = cluster.token(&founder, "eu", HOUR);
     let a = founder.start().await;
+
     // A file in place of the folder stands for a read-only one, because root can write everywhere.
     let seat = cluster.seat("b", "eu");
     let blocked = seat.state_dir().join("file");
     fs::write(&blocked, "not a folder").expect("a file");
+
     let seat = seat
         .remembers_in(Some(blocked.join("state")))
         .with_token(token)
@@ -62,6 +65,7 @@ async fn what_is_remembered_and_damaged_is_left_as_it_is_and_the_node_joins_anew
     let ([founder, seat], [a, b]) =
         together([cluster.founder("a", "eu"), cluster.enrolled("b", "eu")]).await;
     b.kill().await;
+
     let file = seat.state_dir().join("node.redb");
     let sound = fs::read(&file).expect("it remembers");
     let half = sound[..sound.len() / 2].to_vec();
@@ -70,8 +74,10 @@ async fn what_is_remembered_and_damaged_is_left_as_it_is_and_the_node_joins_anew
         .enumerate()
         .map(|(at, byte)| if at % 7 == 0 { !byte } else { *byte })
         .collect();
+
     for damaged in [&b"noise"[..], &noise, &vec![0; sound.len()], &half] {
         fs::write(&file, damaged).expect("a file");
+
         let error = cluster
             .seat("b", "eu")
             .try_start()
@@ -86,6 +92,7 @@ async fn what_is_remembered_and_damaged_is_left_as_it_is_and_the_node_joins_anew
         );
         assert_eq!(fs::read(&file).expect("it is there"), damaged);
     }
+
     a.until_sees(&[("a", "alive"), ("b", "gone")]).await;
     let token = cluster.token(&founder, "eu", HOUR);
     let again = cluster
@@ -97,6 +104,7 @@ async fn what_is_remembered_and_damaged_is_left_as_it_is_and_the_node_joins_anew
     serves(&b).await;
     all_see_all(&[&a, &b]).await;
     assert_eq!(b.metric("shoal_cluster_memory_trouble").await, 1.0);
+
     b.kill().await;
     assert_eq!(
         fs::read(&file).expect("it is there"),
@@ -110,6 +118,7 @@ async fn two_nodes_do_not_remember_in_one_folder() {
     let cluster = Cluster::new();
     let seat = cluster.enrolled("a", "eu");
     let a = seat.start().await;
+
     let error = seat
         .try_start()
         .await
@@ -120,6 +129,7 @@ async fn two_nodes_do_not_remember_in_one_folder() {
         error.contains("node.lock") || error.contains("another"),
         "{error}"
     );
+
     a.kill().await;
     seat.start().await;
 }

@@ -40,6 +40,7 @@ async fn until_problem(node: &Node, kind: &str, subject: &str, cause: &str) {
             && it["subject"] == subject
             && it["cause"].as_str().is_some_and(|it| it.contains(cause))
     };
+
     node.until_page("/v1/problems", |page| {
         page["items"]
             .as_array()
@@ -64,16 +65,19 @@ async fn new_nodes_answer_keys_with_503_until_one_reaches_a_node_that_has_them()
     let c = seat(&cluster, "c").joins(&b).start().await;
     until_problem(&b, "waiting_for_records", "b", &silent.to_string()).await;
     until_problem(&c, "waiting_for_records", "c", "b is new too").await;
+
     for node in [&b, &c] {
         assert!(!is_ready(node).await);
         with_key(node, &key).await.refuses(503, "E5035");
         get(node.main(), "/").await.refuses(401, "E4010");
     }
+
     b.post(
         "/v1/members/join",
         json!({ "address": old.peers().to_string() }),
     )
     .await;
+
     for node in [&b, &c] {
         node.until_ready().await;
         assert_eq!(with_key(node, &key).await.status, 200);
@@ -85,6 +89,7 @@ async fn a_restart_does_not_end_the_wait_and_an_operator_does() {
     let cluster = Cluster::new();
     let seat = seat(&cluster, "a").joins_at(unused_address());
     let node = seat.start().await;
+
     // The audit log of a command creates the file of the records.
     node.post(
         "/v1/members/join",
@@ -92,12 +97,14 @@ async fn a_restart_does_not_end_the_wait_and_an_operator_does() {
     )
     .await;
     node.kill().await;
+
     let node = seat.start().await;
     until_problem(&node, "waiting_for_records", "a", "shoal force-ready").await;
     assert_eq!(
         node.post("/v1/force-ready", json!({})).await.json()["overridden"],
         true
     );
+
     node.until_ready().await;
     with_key(&node, "unknown").await.refuses(401, "E4011");
     assert_eq!(
@@ -117,9 +124,11 @@ async fn a_node_that_needs_keys_after_a_reload_stays_ready_and_answers_them_with
         .apply(gateway::read(&seat.with(KEYS).text()).expect("it is valid"))
         .await
         .expect("it is served");
+
     until_problem(&node, "waiting_for_records", "b", "shoal force-ready").await;
     with_key(&node, &key).await.refuses(503, "E5035");
     assert!(is_ready(&node).await);
+
     node.post(
         "/v1/members/join",
         json!({ "address": old.peers().to_string() }),
@@ -143,6 +152,7 @@ async fn nodes_that_need_no_keys_yet_report_a_seed_that_never_starts_and_an_oper
     tokio::time::sleep(std::time::Duration::from_secs(30)).await;
     until_problem(&a, "waiting_for_records", "a", &never.to_string()).await;
     b.kill().await;
+
     let b = other.start().await;
     assert!(is_ready(&a).await && is_ready(&b).await);
 
@@ -152,11 +162,13 @@ async fn nodes_that_need_no_keys_yet_report_a_seed_that_never_starts_and_an_oper
             .await
             .expect("it is served")
     };
+
     reload(seat.clone().with(KEYS)).await;
     eventually("a refusal", async || {
         with_key(&a, "unknown").await.status == 503
     })
     .await;
+
     reload(seat.clone()).await;
     eventually("a new key", async || {
         a.post("/v1/apikeys", json!({ "client": "acme" }))
@@ -170,12 +182,14 @@ async fn nodes_that_need_no_keys_yet_report_a_seed_that_never_starts_and_an_oper
         a.post("/v1/force-ready", json!({})).await.json()["overridden"],
         true
     );
+
     for node in [&a, &b] {
         node.until_page("/v1/problems", |page| {
             !page.to_string().contains("waiting_for_records")
         })
         .await;
     }
+
     let [_, key] = new_key(&a).await;
     reload(seat.with(KEYS)).await;
     assert_eq!(with_key(&a, &key).await.status, 200);
@@ -203,6 +217,7 @@ async fn the_earlier_of_two_nodes_with_one_name_is_unready_and_a_revocation_name
     let (_seats, [a, b]) =
         together(["a", "b"].map(|name| seat(&cluster, name).with_long_waits())).await;
     b.until_ready().await;
+
     let [id, _] = new_key(&a).await;
     let folder = tempfile::tempdir().expect("a folder");
     let twin = cluster
@@ -216,6 +231,7 @@ async fn the_earlier_of_two_nodes_with_one_name_is_unready_and_a_revocation_name
     until_problem(&a, "node_refused", "b", "the same name").await;
     eventually("the earlier one is unready", async || !is_ready(&b).await).await;
     assert!(is_ready(&a).await && is_ready(&twin).await);
+
     let revoked = a
         .call(&format!("DELETE /v1/apikeys/{id}?wait=cluster"), "")
         .await;
@@ -233,17 +249,21 @@ async fn a_node_that_has_missed_a_rotation_is_unready_and_the_others_stay_ready(
     let (_seats, [a, b]) =
         together(["a", "b"].map(|name| seat(&cluster, name).with_long_waits())).await;
     b.until_ready().await;
+
     outdated
         .post(
             "/v1/members/join",
             json!({ "address": a.peers().to_string() }),
         )
         .await;
+
     for node in [&a, &outdated] {
         until_problem(node, "node_refused", "c", "missed a rotation").await;
     }
+
     eventually("it is unready", async || !is_ready(&outdated).await).await;
     assert!(is_ready(&a).await && is_ready(&b).await);
+
     outdated.post("/v1/force-ready", json!({})).await;
     outdated.until_ready().await;
 }

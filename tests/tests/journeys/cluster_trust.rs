@@ -38,6 +38,7 @@ async fn is_not_let_in(
             .status,
         202
     );
+
     refused(member, reason, to_member).await;
     refused(&stranger, reason, to_stranger).await;
     for node in [member, &stranger] {
@@ -102,6 +103,7 @@ async fn a_node_whose_certificate_has_expired_is_refused_on_both_sides() {
             > ends + 1.0
     })
     .await;
+
     brief
         .post(
             "/v1/members/join",
@@ -145,6 +147,7 @@ async fn a_node_without_certificate_or_token_is_told_what_to_do() {
         .err()
         .expect("it does not start")
         .to_string();
+
     for part in [
         "shoal cluster init",
         "shoal cluster token",
@@ -152,10 +155,12 @@ async fn a_node_without_certificate_or_token_is_told_what_to_do() {
     ] {
         assert!(error.contains(part), "{part}: {error}");
     }
+
     let exposed = cluster
         .seat("a", "eu")
         .insecure()
         .with_keys("bind = \"0.0.0.0:0\"\nadvertise = \"192.0.2.7\"");
+
     let error = exposed
         .try_start()
         .await
@@ -175,11 +180,13 @@ async fn a_token_is_all_that_a_new_node_needs() {
     let plain = cluster.enrolled("c", "us");
     let (seats, [a, c]) = together([founder, plain]).await;
     let token = cluster.token(&seats[0], "eu", HOUR);
+
     // The node that it asks cannot sign for the region, and forwards the request.
     let joining = cluster.seat("b", "eu").with_token(token.clone()).joins(&c);
     let b = joining.start().await;
     all_see_all(&[&a, &b, &c]).await;
     b.kill().await;
+
     // Now it has a certificate of its own.
     let b = cluster.seat("b", "eu").joins(&a).start().await;
     all_see_all(&[&a, &b, &c]).await;
@@ -195,6 +202,7 @@ async fn a_token_is_all_that_a_new_node_needs() {
         elsewhere.to_string().contains("for region `eu`"),
         "{elsewhere}"
     );
+
     let mut namesake = cluster
         .seat("b2", "eu")
         .remembers_in(None)
@@ -203,6 +211,7 @@ async fn a_token_is_all_that_a_new_node_needs() {
     namesake.name = "b".into();
     let namesake = namesake.start().await;
     get(namesake.main(), "/").await.refuses(404, "E4040");
+
     let shown = namesake
         .until_page("/v1/actors/root%2Fcluster%2Fcertificate", |actor| {
             actor["inside"]["by"] == "token"
@@ -222,6 +231,7 @@ async fn a_node_that_has_just_joined_is_ready_once_it_knows_the_keys_of_the_othe
         200,
         "it has no peer to learn from"
     );
+
     let made = a.post("/apikeys", json!({ "client": "acme" })).await;
     assert_eq!(made.status, 201);
     let page = format!("/v1/apikeys/{}", made.json()["id"].as_str().expect("an id"));
@@ -234,6 +244,7 @@ async fn a_node_that_has_just_joined_is_ready_once_it_knows_the_keys_of_the_othe
         .joins_at(unused.local_addr().expect("bound"))
         .start()
         .await;
+
     let ready = lost.get("/readyz").await;
     assert!(
         ready.status == 503 && ready.text().contains("catching up"),
@@ -256,6 +267,7 @@ async fn a_node_that_has_just_joined_is_ready_once_it_knows_the_keys_of_the_othe
         .status,
         202
     );
+
     lost.until_ready().await;
     assert_eq!(lost.get(&page).await.status, 200);
 }
@@ -274,6 +286,7 @@ async fn a_node_that_missed_a_change_of_the_secrets_is_a_member_again_by_a_token
         .await;
     all_see_all(&[&a, &b]).await;
     b.kill().await;
+
     // It remembers what it was given.
     let b = cluster.seat("b", "eu").joins(&a).start().await;
     all_see_all(&[&a, &b]).await;
@@ -289,6 +302,7 @@ async fn nodes_that_missed_a_change_of_the_secrets_together_are_members_again_as
     let b = b.start().await;
     let c = c.joins(&b).start().await;
     all_see_all(&[&b, &c]).await;
+
     let a = founder.start().await;
     for node in [&b, &c] {
         assert_eq!(
@@ -301,6 +315,7 @@ async fn nodes_that_missed_a_change_of_the_secrets_together_are_members_again_as
             202
         );
     }
+
     all_see_all(&[&a, &b, &c]).await;
 }
 
@@ -317,6 +332,7 @@ async fn an_expired_token_lets_no_node_in() {
         .start()
         .await;
     get(late.main(), "/").await.refuses(404, "E4040");
+
     let restarted = late.until_page(
         "/v1/actors/root%2Fcluster%2Fcertificate/history",
         |history| history.to_string().contains("expired"),
@@ -336,6 +352,7 @@ async fn certificates_are_renewed_and_no_request_minds() {
         cluster.founder("c", "us"),
     ];
     let (_seats, nodes) = together(seats.map(|seat| seat.with(&serving))).await;
+
     // What `b` shows is signed by another node, what the others show by themselves.
     for node in &nodes {
         // In this order: one may be renewed between the two.
@@ -349,6 +366,7 @@ async fn certificates_are_renewed_and_no_request_minds() {
         .await;
         assert!(node.metric(ENDS).await > ends);
     }
+
     let nodes: Vec<&Node> = nodes.iter().collect();
     all_see_all(&nodes).await;
 }
@@ -366,6 +384,7 @@ async fn of_two_nodes_with_one_name_the_later_is_the_member() {
         .joins(&a)
         .start()
         .await;
+
     for node in [&a, &c] {
         node.until_page("/v1/members/b", |member| {
             member["generation"].as_u64() > Some(before)
@@ -374,6 +393,7 @@ async fn of_two_nodes_with_one_name_the_later_is_the_member() {
         })
         .await;
     }
+
     // The earlier one is told, and so are the others; it serves.
     refused(&a, "generation", "here").await;
     refused(&b, "generation", "there").await;
@@ -391,6 +411,7 @@ async fn a_peer_port_bears_whatever_comes() {
         } else {
             cluster.enrolled("a", "eu")
         };
+
         let a = seat.start().await;
         let noise: Vec<u8> = (0..64 * 1024u32)
             .map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8)
@@ -404,13 +425,16 @@ async fn a_peer_port_bears_whatever_comes() {
             &[],
         ];
         let mut held = Vec::new();
+
         // Some are hung up on at once; as many as there is room for say nothing and stay.
         for bytes in sent.iter().cycle().take(120).chain([&sent[5]; 80]) {
             let mut caller = Caller::connect(a.peers()).await;
+
             // Refused connections are not read.
             let _ = caller.try_send(bytes).await;
             held.push(caller);
         }
+
         // Silent connections do not delay others.
         get(a.main(), "/").await.refuses(404, "E4040");
         a.until_metric("shoal_cluster_dropped_total{why=\"turned_away\"}", |away| {
@@ -418,6 +442,7 @@ async fn a_peer_port_bears_whatever_comes() {
         })
         .await;
         drop(held);
+
         let b = if insecure {
             cluster.seat("b", "eu").insecure()
         } else {
@@ -438,6 +463,7 @@ async fn a_mismatch_of_tls_and_plain_text_is_explained_on_both_sides() {
         .joins(&secured)
         .start()
         .await;
+
     refused(&secured, "untrusted", "here").await;
     plain.until_sees(&[("b", "alive")]).await;
     secured

@@ -18,6 +18,7 @@ async fn command(gateway: &Gateway, arguments: &[&str]) -> (String, String) {
     let [out, err] =
         [output.stdout, output.stderr].map(|printed| String::from_utf8(printed).expect("text"));
     assert!(output.status.success(), "{err}");
+
     (out, err)
 }
 
@@ -28,6 +29,7 @@ fn limited_routes(count: usize) -> String {
              limit = [\"1/h per client_ip\"]\nrespond = {{}}\n"
         )
     };
+
     (0..count).map(route).collect()
 }
 
@@ -37,6 +39,7 @@ async fn a_list_that_is_cut_says_so() {
     for path in ["/0", "/0", "/1", "/1"] {
         get(gateway.main(), path).await;
     }
+
     for kind in ["requests", "events"] {
         eventually(kind, async || {
             let (all, notes) = command(&gateway, &[kind, "-o", "json"]).await;
@@ -47,6 +50,7 @@ async fn a_list_that_is_cut_says_so() {
                 >= 2
         })
         .await;
+
         let (_, notes) = command(&gateway, &[kind, "-n", "1"]).await;
         assert!(
             notes.contains(&format!(
@@ -61,6 +65,7 @@ async fn a_list_that_is_cut_says_so() {
 async fn the_limits_of_members_do_not_end_with_their_first_page() {
     let gateway = Gateway::start(&format!("{ADMIN}{}", limited_routes(510))).await;
     assert_eq!(get(gateway.main(), "/509").await.status, 200);
+
     let (printed, _) = command(&gateway, &["limits", "--cluster", "-o", "json"]).await;
     let page: Value = serde_json::from_str(&printed).expect("JSON");
     let limits = page["members"]["node"]["items"].as_array().expect("a list");
@@ -77,6 +82,7 @@ async fn health_probes_and_scrapes_are_no_traffic() {
         listener("serve = [\"health\", \"metrics\", \"ratelimit\"]")
     ))
     .await;
+
     // On one connection, so that each request is counted before the next one begins.
     let mut caller = Caller::connect(gateway.main()).await;
     for path in [
@@ -89,12 +95,14 @@ async fn health_probes_and_scrapes_are_no_traffic() {
     ] {
         caller.get(path).await;
     }
+
     let request = format!(
         "GET /v1/traffic HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n\r\n",
         gateway.admin(),
         gateway.admin_token()
     );
     let page = ask(gateway.admin(), request).await.json();
+
     let sum = |row: &Value| {
         row["responses"]
             .as_array()
@@ -103,6 +111,7 @@ async fn health_probes_and_scrapes_are_no_traffic() {
             .filter_map(Value::as_u64)
             .sum::<u64>()
     };
+
     let rows: Vec<_> = page["routes"]
         .as_array()
         .expect("a list")

@@ -18,12 +18,14 @@ async fn a_caller_that_holds_a_compressed_response_need_not_get_it_again() {
             } else {
                 ("200 OK", numbers())
             };
+
             exchange
                 .answer(status, &format!("{PLAIN}etag: \"v1\"\r\n"), body)
                 .await
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "compress = true")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     for method in ["GET", "HEAD"] {
@@ -34,6 +36,7 @@ async fn a_caller_that_holds_a_compressed_response_need_not_get_it_again() {
                 "",
             ))
             .await;
+
         let fields = ["content-encoding", "content-length", "vary", "etag"]
             .map(|name| first.fields.get(name));
         assert_eq!(
@@ -48,6 +51,7 @@ async fn a_caller_that_holds_a_compressed_response_need_not_get_it_again() {
         );
         assert_eq!(first.body.is_empty(), method == "HEAD");
     }
+
     let again = caller
         .ask(request(
             "GET /",
@@ -59,6 +63,7 @@ async fn a_caller_that_holds_a_compressed_response_need_not_get_it_again() {
         (again.status, again.fields.get("etag")),
         (304, Some("\"v1~gzip\""))
     );
+
     let other = caller
         .ask(request(
             "GET /",
@@ -85,6 +90,7 @@ async fn a_compressed_response_that_breaks_off_does_not_look_complete() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "compress = true")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller
@@ -92,6 +98,7 @@ async fn a_compressed_response_that_breaks_off_does_not_look_complete() {
         .await;
     let (head, mut body) = caller.begin().await;
     assert_eq!(head.fields.get("content-encoding"), Some("gzip"));
+
     let mut received = 0;
     let ended = loop {
         match caller.piece(&mut body).await {
@@ -99,6 +106,7 @@ async fn a_compressed_response_that_breaks_off_does_not_look_complete() {
             ended => break ended,
         }
     };
+
     assert!(
         ended.is_err() && received > 10,
         "{received} bytes, then {ended:?}"
@@ -118,6 +126,7 @@ async fn a_caller_that_does_not_ask_gets_the_original() {
     ))
     .await;
     let mut caller = Caller::connect(gateway.main()).await;
+
     for (path, accepted, vary) in [
         ("/", "x-none: 1", Some("accept-encoding")),
         (
@@ -145,6 +154,7 @@ async fn a_caller_that_does_not_ask_gets_the_original() {
 #[tokio::test(start_paused = true)]
 async fn a_caller_that_reads_nothing_does_not_keep_the_memory_of_a_compressor() {
     const INITIAL_WINDOW_SIZE: u16 = 4;
+
     // Compressed, it has still several pieces.
     let text: String = (0..8_000_u64)
         .map(|number| format!("{:x}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15)))
@@ -154,6 +164,7 @@ async fn a_caller_that_reads_nothing_does_not_keep_the_memory_of_a_compressor() 
         Box::pin(async move { exchange.answer("200 OK", PLAIN, text).await })
     })
     .await;
+
     let quick = "[[route]]\nmatch = \"/quick\"\nrespond = { status = 204 }\n";
     let bounds = listener("bounds = { write_stall = \"60ms\", keep_alive = \"100ms\" }");
     let gateway =
@@ -166,6 +177,7 @@ async fn a_caller_that_reads_nothing_does_not_keep_the_memory_of_a_compressor() 
         (":authority", "shop.test"),
         ("accept-encoding", "gzip"),
     ];
+
     let unread = Frame::new(
         h2::HEADERS,
         h2::END_HEADERS | h2::END_STREAM,
@@ -173,6 +185,7 @@ async fn a_caller_that_reads_nothing_does_not_keep_the_memory_of_a_compressor() 
         h2::block(&fields),
     );
     caller.send(&unread).await.expect("the gateway reads");
+
     let others_move = async {
         for stream in (3..).step_by(2) {
             if caller
@@ -182,6 +195,7 @@ async fn a_caller_that_reads_nothing_does_not_keep_the_memory_of_a_compressor() 
             {
                 return;
             }
+
             loop {
                 match caller.next().await {
                     None => return,
@@ -192,6 +206,7 @@ async fn a_caller_that_reads_nothing_does_not_keep_the_memory_of_a_compressor() 
             }
         }
     };
+
     within("the connection to be told to end", others_move).await;
     until("the connection to be ended", || gateway.connections() == 0).await;
 }

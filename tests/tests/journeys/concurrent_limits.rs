@@ -29,6 +29,7 @@ async fn slow_origin() -> Origin {
                 "/silent" => {}
                 _ => return exchange.answer("200 OK", "", "ok").await,
             }
+
             exchange.silence().await
         })
     })
@@ -78,6 +79,7 @@ async fn a_response_holds_its_place_until_its_caller_disconnects() {
         (Some("1"), &json!(["busy"]))
     );
     assert_eq!(origin.count(), 2);
+
     drop(first);
     until_admitted(gateway.main()).await;
 }
@@ -116,6 +118,7 @@ async fn each_stream_of_http2_holds_a_place_and_grpc_is_refused_in_its_own_words
         .body(http2::nothing())
         .expect("a request");
     let open = caller.try_send(stream).await.expect("a response begins");
+
     let call = http2::request(http::Method::POST, "/shop.Cart/Add")
         .header("content-type", "application/grpc")
         .header("te", "trailers");
@@ -126,6 +129,7 @@ async fn each_stream_of_http2_holds_a_place_and_grpc_is_refused_in_its_own_words
             .header("grpc-status"),
         Some("8")
     );
+
     drop(open);
     until_admitted(gateway.main()).await;
 }
@@ -150,9 +154,11 @@ async fn a_refusal_by_one_limit_takes_nothing_of_the_other() {
     );
     let gateway = Gateway::start(&format!("{route}\n[limit.busy]\nconcurrent = 1\n")).await;
     let open = streaming(gateway.main(), &[]).await;
+
     for _ in 0..3 {
         get(gateway.main(), "/").await.refuses(429, "E4293");
     }
+
     drop(open);
     until_admitted(gateway.main()).await;
     for _ in 0..3 {
@@ -165,12 +171,14 @@ async fn keys_have_their_own_places_and_missing_says_what_becomes_of_requests_wi
     let as_tenant = async |gateway: &Gateway, fields: &[&str]| -> Answer {
         ask(gateway.main(), request("GET /", fields, "")).await
     };
+
     for (missing, without_key) in [("share", 200), ("skip", 200), ("refuse", 429)] {
         let (gateway, _origin) = limited(&format!(
             "concurrent = 1\nkey = \"header:x-tenant\"\nmissing = \"{missing}\""
         ))
         .await;
         let _open = streaming(gateway.main(), &["x-tenant: a"]).await;
+
         as_tenant(&gateway, &["x-tenant: a"])
             .await
             .refuses(429, "E4293");
@@ -181,6 +189,7 @@ async fn keys_have_their_own_places_and_missing_says_what_becomes_of_requests_wi
             ),
             (200, without_key)
         );
+
         if missing != "refuse" {
             let _open = streaming(gateway.main(), &[]).await;
             assert_eq!(
@@ -207,10 +216,12 @@ async fn places_stay_taken_when_a_reload_changes_the_limit() {
         200,
         "shadow mode refuses nothing"
     );
+
     gateway
         .reload(&file(&origin, "concurrent = 2"))
         .await
         .expect("the file is valid");
+
     let _second = streaming(gateway.main(), &[]).await;
     get(gateway.main(), "/").await.refuses(429, "E4293");
 }
@@ -230,6 +241,7 @@ async fn nodes_of_all_regions_count_together_and_get_the_places_of_a_killed_node
         streaming(a.main(), &[]).await,
         streaming(a.main(), &[]).await,
     ];
+
     for node in [&b, &c] {
         node.until_page(STATUS, |page| {
             page["cluster"]["in_flight"] == 3
@@ -238,12 +250,14 @@ async fn nodes_of_all_regions_count_together_and_get_the_places_of_a_killed_node
         })
         .await;
     }
+
     let _one_more = streaming(c.main(), &[]).await;
     get(c.main(), "/").await.refuses(429, "E4293");
     c.until_metric("shoal_ratelimit_in_flight{policy=\"busy\"}", |held| {
         held == 1.0
     })
     .await;
+
     let counts = c.get("/v1/limits").await.json()["items"][0]["requests"].clone();
     assert_eq!(
         (&counts["granted"], &counts["refused"]),
@@ -255,6 +269,7 @@ async fn nodes_of_all_regions_count_together_and_get_the_places_of_a_killed_node
             .status,
         422
     );
+
     a.kill().await;
     c.until_page(STATUS, |page| {
         page["cluster"]["in_flight"] == 1 && page["here"]["share"].as_u64() > Some(1)

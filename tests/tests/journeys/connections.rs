@@ -32,8 +32,10 @@ async fn full_at_three(gateway: &Gateway) {
         assert_eq!(caller.get("/").await.status, 200);
         callers.push(caller);
     }
+
     let mut fourth = Caller::connect(gateway.main()).await;
     assert_eq!(fourth.end().await, b"", "one too many is closed at once");
+
     for caller in &mut callers {
         assert_eq!(
             caller.get("/").await.status,
@@ -41,6 +43,7 @@ async fn full_at_three(gateway: &Gateway) {
             "those before it are not touched"
         );
     }
+
     callers.pop();
     until("room", || gateway.connections() == 2).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -53,21 +56,25 @@ async fn one_address_takes_no_more_connections_than_it_may() {
         + &listener("proxy_protocol = [\"127.0.0.0/8\"]")
         + &in_front_of(&origin.url(), "");
     let gateway = Gateway::start(&text).await;
+
     let from = |address: &str| {
         format!(
             "PROXY TCP4 {address} 10.0.0.1 1000 80\r\n{}",
             request("GET /", &[], "")
         )
     };
+
     let mut callers = Vec::new();
     for address in ["192.0.2.1", "192.0.2.1", "192.0.2.2"] {
         let mut caller = Caller::connect(gateway.main()).await;
         assert_eq!(caller.ask(from(address)).await.status, 200);
         callers.push(caller);
     }
+
     let mut third = Caller::connect(gateway.main()).await;
     let _ = third.try_send(from("192.0.2.1")).await;
     assert_eq!(third.end().await, b"");
+
     callers.remove(0);
     until("room", || gateway.connections() == 2).await;
     assert_eq!(
@@ -87,18 +94,21 @@ async fn a_caller_with_a_network_of_addresses_takes_no_more_than_one_with_a_sing
         + &listener("proxy_protocol = [\"127.0.0.0/8\"]")
         + &in_front_of(&origin.url(), "");
     let gateway = Gateway::start(&text).await;
+
     let from = |address: &str| {
         format!(
             "PROXY TCP6 {address} 2001:db8::1 1000 80\r\n{}",
             request("GET /", &[], "")
         )
     };
+
     let mut callers = Vec::new();
     for address in ["2001:db8:0:1::1", "2001:db8:0:1::2", "2001:db8:0:2::1"] {
         let mut caller = Caller::connect(gateway.main()).await;
         assert_eq!(caller.ask(from(address)).await.status, 200);
         callers.push(caller);
     }
+
     let mut third = Caller::connect(gateway.main()).await;
     let _ = third.try_send(from("2001:db8:0:1:ffff::3")).await;
     assert_eq!(third.end().await, b"");
@@ -112,6 +122,7 @@ async fn loopback_is_not_counted_by_address() {
             + &in_front_of(&origin.url(), "")),
     )
     .await;
+
     let mut callers = Vec::new();
     for _ in 0..5 {
         let mut caller = Caller::connect(gateway.main()).await;
@@ -135,6 +146,7 @@ async fn a_connection_is_closed_politely_after_its_last_request() {
             (200, count == 3)
         );
     }
+
     assert_eq!(caller.end().await, b"");
 
     let mut caller = H2Caller::connect(gateway.main()).await;
@@ -164,6 +176,7 @@ async fn a_listener_speaks_only_what_it_is_told_to() {
     let origin = Origin::ok().await;
     let h1 = Gateway::start(&(listener("http = [\"h1\"]") + &in_front_of(&origin.url(), ""))).await;
     assert_eq!(get(h1.main(), "/").await.status, 200);
+
     let mut caller = Caller::connect(h1.main()).await;
     caller.send(shoal_tests::h2::PREFACE).await;
     let said = String::from_utf8_lossy(&caller.end().await).into_owned();
@@ -174,6 +187,7 @@ async fn a_listener_speaks_only_what_it_is_told_to() {
         H2Caller::connect(h2.main()).await.get("/").await.status,
         200
     );
+
     let mut caller = Caller::connect(h2.main()).await;
     caller.send(request("GET /", &[], "")).await;
     let said = String::from_utf8_lossy(&caller.end().await).into_owned();
@@ -189,6 +203,7 @@ async fn a_listener_may_have_several_addresses() {
     let gateway = Gateway::start(&text).await;
     let addresses = gateway.running().addresses();
     assert_eq!(addresses.len(), 2, "{addresses:?}");
+
     for (_, address) in addresses {
         assert_eq!(get(address, "/").await.status, 200, "{address}");
     }
@@ -206,6 +221,7 @@ async fn a_caller_that_closes_its_sending_side_gets_its_answer() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     for body in ["", "hello"] {
         let mut caller = Caller::connect(gateway.main()).await;
@@ -216,6 +232,7 @@ async fn a_caller_that_closes_its_sending_side_gets_its_answer() {
                 body,
             ))
             .await;
+
         caller.wire.finish().await.expect("the connection stands");
         origin
             .until("the request", |request| request.complete)
@@ -237,6 +254,7 @@ async fn requests_that_come_while_one_is_answered_are_answered_in_their_order() 
     for piece in all.as_bytes().chunks(333) {
         caller.send(piece).await;
     }
+
     for number in 0..40 {
         assert_eq!(caller.answer().await.text(), format!("{number:02}"));
     }
@@ -252,6 +270,7 @@ async fn a_connection_that_was_idle_for_long_goes_on_as_before() {
          [listen.tls]\nbind = \"127.0.0.1:0\"\ntls = {}\n",
         authority.issue("shop", &["shop.test"]).toml()
     );
+
     let gateway = Gateway::start(&(text + &in_front_of(&origin.url(), ""))).await;
     let mut callers = [
         Caller::connect(gateway.main()).await,
@@ -261,6 +280,7 @@ async fn a_connection_that_was_idle_for_long_goes_on_as_before() {
             .expect("a connection"),
     ];
     let idle = || tokio::time::sleep(Duration::from_millis(1500));
+
     for caller in &mut callers {
         assert_eq!(
             caller
@@ -270,17 +290,20 @@ async fn a_connection_that_was_idle_for_long_goes_on_as_before() {
             "first"
         );
     }
+
     idle().await;
     for caller in &mut callers {
         caller
             .send(request("POST /", &["content-length: 6"], "second") + "POST / HT")
             .await;
         assert_eq!(caller.answer().await.text(), "second");
+
         caller
             .send("TP/1.1\r\nhost: shop.test\r\ncontent-length: 5\r\n\r\nthird")
             .await;
         assert_eq!(caller.answer().await.text(), "third");
     }
+
     idle().await;
     let [plain, encrypted] = &mut callers;
     let last = plain
@@ -291,6 +314,7 @@ async fn a_connection_that_was_idle_for_long_goes_on_as_before() {
         ("last", Some("close")),
         "requests are counted over all of it"
     );
+
     gateway.drain(Duration::ZERO, Duration::from_secs(5)).await;
     assert_eq!(encrypted.end().await, b"", "a drain ends it");
 }

@@ -14,6 +14,7 @@ async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference
     for client in ["b-Shop", "other", "a-shop"] {
         admin(&gateway, "POST /v1/apikeys", json!({ "client": client })).await;
     }
+
     let listed = async |path: &str, member: &str| {
         let mut page = admin(&gateway, &format!("GET /v1/{path}"), json!({})).await;
         let names: Value = page["items"]
@@ -24,6 +25,7 @@ async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference
             .collect();
         (json!([names, page["count"]]), page["next"].take())
     };
+
     let (first, next) = listed("clients?search=SHOP&limit=1", "name").await;
     let (second, end) = listed(
         &format!(
@@ -33,6 +35,7 @@ async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference
         "name",
     )
     .await;
+
     assert_eq!(
         (first, second, end),
         (json!([["a-shop"], 2]), json!([["b-Shop"], 2]), Value::Null)
@@ -56,6 +59,7 @@ async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference
         "GET /v1/documents/main/revisions/{}/diff",
         revision.as_str().expect("a hash")
     );
+
     let diff = admin(&gateway, &path, json!({})).await["text_diff"].take();
     assert!(
         diff.as_str()
@@ -65,6 +69,7 @@ async fn lists_are_searched_in_any_letter_case_and_a_revision_has_its_difference
 
     admin(&gateway, "GET /v1/overview", json!({})).await;
     assert_eq!(get(gateway.main(), "/news").await.status, 200);
+
     let counted =
         async || admin(&gateway, "GET /v1/overview", json!({})).await["traffic"]["items"].take();
     let rows = eventually_some("the request is counted", async || {

@@ -62,6 +62,7 @@ async fn includes_are_read_from_a_copy_of_the_folder_or_from_what_nginx_prints()
         ("parts/a", part),
     ];
     let from_disk = convert(&files, &[]).await;
+
     let sections = [
         ("nginx.conf", main),
         ("conf.d/site.conf", site),
@@ -71,6 +72,7 @@ async fn includes_are_read_from_a_copy_of_the_folder_or_from_what_nginx_prints()
         .iter()
         .map(|(name, text)| format!("# configuration file /etc/nginx/{name}:\n{text}\n"))
         .collect();
+
     let printed =
         format!("nginx: the configuration file /etc/nginx/nginx.conf syntax is ok\n{printed}");
     let from_dump = convert(&[("nginx.conf", &printed)], &[]).await;
@@ -80,6 +82,7 @@ async fn includes_are_read_from_a_copy_of_the_folder_or_from_what_nginx_prints()
         "{}",
         from_disk.said
     );
+
     assert!(
         from_disk
             .route("a")
@@ -106,6 +109,7 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
             location ~ ^/ahead/(?!x) { return 200; }
         }
         server { server_name c.test; if ($request_body ~ evil) { rewrite ^ /refused last; } location / { return 200; } }";
+
     let converted = convert(&[("site.conf", text)], &[]).await;
     assert!(
         converted.status == 1
@@ -115,6 +119,7 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
         "{}",
         converted.said
     );
+
     for id in [
         "a-test-root",
         "c-test-root",
@@ -128,12 +133,14 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
     ] {
         assert!(converted.is_closed(id), "{id}");
     }
+
     assert!(
         !converted.is_closed("b-test-open")
             && converted
                 .route("b-test-if")
                 .contains("\n# respond = { status = 200 }\n")
     );
+
     let ignoring = convert(&[("site.conf", text)], &["--ignore", "geoip_country"]).await;
     assert!(
         !ignoring.is_closed("a-test-root")
@@ -157,6 +164,7 @@ async fn variables_of_templates_stay_variables_and_no_secret_is_printed() {
         converted.text,
         converted.said
     );
+
     for part in [
         "\"0.0.0.0:${PORT}\"",
         "\"http://${APP_HOST}:3000\"",
@@ -184,9 +192,11 @@ async fn a_route_is_closed_if_its_guards_would_believe_other_senders_than_in_ngi
                  location = /ask {{ internal; proxy_set_header X-Forwarded-Host {told}; proxy_pass http://auth; }} }}"
         )
     };
+
     let from = |network: &str, more: &str| {
         format!("set_real_ip_from {network}; real_ip_header X-Forwarded-For; {more}")
     };
+
     for (trusted, told, closed) in [
         (String::new(), "$host", [false, false, false, false]),
         (String::new(), "$server_name", [false, true, false, false]),
@@ -239,6 +249,7 @@ async fn a_setting_stays_with_its_location_and_a_route_that_is_too_wide_offers_n
             location = /first { gzip on; proxy_pass http://127.0.0.1:9381; }
             location = /second { gzip on; proxy_pass http://127.0.0.1:9381; }
             location /api { proxy_pass http://pool; location ~ ^/api/(?!public) { proxy_pass http://pool; } } }";
+
     let converted = convert(&[("nginx.conf", file)], &[]).await;
     let text = &converted.text;
     assert!(
@@ -248,6 +259,7 @@ async fn a_setting_stays_with_its_location_and_a_route_that_is_too_wide_offers_n
             && !text.contains("on_success"),
         "{text}"
     );
+
     assert!(
         converted
             .route("uploads")
@@ -280,6 +292,7 @@ async fn a_secret_in_a_map_or_an_if_closes_its_route_or_becomes_a_variable() {
             location = /c { if ($http_x_token != hunter2) { return 403; } proxy_pass http://app; }
             location = /d { if ($http_x_forwarded_for ~ ^10) { return 403; } proxy_pass http://app; }
             location = /e { if ($http_user_agent = '') { return 444; } proxy_pass http://app; } }";
+
     let converted = convert(&[("nginx.conf", file)], &[]).await;
     assert_eq!(
         ["a", "b", "c", "d", "e"].map(|id| converted.is_closed(id)),
@@ -333,6 +346,7 @@ async fn an_include_takes_classes_and_wildcards_in_directories() {
         ("d/4.conf", "excluded"),
     ];
     let files = files.map(|(path, name)| (format!("sites/{path}"), location(name)));
+
     let main = (
         "nginx.conf",
         "server { listen 8080; include sites/[!d]*/[[:digit:]].con[e-g]; }",
@@ -345,6 +359,7 @@ async fn an_include_takes_classes_and_wildcards_in_directories() {
         &[],
     )
     .await;
+
     let found = ["one", "two", "letter", "hidden", "excluded"]
         .map(|name| converted.text.contains(&format!("/{name}*")));
     assert_eq!(

@@ -102,6 +102,7 @@ async fn all_nodes_refuse_a_token_that_one_has_revoked() {
     let [a, b, c] = two_regions(&cluster, &RegionLink::new()).await;
     let all = [&a, &b, &c];
     all_see_all(&all).await;
+
     let secret = secret(&a).await;
     let token = token(&b, &secret).await;
     until_answer(&all, &token, 200).await;
@@ -118,6 +119,7 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
     let us = [&c];
     let all = [&a, &b, &c];
     all_see_all(&all).await;
+
     let secret = secret(&a).await;
     let before = [token(&a, &secret).await, token(&c, &secret).await];
     for token in &before {
@@ -127,6 +129,7 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
     link.cut();
     c.until_metric("shoal_cluster_links{state=\"up\"}", |links| links == 0.0)
         .await;
+
     let of_eu = token(&b, &secret).await;
     let of_us = token(&c, &secret).await;
     answer(&eu, &of_eu, 200).await;
@@ -134,6 +137,7 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
     for token in &before {
         answer(&all, token, 200).await;
     }
+
     revoke(&c, &secret, &before[0]).await;
     answer(&us, &before[0], 401).await;
     answer(&eu, &before[0], 200).await;
@@ -157,6 +161,7 @@ async fn regions_that_have_never_met_accept_each_others_tokens_once_they_do() {
     let cluster = Cluster::new();
     let link = RegionLink::new();
     link.cut();
+
     let [a, b, c] = two_regions(&cluster, &link).await;
     assert_eq!(
         send(&c, "/auth", "any", "grant_type=client_credentials")
@@ -165,6 +170,7 @@ async fn regions_that_have_never_met_accept_each_others_tokens_once_they_do() {
         503,
         "it waits for the other region"
     );
+
     c.post("/v1/force-ready", json!({})).await;
     c.until_ready().await;
     let of_eu = token(&a, &secret(&a).await).await;

@@ -22,6 +22,7 @@ async fn an_endpoint_that_does_not_answer_in_time_is_504() {
         "deadlines = { first_byte = \"200ms\" }",
     ))
     .await;
+
     takes_ms(200, get(gateway.main(), "/"))
         .await
         .refuses(504, "E5040");
@@ -34,6 +35,7 @@ async fn an_endpoint_that_does_not_answer_in_time_is_504() {
     )
     .await
     .refuses(504, "E5040");
+
     assert_eq!(
         takes_ms(200, H2Caller::connect(gateway.main()).await.get("/"))
             .await
@@ -45,6 +47,7 @@ async fn an_endpoint_that_does_not_answer_in_time_is_504() {
         3,
         "what may have been acted on is not tried again"
     );
+
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
@@ -56,6 +59,7 @@ async fn interim_answers_without_end_are_no_answer() {
             loop {
                 exchange.say(&storm).await?;
             }
+
             #[expect(
                 unreachable_code,
                 reason = "it gives the type of the loop that only an error ends"
@@ -64,6 +68,7 @@ async fn interim_answers_without_end_are_no_answer() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &origin.url(),
         "deadlines = { first_byte = \"1h\" }",
@@ -78,6 +83,7 @@ async fn interim_answers_without_end_are_no_answer() {
             .status,
         502
     );
+
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
@@ -108,6 +114,7 @@ async fn the_total_ends_an_answer_that_never_ends() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &origin.url(),
         "deadlines = { total = \"1s\" }",
@@ -115,6 +122,7 @@ async fn the_total_ends_an_answer_that_never_ends() {
     .await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
+
     let (head, mut body) = caller.begin().await;
     assert!(head.start.contains(" 200 "), "{}", head.start);
     assert!(
@@ -126,6 +134,7 @@ async fn the_total_ends_an_answer_that_never_ends() {
         .is_err(),
         "it does not look whole"
     );
+
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 
@@ -139,6 +148,7 @@ async fn the_total_ends_an_answer_that_never_pauses() {
             loop {
                 exchange.chunk([b'x'; 16 * 1024]).await?;
             }
+
             #[expect(
                 unreachable_code,
                 reason = "it gives the type of the loop that only an error ends"
@@ -147,6 +157,7 @@ async fn the_total_ends_an_answer_that_never_pauses() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &origin.url(),
         "deadlines = { total = \"1s\" }",
@@ -154,6 +165,7 @@ async fn the_total_ends_an_answer_that_never_pauses() {
     .await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
+
     let (_, mut body) = caller.begin().await;
     let ended = within("the end of the answer", async {
         while matches!(caller.wire.piece(&mut body).await, Ok(Some(_))) {}
@@ -173,6 +185,7 @@ async fn an_answer_that_stands_still_is_ended() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &origin.url(),
         "deadlines = { idle = \"200ms\" }",
@@ -180,6 +193,7 @@ async fn an_answer_that_stands_still_is_ended() {
     .await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
+
     let (_, mut body) = caller.begin().await;
     assert!(
         takes_ms(
@@ -189,6 +203,7 @@ async fn an_answer_that_stands_still_is_ended() {
         .await
         .is_err()
     );
+
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
 

@@ -67,12 +67,14 @@ impl Chance {
             ];
             return others[self.below(others.len())].clone();
         }
+
         if let Some(name) = schema["$ref"]
             .as_str()
             .and_then(|path| path.strip_prefix("#/components/schemas/"))
         {
             return self.value(&document["components"]["schemas"][name], document);
         }
+
         match (
             schema["type"].as_str(),
             schema["enum"].as_array(),
@@ -99,9 +101,11 @@ impl Chance {
                         object.insert(name.clone(), self.value(inner, document));
                     }
                 }
+
                 if self.one_in(20) {
                     object.insert(self.word(), json!(1));
                 }
+
                 object.into()
             }
             _ => json!(self.word()),
@@ -133,6 +137,7 @@ async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
     let document = node.get("/v1/openapi.json").await.json();
     let read: OpenAPI =
         serde_json::from_value(document.clone()).expect("it is a document of OpenAPI 3.0");
+
     let operations: Vec<(&str, &str, &Value)> = document["paths"]
         .as_object()
         .expect("pages")
@@ -173,12 +178,14 @@ async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
                 _ => {}
             }
         }
+
         let schema = &ask["requestBody"]["content"]["application/json"]["schema"];
         let body = if schema.is_null() {
             String::new()
         } else {
             chance.value(schema, &document).to_string()
         };
+
         let line = format!(
             "{} {target}?{}",
             method.to_uppercase(),
@@ -191,6 +198,7 @@ async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
             status >= 400 || !ask["responses"][status.to_string()].is_null(),
             "{line} {body}: {status} is not described"
         );
+
         if status >= 400 && !said.is_empty() {
             assert!(
                 answer.json()["code"]
@@ -199,8 +207,10 @@ async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
                 "{line} {body}: {said}"
             );
         }
+
         good += usize::from(status < 300);
     }
+
     assert!(
         good > questions / 5,
         "{good} were answered well: the others say little"

@@ -61,6 +61,7 @@ async fn what_a_later_edit_removes_or_replaces_does_not_reach_its_service() {
                 "request.{sets} = 'of-first'\n{}",
                 way.replace("TO", &format!("service = 'second', request.{undoes}"))
             );
+
             let gateway = Gateway::start(&configuration(&first.url(), &second.url(), &route)).await;
             assert_eq!(
                 post(&gateway, "accept: */*", r#"{"model":"large"}"#).await,
@@ -104,6 +105,7 @@ async fn an_mcp_server_gets_the_headers_of_its_protocol_whatever_the_route_keeps
         "mcp = true\nrequest.keep = ['x-tenant']",
     ))
     .await;
+
     post(
         &gateway,
         "mcp-protocol-version: 2025-06-18",
@@ -146,18 +148,21 @@ async fn a_side_that_cannot_be_used_is_passed_over_and_the_other_keeps_its_share
             answering("503 No", "")
         }
         .await;
+
         let (side, spare) = (Origin::ok().await, Origin::ok().await);
         let url = if reason == "unreachable" {
             format!("http://{}", unused_address())
         } else {
             first.url()
         };
+
         let keys = [
             named("first", &[url], keys),
             named("side", &[side.url()], ""),
             named("spare", &[spare.url()], ""),
         ]
         .concat();
+
         let (node, _cluster) = node(
             &(keys
                 + &route(
@@ -167,9 +172,11 @@ async fn a_side_that_cannot_be_used_is_passed_over_and_the_other_keeps_its_share
                 )),
         )
         .await;
+
         if reason == "drained" {
             drain(&node, "first", &first).await;
         }
+
         tokio::time::sleep(Duration::from_secs(10)).await;
         for _ in 0..100 {
             assert_eq!(
@@ -178,6 +185,7 @@ async fn a_side_that_cannot_be_used_is_passed_over_and_the_other_keeps_its_share
                 "{reason}"
             );
         }
+
         assert_eq!(
             first
                 .requests()
@@ -208,6 +216,7 @@ async fn what_goes_to_a_fallback_is_neither_cached_nor_mirrored() {
         answering("429 Later", "retry-after: 60\r\n").await,
         Origin::ok().await,
     );
+
     let keys = "service = 'up'\nfallback = 'spare'\ncache.ttl = '1h'\n\
                 mirror = { service = 'spare', methods = ['POST'] }";
     let (node, _cluster) = node(
@@ -219,9 +228,11 @@ async fn what_goes_to_a_fallback_is_neither_cached_nor_mirrored() {
         .concat(),
     )
     .await;
+
     for (line, status) in [("POST /", 200), ("POST /", 200), ("GET /", 429)] {
         assert_eq!(send(&node, line, &[], "").await.status, status);
     }
+
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!((first.count(), spare.count()), (2, 2));
 }
@@ -238,6 +249,7 @@ async fn a_429_for_one_callers_own_key_moves_no_other_caller() {
         "fallback = 'second'",
     ))
     .await;
+
     for key in ["authorization: Bearer ann", "authorization: Bearer bob"] {
         assert_eq!(post(&gateway, key, "").await, 200);
     }
@@ -261,6 +273,7 @@ async fn a_session_reaches_its_replica_while_that_fails_or_is_drained_and_no_oth
             "mcp-session-id: {}",
             begun.fields.get("mcp-session-id").expect("a session")
         );
+
         let own = replicas.remove(usize::from(replicas[0].count() == 0));
         for number in 0..20 {
             if number == 10 {
@@ -268,10 +281,12 @@ async fn a_session_reaches_its_replica_while_that_fails_or_is_drained_and_no_oth
             }
             assert_eq!(send(&node, "GET /mcp", &[&session], "").await.status, 500);
         }
+
         assert_eq!(
             (own.count(), own.last().fields.get("mcp-session-id")),
             (21, Some("s"))
         );
+
         drop(own);
         assert!(send(&node, "GET /mcp", &[&session], "").await.status >= 500);
         assert_eq!(replicas[0].count(), 0);
@@ -287,6 +302,7 @@ async fn explain_knows_of_a_session_that_is_gone_and_of_a_body_that_no_fallback_
             "service = 'up'\nfallback = 'up'\ntransparent = true",
         );
     let (node, _cluster) = node(&(service(&origin) + &routes)).await;
+
     for (path, headers, status) in [
         ("mcp", json!({ "mcp-session-id": "1.a" }), 404),
         ("files", json!({ "content-length": "90000000" }), 413),
@@ -321,11 +337,13 @@ async fn no_other_spelling_leads_past_an_operation() {
                        option (google.api.http) = { post: '/run' body: '*' additional_bindings { \
                        post: '/by/{model_name}' body: '*' } }; } }";
     write(folder.path(), "shop.proto", definitions);
+
     let service = named(
         "up",
         &[format!("h2c://{}", origin.address)],
         &format!("grpc.proto = {:?}", folder.path().join("shop.proto")),
     );
+
     let guarded = "service = 'up'\noperations_by = 'body:model_name'\n\
                    operations = { '*' = {}, large.allow = ['10.0.0.9'] }";
     let routes = [
@@ -334,6 +352,7 @@ async fn no_other_spelling_leads_past_an_operation() {
         route("/**", "service = 'up'\ntransparent = true"),
     ];
     let (node, _cluster) = node(&(service + &routes.concat())).await;
+
     for (target, body, status) in [
         ("/run", r#"{"model_name":"large"}"#, 403),
         ("/run", r#"{"modelName":"large"}"#, 400),
@@ -354,6 +373,7 @@ async fn no_other_spelling_leads_past_an_operation() {
             "{target} {body}"
         );
     }
+
     assert_eq!(origin.requests().len(), 1);
 }
 
@@ -369,6 +389,7 @@ async fn a_transparent_route_caches_by_other_spellings_of_headers_and_is_purged_
     send(&node, "GET /a//b", &["x_shop: other"], "").await;
     assert_eq!(origin.last().fields.get("x_shop"), Some("other"));
     assert_eq!(origin.take_faults(), ["an underscore in x_shop"]);
+
     for (is_purged, fetches) in [(false, 2), (false, 2), (true, 3)] {
         if is_purged {
             node.post(
@@ -377,6 +398,7 @@ async fn a_transparent_route_caches_by_other_spellings_of_headers_and_is_purged_
             )
             .await;
         }
+
         get(node.main(), "/a//b").await;
         assert_eq!(origin.count(), fetches);
     }

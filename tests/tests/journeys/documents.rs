@@ -62,6 +62,7 @@ async fn applied(node: &Node, target: &str, text: &str) -> Value {
         "{}",
         answer.text()
     );
+
     answer.json()
 }
 
@@ -88,10 +89,12 @@ async fn under_load<T>(
             failed[at] += usize::from(callers[at].get(path).await.status != 200);
         }
     };
+
     let done = tokio::select! {
         done = work => done,
         () = load => unreachable!("the load has no end"),
     };
+
     (done, failed)
 }
 
@@ -106,12 +109,14 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
         503,
         "a node without a configuration is not ready"
     );
+
     let first = applied(&nodes[0], "shop", &forwarding(&old.url())).await;
     assert_eq!(
         (&first["trial"][0]["judged"], &first["served_by"]),
         (&json!(false), &json!(["a", "b", "c"])),
         "{first}"
     );
+
     nodes[2].until_ready().await;
 
     assert_eq!(
@@ -124,6 +129,7 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
             .status,
         202
     );
+
     let (report, failed) = under_load(
         &nodes,
         "/shop/a",
@@ -135,13 +141,16 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
         ([0; 3], &json!(["b"])),
         "{report}"
     );
+
     for node in &nodes {
         assert_eq!(get(node.main(), "/shop/a").await.text(), "new");
     }
+
     let history = nodes[2].get("/v1/revisions").await.json();
     let row = |at: usize| {
         ["revision", "by", "at", "message", "state"].map(|key| history["items"][at][key].clone())
     };
+
     assert_eq!(
         json!(row(0)),
         json!([report["revision"], "admin", "a", "new pods", "served"])
@@ -150,6 +159,7 @@ async fn a_change_is_tried_on_one_node_and_then_served_by_all_without_a_failed_r
         json!(row(1)),
         json!([first["revision"], "admin", "a", "", "replaced"])
     );
+
     nodes[2]
         .until_page("/v1/audit", |audit| audit.to_string().contains("new pods"))
         .await;
@@ -180,11 +190,13 @@ async fn changes_go_on_while_links_end_with_their_certificates() {
         &RegionLink::new(),
     )
     .await;
+
     let expires = Duration::from_secs_f64(
         nodes[2]
             .metric("shoal_cluster_cert_not_after_timestamp_seconds")
             .await,
     );
+
     for version in (0..100).take_while(|_| {
         wall_time()
             .duration_since(UNIX_EPOCH)
@@ -203,6 +215,7 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
     let bad = Origin::saying("500 Internal Server Error", "no").await;
     let nodes = three(&cluster, "trial = [\"node 10s\"]").await;
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
+
     let dead = forwarding(&format!("http://127.0.0.9:{}", unused_address().port()));
     let (refused, failed) = under_load(&nodes, "/shop/a", put(&nodes[0], "shop", &dead)).await;
     refused.refuses(409, "E9058");
@@ -219,6 +232,7 @@ async fn a_dead_port_reaches_no_node_and_failing_requests_reach_only_one() {
     )
     .await;
     refused.refuses(409, "E9058");
+
     assert!(
         failed.map(|count| count > 0) == [false, true, false]
             && refused.text().contains("of route `shop` were 5xx"),
@@ -265,6 +279,7 @@ async fn under_open_load_with<T>(
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
+
     tokio::select! {
         done = work => done,
         () = load => panic!("the work has outlasted the load"),
@@ -289,6 +304,7 @@ async fn an_endpoint_that_hangs_fails_the_trial_and_its_timeouts_do_not_fail_the
         .start()
         .await];
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
+
     let changes = async {
         // The second attempt meets the requests of the first.
         for _ in 0..2 {
@@ -302,9 +318,11 @@ async fn an_endpoint_that_hangs_fails_the_trial_and_its_timeouts_do_not_fail_the
                 refused.text()
             );
         }
+
         let report = applied(&nodes[0], "shop", &forwarding_within(&good.url(), "5s")).await;
         assert_eq!(report["trial"][0]["judged"], true, "{report}");
     };
+
     under_open_load(&nodes, "/shop/a", changes).await;
 }
 
@@ -324,6 +342,7 @@ async fn a_change_that_replaces_a_hanging_endpoint_passes_while_its_requests_tim
         &forwarding_within(&hanging.url(), "2s"),
     )
     .await;
+
     let mended = async {
         until("requests that hang", || hanging.count() >= 40).await;
         applied(&nodes[0], "shop", &forwarding(&good.url())).await
@@ -341,6 +360,7 @@ async fn a_trial_goes_on_at_the_node_that_has_the_requests_and_fails_there_for_a
     let bad = Origin::saying("400 Bad Request", "no").await;
     let nodes = three(&cluster, "trial = [\"node 2s\"]").await;
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
+
     let refused = under_open_load(
         &nodes[..1],
         "/shop/a",
@@ -348,6 +368,7 @@ async fn a_trial_goes_on_at_the_node_that_has_the_requests_and_fails_there_for_a
     )
     .await;
     refused.refuses(409, "E9058");
+
     assert!(
         refused
             .text()
@@ -370,6 +391,7 @@ async fn refusals_that_the_impact_foretells_or_the_operator_accepts_pass_the_tri
         for node in nodes.iter().cycle().take(60) {
             get(node.main(), "/a").await;
         }
+
         let (report, failed) = under_load(
             &nodes,
             "/a",
@@ -392,6 +414,7 @@ async fn a_trial_ends_when_either_of_its_nodes_dies() {
         let cluster = Cluster::new();
         let [a, b, c] = three(&cluster, "trial = [\"node 1m\"]").await;
         applied(&a, "a?now", &saying("a", "old")).await;
+
         let (survivor, victim) = if dies == 0 { (b, a) } else { (a, b) };
         let draft = saying("a", "new");
         if dies == 0 {
@@ -408,10 +431,12 @@ async fn a_trial_ends_when_either_of_its_nodes_dies() {
                     .refuses(409, "E9057");
                 victim.kill().await;
             };
+
             tokio::join!(put(&survivor, "a", &draft), killed)
                 .0
                 .refuses(409, "E9058");
         }
+
         until_says(&survivor, "/a", "old").await;
         assert_eq!(get(c.main(), "/a").await.text(), "old");
     }
@@ -427,6 +452,7 @@ async fn of_two_operators_who_change_a_document_at_once_one_is_told() {
         put(&nodes[0], "a", &texts[0]),
         put(&nodes[2], "a", &texts[1])
     );
+
     let served = get(nodes[1].main(), "/a").await.text();
     let loser = if served == "1" { two } else { one };
     assert!(
@@ -448,6 +474,7 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
         &link,
     )
     .await;
+
     let service = format!("[service.shop]\nendpoints = [\"{}\"]\n", origin.url());
     applied(&nodes[0], "shop", &service).await;
     applied(
@@ -458,10 +485,12 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
             + "auth = \"none\"\n"),
     )
     .await;
+
     link.cut();
     nodes[0]
         .until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")])
         .await;
+
     let removed = nodes[0]
         .call("DELETE /v1/documents/shop?message=unused", "")
         .await;
@@ -471,6 +500,7 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
         "{}",
         removed.text()
     );
+
     applied(&nodes[1], "main", &saying("open", "1")).await;
     applied(
         &nodes[2],
@@ -488,6 +518,7 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
                     .is_some_and(|items| items.len() == 2)
             })
             .await;
+
         let [main, shop] = [0, 1].map(|at| &page["items"][at]);
         assert!(
             main["why"]
@@ -508,6 +539,7 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
                 removed.json()["revision"].as_str().expect("a revision")
             )
         );
+
         node.until_metric("shoal_config_conflicts", |conflicts| conflicts == 2.0)
             .await;
         assert_eq!(get(node.main(), "/orders").await.status, 401);
@@ -516,6 +548,7 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
             nodes[0].running().gateway().revision
         );
     }
+
     assert_eq!(
         applied(&nodes[1], "shop", &service).await["settles"],
         json!([removed.json()["revision"]])
@@ -528,18 +561,21 @@ async fn both_sides_of_a_cut_can_apply_and_afterwards_all_serve_the_same_and_lis
             / 100,
         2
     );
+
     let page = nodes[0].get("/v1/config/conflicts").await.json();
     assert_eq!(
         get(nodes[0].main(), "/open").await.text(),
         "0",
         "what was set aside does not come back by itself"
     );
+
     nodes[0]
         .post(
             "/v1/documents/main/rollback",
             json!({ "revision": page["items"][0]["revision"] }),
         )
         .await;
+
     until_says(&nodes[2], "/open", "1").await;
     assert_eq!(
         nodes[0].get("/v1/config/conflicts").await.json()["items"],
@@ -571,6 +607,7 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_u
                 .collect(),
         );
     }
+
     let nodes = start(&seats, &RegionLink::new()).await;
     applied(&nodes[0], "a", &saying("a", "old")).await;
     let with = |reference: &str| {
@@ -579,6 +616,7 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_u
     put(&nodes[0], "a", &with("{ env = \"TOKEN\" }"))
         .await
         .refuses(422, "E9053");
+
     let refused = put(&nodes[0], "a", &with("{ env = \"SHOP_KEY\" }")).await;
     refused.refuses(409, "E9059");
     assert!(
@@ -594,6 +632,7 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_u
         json!(["a", "b", "c"]),
         "others need not skip it"
     );
+
     nodes[2]
         .until_metric("shoal_config_held", |held| held == 1.0)
         .await;
@@ -627,6 +666,7 @@ async fn a_node_without_a_secret_stops_the_change_or_holds_that_document_alone_u
     put(&nodes[0], target, &for_nobody)
         .await
         .refuses(409, "E9059");
+
     std::fs::write(secret, "from the file").expect("a file");
     applied(&nodes[0], target, &for_nobody).await;
     until_says(&nodes[2], "/a", "new").await;
@@ -651,6 +691,7 @@ async fn a_new_node_gets_a_large_document_and_its_history_and_a_restarted_one_ne
             + &"# Three megabytes of comments need several replies.\n".repeat(60_000)),
     )
     .await;
+
     let second = second.joins(&a);
     let b = second.start().await;
     until_says(&b, "/a", "new").await;

@@ -46,12 +46,14 @@ async fn a_request_in_flight_is_answered() {
     let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
+
     let mut h2 = H2Caller::connect(gateway.main()).await;
     let asking = tokio::spawn(async move { h2.get("/").await.status });
     until("both requests", || origin.count() == 2).await;
     let left = leave(&gateway, Duration::ZERO, LONG);
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(!left.is_finished(), "it waits for them");
+
     go.notify_waiters();
     let answer = caller.answer().await;
     assert_eq!(
@@ -70,8 +72,10 @@ async fn new_callers_are_served_for_as_long_as_a_stream_holds_the_node() {
     let stream = websocket::open(&gateway, "/chat").await;
     let mut idle = Caller::connect(address).await;
     assert_eq!(idle.get("/").await.status, 200);
+
     let left = leave(&gateway, Duration::ZERO, LONG);
     assert_eq!(idle.end().await, b"", "the wait is over");
+
     for _ in 0..3 {
         let answer = get(address, "/").await;
         assert_eq!(
@@ -79,6 +83,7 @@ async fn new_callers_are_served_for_as_long_as_a_stream_holds_the_node() {
             (200, Some("close"))
         );
     }
+
     let mut late = websocket::open_at(address, "/chat").await;
     drop(stream);
     assert_eq!(
@@ -86,6 +91,7 @@ async fn new_callers_are_served_for_as_long_as_a_stream_holds_the_node() {
         1,
         "a late stream does not get the whole bound"
     );
+
     late.end().await;
 }
 
@@ -95,8 +101,10 @@ async fn idle_connections_end_and_do_not_hold_the_node() {
     let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
     let mut h1 = Caller::connect(gateway.main()).await;
     assert_eq!(h1.get("/").await.status, 200);
+
     let mut h2 = H2Caller::connect(gateway.main()).await;
     assert_eq!(h2.get("/").await.status, 200);
+
     let mut fresh = Caller::connect(gateway.main()).await;
     until("all three", || gateway.connections() == 3).await;
     assert_eq!(
@@ -106,6 +114,7 @@ async fn idle_connections_end_and_do_not_hold_the_node() {
         0
     );
     assert_eq!(h1.end().await, b"");
+
     fresh.end().await;
     h2.end().await;
 }
@@ -119,6 +128,7 @@ async fn an_announced_node_still_serves_and_says_that_it_leaves() {
     let address = gateway.main();
     let mut before = Caller::connect(address).await;
     assert_eq!(before.get("/readyz").await.status, 200);
+
     let mut framed = Framed::connect(address).await;
     framed
         .send(&Frame::request(1, "GET", "/", false))
@@ -127,8 +137,10 @@ async fn an_announced_node_still_serves_and_says_that_it_leaves() {
     framed.next_of(h2::DATA).await;
 
     let left = leave(&gateway, Duration::from_secs(2), LONG);
+
     // HTTP/2 is told at once, without having asked.
     assert_eq!(framed.next_of(h2::GOAWAY).await.reason(), 0);
+
     drop(framed);
     let answer = before.get("/readyz").await;
     assert_eq!(
@@ -136,6 +148,7 @@ async fn an_announced_node_still_serves_and_says_that_it_leaves() {
         (503, Some("close")),
         "load balancers are told"
     );
+
     let newcomer = get(address, "/").await;
     assert_eq!(
         (newcomer.status, newcomer.fields.get("connection")),
@@ -146,6 +159,7 @@ async fn an_announced_node_still_serves_and_says_that_it_leaves() {
         200,
         "a node that leaves is not sick"
     );
+
     for _ in 0..5 {
         assert_eq!(
             H2Caller::connect(address).await.get("/").await.status,
@@ -153,6 +167,7 @@ async fn an_announced_node_still_serves_and_says_that_it_leaves() {
             "newcomers of HTTP/2 are served as well"
         );
     }
+
     assert_eq!(within("the node", left).await.expect("it leaves"), 0);
     assert!(Caller::try_connect(address).await.is_none());
 }
@@ -168,6 +183,7 @@ async fn a_newcomer_of_http_2_that_takes_its_time_is_served_once() {
         .await
         .expect("the gateway reads");
     first.next_of(h2::DATA).await;
+
     let left = leave(&gateway, Duration::from_secs(2), LONG);
     first.next_of(h2::GOAWAY).await;
     drop(first);
@@ -180,12 +196,14 @@ async fn a_newcomer_of_http_2_that_takes_its_time_is_served_once() {
         .send(&Frame::new(h2::SETTINGS, h2::ACK, 0, []))
         .await
         .expect("the gateway reads");
+
     let early =
         tokio::time::timeout(Duration::from_millis(100), newcomer.next_of(h2::GOAWAY)).await;
     assert!(
         early.is_err(),
         "it is sent away before it has asked for anything"
     );
+
     newcomer
         .send(&Frame::request(1, "GET", "/", false))
         .await
@@ -203,6 +221,7 @@ async fn what_takes_longer_than_the_bound_is_cut_off_and_counted() {
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
     origin.until("the request", |_| true).await;
+
     let cut_off = within(
         "the node",
         leave(&gateway, Duration::ZERO, Duration::from_millis(300)),
@@ -230,6 +249,7 @@ async fn connections_to_endpoints_end_with_the_node() {
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     assert_eq!(origin.open(), 1);
+
     gateway.drain(Duration::ZERO, LONG).await;
     drop(gateway);
     until("the endpoint to be let go", || origin.open() == 0).await;

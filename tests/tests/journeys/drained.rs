@@ -35,6 +35,7 @@ async fn call(gateway: &Gateway, line: &str, body: &str) -> Answer {
         "{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\
          content-length: {length}\r\n"
     );
+
     ask(
         address,
         format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -76,6 +77,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
     let gateway = Gateway::start(&text).await;
     let [drained, ..] = &origins;
     assert!(reaching(&gateway, drained).await > 0);
+
     let answer = order(&gateway, drained, "drain", "{}").await.json();
     assert_eq!(
         (
@@ -97,6 +99,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
         (&json!("draining"), &json!("drain_by_hand")),
         "{seen}"
     );
+
     let question = json!({ "method": "GET", "url": format!("http://{}/", gateway.main()) });
     let explained = call(&gateway, "POST /v1/explain", &question.to_string())
         .await
@@ -107,6 +110,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
         (&json!(drained.address.to_string()), &json!("draining")),
         "{explained}"
     );
+
     let metrics = call(&gateway, "GET /metrics", "").await.text();
     assert!(
         metrics.contains(
@@ -122,6 +126,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
         .await
         .expect("a good text");
     assert_eq!(reaching(&gateway, drained).await, 0);
+
     gateway
         .reload(&text.replace(
             "[service.up]",
@@ -130,6 +135,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
         .await
         .expect("a good text");
     assert_eq!(reaching(&gateway, drained).await, 0);
+
     for actor in ["services/up/service", "services/up", "root"] {
         assert_eq!(
             call(
@@ -148,6 +154,7 @@ async fn it_gets_no_new_requests_until_it_is_taken_back_and_all_nodes_show_that(
         order(&gateway, drained, "undrain", "{}").await.json()["draining"],
         false
     );
+
     eventually("its share of the requests", async || {
         reaching(&gateway, drained).await >= 10
     })
@@ -165,12 +172,14 @@ async fn what_it_carries_ends_as_it_would() {
     let [slow, echoing] = &origins;
     let mut callers = JoinSet::new();
     let address = gateway.main();
+
     // In turn, so that of two requests one comes to each.
     while slow.count() < 3 {
         let before = slow.count() + echoing.count();
         callers.spawn(async move { get(address, "/slow").await });
         until("the request", || slow.count() + echoing.count() > before).await;
     }
+
     let mut socket = loop {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(hello("/chat")).await;
@@ -178,6 +187,7 @@ async fn what_it_carries_ends_as_it_would() {
             break caller;
         }
     };
+
     let drained = order(&gateway, slow, "drain", "{}").await.json();
     assert!(
         drained["active_requests"]
@@ -185,22 +195,26 @@ async fn what_it_carries_ends_as_it_would() {
             .is_some_and(|count| count >= 3),
         "{drained}"
     );
+
     order(&gateway, slow, "undrain", "{}").await;
     assert_eq!(
         order(&gateway, echoing, "drain", "{}").await.json()["changed"],
         true
     );
+
     websocket::echo(&mut socket, "still here").await;
     told.add_permits(1_000);
     for answer in callers.join_all().await {
         assert_eq!(answer.status, 200);
     }
     websocket::echo(&mut socket, "and still").await;
+
     // What carries nothing is closed, so that what is open is what is left.
     eventually("nothing but the socket", async || {
         shown(&gateway, echoing).await["connections"] == 1
     })
     .await;
+
     websocket::echo(&mut socket, "at last").await;
     drop(socket);
     eventually("the last of it", async || {
@@ -216,6 +230,7 @@ async fn callers_that_stick_to_it_move_and_the_others_stay() {
         Origin::saying("200 OK", "1").await,
         Origin::saying("200 OK", "2").await,
     ];
+
     let keys = "balance = { hash = \"header:x-user\" }\nslow_start = { window = \"0s\" }";
     let gateway = Gateway::start(&service(&urls(&origins), keys)).await;
     let homes = async || {
@@ -229,8 +244,10 @@ async fn callers_that_stick_to_it_move_and_the_others_stay() {
                     .text(),
             );
         }
+
         homes
     };
+
     let before = homes().await;
     order(&gateway, &origins[1], "drain", "{}").await;
     for (user, (home, now)) in before.iter().zip(homes().await).enumerate() {
@@ -243,6 +260,7 @@ async fn callers_that_stick_to_it_move_and_the_others_stay() {
             "user {user} moved from {home} to {now}"
         );
     }
+
     order(&gateway, &origins[1], "undrain", "{}").await;
     assert_eq!(homes().await, before);
 }
@@ -252,6 +270,7 @@ async fn the_last_one_that_is_well_is_kept_unless_it_is_insisted_on() {
     let origins = three().await;
     let mut endpoints = urls(&origins);
     endpoints[2] = format!("{{ url = \"{}\", drain = true }}", origins[2].url());
+
     let gateway = Gateway::start(&service(&endpoints, "")).await;
     order(&gateway, &origins[2], "undrain", "{}")
         .await
@@ -260,6 +279,7 @@ async fn the_last_one_that_is_well_is_kept_unless_it_is_insisted_on() {
         order(&gateway, &origins[0], "drain", "{}").await.status,
         200
     );
+
     let refused = order(&gateway, &origins[1], "drain", "{}").await;
     refused.refuses(409, "E9022");
     assert!(
@@ -269,14 +289,17 @@ async fn the_last_one_that_is_well_is_kept_unless_it_is_insisted_on() {
         "{}",
         refused.text()
     );
+
     assert_eq!(
         order(&gateway, &origins[1], "drain", "{\"force\":true}")
             .await
             .status,
         200
     );
+
     // All endpoints drain, and a response is better than none.
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     order(&gateway, &Origin::ok().await, "drain", "{}")
         .await
         .refuses(404, "E9021");
@@ -311,6 +334,7 @@ async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
         Origin::at(addresses[1]).await,
         Origin::at(addresses[2]).await,
     ];
+
     let keys = "retry = { max = 0 }\nslow_start = { window = \"0s\" }\npool = { warm = 2 }";
     let gateway = Gateway::start(&service(&urls(&origins), keys)).await;
     let stop = Arc::new(AtomicBool::new(false));
@@ -332,9 +356,11 @@ async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
                 );
                 served += 1;
             }
+
             (served, failed)
         });
     }
+
     for at in 0..3 {
         let before = origins[at].count();
         until("some requests there", || origins[at].count() >= before + 20).await;
@@ -342,10 +368,12 @@ async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
             order(&gateway, &origins[at], "drain", "{}").await.status,
             200
         );
+
         eventually("the end of what it carries", async || {
             shown(&gateway, &origins[at]).await["active_requests"] == 0
         })
         .await;
+
         drop(std::mem::replace(&mut origins[at], Origin::ok().await));
         origins[at] = Origin::at(addresses[at]).await;
         assert_eq!(
@@ -353,6 +381,7 @@ async fn endpoints_are_exchanged_one_after_the_other_and_no_post_fails() {
             200
         );
     }
+
     stop.store(true, Relaxed);
     for (served, failed) in callers.join_all().await {
         assert!(served > 20 && failed == 0, "{failed} of {served} failed");
@@ -382,6 +411,7 @@ async fn a_member_keeps_its_last_endpoint_and_says_so() {
             .is_some_and(|why| why.contains("`force`")),
         "{refused}"
     );
+
     let forced = order_at(
         &a,
         drained,

@@ -18,6 +18,7 @@ async fn headers_may_say_what_is_known_of_a_request() {
                 = \"{client}\", x-secret = { env = \"NO\", default = \"{id}\" } }, \
                 add = { x-none = \"{client}\" } }\n\
                 response = { set = { x-user = \"user {id}\", x-client = \"{client}\" } }";
+
     let gateway = Gateway::start(&route("/users/{id}/{rest=**}", keys, &origin)).await;
     let answer = ask(
         gateway.main(),
@@ -29,6 +30,7 @@ async fn headers_may_say_what_is_known_of_a_request() {
     )
     .await;
     answer.refuses(400, "E4001");
+
     let answer = ask(
         gateway.main(),
         request(
@@ -46,6 +48,7 @@ async fn headers_may_say_what_is_known_of_a_request() {
         ),
         (200, Some("user a%C3%A9B"), None)
     );
+
     let seen = origin.request();
     for (name, expected) in [
         ("x-user", Some("a%C3%A9B")),
@@ -78,6 +81,7 @@ async fn a_value_in_a_query_stays_one_parameter() {
         } else {
             sent.to_string()
         };
+
         assert_eq!(get(gateway.main(), &sent).await.status, 200, "{sent}");
         assert_eq!(
             origin
@@ -100,6 +104,7 @@ async fn a_rest_that_is_not_there_leaves_no_slash() {
         &origin,
     ))
     .await;
+
     for (sent, expected) in [
         ("/rpc", "/v2"),
         ("/rpc/", "/v2/"),
@@ -130,6 +135,7 @@ async fn a_route_has_the_last_word_on_what_the_gateway_writes() {
         ),
         (Some("yours"), false, true)
     );
+
     let seen = origin.request();
     let told = [
         "x-forwarded-for",

@@ -83,6 +83,7 @@ async fn an_answer_that_is_none_is_502() {
         .await;
         let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
         get(gateway.main(), "/").await.refuses(502, "E5021");
+
         let mut caller = H2Caller::connect(gateway.main()).await;
         let post = http2::request(http::Method::POST, "/")
             .body(http2::full("x"))
@@ -107,6 +108,7 @@ async fn an_answer_with_two_lengths_is_not_passed_on_with_both() {
             })
         })
         .await;
+
         let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
         get(gateway.main(), "/").await.refuses(502, "E5021");
         assert_eq!(
@@ -151,6 +153,7 @@ async fn an_answer_whose_head_has_no_end_is_502() {
                     .say(format!("x-a: {}\r\n", "b".repeat(1_000)))
                     .await?;
             }
+
             Ok(())
         })
     })
@@ -181,6 +184,7 @@ async fn an_answer_in_bad_chunks_breaks_off() {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(request("GET /", &[], "")).await;
         let head = within("an answer", caller.wire.head()).await;
+
         // A caller that saw no byte of an answer might ask again.
         let raw = head
             .expect("the connection still stands")
@@ -208,6 +212,7 @@ async fn what_follows_an_answer_is_not_taken_for_the_next() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     for _ in 0..5 {
@@ -218,6 +223,7 @@ async fn what_follows_an_answer_is_not_taken_for_the_next() {
 #[tokio::test(start_paused = true)]
 async fn an_endpoint_that_answers_before_it_is_asked_is_not_believed() {
     use tokio::io::AsyncWriteExt;
+
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("an address");
     let serving = tokio::spawn(async move {
@@ -229,11 +235,13 @@ async fn an_endpoint_that_answers_before_it_is_asked_is_not_believed() {
             kept.push(stream);
         }
     });
+
     let gateway = Gateway::start(&in_front_of(
         &format!("http://{address}"),
         "deadlines = { first_byte = \"500ms\" }",
     ))
     .await;
+
     // It may be too early to tell; what counts is that nothing hangs and nothing is mixed up.
     for _ in 0..3 {
         let answer = get(gateway.main(), "/").await;
@@ -243,6 +251,7 @@ async fn an_endpoint_that_answers_before_it_is_asked_is_not_believed() {
             answer.status
         );
     }
+
     serving.abort();
 }
 
@@ -272,6 +281,7 @@ async fn a_pool_that_is_full_is_503_and_says_when_to_come_back() {
          [[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
+
     let gateway = Gateway::start(&text).await;
     let mut busy = Vec::new();
     for count in 1..=2 {
@@ -280,6 +290,7 @@ async fn a_pool_that_is_full_is_503_and_says_when_to_come_back() {
         until("the request", || origin.count() == count).await;
         busy.push(caller);
     }
+
     let refused = takes_ms(200, get(gateway.main(), "/")).await;
     refused.refuses(503, "E5030");
     assert_eq!(refused.fields.get("retry-after"), Some("1"));
@@ -295,6 +306,7 @@ async fn a_request_waits_for_a_connection_that_is_about_to_be_free() {
         })
     })
     .await;
+
     let text = format!(
         "[service.up]\nendpoints = [\"{}\"]\npool = {{ max_connections = 1, max_idle = 1 }}\n\
          deadlines = {{ connect = \"5s\" }}\n\
@@ -307,6 +319,7 @@ async fn a_request_waits_for_a_connection_that_is_about_to_be_free() {
     for _ in 0..8 {
         asking.spawn(async move { get(address, "/").await.status });
     }
+
     assert!(
         takes_ms(240, asking.join_all())
             .await
@@ -330,12 +343,14 @@ async fn a_pool_keeps_no_more_idle_connections_than_it_may() {
          match = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
+
     let gateway = Gateway::start(&text).await;
     let address = gateway.main();
     let mut asking = JoinSet::new();
     for _ in 0..10 {
         asking.spawn(async move { get(address, "/").await.status });
     }
+
     assert!(
         asking
             .join_all()
@@ -343,6 +358,7 @@ async fn a_pool_keeps_no_more_idle_connections_than_it_may() {
             .into_iter()
             .all(|status| status == 200)
     );
+
     until("the others to be closed", || origin.open() <= 2).await;
 }
 
@@ -372,6 +388,7 @@ async fn one_endpoint_that_hangs_does_not_slow_the_others() {
             hanging.url(),
             good.url()
         );
+
     let gateway = Gateway::start(&text).await;
     let mut stuck = Vec::new();
     for _ in 0..50 {
@@ -379,6 +396,7 @@ async fn one_endpoint_that_hangs_does_not_slow_the_others() {
         caller.send(request("GET /hang", &[], "")).await;
         stuck.push(caller);
     }
+
     for _ in 0..20 {
         assert_eq!(get(gateway.main(), "/good").await.status, 200);
     }
@@ -392,6 +410,7 @@ async fn a_connection_to_an_endpoint_is_replaced_when_it_is_too_old() {
          match = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
+
     let gateway = Gateway::start(&text).await;
     let mut caller = Caller::connect(gateway.main()).await;
     eventually("another connection", async || {
@@ -412,6 +431,7 @@ async fn a_connection_that_ended_while_idle_is_not_used_for_a_post() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     for count in 1..=20 {
@@ -419,9 +439,11 @@ async fn a_connection_that_ended_while_idle_is_not_used_for_a_post() {
             .ask(request("POST /", &["content-length: 5"], "hello"))
             .await;
         assert_eq!(answer.status, 200, "post {count}");
+
         // Its end is on the wire now, before the next request.
         until("the connection to end", || origin.open() == 0).await;
     }
+
     assert_eq!(origin.count(), 20);
 }
 
@@ -446,6 +468,7 @@ async fn bytes_that_an_endpoint_sends_unasked_are_no_response() {
                     exchange.body().await?;
                     return exchange.answer("200 OK", "", "yours").await;
                 }
+
                 together.wait().await;
                 exchange.answer("200 OK", "", "early").await?;
                 told.acquire().await.expect("it is never closed").forget();
@@ -458,20 +481,24 @@ async fn bytes_that_an_endpoint_sends_unasked_are_no_response() {
         }
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut callers = JoinSet::new();
     for _ in 0..MANY {
         let address = gateway.main();
         callers.spawn(async move { get(address, "/").await });
     }
+
     for answer in callers.join_all().await {
         assert_eq!(answer.text(), "early");
     }
+
     told.add_permits(MANY);
     until("every idle connection to hold an answer", || {
         said.load(SeqCst) == MANY
     })
     .await;
+
     for _ in 0..5 {
         let answer = ask(
             gateway.main(),

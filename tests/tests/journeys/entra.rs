@@ -29,6 +29,7 @@ fn v2(changes: Value) -> Value {
         "iat": now() - 5,
         "exp": now() + 3600,
     });
+
     changed(claims, changes)
 }
 
@@ -48,6 +49,7 @@ fn v1(changes: Value) -> Value {
         "iat": now() - 5,
         "exp": now() + 3600,
     });
+
     changed(claims, changes)
 }
 
@@ -56,6 +58,7 @@ fn changed(mut claims: Value, changes: Value) -> Value {
     for (name, value) in changes.as_object().expect("an object") {
         claims[name] = value.clone();
     }
+
     claims
         .as_object_mut()
         .expect("an object")
@@ -72,6 +75,7 @@ async fn each_kind_of_token_is_accepted_or_refused_with_its_own_code() {
             "issuer": format!("https://login.microsoftonline.com/{tenant}/v2.0"),
         })
     };
+
     let keys = json!({ "keys": [
         key.published(issuer("{tenantid}")),
         consumers.published(issuer(PERSONAL)),
@@ -87,9 +91,11 @@ async fn each_kind_of_token_is_accepted_or_refused_with_its_own_code() {
             "[auth.{name}]\ntype = \"entra\"\naudiences = [\"{APP}\"]\njwks = {file:?}\n{rest}\n"
         )
     };
+
     let route = |path: &str, auth: &str, rest: &str| {
         format!("[[route]]\nmatch = \"{path}\"\nauth = \"{auth}\"\nservice = \"origin\"\n{rest}\n")
     };
+
     let gateway = Gateway::start(
         &[
             provider("staff", &format!("tenants = [\"{TENANT}\"]")),
@@ -134,10 +140,12 @@ async fn each_kind_of_token_is_accepted_or_refused_with_its_own_code() {
         "oid": "service",
         "sub": "service",
     });
+
     let too_many = json!({
         "_claim_names": { "groups": "src1" },
         "_claim_sources": { "src1": { "endpoint": "https://graph.microsoft.com" } },
     });
+
     let iss = |issuer: String| json!({ "iss": issuer });
     let of = |tenant: &str| {
         json!({
@@ -145,6 +153,7 @@ async fn each_kind_of_token_is_accepted_or_refused_with_its_own_code() {
             "iss": format!("https://login.microsoftonline.com/{tenant}/v2.0"),
         })
     };
+
     let good = (200, "");
     let cases = [
         ("version 2", "/", key.sign(&v2(json!({}))), good),
@@ -388,6 +397,7 @@ async fn each_kind_of_token_is_accepted_or_refused_with_its_own_code() {
             (403, "E4036"),
         ),
     ];
+
     for (what, path, token, expected) in cases {
         let answer = ask(
             gateway.main(),

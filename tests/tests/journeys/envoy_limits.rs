@@ -30,6 +30,7 @@ fn descriptor(text: &str) -> Descriptor {
         key: key.to_string().into(),
         value: value.to_string().into(),
     };
+
     Descriptor {
         entries: text
             .split(',')
@@ -72,6 +73,7 @@ async fn ask(caller: &mut H2Caller, call: RateLimitRequest) -> RateLimitResponse
             .is_some_and(|status| status == "0"),
         "{reply:?}"
     );
+
     unary::decode(reply.body).expect("one message")
 }
 
@@ -86,6 +88,7 @@ async fn left(caller: &mut H2Caller, descriptors: Vec<Descriptor>) -> String {
             (Code::Ok, None) => "-".into(),
             _ => "over".into(),
         });
+
     let words = words.collect::<Vec<_>>().join(" ");
     assert_eq!(
         answer.overall_code(),
@@ -96,6 +99,7 @@ async fn left(caller: &mut H2Caller, descriptors: Vec<Descriptor>) -> String {
         },
         "{words}"
     );
+
     words
 }
 
@@ -132,6 +136,7 @@ async fn a_call_takes_from_all_of_its_limits_or_from_none() {
         ),
     ])
     .await;
+
     let steps = [
         ("generic_key=site user=ann other=a", "8 0 -"),
         ("generic_key=site user=ann", "8 over"),
@@ -163,6 +168,7 @@ async fn hits_are_those_of_the_descriptor_or_else_of_the_call_and_reported_ones_
         },
     )
     .await;
+
     assert_eq!(
         answer
             .statuses
@@ -171,6 +177,7 @@ async fn hits_are_those_of_the_descriptor_or_else_of_the_call_and_reported_ones_
             .collect::<Vec<_>>(),
         [7, 4]
     );
+
     for (sent, expected) in [
         (hits("a=1", 8), "over"),
         (hits("a=1", u64::MAX), "over"),
@@ -188,6 +195,7 @@ async fn hits_are_those_of_the_descriptor_or_else_of_the_call_and_reported_ones_
     ] {
         assert_eq!(left(&mut caller, vec![sent]).await, expected);
     }
+
     let wait = ask(&mut caller, call_of(vec![hits("b=1", 0)]))
         .await
         .response_headers_to_add
@@ -243,6 +251,7 @@ async fn a_reload_keeps_buckets_and_changes_descriptors() {
         ]))
         .await
         .expect("it is valid");
+
     check(
         &mut caller,
         &[
@@ -267,6 +276,7 @@ async fn calls_beyond_the_bounds_are_refused_and_odd_values_are_counted() {
         call_of(vec![descriptor("a=b"); 257]),
         without_domain,
     ];
+
     for body in wrong
         .iter()
         .map(unary::encode)
@@ -277,8 +287,10 @@ async fn calls_beyond_the_bounds_are_refused_and_odd_values_are_counted() {
             Some("3")
         );
     }
+
     let long = call_of(vec![descriptor(&format!("user={}", "a".repeat(300_000)))]);
     assert_eq!(ask(&mut caller, long).await.overall_code(), Code::OverLimit);
+
     let odd = Descriptor {
         entries: vec![Entry {
             key: "user".into(),
@@ -290,6 +302,7 @@ async fn calls_beyond_the_bounds_are_refused_and_odd_values_are_counted() {
         assert_eq!(left(&mut caller, vec![odd.clone()]).await, expected);
     }
     assert_eq!(get(gateway.main(), SHOULD_RATE_LIMIT).await.status, 415);
+
     let other = Gateway::start(&listener("")).await;
     let reply = send(
         &mut H2Caller::connect(other.main()).await,
@@ -310,6 +323,7 @@ async fn nodes_count_a_quota_together_and_operators_see_no_value_that_may_be_a_c
         "quota = '2/day'",
         "descriptor = ['tenant', 'token', 'x_api_key'], show = ['tenant', 'x_api_key']",
     )]);
+
     let cluster = Cluster::new();
     let (_seats, [first, second]) =
         together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&text))).await;
@@ -318,6 +332,7 @@ async fn nodes_count_a_quota_together_and_operators_see_no_value_that_may_be_a_c
     let sent = "tenant=acme,token=s3cret,x_api_key=s3cret2";
     let status = "/ratelimit/status?limit=daily&key=acme&key=s3cret&key=s3cret2";
     check(&mut at_first, &[(sent, "1"), (sent, "0"), (sent, "over")]).await;
+
     let seen = second
         .until_page(status, |page| page["cluster"]["admitted"] == 2)
         .await;
@@ -341,6 +356,7 @@ async fn nodes_count_a_quota_together_and_operators_see_no_value_that_may_be_a_c
             .json()["unheard"],
         json!([])
     );
+
     check(&mut at_first, &[(sent, "1")]).await;
     let audit = second.get("/v1/audit").await.text();
     assert!(
@@ -363,15 +379,18 @@ async fn usage_has_each_descriptor_with_its_hits_and_only_the_values_that_may_be
         .concat(),
     )
     .await;
+
     for sent in [hits("a=ann", 6), hits("a=ann", 6), hits("b=secret", 1)] {
         ask(&mut caller, call_of(vec![sent])).await;
     }
+
     let admin = gateway.admin();
     let token = gateway.admin_token();
     let head = format!(
         "GET /v1/usage?since=9d&by=client,route HTTP/1.1\r\nhost: {admin}\r\n\
          authorization: Bearer {token}\r\n\r\n"
     );
+
     let page = shoal_tests::ask(admin, head).await.json();
     let shown = ["client", "route", "requests", "refused", "cost"]
         .map(|name| page["items"][1][name].to_string());

@@ -17,6 +17,7 @@ async fn renewed_certificates_drains_by_hand_and_leaving_nodes_are_events() {
         drained.url(),
         other.url()
     );
+
     let cluster = Cluster::new().in_memory();
     let founder = cluster.founder("a", "eu");
     let cluster = cluster.lasting(Duration::from_secs(15));
@@ -33,6 +34,7 @@ async fn renewed_certificates_drains_by_hand_and_leaving_nodes_are_events() {
         )
         .await;
     assert_eq!(answer.status, 200, "{}", answer.text());
+
     until_told(
         &a,
         &format!("endpoint drained {} of shop", drained.address),
@@ -43,6 +45,7 @@ async fn renewed_certificates_drains_by_hand_and_leaving_nodes_are_events() {
 
     let answer = c.post("/v1/leave", json!({ "wait": true })).await;
     assert_eq!(answer.status, 202, "{}", answer.text());
+
     // It still tells that it leaves while it drains.
     tokio::join!(
         c.drained(Duration::from_secs(2), Duration::from_secs(1)),

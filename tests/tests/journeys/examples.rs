@@ -17,12 +17,14 @@ fn copied() -> (Authority, PathBuf) {
     let authority = Authority::new();
     let copy = authority.folder().join("examples");
     fs::create_dir_all(copy.join("certs")).expect("a folder");
+
     let files = authority.issue("gateway", &["localhost", "shop.example.com"]);
     fs::copy(&files.cert, copy.join("certs/gateway.pem")).expect("a copy");
     fs::copy(&files.key, copy.join("certs/gateway.key")).expect("a copy");
     for name in ["operator.token", "hook.secret"] {
         fs::write(copy.join(name), "0123456789abcdef0123456789abcdef").expect("a file");
     }
+
     fs::copy(folder().join("orders.proto"), copy.join("orders.proto")).expect("a copy");
     fs::create_dir(copy.join("bodies")).expect("a folder");
     for name in [
@@ -32,6 +34,7 @@ fn copied() -> (Authority, PathBuf) {
     ] {
         fs::copy(folder().join(name), copy.join(name)).expect("a copy");
     }
+
     for file in texts(&folder()) {
         fs::copy(
             &file,
@@ -39,6 +42,7 @@ fn copied() -> (Authority, PathBuf) {
         )
         .expect("a copy");
     }
+
     (authority, copy)
 }
 
@@ -61,8 +65,10 @@ fn every_example_is_without_a_problem() {
     let (_authority, copy) = copied();
     let texts = texts(&copy);
     assert!(texts.len() >= 5, "{texts:?}");
+
     for text in texts {
         let loaded = config::load(&text, &OsSource::new(std::iter::empty()));
+
         // The first file that anybody writes listens everywhere and need not say that it does so in
         // the clear.
         let shortest = text.ends_with("minimal.toml");
@@ -92,6 +98,7 @@ async fn what_the_rewrites_say_is_what_the_endpoint_sees() {
     let gateway = Gateway::start(&text).await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/v2/users/7?debug=1").await.status, 200);
+
     let seen = users.request();
     assert_eq!(seen.target, "/internal/user/7?source=gateway");
     assert_eq!(
@@ -100,6 +107,7 @@ async fn what_the_rewrites_say_is_what_the_endpoint_sees() {
     );
     assert_eq!(caller.get("/files/a/b").await.status, 200);
     assert_eq!(files.request().target, "/a/b");
+
     let moved = caller.get("/old/users/7?x=1").await;
     assert_eq!(
         (moved.status, moved.fields.get("location")),
@@ -119,18 +127,22 @@ async fn one_node_serves_both_of_its_listeners() {
             ("127.0.0.1:9000", &shop.address.to_string()),
         ],
     );
+
     for file in ["certs/gateway.pem", "certs/gateway.key"] {
         text = text.replace(file, &copy.join(file).display().to_string());
     }
+
     let gateway = Gateway::start(&text).await;
     let ask = |path: &str| format!("GET {path} HTTP/1.1\r\nhost: shop.example.com\r\n\r\n");
     let mut plain = Caller::connect(gateway.listener("plain")).await;
     assert_eq!(plain.ask(ask("/anything")).await.status, 200);
+
     let to_tls = plain.ask(ask("/account/x")).await;
     assert_eq!(
         (to_tls.status, to_tls.fields.get("location")),
         (308, Some("https://shop.example.com:8443/account/x"))
     );
+
     let mut secure = authority
         .call(gateway.listener("secure"), "shop.example.com")
         .await;

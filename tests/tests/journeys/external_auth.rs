@@ -47,6 +47,7 @@ async fn the_service_learns_what_was_asked_for_and_gets_no_body() {
         (asked.method.as_str(), asked.target.as_str()),
         ("GET", "/oauth2/auth?allowed_groups=staff")
     );
+
     let host = sso.address.to_string();
     for (name, value) in [
         ("host", Some(host.as_str())),
@@ -76,6 +77,7 @@ async fn the_service_learns_what_was_asked_for_and_gets_no_body() {
             "{name}"
         );
     }
+
     assert_eq!(
         asked.fields.get("x-request-id"),
         origin.request().fields.get("x-request-id")
@@ -91,12 +93,14 @@ async fn the_service_may_get_only_some_headers() {
         "",
     )
     .await;
+
     get_with(
         &gateway,
         "cookie: session=1\r\ncontent-type: text/plain\r\nauthorization: Bearer abc\r\n\
          accept: */*\r\n",
     )
     .await;
+
     let asked = sso.request();
     assert_eq!(
         (asked.fields.get("cookie"), asked.fields.get("content-type")),
@@ -130,6 +134,7 @@ async fn only_the_service_says_who_the_caller_is() {
         })
     })
     .await;
+
     let names = "endpoint_headers = [\"x-auth-request-user\", \"x-auth-request-groups\"]";
     let listener = "\n[listen.main]\nbind = \"127.0.0.1:0\"\nunderscores_in_headers = \"keep\"\n";
     let (gateway, origin) = guarded(&sso.url(), &format!("{names}{listener}"), "").await;
@@ -145,6 +150,7 @@ async fn only_the_service_says_who_the_caller_is() {
                 .status,
             200
         );
+
         let received = origin
             .until("a request of this session", |request| {
                 request.fields.get("cookie") == Some(cookie)
@@ -162,6 +168,7 @@ async fn only_the_service_says_who_the_caller_is() {
             received.raw_head
         );
     }
+
     assert!(
         sso.requests()
             .iter()
@@ -177,6 +184,7 @@ async fn a_route_can_ask_for_a_group_that_the_service_names() {
         "",
     )
     .await;
+
     for (role, status) in [("buyers", 200), ("admins", 403)] {
         let (gateway, origin) = guarded(
             &sso.url(),
@@ -205,6 +213,7 @@ async fn the_service_can_replace_the_credential_that_it_decides_by() {
         })
     })
     .await;
+
     let (gateway, origin) = guarded(&sso.url(), "endpoint_headers = [\"authorization\"]", "").await;
     assert_eq!(
         get_with(&gateway, "authorization: Basic dG9t\r\n")
@@ -224,6 +233,7 @@ async fn a_refusal_reaches_the_caller() {
                   www-authenticate: Bearer\r\nset-cookie: a=1\r\n\
                   set-cookie: b=2\r\nlocation: /why\r\nserver: internal/1.0\r\n\
                   x-internal: secret\r\n";
+
     let sso = answering("403 Forbidden", fields, "<p>not you</p>").await;
     let (gateway, origin) = guarded(&sso.url(), "", "").await;
     let answer = get_with(&gateway, "").await;
@@ -236,6 +246,7 @@ async fn a_refusal_reaches_the_caller() {
         answer.fields.all("www-authenticate"),
         ["Basic realm=\"a\"", "Bearer"]
     );
+
     let field = |name| answer.fields.get(name);
     assert_eq!(
         (
@@ -269,6 +280,7 @@ async fn browsers_are_sent_to_log_in_and_scripts_are_told() {
         "who?",
     )
     .await;
+
     let (gateway, _origin) = guarded(&sso.url(), "login = \"/oauth2/sign_in?rd={url}\"", "").await;
     let html = "accept: text/html,application/xhtml+xml;q=0.9\r\n";
     for (fields, is_sent) in [
@@ -282,6 +294,7 @@ async fn browsers_are_sent_to_log_in_and_scripts_are_told() {
     ] {
         let answer = get_with(&gateway, &fields).await;
         assert_eq!(answer.fields.get("set-cookie"), Some("session=; max-age=0"));
+
         if is_sent {
             let url = "http%3A%2F%2Fshop.test%3A8080%2Forders%2F7%3Fpage%3D2";
             assert_eq!(
@@ -336,6 +349,7 @@ async fn a_reload_keeps_the_connection_to_the_service() {
     let sso = answering("200 OK", "", "").await;
     let (gateway, origin) = guarded(&sso.url(), "", "").await;
     assert_eq!(get_with(&gateway, "").await.status, 200);
+
     gateway
         .reload(&text(&sso.url(), "", &origin, "max_body = \"1KiB\""))
         .await
@@ -352,6 +366,7 @@ async fn the_service_may_have_a_certificate_of_the_companys_own() {
         Box::pin(async move { exchange.answer("200 OK", "", "").await })
     })
     .await;
+
     let url = format!("https://localhost:{}", sso.address.port());
     let (gateway, _origin) = guarded(
         &url,
@@ -380,6 +395,7 @@ async fn a_service_that_closes_its_connections_is_asked_again() {
         })
     })
     .await;
+
     let (gateway, _origin) = guarded(&sso.url(), "", "").await;
     let mut caller = Caller::connect(gateway.main()).await;
     for _ in 0..20 {
@@ -395,6 +411,7 @@ async fn without_the_service_nobody_passes_until_it_is_back() {
     refused.refuses(503, "E5037");
     assert_eq!(refused.fields.get("retry-after"), Some("1"));
     assert_eq!(origin.count(), 0);
+
     let _sso = Origin::at(address).await;
     assert_eq!(get_with(&gateway, "").await.status, 200);
 }
@@ -428,6 +445,7 @@ async fn a_slow_service_holds_up_no_request_for_longer_than_it_may() {
     takes_ms(20, get_with(&gateway, "cookie: slow=1\r\n"))
         .await
         .refuses(503, "E5037");
+
     // A busy machine may need several attempts within so short a time.
     eventually("a request that passes", async || {
         get_with(&gateway, "").await.status == 200
@@ -445,6 +463,7 @@ async fn a_huge_answer_is_not_kept_in_memory() {
             } else {
                 "403 Forbidden"
             };
+
             exchange
                 .say(format!(
                     "HTTP/1.1 {status}\r\ncontent-length: 100000000\r\n\r\n"
@@ -458,6 +477,7 @@ async fn a_huge_answer_is_not_kept_in_memory() {
     .await;
     let (gateway, origin) = guarded(&sso.url(), "", "").await;
     get_with(&gateway, "").await.refuses(503, "E5037");
+
     // Its body has no say in what is accepted.
     assert_eq!(get_with(&gateway, "cookie: a=1\r\n").await.status, 200);
     assert_eq!(origin.count(), 1);

@@ -41,6 +41,7 @@ async fn only_a_429_or_5xx_goes_on_with_its_whole_body_and_takes_its_limit_once(
             "fallback = 'second'\nlimit = '1/h per client_ip'",
         ))
         .await;
+
         let answer = post(&gateway, &[], &body).await;
         assert_eq!(
             (answer.status == 200, second.count()),
@@ -65,6 +66,7 @@ async fn a_service_that_asks_for_a_pause_gets_it_and_the_last_one_is_always_aske
             Some("3600")
         );
     }
+
     assert_eq!((first.count(), second.count()), (1, 3));
 }
 
@@ -78,6 +80,7 @@ async fn a_timeout_goes_on_only_where_the_fallback_asks_for_it() {
             Origin::start(|exchange| Box::pin(exchange.silence())).await,
             Origin::ok().await,
         );
+
         let text = format!(
             "[service.first]\nendpoints = ['{}']\ndeadlines.first_byte = '100ms'\n\
              [service.second]\nendpoints = ['{}']\n\
@@ -121,7 +124,9 @@ async fn a_body_that_could_name_another_operation_reaches_no_service() {
             "{fields:?} {body}"
         );
     }
+
     assert_eq!(first.count() + second.count(), 0);
+
     for (body, status) in [
         (large, 200),
         (large, 429),
@@ -130,6 +135,7 @@ async fn a_body_that_could_name_another_operation_reaches_no_service() {
     ] {
         assert_eq!(post(&gateway, &[JSON], body).await.status, status, "{body}");
     }
+
     assert_eq!((first.count(), second.count()), (2, 1));
 }
 

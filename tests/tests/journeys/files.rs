@@ -16,6 +16,7 @@ async fn a_path_gets_its_file_the_index_of_its_folder_or_the_fallback() {
         ".well-known/x",
     ]);
     let gateway = Gateway::start(&route(top.path(), "files.fallback = '/index.html'")).await;
+
     for (path, file, kind) in [
         ("/app/", "index.html", "text/html"),
         ("/app/a%20b.JS?v=1", "a b.JS", "text/javascript"),
@@ -36,12 +37,14 @@ async fn a_path_gets_its_file_the_index_of_its_folder_or_the_fallback() {
             "{path}"
         );
     }
+
     for (path, location) in [("/app", "/app/"), ("/app/docs?a=1", "/app/docs/?a=1")] {
         assert_eq!(
             get(gateway.main(), path).await.fields.get("location"),
             Some(location)
         );
     }
+
     get(gateway.main(), "/app/missing.js")
         .await
         .refuses(404, "E4045");
@@ -57,11 +60,13 @@ async fn a_large_file_has_validators_and_ranges() {
         .map(|at| (at % 251) as u8)
         .collect::<Vec<_>>();
     fs::write(top.path().join("public/big.bin"), &content).expect("it can be written");
+
     let gateway = Gateway::start(&route(top.path(), "")).await;
     let with =
         async |fields: &[&str]| ask(gateway.main(), request("GET /app/big.bin", fields, "")).await;
     let whole = with(&[]).await;
     assert!(whole.body == content);
+
     let [tag, modified] = ["etag", "last-modified"].map(|name| whole.fields.all(name).concat());
     assert_eq!(with(&[&format!("if-none-match: {tag}")]).await.status, 304);
     assert_eq!(
@@ -70,6 +75,7 @@ async fn a_large_file_has_validators_and_ranges() {
             .status,
         304
     );
+
     let part = with(&["range: bytes=1000-200000", &format!("if-range: {tag}")]).await;
     assert_eq!(
         (part.status, part.fields.get("content-range")),
@@ -82,6 +88,7 @@ async fn a_large_file_has_validators_and_ranges() {
             .status,
         200
     );
+
     with(&["range: bytes=300000-"]).await.refuses(416, "E4160");
     with(&["if-match: \"old\""]).await.refuses(412, "E4120");
     let head = ask(gateway.main(), request("HEAD /app/big.bin", &[], "")).await;
@@ -101,6 +108,7 @@ async fn nothing_is_served_from_outside_the_folder_or_of_the_node_itself() {
         "../outside",
         "../public2/x",
     ]);
+
     let public = top.path().join("public");
     for (link, target) in [
         ("inner", "a/x"),
@@ -112,6 +120,7 @@ async fn nothing_is_served_from_outside_the_folder_or_of_the_node_itself() {
     ] {
         symlink(target, public.join(link)).expect("a link");
     }
+
     let keys = format!(
         "encoded_slash = 'keep'\ndouble_escape = 'keep'\nrequest.set.x-a.file = {:?}",
         public.join("password")
@@ -123,6 +132,7 @@ async fn nothing_is_served_from_outside_the_folder_or_of_the_node_itself() {
     ))
     .await;
     assert_eq!(get(gateway.main(), "/app/inner").await.text(), "a/x");
+
     for path in [
         "out",
         "up/outside",
@@ -142,6 +152,7 @@ async fn nothing_is_served_from_outside_the_folder_or_of_the_node_itself() {
             .await
             .refuses(404, "E4045");
     }
+
     for path in [
         "../outside",
         "%2e%2e/outside",
@@ -176,6 +187,7 @@ async fn the_service_gets_what_no_file_answers_and_the_folder_may_be_switched() 
             format!("{version}/a.txt")
         );
     }
+
     let lines = ["GET /", "GET /b.txt", "POST /a.txt"];
     for line in lines {
         assert_eq!(
@@ -183,6 +195,7 @@ async fn the_service_gets_what_no_file_answers_and_the_folder_may_be_switched() 
             200
         );
     }
+
     assert_eq!(
         origin
             .requests()
@@ -199,6 +212,7 @@ async fn a_secret_is_not_served_after_its_link_has_been_switched_or_where_the_no
     let top = site(&["1/key", "2/key", "token"]);
     let public = top.path().join("public");
     symlink("1/key", public.join("key")).expect("a link");
+
     let identity = format!(
         "type = 'azure_workload_identity', tenant = 'a', client_id = 'b', scopes = 'c', \
          token_file = {:?}",
@@ -208,6 +222,7 @@ async fn a_secret_is_not_served_after_its_link_has_been_switched_or_where_the_no
         "[service.s]\nendpoints = ['http://127.0.0.1:1']\n\
          credentials = {{ {identity}, authority = 'http://127.0.0.1:1' }}\n"
     );
+
     let gateway = Gateway::start(
         &(service
             + &route(
@@ -216,6 +231,7 @@ async fn a_secret_is_not_served_after_its_link_has_been_switched_or_where_the_no
             )),
     )
     .await;
+
     fs::remove_file(public.join("key"))
         .and_then(|()| symlink("2/key", public.join("key")))
         .expect("another link");
@@ -239,12 +255,14 @@ async fn the_tag_of_a_file_follows_its_content_and_not_its_time() {
             .and_then(|it| it.set_modified(time))
             .and_then(|()| fs::rename(new, &file))
             .expect("it can be replaced");
+
         ask(gateway.main(), request("HEAD /app/a.bin", &[], ""))
             .await
             .fields
             .all("etag")
             .concat()
     };
+
     for length in [10, 300_000] {
         let first = tag_of(1, length, 1 << 30).await;
         assert_ne!(tag_of(2, length, 1 << 30).await, first);
@@ -259,6 +277,7 @@ async fn pipelined_requests_get_large_files_and_their_ranges_in_order() {
         .map(|at| (at % 251) as u8)
         .collect::<Vec<_>>();
     fs::write(top.path().join("public/big"), &content).expect("it can be written");
+
     let gateway = Gateway::start(&route(top.path(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     let last = request(
@@ -269,6 +288,7 @@ async fn pipelined_requests_get_large_files_and_their_ranges_in_order() {
     caller
         .send(request("GET /app/big", &[], "") + &request("GET /app/small", &[], "") + &last)
         .await;
+
     for expected in [&content[..], b"small", &content[1_048_570..=1_048_580]] {
         assert!(caller.answer().await.body == expected);
     }

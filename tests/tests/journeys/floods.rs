@@ -24,10 +24,13 @@ async fn flood(gateway: &Gateway, mut frames: impl FnMut(u32) -> Vec<u8>) -> Opt
             }
             tokio::task::yield_now().await;
         }
+
         flooding.end().await
     };
+
     let reason = within("the flood to be ended", flood).await;
     assert_eq!(honest.get("/").await.status, 200);
+
     reason
 }
 
@@ -48,6 +51,7 @@ async fn is_calmed(name: &str, frames: impl Fn(u32) -> Vec<u8>) {
         matches!(reason, Some(ENHANCE_YOUR_CALM) | None),
         "{name}: {reason:?}"
     );
+
     shoal_tests::wait::until("the flood to be forgotten", || gateway.connections() <= 1).await;
 }
 
@@ -146,6 +150,7 @@ async fn streams_that_are_opened_only_to_be_reset_are_ended() {
         matches!(reason, Some(ENHANCE_YOUR_CALM) | None),
         "{reason:?}"
     );
+
     let asked = origin.count();
     assert!(
         asked < 3_000,
@@ -156,6 +161,7 @@ async fn streams_that_are_opened_only_to_be_reset_are_ended() {
 #[tokio::test]
 async fn streams_that_the_gateway_is_made_to_reset_are_ended() {
     let (gateway, _origin) = gateway().await;
+
     // Each stream is opened well and then broken by a window update of nothing, which is an error
     // of the stream.
     let reason = flood(&gateway, |round| {
@@ -235,6 +241,7 @@ async fn frames_that_break_the_protocol_end_the_connection() {
         let _ = caller.send(&frame).await;
         within(name, caller.end()).await;
     }
+
     assert_eq!(origin.count(), 0);
 }
 
@@ -249,6 +256,7 @@ async fn an_honest_caller_may_ping_between_its_requests() {
             .repeat(20);
         bytes.extend(Frame::request(stream, "GET", "/", false).bytes());
         caller.send_bytes(bytes).await.expect("the gateway reads");
+
         loop {
             let frame = caller.next().await.expect("an honest caller is not ended");
             if frame.kind == h2::DATA && frame.stream == stream && frame.flags & h2::END_STREAM != 0

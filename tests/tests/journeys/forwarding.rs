@@ -22,6 +22,7 @@ async fn an_endpoint_sees_what_was_sent() {
             .status,
         200
     );
+
     let seen = origin.request();
     assert_eq!(
         (
@@ -57,6 +58,7 @@ async fn a_caller_sees_what_was_answered() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let answer = get(gateway.main(), "/").await;
     assert_eq!(
@@ -87,6 +89,7 @@ async fn any_method_but_two_is_passed_on() {
         );
         assert_eq!(origin.requests()[before].method, method);
     }
+
     ask(gateway.main(), request("TRACE /", &[], ""))
         .await
         .refuses(405, "E4050");
@@ -146,6 +149,7 @@ async fn fields_of_the_connection_end_with_it() {
         let before = origin.count();
         let answer = ask(gateway.main(), request("GET /", sent, "")).await;
         assert_eq!(answer.status, 200, "{sent:?}");
+
         let seen = &origin.requests()[before];
         for name in gone {
             assert!(!seen.fields.has(name), "{sent:?}: {}", seen.raw_head);
@@ -176,6 +180,7 @@ async fn a_caller_cannot_have_end_to_end_fields_taken_away() {
             .await
             .refuses(400, "E4000");
     }
+
     assert_eq!(origin.count(), 0);
 }
 
@@ -189,6 +194,7 @@ async fn fields_of_the_endpoints_connection_end_with_it() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let answer = get(gateway.main(), "/").await;
     for name in [
@@ -233,6 +239,7 @@ async fn answers_without_a_body_stay_without_one() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     for status in [204, 304, 204] {
@@ -257,11 +264,13 @@ async fn a_caller_of_http_1_0_is_answered_in_its_own_way() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller
         .send("GET /old HTTP/1.0\r\nhost: shop.test\r\n\r\n")
         .await;
+
     let said = String::from_utf8_lossy(&caller.end().await).into_owned();
     assert!(
         said.contains(" 200 OK\r\n") && said.ends_with("\r\n\r\nhello"),
@@ -279,6 +288,7 @@ async fn a_caller_of_http_1_0_need_not_name_a_host() {
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send("GET / HTTP/1.0\r\n\r\n").await;
+
     let said = String::from_utf8_lossy(&caller.end().await).into_owned();
     assert!(
         said.contains(" 200 OK\r\n") || said.contains(" 400 "),
@@ -295,6 +305,7 @@ async fn requests_on_one_connection_are_answered_in_their_order() {
         .map(|number| request("POST /", &["content-length: 1"], &number.to_string()))
         .collect();
     caller.send(pipelined).await;
+
     for number in 0..10 {
         assert_eq!(caller.answer().await.text(), number.to_string());
     }
@@ -326,11 +337,13 @@ async fn the_service_says_which_host_its_endpoints_see() {
         );
         let gateway = Gateway::start(&text).await;
         let before = origin.count();
+
         ask(
             gateway.main(),
             "GET / HTTP/1.1\r\nhost: Shop.TEST:8080\r\n\r\n",
         )
         .await;
+
         let seen = &origin.requests()[before];
         assert_eq!(seen.fields.get("host"), Some(expected.as_str()), "{host}");
         assert_eq!(
@@ -351,6 +364,7 @@ async fn a_route_changes_the_fields_that_it_names() {
         })
     })
     .await;
+
     let keys = "request = { remove = [\"x-gone\"], set = { x-set = \"new\" }, add = { x-add = \
                 \"2\" } }\n\
                 response = { remove = [\"server\"], set = { x-set = \"new\" }, add = { x-keep = \
@@ -361,6 +375,7 @@ async fn a_route_changes_the_fields_that_it_names() {
         request("GET /", &["x-gone: 1", "x-set: old", "x-add: 1"], ""),
     )
     .await;
+
     let seen = origin.request();
     assert!(!seen.fields.has("x-gone"));
     assert_eq!(seen.fields.get("x-set"), Some("new"));
@@ -419,6 +434,7 @@ async fn a_name_with_an_underscore_is_dropped_kept_or_refused() {
                 .status,
             200
         );
+
         let seen = origin.request();
         let names: Vec<&str> = seen
             .fields
@@ -431,11 +447,13 @@ async fn a_name_with_an_underscore_is_dropped_kept_or_refused() {
         assert_eq!(seen.fields.get("x-user"), Some("me"));
         assert_eq!(origin.take_faults(), faults, "{rule}");
     }
+
     let origin = Origin::ok().await;
     let gateway = Gateway::start(
         &(listener("underscores_in_headers = \"reject\"") + &in_front_of(&origin.url(), "")),
     )
     .await;
+
     let refused = ask(gateway.main(), request("GET /", &["user_id: 7"], "")).await;
     refused.refuses(400, "E4000");
     assert!(

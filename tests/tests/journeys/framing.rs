@@ -20,6 +20,7 @@ async fn check(sent: &str, fate: Fate) {
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(sent).await;
+
     let answer = caller.answer().await;
     let seen = origin.requests();
     let first = seen.first();
@@ -51,11 +52,13 @@ async fn check(sent: &str, fate: Fate) {
                     );
                 }
             }
+
             let rest = caller.end().await;
             assert_eq!(rest, b"", "{sent:?}: the connection ends");
             assert!(origin.count() <= 1, "{sent:?}: {:?}", origin.requests());
         }
     }
+
     assert_eq!(origin.take_faults(), Vec::<String>::new(), "{sent:?}");
 }
 
@@ -76,6 +79,7 @@ async fn two_lengths_never_make_two_requests() {
         Fate::RefusedOrOneOf(""),
     )
     .await;
+
     check(
         &post(
             "transfer-encoding: chunked\r\ncontent-length: 5",
@@ -84,6 +88,7 @@ async fn two_lengths_never_make_two_requests() {
         Fate::RefusedOrOneOf(""),
     )
     .await;
+
     check(
         &post(
             "content-length: 5\r\ncontent-length: 6",
@@ -92,6 +97,7 @@ async fn two_lengths_never_make_two_requests() {
         Fate::Refused(400),
     )
     .await;
+
     check(
         &post("content-length: 5, 6", &format!("hello{NEXT}")),
         Fate::Refused(400),
@@ -139,6 +145,7 @@ async fn chunked_is_the_only_encoding() {
         )
         .await;
     }
+
     check(
         &post(
             "transfer-encoding: chunked\r\ntransfer-encoding: chunked",
@@ -147,6 +154,7 @@ async fn chunked_is_the_only_encoding() {
         Fate::Refused(400),
     )
     .await;
+
     check(
         &post(
             "transfer-encoding: gzip\r\ntransfer-encoding: chunked",
@@ -155,6 +163,7 @@ async fn chunked_is_the_only_encoding() {
         Fate::Refused(400),
     )
     .await;
+
     check(
         &post("transfer-encoding: CHUNKED", "5\r\nhello\r\n0\r\n\r\n"),
         Fate::Forwarded("hello"),
@@ -203,6 +212,7 @@ async fn chunks_are_read_by_the_letter() {
             .send(post("transfer-encoding: chunked", body) + NEXT)
             .await;
         let said = String::from_utf8_lossy(&caller.end().await).into_owned();
+
         // The head has gone on its way before the body was seen to be bad; it must not be
         // completed, nor followed by another.
         assert!(!said.contains(" 200 "), "{body:?}: {said}");
@@ -235,12 +245,14 @@ async fn extensions_of_chunks_are_bounded() {
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(post("transfer-encoding: chunked", "")).await;
+
     let chunk = format!("1;{}\r\nx\r\n", "a".repeat(1000));
     for _ in 0..100 {
         if caller.try_send(&chunk).await.is_err() {
             break;
         }
     }
+
     let said = String::from_utf8_lossy(&caller.end().await).into_owned();
     assert!(said.is_empty() || said.starts_with("HTTP/1.1 4"), "{said}");
 }
@@ -306,6 +318,7 @@ async fn a_host_is_a_name_or_an_address() {
         )
         .await;
     }
+
     for host in [
         "shop.test",
         "SHOP.test.:80",
@@ -330,6 +343,7 @@ async fn a_target_with_the_same_host_is_taken() {
         .ask("GET http://SHOP.test/a?b HTTP/1.1\r\nhost: shop.test\r\n\r\n")
         .await;
     assert_eq!(answer.status, 200);
+
     let seen = origin.request();
     assert_eq!(
         (seen.target.as_str(), seen.fields.get("host")),
@@ -381,5 +395,6 @@ async fn what_is_no_http_is_answered_and_ended() {
             "{noise:?}: {said}"
         );
     }
+
     assert_eq!(origin.count(), 0);
 }

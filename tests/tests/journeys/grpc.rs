@@ -12,6 +12,7 @@ async fn a_mistake_in_a_proto_file_is_shown_with_its_line() {
         "syntax = \"proto3\";\nmessage Order {\n  strin id = 1;\n}\n",
     )
     .expect("a file");
+
     let service =
         "[service.up]\nendpoints = [\"http://127.0.0.1:1\"]\ngrpc = { proto = \"orders.proto\" }\n";
     std::fs::write(
@@ -21,6 +22,7 @@ async fn a_mistake_in_a_proto_file_is_shown_with_its_line() {
         )),
     )
     .expect("a file");
+
     let output = shoal(&["check", &file.display().to_string()], &[], "").await;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let expected = format!(
@@ -42,6 +44,7 @@ async fn a_reload_brings_new_methods() {
         );
         std::fs::write(&proto, text).expect("a file");
     };
+
     write("/v1/order");
     let service = format!(
         "[service.up]\nendpoints = [\"http://{}\"]\ngrpc = {{ proto = {proto:?} }}\n",
@@ -49,6 +52,7 @@ async fn a_reload_brings_new_methods() {
     );
     let text = format!("{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n");
     let gateway = Gateway::start(&text).await;
+
     // Known methods are called, and no endpoint is there to answer.
     get(gateway.main(), "/v1/order").await.refuses(502, "E5020");
     get(gateway.main(), "/v2/order").await.refuses(404, "E4042");
@@ -57,6 +61,7 @@ async fn a_reload_brings_new_methods() {
     get(gateway.main(), "/v1/order").await.refuses(404, "E4042");
     get(gateway.main(), "/v2/order").await.refuses(502, "E5020");
     std::fs::write(&proto, "message {").expect("a file");
+
     let refused = gateway
         .reload(&text)
         .await

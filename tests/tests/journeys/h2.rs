@@ -20,6 +20,7 @@ async fn both_protocols_are_spoken_on_one_port() {
     let origin = Origin::echo().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     let mut caller = H2Caller::connect(gateway.main()).await;
     let post = http2::request(Method::POST, "/p?q")
         .header("x-a", "b")
@@ -31,6 +32,7 @@ async fn both_protocols_are_spoken_on_one_port() {
         (StatusCode::OK, "hello")
     );
     assert!(reply.headers.contains_key("x-request-id"));
+
     let seen = &origin.requests()[1];
     assert_eq!(
         (
@@ -64,6 +66,7 @@ async fn a_connection_carries_many_streams_at_once() {
             );
         });
     }
+
     asking.join_all().await;
     assert_eq!(gateway.connections(), 1);
 }
@@ -80,17 +83,20 @@ async fn a_slow_stream_does_not_hold_up_the_others() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Framed::connect(gateway.main()).await;
     caller
         .send(&h2::Frame::request(1, "GET", "/slow", false))
         .await
         .expect("the gateway reads");
+
     for stream in [3, 5, 7] {
         caller
             .send(&h2::Frame::request(stream, "GET", "/quick", false))
             .await
             .expect("the gateway reads");
+
         loop {
             let frame = caller.next_of(h2::HEADERS).await;
             if frame.stream == stream {
@@ -112,6 +118,7 @@ async fn grpc_passes_from_end_to_end() {
         .header("grpc-timeout", "10S")
         .body(body)
         .expect("a request");
+
     let response = caller
         .try_send(call)
         .await
@@ -123,6 +130,7 @@ async fn grpc_passes_from_end_to_end() {
             .map(|value| value.as_bytes()),
         Some(&b"application/grpc"[..])
     );
+
     let mut answer = response.into_body();
     for message in ["one", "two", "three"] {
         push.send(Frame::data(Bytes::from(message)))
@@ -133,6 +141,7 @@ async fn grpc_passes_from_end_to_end() {
             .expect("a frame");
         assert_eq!(frame.into_data().expect("data"), message);
     }
+
     drop(push);
     let last = within("trailers", http_body_util::BodyExt::frame(&mut answer))
         .await
@@ -156,6 +165,7 @@ async fn grpc_passes_from_end_to_end() {
         seen.headers.get("te").map(|value| value.as_bytes()),
         Some(&b"trailers"[..])
     );
+
     let left = seen
         .headers
         .get("grpc-timeout")
@@ -170,6 +180,7 @@ async fn both_sides_of_a_grpc_call_may_pause_longer_than_a_body_may() {
         &(listener("bounds = { body_idle = \"100ms\" }") + &in_front_of(&h2c(&origin), "")),
     )
     .await;
+
     let mut caller = H2Caller::connect(gateway.main()).await;
     let (push, body) = http2::pushed();
     let call = http2::request(Method::POST, "/shop.Cart/Watch")
@@ -180,6 +191,7 @@ async fn both_sides_of_a_grpc_call_may_pause_longer_than_a_body_may() {
         .await
         .expect("a head before the first message")
         .into_body();
+
     for message in ["one", "two"] {
         tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         push.send(Frame::data(Bytes::from(message)))
@@ -206,6 +218,7 @@ async fn a_head_request_for_a_health_page_gets_no_body() {
                 .expect("a request"),
         )
         .await;
+
     assert_eq!(
         (
             reply.status,
@@ -224,6 +237,7 @@ async fn trailers_pass_both_ways_between_connections_of_http_2() {
     let (push, body) = http2::pushed();
     push.send(Frame::data(Bytes::from("hello")))
         .expect("the caller takes it");
+
     let trailers = [
         ("x-sum", "42"),
         ("x-shoal-client", "admin"),
@@ -239,6 +253,7 @@ async fn trailers_pass_both_ways_between_connections_of_http_2() {
     push.send(Frame::trailers(HeaderMap::from_iter(trailers)))
         .expect("the caller takes it");
     drop(push);
+
     let reply = caller
         .send(
             http2::request(Method::POST, "/")
@@ -248,6 +263,7 @@ async fn trailers_pass_both_ways_between_connections_of_http_2() {
         )
         .await;
     assert_eq!(reply.text(), "hello");
+
     let arrived = origin.trailers()[0].clone();
     assert_eq!(
         arrived.get("x-sum").map(|value| value.as_bytes()),
@@ -288,6 +304,7 @@ async fn a_caller_of_http_1_1_reaches_an_endpoint_of_http_2() {
             "{field}"
         );
     }
+
     let seen = origin.requests();
     assert!(
         seen.iter()
@@ -305,6 +322,7 @@ async fn connections_of_http_2_to_an_endpoint_are_shared() {
     for _ in 0..30 {
         asking.spawn(async move { get(address, "/").await.status });
     }
+
     assert!(
         asking
             .join_all()
@@ -326,6 +344,7 @@ async fn a_refused_grpc_call_has_a_status_of_grpc() {
             .header("content-type", "application/grpc+proto")
             .body(http2::full("x"))
             .expect("a request");
+
         let refused = caller.send(call).await;
         assert_eq!(
             (refused.status, refused.header("grpc-status")),
@@ -341,6 +360,7 @@ async fn a_refused_grpc_call_has_a_status_of_grpc() {
         );
         assert!(refused.headers.contains_key("x-request-id") && refused.body.is_empty());
     }
+
     // Callers that do not speak gRPC get a problem document.
     let refused = caller.get("/shop.Cart/Add").await;
     assert_eq!(
@@ -364,11 +384,13 @@ async fn reaches(fields: &[(&str, &str)], body: Option<&[u8]>) -> bool {
         ))
         .await
         .expect("the gateway reads");
+
     if let Some(body) = body {
         let _ = caller
             .send(&h2::Frame::new(h2::DATA, h2::END_STREAM, 1, body))
             .await;
     }
+
     // Whatever it is, it is answered: with a head, a reset or a goodbye.
     within("an answer", async {
         while let Some(frame) = caller.next().await {
@@ -378,8 +400,10 @@ async fn reaches(fields: &[(&str, &str)], body: Option<&[u8]>) -> bool {
         }
     })
     .await;
+
     // A further request on another connection: by then the first would have arrived.
     assert_eq!(get(gateway.main(), "/after").await.status, 200);
+
     origin
         .requests()
         .iter()
@@ -403,6 +427,7 @@ async fn a_head_of_http_2_is_read_by_the_letter() {
         )
         .await
     );
+
     for bad in [
         with(&[("connection", "keep-alive")]),
         with(&[("keep-alive", "timeout=5")]),
@@ -506,6 +531,7 @@ async fn a_body_of_http_2_is_as_long_as_it_says() {
             ("content-length", length),
         ]
     };
+
     assert!(reaches(&post("5"), Some(b"hello")).await);
     assert!(reaches(&post("0"), Some(b"")).await);
     assert!(
@@ -531,6 +557,7 @@ async fn a_body_without_a_length_is_sent_on_in_chunks() {
         push.send(Frame::data(Bytes::from("lo")))
             .expect("the caller takes it");
         drop(push);
+
         let before = origin.count();
         assert_eq!(
             caller
@@ -564,6 +591,7 @@ async fn trailers_of_an_answer_of_http_1_1_reach_a_caller_of_http_2() {
             })
         })
         .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let reply = H2Caller::connect(gateway.main()).await.get("/").await;
     assert_eq!(
@@ -590,6 +618,7 @@ async fn a_head_request_of_http_2_says_how_long_the_body_would_be() {
                 .expect("a request"),
         )
         .await;
+
     assert_eq!(
         (
             reply.status,
@@ -613,6 +642,7 @@ async fn an_upload_that_is_refused_is_answered_whole_and_only_then_stopped() {
         .send(&h2::Frame::new(h2::DATA, 0, 1, vec![b'x'; 16_000]))
         .await
         .expect("the gateway reads");
+
     let mut kinds = Vec::new();
     while kinds.last().is_none_or(|(kind, _)| *kind != h2::RST_STREAM) {
         let frame = caller.next().await.expect("only the stream ends");
@@ -624,6 +654,7 @@ async fn an_upload_that_is_refused_is_answered_whole_and_only_then_stopped() {
             }
         }
     }
+
     assert_eq!(
         kinds,
         [
@@ -651,6 +682,7 @@ async fn a_stream_that_its_caller_resets_lets_the_endpoint_go() {
         .send(&h2::Frame::request(1, "GET", "/", false))
         .await
         .expect("the gateway reads");
+
     origin.until("the request", |_| true).await;
     caller
         .send(&h2::Frame::new(h2::RST_STREAM, 0, 1, 8_u32.to_be_bytes()))
@@ -665,6 +697,7 @@ async fn an_upload_that_is_reset_is_never_taken_for_a_whole_one() {
     let origin =
         Origin::start(|exchange| Box::pin(async move { exchange.body().await.map(drop) })).await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
+
     // Also where the reset names no error.
     for (at, code) in [0_u32, 8].into_iter().enumerate() {
         let mut caller = Framed::connect(gateway.main()).await;
@@ -676,6 +709,7 @@ async fn an_upload_that_is_reset_is_never_taken_for_a_whole_one() {
             .send(&h2::Frame::new(h2::DATA, 0, 1, "half"))
             .await
             .expect("the gateway reads");
+
         until("the half", || {
             origin
                 .requests()
@@ -683,6 +717,7 @@ async fn an_upload_that_is_reset_is_never_taken_for_a_whole_one() {
                 .is_some_and(|request| request.body_size == 4)
         })
         .await;
+
         caller
             .send(&h2::Frame::new(h2::RST_STREAM, 0, 1, code.to_be_bytes()))
             .await
@@ -705,6 +740,7 @@ async fn an_answer_that_breaks_off_resets_its_stream() {
     .await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = H2Caller::connect(gateway.main()).await;
+
     // Its head may be lost with it, if both come at once.
     if let Ok(response) = caller
         .try_send(
@@ -716,6 +752,7 @@ async fn an_answer_that_breaks_off_resets_its_stream() {
     {
         assert!(http2::whole(response).await.is_err());
     }
+
     assert!(!caller.is_over(), "the connection is not to blame");
 }
 
@@ -727,15 +764,18 @@ async fn an_endpoint_that_takes_few_streams_at_once_gets_more_connections() {
         "deadlines = { first_byte = \"2s\" }",
     ))
     .await;
+
     // One request makes the connection and learns how many streams it may have; the others stay
     // open.
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     let mut caller = H2Caller::connect(gateway.main()).await;
     let mut open = Vec::new();
     for _ in 0..6 {
         let (push, body) = http2::pushed();
         push.send(Frame::data(Bytes::from("x")))
             .expect("the caller takes it");
+
         let response = caller
             .try_send(
                 http2::request(Method::POST, "/")

@@ -61,6 +61,7 @@ async fn early_hints_reach_callers_of_http_2_and_are_kept_from_those_of_http_1_1
         .expect("a request");
     let (mut answer, _) = sender.send_request(get, true).expect("a stream");
     let hint = interim(&mut answer).await;
+
     assert_eq!(
         (
             hint.status().as_u16(),
@@ -93,8 +94,10 @@ async fn a_caller_of_http_2_is_told_to_continue_once_its_body_is_wanted() {
             .header("content-length", length);
         request.body(()).expect("a request")
     };
+
     let (mut answer, mut body) = sender.send_request(post("5"), false).expect("a stream");
     assert_eq!(interim(&mut answer).await.status(), StatusCode::CONTINUE);
+
     body.send_data("hello".into(), true)
         .expect("room for five bytes");
     assert_eq!(
@@ -129,6 +132,7 @@ async fn a_refused_caller_may_end_its_body_before_its_stream_is_reset() {
         .send(&Frame::request(1, "POST", "/", true))
         .await
         .expect("the gateway reads");
+
     while caller.next().await.expect("an answer").flags & frames::END_STREAM == 0 {}
     caller
         .send(&Frame::new(frames::DATA, frames::END_STREAM, 1, "late"))
@@ -138,6 +142,7 @@ async fn a_refused_caller_may_end_its_body_before_its_stream_is_reset() {
         .send(&Frame::new(frames::PING, 0, 0, [7; 8]))
         .await
         .expect("the gateway reads");
+
     loop {
         let frame = caller.next().await.expect("the connection stays");
         assert_ne!(frame.kind, frames::RST_STREAM);
@@ -158,10 +163,12 @@ async fn a_caller_may_send_more_ahead_where_its_upload_is_taken_at_once() {
         .send(&Frame::new(frames::SETTINGS, frames::ACK, 0, []))
         .await
         .expect("the gateway reads");
+
     caller
         .send(&Frame::request(1, "POST", "/", true))
         .await
         .expect("the gateway reads");
+
     let wider = async {
         let mut room = 60 * 1024_usize;
         loop {
@@ -172,6 +179,7 @@ async fn a_caller_may_send_more_ahead_where_its_upload_is_taken_at_once() {
                     .expect("the gateway reads");
                 room -= 8 * 1024;
             }
+
             let frame = caller.next().await.expect("the connection stays");
             match frame.kind {
                 frames::WINDOW_UPDATE if frame.stream == 1 => {
@@ -184,6 +192,7 @@ async fn a_caller_may_send_more_ahead_where_its_upload_is_taken_at_once() {
             }
         }
     };
+
     assert_eq!(
         within("a larger window", wider).await,
         [&[0, 4][..], &(128 * 1024_u32).to_be_bytes()].concat()
@@ -193,35 +202,42 @@ async fn a_caller_may_send_more_ahead_where_its_upload_is_taken_at_once() {
 #[tokio::test]
 async fn uploads_in_small_frames_may_wait_for_a_slow_endpoint() {
     const UPLOADS: u32 = 8;
+
     // It reads heads only.
     let origin = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let quick = "[[route]]\nmatch = \"/quick\"\nrespond = { status = 204 }\n";
     let gateway = Gateway::start(&(in_front_of(&origin.url(), "") + quick)).await;
     let mut caller = Framed::connect(gateway.main()).await;
+
     // The connection has room for all of them from here on.
     caller.next_of(frames::WINDOW_UPDATE).await;
+
     for upload in 0..UPLOADS {
         let stream = 2 * upload + 1;
         caller
             .send(&Frame::request(stream, "POST", "/", true))
             .await
             .expect("the gateway reads");
+
         let frame = Frame::new(frames::DATA, 0, stream, [b'x'; 16]).bytes();
         caller
             .send_bytes(frame.repeat(60 * 1024 / 16))
             .await
             .expect("the gateway reads");
     }
+
     caller
         .send(&Frame::request(2 * UPLOADS + 1, "GET", "/quick", false))
         .await
         .expect("the gateway reads");
+
     loop {
         let frame = caller.next().await.expect("the connection stays");
         assert!(
             !matches!(frame.kind, frames::GOAWAY | frames::RST_STREAM),
             "{frame:?}"
         );
+
         if frame.stream > 2 * UPLOADS {
             break;
         }
@@ -238,6 +254,7 @@ async fn trailers_with_a_pseudo_header_field_make_a_request_malformed() {
         .send(&Frame::request(1, "POST", "/", true))
         .await
         .expect("the gateway reads");
+
     let trailers = block(&[(":path", "/other"), ("x-sum", "1")]);
     caller
         .send(&Frame::new(

@@ -39,6 +39,7 @@ async fn echo(endpoint: &mut Framed) {
         if frame.kind == h2::DATA {
             body.extend(frame.payload);
         }
+
         if matches!(frame.kind, h2::DATA | h2::HEADERS) && frame.flags & h2::END_STREAM != 0 {
             endpoint
                 .send(&ok(frame.stream))
@@ -69,12 +70,14 @@ async fn what_an_endpoint_has_not_looked_at_is_sent_again_on_another_connection(
                     "hello",
                 ))
                 .await;
+
             let mut first = Framed::accept(&listener).await;
             let head = first.next_of(h2::HEADERS).await;
             first
                 .send(&refuse(head.stream))
                 .await
                 .expect("the gateway reads");
+
             let mut second = Framed::accept(&listener).await;
             echo(&mut second).await;
             let answer = caller.answer().await;
@@ -83,6 +86,7 @@ async fn what_an_endpoint_has_not_looked_at_is_sent_again_on_another_connection(
                 (200, "hello"),
                 "{method}"
             );
+
             // The connection that served is told to go as well, so that the next request begins
             // anew.
             second.send(&goodbye(0)).await.expect("the gateway reads");
@@ -98,6 +102,7 @@ async fn what_an_endpoint_may_have_looked_at_is_not_sent_again() {
     caller
         .send(request("POST /", &["content-length: 5"], "hello"))
         .await;
+
     let mut endpoint = Framed::accept(&listener).await;
     let head = endpoint.next_of(h2::HEADERS).await;
     let goodbye = [head.stream.to_be_bytes(), [0; 4]].concat();
@@ -115,6 +120,7 @@ async fn callers_that_do_not_read_leave_the_streams_of_others_alone() {
     const WINDOW: usize = 256 * 1024;
     const MESSAGE: [u8; 60] = [b'x'; 60];
     const SLEEPERS: u32 = 5;
+
     let listener = listen();
     let gateway = before(&listener).await;
     let mut callers = Framed::connect_with(gateway.main(), &[(4, 0)]).await;
@@ -124,6 +130,7 @@ async fn callers_that_do_not_read_leave_the_streams_of_others_alone() {
             .await
             .expect("the gateway reads");
     }
+
     let mut endpoint = Framed::accept(&listener).await;
     let mut streams = Vec::new();
     for _ in 0..SLEEPERS {
@@ -131,6 +138,7 @@ async fn callers_that_do_not_read_leave_the_streams_of_others_alone() {
         endpoint.send(&ok(stream)).await.expect("the gateway reads");
         streams.push(stream);
     }
+
     for stream in streams {
         let frame = Frame::new(h2::DATA, 0, stream, MESSAGE).bytes();
         endpoint
@@ -138,6 +146,7 @@ async fn callers_that_do_not_read_leave_the_streams_of_others_alone() {
             .await
             .expect("the gateway reads");
     }
+
     // An error about those frames would come before this answer.
     let mut awake = H2Caller::connect(gateway.main()).await;
     let news = awake.send(
@@ -163,6 +172,7 @@ async fn an_endpoint_that_is_silent_for_long_is_not_pinged() {
             )
             .await
     };
+
     let mut endpoint = None;
     let (answer, ()) = tokio::join!(call, async {
         let mut framed = Framed::accept(&listener).await;
@@ -173,7 +183,9 @@ async fn an_endpoint_that_is_silent_for_long_is_not_pinged() {
             .expect("the gateway reads");
         endpoint = Some(framed);
     });
+
     let mut endpoint = endpoint.expect("it was asked");
+
     // Longer than connections used to go without a ping.
     let quiet = std::time::Duration::from_secs(11);
     let pinged = tokio::time::timeout(quiet, endpoint.next_of(h2::PING)).await;
@@ -187,6 +199,7 @@ async fn an_endpoint_may_send_more_ahead_where_a_stream_takes_all_of_it() {
     let gateway = before(&listener).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
+
     let mut endpoint = Framed::accept(&listener).await;
     let stream = endpoint.next_of(h2::HEADERS).await.stream;
     endpoint.send(&ok(stream)).await.expect("the gateway reads");
@@ -194,6 +207,7 @@ async fn an_endpoint_may_send_more_ahead_where_a_stream_takes_all_of_it() {
         let (_, mut decoder) = caller.begin().await;
         while let Ok(Some(_)) = caller.piece(&mut decoder).await {}
     });
+
     let wider = async {
         let mut room = 256 * 1024_usize;
         loop {
@@ -204,6 +218,7 @@ async fn an_endpoint_may_send_more_ahead_where_a_stream_takes_all_of_it() {
                     .expect("the gateway reads");
                 room -= 16 * 1024;
             }
+
             let frame = endpoint.next().await.expect("the connection stays");
             match frame.kind {
                 h2::WINDOW_UPDATE if frame.stream == stream => {
@@ -217,11 +232,13 @@ async fn an_endpoint_may_send_more_ahead_where_a_stream_takes_all_of_it() {
             }
         }
     };
+
     let settings = within("a larger window", wider).await;
     assert_eq!(
         settings,
         [&[0, 4][..], &(512 * 1024_u32).to_be_bytes()].concat()
     );
+
     reading.abort();
 }
 
@@ -235,6 +252,7 @@ async fn an_endpoint_that_sends_empty_frames_within_a_response_or_with_each_lose
                 let data = |flags, text: &str| {
                     Frame::new(h2::DATA, flags, frame.stream, text.as_bytes().to_vec())
                 };
+
                 let empty = vec![data(0, ""); if frame.stream == 1 { 500 } else { 1 }];
                 for part in [ok(frame.stream)]
                     .into_iter()
@@ -246,12 +264,14 @@ async fn an_endpoint_that_sends_empty_frames_within_a_response_or_with_each_lose
             }
         }
     };
+
     let serving = tokio::spawn(async move {
         loop {
             tokio::spawn(serve(Framed::accept(&listener).await));
         }
     });
     let mut caller = Caller::connect(gateway.main()).await;
+
     // The codec allows a hundred on one connection.
     for _ in 0..120 {
         assert_eq!(caller.ask(request("GET /", &[], "")).await.text(), "whole");

@@ -56,6 +56,7 @@ async fn the_record_of_a_refusal_names_the_setting_and_the_caller_is_not_told() 
         format!("GET /{}", "a".repeat(9_000)),
         format!("cookie: {}", "a".repeat(140_000)),
     ];
+
     for (line, fields, hint) in [
         (
             "GET /a%2Fb",
@@ -117,6 +118,7 @@ async fn a_grpc_call_to_an_endpoint_of_http_1_says_h2c() {
         &record(&gateway, reply.header("x-request-id")).await,
         "h2c://",
     );
+
     let asked = json!({
         "method": "POST",
         "url": "http://a/shop.Orders/Get",
@@ -144,6 +146,7 @@ async fn large_heads_of_responses_pass_and_the_limits_are_named_as_shoals() {
         Box::pin(async move { exchange.answer("200 OK", &fields, "ok").await })
     })
     .await;
+
     let gateway = Gateway::start(&format!("{ADMIN}{}", in_front_of(&origin.url(), ""))).await;
     for (path, count) in [("/1/200000", 1), ("/900/10", 900)] {
         assert_eq!(
@@ -155,6 +158,7 @@ async fn large_heads_of_responses_pass_and_the_limits_are_named_as_shoals() {
             count
         );
     }
+
     for path in ["/1/300000", "/1100/10"] {
         let answer = get(gateway.main(), path).await;
         answer.refuses(502, "E5026");
@@ -178,6 +182,7 @@ async fn a_response_that_is_cut_off_is_not_recorded_as_a_success() {
         .await;
         let mut caller = Caller::connect_narrow(gateway.main()).await;
         caller.send(request("GET /", &[], "")).await;
+
         let head = caller.head().await;
         let _open = (!leaves).then_some(caller);
         let record = record(&gateway, head.fields.get("x-request-id")).await;
@@ -186,6 +191,7 @@ async fn a_response_that_is_cut_off_is_not_recorded_as_a_success() {
             (&json!(200), &json!(code)),
             "{record:#}"
         );
+
         assert_eq!(
             record["hint"]
                 .as_str()
@@ -215,6 +221,7 @@ async fn explain_shows_the_head_that_the_endpoint_gets_and_why_it_differs() {
         ("x-forwarded-for", "192.0.2.1"),
         ("keep-alive", "5"),
     ];
+
     let asked = json!({
         "method": "GET",
         "url": "http://shop.test/a//%62?q=|",
@@ -231,6 +238,7 @@ async fn explain_shows_the_head_that_the_endpoint_gets_and_why_it_differs() {
         request("GET /a//%62?q=|", &lines.each_ref().map(|line| &**line), ""),
     )
     .await;
+
     let mut arrived = origin.request().fields.0;
     arrived.sort_by_key(|(name, _)| (name != "host", name.clone()));
     for (name, value) in &mut arrived {
@@ -240,6 +248,7 @@ async fn explain_shows_the_head_that_the_endpoint_gets_and_why_it_differs() {
             _ => {}
         }
     }
+
     assert_eq!(head["headers"], json!(arrived));
 
     let changes = head["changes"].as_array().expect("a list");
@@ -258,6 +267,7 @@ async fn explain_shows_the_head_that_the_endpoint_gets_and_why_it_differs() {
         };
         assert!(changes.iter().any(is_it), "{what}: {changes:#?}");
     }
+
     assert_eq!(changes.len(), 6);
 }
 

@@ -33,6 +33,7 @@ async fn a_listener_redirects_all_that_does_not_name_it() {
             + "[[route]]\nmatch = \"/.well-known/acme-challenge/**\"\nlisten = [\"main\"]\n\
                respond = { status = 201 }\n";
         let gateway = Gateway::start(&text).await;
+
         for (line, fields, expected) in [
             ("GET /a//b%41?c=d", &[][..], format!("{to}/a/bA?c=d")),
             ("POST /api/1", &[], format!("{to}/api/1")),
@@ -45,6 +46,7 @@ async fn a_listener_redirects_all_that_does_not_name_it() {
             assert_eq!(sent(&answer), expected, "{line} with {fields:?}");
         }
     }
+
     assert_eq!(origin.count(), 2);
 }
 
@@ -65,6 +67,7 @@ async fn a_redirect_to_https_is_only_for_requests_by_http() {
             "{field}"
         );
     }
+
     let gateway = Gateway::start(&(in_front_of(&origin.url(), "") + redirect)).await;
     let stranger = ask(
         gateway.main(),

@@ -84,20 +84,24 @@ async fn answer(exchange: &mut Exchange, mood: u8) -> std::io::Result<()> {
     if is(Mood::Stalls) {
         return exchange.silence().await;
     }
+
     if is(Mood::Garbles) {
         exchange.hang_up();
         return exchange.say("garbage\r\n\r\n").await;
     }
+
     if is(Mood::BreaksOff) {
         exchange.hang_up();
         return exchange
             .say("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nhalf")
             .await;
     }
+
     if is(Mood::HangsUp) {
         exchange.hang_up();
         return Ok(());
     }
+
     exchange
         .answer(
             "200 OK",
@@ -160,6 +164,7 @@ async fn until_verdict(gateway: &Gateway, endpoint: &str, verdict: &str) -> Valu
         found.await.is_some(),
         "{endpoint} never became {verdict}: {seen}"
     );
+
     seen
 }
 
@@ -187,14 +192,17 @@ async fn an_endpoint_that_fails_is_left_soon_and_comes_back_gradually() {
         let (machine, gateway) = Machine::start(&service(&names(&endpoints), keys)).await;
         let bad = &endpoints[1];
         bad.becomes(mood);
+
         for _ in 0..60 {
             assert_eq!(get(gateway.main(), "/").await.status, 200, "{mood:?}");
         }
+
         assert!(
             (1..=10).contains(&bad.count()),
             "{mood:?}: asked {} times",
             bad.count()
         );
+
         let shown = shown(&gateway, &bad.name()).await;
         assert_eq!(
             (&shown["verdict"], &shown["why"]),
@@ -226,11 +234,13 @@ async fn an_endpoint_that_breaks_off_its_answers_is_left_too() {
     let keys = "balance = \"round_robin\"\noutlier = { base_ejection_time = \"300s\" }";
     let gateway = Gateway::start(&service(&names(&endpoints), keys)).await;
     endpoints[0].becomes(Mood::BreaksOff);
+
     let mut broken = 0;
     for _ in 0..60 {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(request("GET /", &[], "")).await;
         let (_, mut decoder) = caller.begin().await;
+
         // There is no retry once the head has been passed on.
         broken += usize::from(
             within("the answer's end", caller.wire.body(&mut decoder))
@@ -238,6 +248,7 @@ async fn an_endpoint_that_breaks_off_its_answers_is_left_too() {
                 .is_err(),
         );
     }
+
     assert!((1..=6).contains(&broken), "{broken} answers broke off");
     assert_eq!(
         shown(&gateway, &endpoints[0].name()).await["verdict"],
@@ -252,6 +263,7 @@ async fn an_endpoint_that_refuses_is_left_even_if_it_is_one_of_many() {
     for _ in 0..3 {
         names.push(unused_address().to_string());
     }
+
     // Ejections outlast the test, also on a busy machine.
     let keys = "balance = \"round_robin\"\nretry = { max = 3, budget_min = 100 }\n\
                 outlier = { base_ejection_time = \"300s\" }";
@@ -259,6 +271,7 @@ async fn an_endpoint_that_refuses_is_left_even_if_it_is_one_of_many() {
     for _ in 0..40 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
+
     // More of them than may be ejected: nothing is lost without those that cannot even be connected
     // to.
     for name in &names[1..] {
@@ -278,6 +291,7 @@ async fn the_last_endpoint_is_never_left() {
             "what it says is passed on"
         );
     }
+
     assert_eq!(alone[0].count(), 20);
     assert_eq!(
         shown(&gateway, &alone[0].name()).await["verdict"],
@@ -294,15 +308,18 @@ async fn when_all_are_dead_callers_are_told_so() {
         "health = { kind = \"tcp\", interval = \"200ms\", timeout = \"200ms\" }",
     ))
     .await;
+
     let stalled = three().await;
     stalled
         .iter()
         .for_each(|endpoint| endpoint.becomes(Mood::Stalls));
+
     let slow = Gateway::start(&service(
         &names(&stalled),
         "deadlines = { first_byte = \"100ms\" }",
     ))
     .await;
+
     for _ in 0..20 {
         get(gateway.main(), "/").await.refuses(502, "E5020");
         get(slow.main(), "/").await.refuses(504, "E5040");
@@ -316,6 +333,7 @@ async fn an_endpoint_that_fails_its_probes_is_left_before_a_request_meets_it() {
     for mood in [Mood::FailsProbes, Mood::SaysOtherwise] {
         let endpoints = three().await;
         endpoints[2].becomes(mood);
+
         let keys = format!(
             "balance = \"round_robin\"\n\
              health = {{ path = \"/healthz\", body = \"is fine\", {PROBED} }}"
@@ -324,11 +342,13 @@ async fn an_endpoint_that_fails_its_probes_is_left_before_a_request_meets_it() {
         let shown = until_verdict(&gateway, &endpoints[2].name(), "unhealthy").await;
         assert_eq!(shown["why"], "probes");
         assert!(shown["last_probe_error"]["what"].is_string(), "{shown}");
+
         let before = endpoints[2].count();
         for _ in 0..12 {
             get(gateway.main(), "/").await;
         }
         assert_eq!(endpoints[2].count(), before, "{mood:?}");
+
         let question = json!({ "method": "GET", "url": format!("http://{}/", gateway.main()) });
         let explained = admin(&gateway, "POST /v1/explain", &question.to_string())
             .await
@@ -338,6 +358,7 @@ async fn an_endpoint_that_fails_its_probes_is_left_before_a_request_meets_it() {
             endpoints[2].name(),
             "{explained}"
         );
+
         let metrics = admin(&gateway, "GET /metrics", "").await.text();
         assert!(
             metrics.contains(
@@ -380,6 +401,7 @@ async fn a_probe_may_ask_for_a_service_of_grpc() {
             "protocol = \"h2\"\nhealth = {{ kind = \"grpc\", grpc_service = \"{name}\", {PROBED} }}"
         )
     };
+
     let names = [grpc.to_string(), other.to_string()];
     let gateway = Gateway::start(&service(&names, &keys("shop.Stock"))).await;
     serving.store(false, SeqCst);
@@ -388,13 +410,16 @@ async fn a_probe_may_ask_for_a_service_of_grpc() {
         shown_now["last_probe_error"]["what"],
         "the endpoint says that it is not serving"
     );
+
     serving.store(true, SeqCst);
     until_verdict(&gateway, &names[0], "healthy").await;
+
     // Another name, of which the endpoint knows nothing.
     gateway
         .reload(&service(&names, &keys("shop.Other")))
         .await
         .expect("a sound text");
+
     let shown_now = until_verdict(&gateway, &names[0], "unhealthy").await;
     assert_eq!(
         shown_now["last_probe_error"]["what"],
@@ -408,10 +433,12 @@ async fn health_v1(serving: Arc<AtomicBool>) -> std::net::SocketAddr {
     use http_body_util::{BodyExt, Full};
     use hyper::body::Incoming;
     use hyper_util::rt::{TokioExecutor, TokioIo};
+
     let listener = shoal_tests::ports::listen();
     let address = listener
         .local_addr()
         .expect("a bound listener has an address");
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let serving = serving.clone();
@@ -425,6 +452,7 @@ async fn health_v1(serving: Arc<AtomicBool>) -> std::net::SocketAddr {
                         "grpc-status",
                         http::HeaderValue::from(if known { 0u16 } else { 5 }),
                     );
+
                     let message = Bytes::from(vec![
                         0,
                         0,
@@ -434,6 +462,7 @@ async fn health_v1(serving: Arc<AtomicBool>) -> std::net::SocketAddr {
                         8,
                         if serving.load(SeqCst) { 1 } else { 2 },
                     ]);
+
                     let body =
                         Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers))));
                     let response = http::Response::builder()
@@ -442,12 +471,14 @@ async fn health_v1(serving: Arc<AtomicBool>) -> std::net::SocketAddr {
                     Ok::<_, hyper::Error>(response.expect("a response"))
                 }
             });
+
             tokio::spawn(
                 hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                     .serve_connection(TokioIo::new(stream), answer),
             );
         }
     });
+
     address
 }
 
@@ -471,9 +502,11 @@ async fn what_is_too_much_is_503_at_once() {
             until("the request", || stalled[0].count() == count).await;
             callers.push(caller);
         }
+
         let answer = get(gateway.main(), "/").await;
         answer.refuses(503, code);
         assert_eq!(answer.fields.get("retry-after"), Some("1"));
+
         // A request that ends makes room.
         callers.pop();
         stalled[0].becomes(Mood::Well);
@@ -494,6 +527,7 @@ async fn an_endpoint_that_drains_gets_nothing_new() {
         service(&[], "balance = \"round_robin\"")
             .replace("endpoints = []", &format!("endpoints = [{endpoints}]"))
     };
+
     let gateway = Gateway::start(&text(false)).await;
     let begin = async || {
         for _ in 0..10 {
@@ -501,15 +535,18 @@ async fn an_endpoint_that_drains_gets_nothing_new() {
         }
         endpoints[0].count()
     };
+
     assert!(begin().await > 0);
     gateway.reload(&text(true)).await.expect("a sound text");
     let before = endpoints[0].count();
     assert_eq!(begin().await, before);
+
     let shown_now = shown(&gateway, &endpoints[0].name()).await;
     assert_eq!(
         (&shown_now["verdict"], &shown_now["why"]),
         (&json!("draining"), &json!("drain"))
     );
+
     gateway.reload(&text(false)).await.expect("a sound text");
     assert!(begin().await > before);
 }
@@ -528,6 +565,7 @@ async fn load(gateway: &Gateway, count: usize) -> usize {
             failed
         });
     }
+
     callers.join_all().await.into_iter().sum()
 }
 
@@ -537,26 +575,31 @@ async fn of_five_endpoints_two_may_fail_in_any_way_and_callers_do_not_notice() {
     for _ in 0..5 {
         endpoints.push(Moody::new().await);
     }
+
     let keys = "outlier = { base_ejection_time = \"500ms\", max_ejection_time = \"1s\" }\n\
                 deadlines = { first_byte = \"300ms\" }";
     let gateway = Gateway::start(&service(&names(&endpoints), keys)).await;
     assert_eq!(load(&gateway, 400).await, 0);
+
     for (at, mood) in [(0, Mood::Stalls), (1, Mood::Errs)] {
         endpoints[at].becomes(mood);
         assert_eq!(load(&gateway, 800).await, 0, "{mood:?}");
         endpoints[at].becomes(Mood::Well);
         until_verdict(&gateway, &endpoints[at].name(), "healthy").await;
     }
+
     // Killed, and another one stalls while it is away.
     let killed = endpoints.remove(4);
     drop(killed);
     assert_eq!(load(&gateway, 800).await, 0);
+
     endpoints[2].becomes(Mood::Stalls);
     let failed = load(&gateway, 800).await;
     assert!(
         failed <= 2,
         "{failed} of 800 failed: both attempts met one that is not well"
     );
+
     // Both are tried again now and then, and a request may be the one that tries the two.
     let failed = load(&gateway, 400).await;
     assert!(

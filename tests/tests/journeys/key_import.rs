@@ -25,6 +25,7 @@ impl Import {
             &origin.url(),
             "request = { set = { x-customer = \"{client_ref}\" } }",
         );
+
         let open =
             "[[route]]\nid = \"open\"\nmatch = \"/open\"\nservice = \"up\"\nauth = \"none\"\n";
         let gateway = Gateway::start(&format!("{text}{route}{open}")).await;
@@ -48,6 +49,7 @@ impl Import {
             "shoal", "keys", "import", "--admin", &address, "--token", &token,
         ]
         .map(OsString::from);
+
         let arguments: Vec<OsString> = arguments
             .into_iter()
             .chain([file])
@@ -79,6 +81,7 @@ impl Import {
              content-length: {}\r\n",
             body.len()
         );
+
         let answer = ask(
             address,
             format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -127,6 +130,7 @@ fn dump(keys: usize) -> String {
             "keyauth_credentials": credentials,
         })
     };
+
     json!({
         "_format_version": "3.0",
         "consumers": (0..keys / 2).map(consumer).collect::<Vec<_>>(),
@@ -155,6 +159,7 @@ async fn keys_of_kong_are_accepted_and_importing_them_again_writes_nothing() {
     );
     assert_eq!(import.import(&dump(1_000), "--source kong").await, 0);
     assert_eq!(import.call(&key(7)).await.status, 200);
+
     let heard = import.origin.request();
     assert_eq!(
         (
@@ -168,6 +173,7 @@ async fn keys_of_kong_are_accepted_and_importing_them_again_writes_nothing() {
         None,
         "the key is not forwarded"
     );
+
     let before = import.changes().await;
     assert!(before > 0);
     assert_eq!(
@@ -200,6 +206,7 @@ async fn a_key_missing_from_the_file_is_disabled_until_it_is_back() {
         import.import(&table(1..20), "--source crm --prune").await,
         0
     );
+
     import.call(&key(0)).await.refuses(401, "E4012");
     assert_eq!(
         import.call(&key(100)).await.status,
@@ -234,6 +241,7 @@ async fn a_file_that_is_wrong_or_lacks_too_much_changes_nothing() {
     ] {
         assert_eq!(import.import(&content, options).await, 1, "{content}");
     }
+
     assert_eq!(
         (import.changes().await, import.call(&key(20)).await.status),
         (before, 401)
@@ -244,6 +252,7 @@ async fn a_file_that_is_wrong_or_lacks_too_much_changes_nothing() {
             .await,
         0
     );
+
     import.call(&key(19)).await.refuses(401, "E4012");
 }
 
@@ -263,6 +272,7 @@ async fn what_an_operator_has_decided_outlives_the_next_import() {
             .expect("an imported key")
             .to_string()
     };
+
     import
         .order(&format!("DELETE /v1/apikeys/{}", id("client-0")), "")
         .await;
@@ -272,6 +282,7 @@ async fn what_an_operator_has_decided_outlives_the_next_import() {
             r#"{"disabled":true}"#,
         )
         .await;
+
     import
         .order(
             &format!("PATCH /v1/apikeys/{}", id("client-2")),
@@ -283,6 +294,7 @@ async fn what_an_operator_has_decided_outlives_the_next_import() {
         import.import(&table(0..21), "--source crm --prune").await,
         0
     );
+
     for (number, status) in [(0, 401), (1, 401), (2, 200), (3, 401), (20, 200)] {
         assert_eq!(
             import.call(&key(number)).await.status,
@@ -290,6 +302,7 @@ async fn what_an_operator_has_decided_outlives_the_next_import() {
             "key {number}"
         );
     }
+
     assert_eq!(
         import.get(&format!("/v1/apikeys/{}", id("client-2"))).await["scopes"],
         json!(["read"])

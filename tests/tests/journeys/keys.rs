@@ -34,6 +34,7 @@ impl Lone {
              content-length: {}\r\n",
             body.len()
         );
+
         ask(
             address,
             format!("{head}content-type: application/json\r\n{fields}\r\n{body}"),
@@ -59,6 +60,7 @@ async fn a_key_opens_the_door_and_endpoints_hear_whose_it_is() {
         nothing.fields.get("www-authenticate"),
         Some("ApiKey realm=\"shoal\", header=\"x-api-key\"")
     );
+
     let (id, key) = lone
         .make(json!({ "client": "acme", "scopes": ["read", "write"] }))
         .await;
@@ -73,6 +75,7 @@ async fn a_key_opens_the_door_and_endpoints_hear_whose_it_is() {
         .status,
         200
     );
+
     let heard = lone.1.request();
     let field = |name: &str| heard.fields.get(name);
     assert_eq!(
@@ -84,6 +87,7 @@ async fn a_key_opens_the_door_and_endpoints_hear_whose_it_is() {
         (Some("acme"), Some(&*id), Some("read write"))
     );
     assert_eq!(field("x-api-key"), None, "the key is not forwarded");
+
     for wrong in [
         &key[..key.len() - 1],
         "shl_live_",
@@ -94,6 +98,7 @@ async fn a_key_opens_the_door_and_endpoints_hear_whose_it_is() {
             .await
             .refuses(401, "E4011");
     }
+
     show(
         lone.0.main(),
         "GET /",
@@ -112,6 +117,7 @@ async fn a_key_is_good_for_what_it_was_made_for_and_as_long_as_it_stands() {
     let rest = "[[route]]\nid = \"open\"\nmatch = \"/open\"\nauth = \"none\"\nrespond = {}\n";
     let lone = Lone::new("scopes = [\"write\"]", rest).await;
     assert_eq!(get(lone.0.main(), "/open").await.status, 200);
+
     let bearer = |key: &str| format!("x-api-key: {key}\r\n");
     let (reader, read) = lone
         .make(json!({ "client": "acme", "scopes": ["read"] }))
@@ -119,12 +125,14 @@ async fn a_key_is_good_for_what_it_was_made_for_and_as_long_as_it_stands() {
     show(lone.0.main(), "GET /", &bearer(&read))
         .await
         .refuses(403, "E4034");
+
     let (_, elsewhere) = lone
         .make(json!({ "client": "acme", "scopes": ["write"], "networks": ["192.0.2.0/24"] }))
         .await;
     show(lone.0.main(), "GET /", &bearer(&elsewhere))
         .await
         .refuses(403, "E4032");
+
     let (_, looks) = lone
         .make(json!({ "client": "acme", "scopes": ["write"], "methods": ["GET"] }))
         .await;
@@ -151,21 +159,25 @@ async fn a_key_is_good_for_what_it_was_made_for_and_as_long_as_it_stands() {
         show(lone.0.main(), "GET /", &bearer(&read)).await.status,
         200
     );
+
     lone.order(
         &format!("PATCH /v1/apikeys/{reader}"),
         "",
         json!({ "disabled": true }),
     )
     .await;
+
     let disabled = show(lone.0.main(), "GET /", &bearer(&read)).await;
     disabled.refuses(401, "E4012");
     assert_eq!(disabled.json()["detail"], "the API key is disabled");
+
     lone.order("DELETE /v1/clients/acme", "", json!({})).await;
     let revoked = show(lone.0.main(), "GET /", &bearer(&looks)).await;
     assert_eq!(
         (revoked.code(), revoked.json()["detail"].clone()),
         ("E4012".into(), json!("the API key was revoked"))
     );
+
     let ended = lone
         .order(&format!("GET /v1/apikeys/{reader}"), "", json!({}))
         .await
@@ -174,6 +186,7 @@ async fn a_key_is_good_for_what_it_was_made_for_and_as_long_as_it_stands() {
         ended["revoked"].is_string(),
         "it will be forgotten: {ended}"
     );
+
     let (_, again) = lone
         .make(json!({ "client": "acme", "scopes": ["write"] }))
         .await;
@@ -182,6 +195,7 @@ async fn a_key_is_good_for_what_it_was_made_for_and_as_long_as_it_stands() {
         200,
         "the name may be given again"
     );
+
     show(lone.0.main(), "GET /", &bearer(&looks))
         .await
         .refuses(401, "E4012");
@@ -194,6 +208,7 @@ async fn an_order_that_comes_twice_makes_one_key_and_one_for_an_older_state_make
     let first = lone
         .order("POST /v1/apikeys", once, json!({ "client": "acme" }))
         .await;
+
     let again = lone
         .order("POST /v1/apikeys", once, json!({ "client": "acme" }))
         .await;
@@ -202,6 +217,7 @@ async fn an_order_that_comes_twice_makes_one_key_and_one_for_an_older_state_make
         (&first.json()["id"], &again.json()["key"]),
         (&again.json()["id"], &Value::Null)
     );
+
     lone.order("POST /v1/apikeys", once, json!({ "client": "other" }))
         .await
         .refuses(422, "E9043");
@@ -211,6 +227,7 @@ async fn an_order_that_comes_twice_makes_one_key_and_one_for_an_older_state_make
         .get("location")
         .expect("it says where the key is")
         .to_string();
+
     let tag = lone
         .order(&format!("GET {place}"), "", Value::Null)
         .await
@@ -225,6 +242,7 @@ async fn an_order_that_comes_twice_makes_one_key_and_one_for_an_older_state_make
             .status,
         200
     );
+
     lone.order(&format!("PATCH {place}"), &guarded, json!({ "name": "cd" }))
         .await
         .refuses(412, "E9044");
@@ -234,6 +252,7 @@ async fn an_order_that_comes_twice_makes_one_key_and_one_for_an_older_state_make
             .json()["name"],
         "ci"
     );
+
     for (order, why) in [
         (json!({ "client": "a b" }), "`client` is up to 64"),
         (
@@ -273,11 +292,13 @@ async fn a_new_key_takes_the_place_of_the_old_one_while_both_are_good() {
         )
         .await
         .json();
+
     let new = rotated["key"].as_str().expect("it is shown once");
     assert_eq!(
         (&rotated["replaces"]["id"], &rotated["scopes"]),
         (&json!(id), &json!(["read"]))
     );
+
     for key in [&*old, new] {
         assert_eq!(
             show(lone.0.main(), "GET /", &format!("x-api-key: {key}\r\n"))
@@ -286,6 +307,7 @@ async fn a_new_key_takes_the_place_of_the_old_one_while_both_are_good() {
             200
         );
     }
+
     lone.order(
         &format!(
             "POST /v1/apikeys/{}/rotate",
@@ -295,6 +317,7 @@ async fn a_new_key_takes_the_place_of_the_old_one_while_both_are_good() {
         json!({ "overlap": "0s" }),
     )
     .await;
+
     let expired = show(lone.0.main(), "GET /", &format!("x-api-key: {new}\r\n")).await;
     assert_eq!(
         (expired.code(), expired.json()["detail"].clone()),
@@ -314,9 +337,11 @@ async fn a_key_that_is_rotated_twice_by_one_order_is_rotated_once() {
         )
         .await
     };
+
     let first = rotate(json!({ "overlap": "1h" })).await;
     let again = rotate(json!({ "overlap": "1h" })).await;
     assert_eq!((first.status, again.status), (201, 200), "{}", again.text());
+
     let first = first.json();
     let again = again.json();
     assert_eq!(
@@ -324,6 +349,7 @@ async fn a_key_that_is_rotated_twice_by_one_order_is_rotated_once() {
         (&again["id"], &again["replaces"], true)
     );
     assert_eq!(again["key"], Value::Null, "it was shown once");
+
     rotate(json!({ "overlap": "2h" }))
         .await
         .refuses(422, "E9043");
@@ -338,6 +364,7 @@ async fn guesses_of_keys_are_answered_late_and_a_key_still_passes() {
     for _ in 0..10 {
         caller.ask(with("guess")).await.refuses(401, "E4011");
     }
+
     takes_ms(1000, caller.ask(with("guess")))
         .await
         .refuses(401, "E4011");
@@ -353,6 +380,7 @@ async fn a_scraper_has_a_token_in_the_file_and_may_scrape() {
         in_front_of(&origin.url(), "")
     ))
     .await;
+
     let ask_as = async |token: &str, page: &str| {
         let address = gateway.admin();
         ask(
@@ -363,6 +391,7 @@ async fn a_scraper_has_a_token_in_the_file_and_may_scrape() {
         )
         .await
     };
+
     assert_eq!(ask_as(SCRAPER, "/metrics").await.status, 200);
     let refused = ask_as(SCRAPER, "/v1/config").await;
     refused.refuses(403, "E9046");
@@ -371,6 +400,7 @@ async fn a_scraper_has_a_token_in_the_file_and_may_scrape() {
         "{}",
         refused.text()
     );
+
     ask_as("somebody else's", "/metrics")
         .await
         .refuses(401, "E9005");
@@ -383,11 +413,13 @@ async fn a_token_of_an_operator_is_good_from_his_networks_alone() {
         let order = json!({ "name": "ana", "roles": ["viewer"], "networks": networks });
         let made = lone.order("POST /v1/tokens", "", order).await;
         assert_eq!(made.status, 201, "{}", made.text());
+
         made.json()["key"]
             .as_str()
             .expect("it is shown once")
             .to_string()
     };
+
     for (networks, status) in [
         (json!(["127.0.0.0/8"]), 200),
         (json!(["192.0.2.0/24"]), 401),
@@ -399,6 +431,7 @@ async fn a_token_of_an_operator_is_good_from_his_networks_alone() {
         );
         assert_eq!(ask(address, asked).await.status, status);
     }
+
     for name in ["admin", "peer"] {
         lone.order(
             "POST /v1/tokens",
@@ -415,6 +448,7 @@ async fn of_orders_for_the_same_state_that_come_at_once_one_is_carried_out() {
     let lone = Lone::new("", "").await;
     let (id, _) = lone.make(json!({ "client": "acme" })).await;
     let line = format!("PATCH /v1/apikeys/{id}");
+
     let tag = lone
         .order(&format!("GET /v1/apikeys/{id}"), "", Value::Null)
         .await
@@ -428,6 +462,7 @@ async fn of_orders_for_the_same_state_that_come_at_once_one_is_carried_out() {
             .await
             .status
     };
+
     let answers = tokio::join!(change(1), change(2), change(3), change(4));
     let answers = [answers.0, answers.1, answers.2, answers.3];
     assert_eq!(
@@ -469,6 +504,7 @@ async fn a_key_is_shown_to_no_endpoint_and_a_way_in_that_is_tried_out_opens_no_o
     let text = format!("{KEYS}{rest}{}{open}", in_front_of(&origin.url(), ""));
     let lone = Lone(Gateway::start(&text).await, origin);
     get(lone.0.main(), "/").await.refuses(401, "E4010");
+
     let (_, key) = lone.make(json!({ "client": "acme" })).await;
     for (shown, passed) in [
         (&*key, None),
@@ -505,9 +541,11 @@ async fn limits_count_by_client_and_apply_by_plan() {
         limits,
     )
     .await;
+
     for _ in 0..2 {
         get(lone.0.main(), "/").await.refuses(401, "E4010");
     }
+
     get(lone.0.main(), "/").await.refuses(429, "E4290");
     let lone = Lone::new("limit = [\"free\", \"gold\"]", limits).await;
     let (_, free) = lone
@@ -516,6 +554,7 @@ async fn limits_count_by_client_and_apply_by_plan() {
     let (_, gold) = lone
         .make(json!({ "client": "large", "plan": "gold" }))
         .await;
+
     let (_, second) = lone
         .make(json!({ "client": "large", "plan": "gold" }))
         .await;
@@ -527,6 +566,7 @@ async fn limits_count_by_client_and_apply_by_plan() {
         (200, Some("\"free\";q=1;w=3600")),
         "a caller sees its own limits only"
     );
+
     call(&free).await.refuses(429, "E4290");
     for key in [&gold, &second, &gold] {
         assert_eq!(call(key).await.status, 200);
@@ -551,6 +591,7 @@ async fn a_shadow_limit_admits_all_requests_and_counts() {
         Some("old"),
         "the header is passed on"
     );
+
     let metrics = ask(
         gateway.admin(),
         format!(
@@ -585,6 +626,7 @@ async fn what_one_node_is_told_all_nodes_know() {
         (&json!(3), &json!(3)),
         "{made}"
     );
+
     let id = made["id"].as_str().expect("an id");
     let key = made["key"].as_str().expect("a key");
     for node in &nodes {
@@ -597,11 +639,13 @@ async fn what_one_node_is_told_all_nodes_know() {
             node.name
         );
     }
+
     let revoked = nodes[2].call(&format!("DELETE /v1/apikeys/{id}"), "").await;
     assert_eq!(
         (revoked.status, revoked.json()["state"].clone()),
         (200, json!("revoked"))
     );
+
     for node in &nodes {
         until_answers(node, key, 401).await;
     }
@@ -615,6 +659,7 @@ async fn where_a_key_may_not_be_stale_an_isolated_node_does_not_take_it() {
         "{CALLED}stale_ok = \"1s\"\n{}",
         in_front_of(&origin.url(), "")
     );
+
     let seats = [("a", "eu"), ("b", "us"), ("c", "us")]
         .map(|(name, region)| cluster.enrolled(name, region).with(&rest));
     let (_seats, [a, b, c]) = together(seats).await;
@@ -625,6 +670,7 @@ async fn where_a_key_may_not_be_stale_an_isolated_node_does_not_take_it() {
     let key = made["key"].as_str().expect("a key");
     until_answers(&a, key, 200).await;
     b.kill().await;
+
     // The other region still has a node that would tell of a revocation.
     a.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "alive")])
         .await;
@@ -649,6 +695,7 @@ async fn a_node_that_was_away_learns_of_revocations_and_undoes_none() {
     let id = made["id"].as_str().expect("an id");
     let key = made["key"].as_str().expect("a key");
     b.kill().await;
+
     let gone = a
         .call(
             &format!("DELETE /v1/apikeys/{id}?wait=cluster&timeout=10s"),
@@ -659,6 +706,7 @@ async fn a_node_that_was_away_learns_of_revocations_and_undoes_none() {
         (gone.status, gone.json()["held_by"]["missing"].clone()),
         (202, json!(["b"]))
     );
+
     let b = seats[1].start().await;
     b.until_ready().await;
     for node in [&a, &b, &c] {
@@ -666,6 +714,7 @@ async fn a_node_that_was_away_learns_of_revocations_and_undoes_none() {
             .await
             .refuses(401, "E4012");
     }
+
     let again = a
         .call(&format!("DELETE /v1/apikeys/{id}?wait=cluster"), "")
         .await;
@@ -674,15 +723,18 @@ async fn a_node_that_was_away_learns_of_revocations_and_undoes_none() {
         (200, json!(3)),
         "an order may be repeated until all have heard of it"
     );
+
     let fresh = c
         .post("/v1/apikeys?wait=cluster", json!({ "client": "acme" }))
         .await
         .json();
     until_answers(&b, fresh["key"].as_str().expect("a key"), 200).await;
+
     // All lose power at once: what was told remains so.
     for node in [a, b, c] {
         node.kill().await;
     }
+
     let alone = seats[1].start().await;
     until_answers(&alone, fresh["key"].as_str().expect("a key"), 200).await;
     until_answers(&alone, key, 401).await;
@@ -723,6 +775,7 @@ async fn a_key_may_come_in_a_header_that_callers_have_no_other_use_for() {
         .status,
         200
     );
+
     let seen = lone.1.request();
     assert!(!seen.fields.has("x-jwt-key") && !seen.fields.has("x-jwt-sub"));
 }
@@ -736,12 +789,14 @@ async fn a_browser_may_ask_without_a_key_and_pages_read_what_they_are_allowed() 
     )
     .await;
     let (_, key) = lone.make(json!({ "client": "acme" })).await;
+
     let asks = |origin: &str| {
         format!(
             "origin: {origin}\r\naccess-control-request-method: PUT\r\n\
              access-control-request-headers: x-api-key\r\n"
         )
     };
+
     for _ in 0..3 {
         let told = show(
             lone.0.main(),
@@ -749,6 +804,7 @@ async fn a_browser_may_ask_without_a_key_and_pages_read_what_they_are_allowed() 
             &asks("https://app.shop.example"),
         )
         .await;
+
         let field = |name: &str| told.fields.get(name);
         assert_eq!(
             (told.status, field("access-control-allow-origin")),
@@ -762,6 +818,7 @@ async fn a_browser_may_ask_without_a_key_and_pages_read_what_they_are_allowed() 
             (Some("PUT"), Some("x-api-key"))
         );
     }
+
     let stranger = show(
         lone.0.main(),
         "OPTIONS /",
@@ -776,6 +833,7 @@ async fn a_browser_may_ask_without_a_key_and_pages_read_what_they_are_allowed() 
         (204, None)
     );
     assert_eq!(lone.1.count(), 0);
+
     let page = "origin: https://app.shop.example\r\n";
     let answer = show(
         lone.0.main(),
@@ -783,6 +841,7 @@ async fn a_browser_may_ask_without_a_key_and_pages_read_what_they_are_allowed() 
         &format!("{page}x-api-key: {key}\r\n"),
     )
     .await;
+
     let field = |name: &str| answer.fields.get(name);
     assert_eq!(
         (answer.status, field("access-control-allow-origin")),
@@ -792,12 +851,14 @@ async fn a_browser_may_ask_without_a_key_and_pages_read_what_they_are_allowed() 
         (field("access-control-expose-headers"), field("vary")),
         (Some("x-request-id"), Some("origin"))
     );
+
     let refused = show(lone.0.main(), "GET /", page).await;
     assert_eq!(
         refused.fields.get("access-control-allow-origin"),
         Some("https://app.shop.example"),
         "a page has to read why it is refused"
     );
+
     refused.refuses(429, "E4290");
 }
 
@@ -814,6 +875,7 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
             .json();
         made["key"].as_str().expect("it is shown once").to_string()
     };
+
     let reads = token(json!(["viewer"])).await;
     let keys = token(json!(["client-admin"])).await;
     let asks = async |node: &Node, token: &str, line: &str, body: &str| {
@@ -829,10 +891,12 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
         )
         .await
     };
+
     assert_eq!(
         asks(&nodes[1], &reads, "GET /v1/config", "").await.status,
         200
     );
+
     for (line, who) in [
         ("POST /v1/leave", &reads),
         ("GET /v1/audit", &reads),
@@ -841,6 +905,7 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
     ] {
         asks(&nodes[1], who, line, "{}").await.refuses(403, "E9046");
     }
+
     asks(
         &nodes[1],
         &keys,
@@ -849,6 +914,7 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
     )
     .await
     .refuses(422, "E9015");
+
     assert_eq!(
         asks(
             &nodes[1],
@@ -860,6 +926,7 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
         .status,
         201
     );
+
     until_answers(&nodes[1], &reads, 401).await;
     let page = nodes[2]
         .until_page("/v1/audit", |page| {
@@ -868,6 +935,7 @@ async fn others_get_tokens_for_what_they_do_and_all_that_was_done_is_on_a_list()
                 .is_some_and(|items| items.len() == 3)
         })
         .await;
+
     let latest = &page["items"][0];
     assert_eq!(
         (&latest["who"], &latest["node"], &latest["what"]),
@@ -894,6 +962,7 @@ async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
     let (_, other) = lone
         .make(json!({ "client": "globex", "plan": "silver" }))
         .await;
+
     let shown = async |key: &str| {
         show(
             lone.0.main(),
@@ -902,6 +971,7 @@ async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
         )
         .await
     };
+
     for _ in 0..3 {
         assert_eq!(
             show(lone.0.main(), "GET /", &format!("x-api-key: {key}\r\n"))
@@ -910,11 +980,13 @@ async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
             200
         );
     }
+
     let answer = shown(&key).await;
     assert_eq!(
         (answer.status, answer.fields.get("cache-control")),
         (200, Some("private, max-age=1"))
     );
+
     let status = answer.json();
     let limits: Vec<_> = status["limits"]
         .as_array()
@@ -929,6 +1001,7 @@ async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
             )
         })
         .collect();
+
     assert_eq!(
         json!(limits),
         json!([["gold", 100, 3, 97], ["month", 500, 3, 497]]),
@@ -945,6 +1018,7 @@ async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
         "silver",
         "each sees its own"
     );
+
     get(lone.0.main(), "/ratelimit/status")
         .await
         .refuses(401, "E4010");
@@ -958,6 +1032,7 @@ async fn a_client_without_a_plan_has_that_of_its_provider() {
                   [limit.gold]\nrate = \"100/min\"\nkey = \"client\"\nplan = \"gold\"\n";
     let lone = Lone::new("limit = [\"free\", \"gold\"]\nauth = \"trial\"", limits).await;
     let (_, none) = lone.make(json!({ "client": "acme" })).await;
+
     let (_, gold) = lone
         .make(json!({ "client": "globex", "plan": "gold" }))
         .await;

@@ -16,6 +16,7 @@ async fn nodes_form_a_cluster_whatever_the_labels_of_their_zones_say() {
         seat.zone = zone.into();
         seat
     });
+
     let (_seats, nodes) = together(seats).await;
     let members = nodes[0].members().await;
     for (name, _, shown) in zones {

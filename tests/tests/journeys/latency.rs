@@ -26,12 +26,14 @@ async fn a_stream_counts_as_long_as_its_caller_has_waited_for_it_to_begin() {
             })
         })
         .await;
+
         let gateway = Gateway::start(&(ADMIN.to_string() + &in_front_of(&origin.url(), ""))).await;
         let begun = Instant::now();
         assert_eq!(
             get(gateway.main(), "/").await.text(),
             "data: 1\n\ndata: 2\n\n"
         );
+
         let (took, numbers) = (begun.elapsed().as_secs_f64(), numbers(&gateway).await);
         let total = |series: &str| {
             sum(
@@ -40,6 +42,7 @@ async fn a_stream_counts_as_long_as_its_caller_has_waited_for_it_to_begin() {
                 &[],
             )
         };
+
         assert_eq!(total("count"), 1.0);
         assert!(
             took - total("sum") > STREAM.as_secs_f64() / 2.0,
@@ -63,6 +66,7 @@ async fn a_slow_answer_that_says_how_long_it_is_counts_whole() {
     .await;
     let gateway = Gateway::start(&(ADMIN.to_string() + &in_front_of(&origin.url(), ""))).await;
     assert_eq!(get(gateway.main(), "/").await.text(), "ok");
+
     let took = sum(
         &numbers(&gateway).await,
         "http_server_request_duration_seconds_sum",
@@ -77,6 +81,7 @@ async fn a_websocket_has_been_counted_once_it_is_open() {
     let gateway = Gateway::start(&(ADMIN.to_string() + &in_front_of(&origin.url(), ""))).await;
     let mut caller = websocket::open(&gateway, "/chat").await;
     websocket::echo(&mut caller, "hello").await;
+
     let labels = ["http_response_status_class=\"1xx\""];
     assert_eq!(
         sum(
@@ -97,6 +102,7 @@ async fn the_first_failure_is_an_increase() {
     );
     let gateway = Gateway::start(&text).await;
     let before = numbers(&gateway).await;
+
     for series in [
         "shoal_service_responses_total{service=\"up\",class=\"5xx\"}",
         "shoal_service_responses_total{service=\"_none\",class=\"4xx\"}",
@@ -109,6 +115,7 @@ async fn the_first_failure_is_an_increase() {
     ] {
         assert_eq!(before.get(series), Some(&0.0), "{series} in {before:#?}");
     }
+
     assert_eq!(
         sum(
             &before,
@@ -121,6 +128,7 @@ async fn the_first_failure_is_an_increase() {
         |series| series.starts_with("shoal_ratelimit_decisions_total")
             && series.contains("result=\"deny\"")
     ));
+
     get(gateway.main(), "/").await.refuses(401, "E4010");
     let after = numbers(&gateway).await;
     assert_eq!(
@@ -135,6 +143,7 @@ async fn a_service_is_counted_for_what_its_callers_are_answered() {
     for endpoint in [failing.url(), "http://127.0.0.1:1".into()] {
         let gateway = Gateway::start(&(ADMIN.to_string() + &in_front_of(&endpoint, ""))).await;
         get(gateway.main(), "/").await;
+
         let numbers = numbers(&gateway).await;
         assert_eq!(
             numbers["shoal_service_responses_total{service=\"up\",class=\"5xx\"}"], 1.0,

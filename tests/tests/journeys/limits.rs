@@ -27,10 +27,12 @@ fn member(answer: &Answer, field: &str) -> (String, Vec<(String, u64)>) {
         .unwrap_or_default()
         .trim_matches('"')
         .to_string();
+
     let parameters = parts.map(|part| {
         let (key, value) = part.split_once('=').expect("a parameter has a value");
         (key.to_string(), value.parse().expect("a number"))
     });
+
     (name, parameters.collect())
 }
 
@@ -42,6 +44,7 @@ async fn a_dear_route_takes_more_of_a_limit_that_it_shares() {
     let gateway =
         Gateway::start(&(routes.to_string() + &in_front_of(&origin.url(), "limit = \"shared\"")))
             .await;
+
     for (path, left) in [("/dear", 4), ("/dear", 1), ("/", 0)] {
         let answer = get(gateway.main(), path).await;
         assert_eq!(
@@ -50,6 +53,7 @@ async fn a_dear_route_takes_more_of_a_limit_that_it_shares() {
             "{path}"
         );
     }
+
     get(gateway.main(), "/dear").await.refuses(429, "E4290");
 }
 
@@ -60,12 +64,14 @@ async fn a_caller_may_burst_and_is_then_refused() {
     for left in [2, 1, 0] {
         let answer = caller.get("/").await;
         assert_eq!(answer.status, 200);
+
         let (name, policy) = member(&answer, "ratelimit-policy");
         assert_eq!(
             policy,
             [("q".to_string(), 3), ("w".to_string(), 30)],
             "three, which take thirty seconds to come back"
         );
+
         let (same, state) = member(&answer, "ratelimit");
         assert_eq!((same, &state[0]), (name, &("r".to_string(), left)));
         assert!(
@@ -73,8 +79,10 @@ async fn a_caller_may_burst_and_is_then_refused() {
             "{state:?}"
         );
     }
+
     let refused = caller.get("/").await;
     refused.refuses(429, "E4290");
+
     let retry_after: u64 = refused
         .fields
         .get("retry-after")
@@ -85,12 +93,14 @@ async fn a_caller_may_burst_and_is_then_refused() {
         (9..=10).contains(&retry_after),
         "one comes back every ten seconds: {retry_after}"
     );
+
     let (_, state) = member(&refused, "ratelimit");
     assert_eq!(state[0], ("r".to_string(), 0));
     assert!(
         retry_after >= state[1].1,
         "{retry_after} is not before {state:?}"
     );
+
     let problem = refused.json();
     assert_eq!(
         problem["type"],
@@ -119,6 +129,7 @@ async fn a_limit_counts_each_value_of_its_key_apart() {
     let ask_with = |path: &str, host: &str, fields: &str| {
         format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n{fields}\r\n")
     };
+
     for (key, one, other) in [
         (
             "header:x-key",
@@ -186,6 +197,7 @@ async fn one_session_is_one_caller_however_it_is_written() {
             &format!("limit = \"1/h per {key}\""),
         ))
         .await;
+
         for (spelled, status) in spellings.iter().zip([200, 429, 429]) {
             assert_eq!(
                 ask(gateway.main(), request("GET /", &[spelled], ""))
@@ -206,6 +218,7 @@ async fn several_values_are_each_counted_and_requests_without_one_are_skipped() 
     let gateway =
         Gateway::start(&(limit.to_string() + &in_front_of(&origin.url(), "limit = \"keyed\"")))
             .await;
+
     for (fields, status) in [
         (&["x-key: a", "x-key: a"][..], 200),
         (&["x-key: b", "x-key: a"], 200),
@@ -238,6 +251,7 @@ async fn no_way_to_send_two_values_each_escapes_a_limit_that_counts_by_both() {
     let gateway =
         Gateway::start(&(limit.to_string() + &in_front_of(&origin.url(), "limit = \"keyed\"")))
             .await;
+
     for (fields, status) in [
         (&["x-key: a", "cookie: id=1"][..], 200),
         (&["x-key: a", "x-key: b", "cookie: id=2; id=1"], 429),
@@ -318,6 +332,7 @@ async fn a_route_keeps_its_own_count_and_a_named_limit_is_shared() {
          [[route]]\nmatch = \"/shared/b\"\nservice = \"up\"\nlimit = \"shared\"\n",
         origin.url()
     );
+
     let gateway = Gateway::start(&text).await;
     for (path, status) in [
         ("/own/a", 200),
@@ -331,6 +346,7 @@ async fn a_route_keeps_its_own_count_and_a_named_limit_is_shared() {
     ] {
         assert_eq!(get(gateway.main(), path).await.status, status, "{path}");
     }
+
     let refused = get(gateway.main(), "/shared/a").await;
     assert_eq!(
         refused.json()["violated-policies"],
@@ -350,17 +366,21 @@ async fn several_limits_are_taken_all_or_none() {
     let gateway = Gateway::start(&text).await;
     let ask_as = |key: &str| request("GET /", &[&format!("x-key: {key}")], "");
     assert_eq!(ask(gateway.main(), ask_as("a")).await.status, 200);
+
     // The narrow limit refuses; the wide one must not be charged for it.
     for _ in 0..5 {
         assert_eq!(ask(gateway.main(), ask_as("a")).await.status, 429);
     }
+
     assert_eq!(ask(gateway.main(), ask_as("b")).await.status, 200);
     assert_eq!(ask(gateway.main(), ask_as("c")).await.status, 200);
+
     let refused = ask(gateway.main(), ask_as("d")).await;
     assert_eq!(
         refused.json()["violated-policies"],
         serde_json::json!(["wide"])
     );
+
     let policies = refused
         .fields
         .get("ratelimit-policy")
@@ -400,6 +420,7 @@ async fn a_request_without_a_key_shares_skips_or_is_refused() {
             "[limit.keyed]\nrate = \"1/h\"\nkey = \"header:x-key\"\nmissing = \"{missing}\"\n"
         ) + &in_front_of(&origin.url(), "limit = \"keyed\"");
         let gateway = Gateway::start(&text).await;
+
         // An empty value counts as none, and so do two, because endpoints differ in which one they
         // read.
         for (fields, status) in [&["x-key:"][..], &["x-key: b", "x-key: a"]]
@@ -412,6 +433,7 @@ async fn a_request_without_a_key_shares_skips_or_is_refused() {
                 answer.refuses(429, "E4291");
             }
         }
+
         assert_eq!(
             ask(gateway.main(), request("GET /", &["x-key: c"], ""))
                 .await
@@ -432,6 +454,7 @@ async fn what_an_endpoint_says_of_its_own_limits_stays() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &origin.url(),
         "limit = \"10/h per client_ip\"",
@@ -465,6 +488,7 @@ async fn a_refused_grpc_caller_is_told_in_its_own_words() {
             .header("te", "trailers");
         request.body(http2::full("x")).expect("a request")
     };
+
     assert_eq!(caller.send(call()).await.status, 200);
     let refused = caller.send(call()).await;
     assert_eq!(
@@ -495,6 +519,7 @@ async fn a_limit_is_exact_when_many_ask_at_once() {
             granted
         });
     }
+
     let granted: usize = asking.join_all().await.into_iter().sum();
     assert_eq!((granted, origin.count()), (50, 50));
 }
@@ -528,9 +553,11 @@ async fn many_keys_are_told_apart() {
     let mut caller = Caller::connect(gateway.main()).await;
     let ask_as = |key: usize| request("GET /", &[&format!("x-key: k{key}")], "");
     assert_eq!(caller.ask(ask_as(0)).await.status, 200);
+
     for key in 1..2_000 {
         assert_eq!(caller.ask(ask_as(key)).await.status, 200, "{key}");
     }
+
     assert_eq!(
         caller.ask(ask_as(0)).await.status,
         429,
@@ -543,9 +570,11 @@ async fn a_hundred_a_minute_may_come_at_once() {
     let (gateway, _origin) = limited("limit = \"100/min per client_ip\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(member(&caller.get("/").await, "ratelimit").1[0].1, 99);
+
     for _ in 0..99 {
         assert_eq!(caller.get("/").await.status, 200);
     }
+
     // On a busy machine, some have come back meanwhile.
     for _ in 0..100 {
         let answer = caller.get("/").await;
@@ -553,6 +582,7 @@ async fn a_hundred_a_minute_may_come_at_once() {
             return answer.refuses(429, "E4290");
         }
     }
+
     panic!("two hundred requests were admitted");
 }
 
@@ -577,6 +607,7 @@ async fn a_route_may_tell_of_limits_by_older_headers() {
             .expect("a time after 1970")
             .as_secs()
     };
+
     for (headers, standard, older) in [
         ("[]", false, None),
         ("[\"x-ratelimit\"]", false, Some(0)),
@@ -591,20 +622,24 @@ async fn a_route_may_tell_of_limits_by_older_headers() {
                 (status, standard),
                 "{headers}"
             );
+
             let field = |name: &str| {
                 answer
                     .fields
                     .get(&format!("x-ratelimit-{name}"))
                     .map(String::from)
             };
+
             let Some(epoch) = older else {
                 assert_eq!(field("limit"), None);
                 continue;
             };
+
             assert_eq!(
                 (field("limit").as_deref(), field("remaining").as_deref()),
                 (Some("2"), Some(left))
             );
+
             let reset: u64 = field("reset")
                 .and_then(|reset| reset.parse().ok())
                 .expect("seconds");
@@ -632,6 +667,7 @@ async fn the_list_of_limits_is_read_page_by_page() {
         )
         .await
     };
+
     let names = |page: &Answer| {
         page.json()["items"]
             .as_array()

@@ -41,6 +41,7 @@ impl Probed {
             Box::pin(async move { exchange.answer(status, "", "ok").await })
         })
         .await;
+
         Self { origin, well }
     }
 
@@ -98,6 +99,7 @@ fn shares(service: &Value) -> String {
             if level["panic"] == true { "!" } else { "" }
         )
     };
+
     levels.map(level).collect::<Vec<_>>().join(" ")
 }
 
@@ -132,6 +134,7 @@ async fn zone_then_region_then_elsewhere_and_back_after_a_while() {
         near.at("zone = \"a\""),
         beside.at("zone = \"b\""),
     ];
+
     let hysteresis = Duration::from_millis(1_500);
     let gateway = Gateway::start(&service(
         &places,
@@ -139,12 +142,15 @@ async fn zone_then_region_then_elsewhere_and_back_after_a_while() {
     ))
     .await;
     assert_eq!(parts(&gateway, &endpoints).await, [30, 0, 0]);
+
     near.becomes(false);
     until_shares(&gateway, "0 100 0").await;
     assert_eq!(parts(&gateway, &endpoints).await, [0, 30, 0]);
+
     beside.becomes(false);
     until_shares(&gateway, "0 0 100").await;
     assert_eq!(parts(&gateway, &endpoints).await, [0, 0, 30]);
+
     let well = Instant::now();
     near.becomes(true);
     until_shares(&gateway, "100 0 0").await;
@@ -168,6 +174,7 @@ async fn the_last_node_leaves_without_waiting() {
         &format!("{PROBED}locality = {{ hysteresis = \"10m\" }}"),
     ))
     .await;
+
     endpoints[0].becomes(false);
     until_shares(&gateway, "0 100").await;
     endpoints[0].becomes(true);
@@ -192,6 +199,7 @@ async fn what_the_near_ones_cannot_carry_spills_and_a_priority_goes_before_a_zon
     .collect();
     let gateway = Gateway::start(&service(&places, PROBED)).await;
     assert_eq!(parts(&gateway, &endpoints).await[4], 0);
+
     endpoints[0].becomes(false);
     endpoints[1].becomes(false);
     until_shares(&gateway, "70 30").await;
@@ -214,8 +222,10 @@ async fn when_too_many_are_not_well_health_is_ignored_until_they_are() {
         .iter()
         .for_each(|endpoint| endpoint.becomes(false));
     until_shares(&gateway, "100!").await;
+
     let counts = parts(&gateway, &endpoints).await;
     assert!(counts.iter().all(|count| *count > 0), "{counts:?}");
+
     // The threshold is the operator's, and a reload is enough.
     gateway
         .reload(&service(
@@ -226,6 +236,7 @@ async fn when_too_many_are_not_well_health_is_ignored_until_they_are() {
         .expect("a good text");
     until_shares(&gateway, "100").await;
     assert_eq!(parts(&gateway, &endpoints).await[..3], [0, 0, 0]);
+
     gateway
         .reload(&service(&places, PROBED))
         .await
@@ -257,6 +268,7 @@ async fn a_node_that_is_moved_to_another_zone_asks_what_is_near_there() {
     let text = service(&places, PROBED);
     let gateway = Gateway::start(&text).await;
     assert_eq!(parts(&gateway, &endpoints).await, [30, 0]);
+
     gateway
         .reload(&text.replace(
             "[node]\nregion = \"west\"\nzone = \"a\"",
@@ -280,6 +292,7 @@ async fn connections_are_warm_where_requests_may_go_and_nowhere_else() {
     let gateway = Gateway::start(&service(&places, "pool = { warm = 2, idle = \"1s\" }")).await;
     let open = || endpoints.each_ref().map(|endpoint| endpoint.origin.open());
     until("warm connections", || open() == [2, 2, 0, 0]).await;
+
     // What is idle for too long is closed, and replaced.
     until("other connections", || asked.origin.connections() >= 6).await;
     assert_eq!(open()[2..], [0, 0]);

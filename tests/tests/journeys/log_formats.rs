@@ -15,6 +15,7 @@ async fn line(keys: &str, request: &[u8]) -> String {
     .await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.ask(request).await;
+
     let text = until_some("a line", || {
         std::fs::read_to_string(&file)
             .ok()
@@ -22,6 +23,7 @@ async fn line(keys: &str, request: &[u8]) -> String {
     })
     .await;
     assert_eq!(text.lines().count(), 1, "{text}");
+
     text.trim_end().to_string()
 }
 
@@ -43,6 +45,7 @@ async fn the_combined_format_has_its_columns_whatever_the_caller_sends() {
           referer:\r\n\r\n",
     )
     .await;
+
     let (before, time, after) = line
         .split_once('[')
         .and_then(|(a, rest)| rest.split_once(']').map(|(b, c)| (a, b, c)))
@@ -95,6 +98,7 @@ async fn chosen_fields_keep_their_order_and_types_under_any_names() {
         .await,
         r#"{"status":200,"path":"/a"}"#
     );
+
     let keys = r#"headers = ["x-a"]
         fields = { "http.code" = "{status}", a = "{header.x-a}", line = "{method} {path} {client}", app = "shop", all = "{headers}" }"#;
     let found: Value = serde_json::from_str(&line(keys, sent.as_bytes()).await).expect("JSON");
@@ -120,6 +124,7 @@ async fn recent_requests_have_all_fields_whatever_the_format() {
     );
     let gateway = Gateway::start(&format!("{admin}{log}{}", ROUTE.replace("/**", "/here"))).await;
     let mut caller = Caller::connect(gateway.main()).await;
+
     // The first is recorded before the second is read.
     assert_eq!(
         (
@@ -128,6 +133,7 @@ async fn recent_requests_have_all_fields_whatever_the_format() {
         ),
         (404, 200)
     );
+
     let question = format!(
         "GET /v1/requests HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n\r\n",
         gateway.admin(),

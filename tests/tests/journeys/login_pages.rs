@@ -34,6 +34,7 @@ async fn a_person_without_the_role_or_a_session_gets_a_page_that_leads_to_anothe
         (refused.status, refused.fields.all("content-type")),
         (403, vec!["text/html; charset=utf-8"])
     );
+
     ann.get("/admin").await.refuses(403, "E4035");
     let link = refused
         .text()
@@ -42,6 +43,7 @@ async fn a_person_without_the_role_or_a_session_gets_a_page_that_leads_to_anothe
         .and_then(|rest| rest.split('"').next())
         .expect("a link")
         .replace("&amp;", "&");
+
     let at_issuer = ann.get(&link).await;
     assert_eq!(
         at_issuer
@@ -51,6 +53,7 @@ async fn a_person_without_the_role_or_a_session_gets_a_page_that_leads_to_anothe
             .as_deref(),
         Some("login")
     );
+
     issuer.script().claims = json!({ "sub": "bob", "roles": ["admin"] });
     issuer.script().user_info = Some(json!({ "sub": "bob" }));
     assert_eq!(issuer.sign_in(&mut ann, &link).await.status, 200);
@@ -70,6 +73,7 @@ async fn a_form_without_an_origin_counts_only_if_the_browser_says_that_it_is_the
     let gateway = Gateway::start(&(issuer.provider("") + ROUTES)).await;
     let mut ann = Visitor::new("ann", gateway.main(), &authority);
     issuer.sign_in(&mut ann, "/").await;
+
     for (site, expected) in [
         ("x-none: 1", [401, 400]),
         ("sec-fetch-site: same-site", [401, 400]),
@@ -104,14 +108,17 @@ async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_a
                 exchange.chunk("data: 1\n\n").await?;
                 return exchange.silence().await;
             }
+
             exchange.say(welcome()).await?;
             while let Some(text) = receive(&mut exchange.wire).await? {
                 send(&mut exchange.wire, &text, false).await?;
             }
+
             Ok(())
         })
     })
     .await;
+
     let live = format!(
         "[service.live]\nendpoints = ['{}']\n[[route]]\nmatch = '/live'\nservice = 'live'\n",
         origin.url()
@@ -121,6 +128,7 @@ async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_a
         together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&text))).await;
     let [mut ann, mut at_home] =
         ["ann", "ann"].map(|name| Visitor::new(name, a.main(), &authority));
+
     let mut open = Vec::new();
     for visitor in [&mut ann, &mut at_home] {
         issuer.sign_in(visitor, "/").await;
@@ -128,6 +136,7 @@ async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_a
             "host: shop.test\r\ncookie: shoal-login-staff={}\r\n",
             visitor.cookies["shoal-login-staff"]
         );
+
         let (mut socket, mut stream) = (
             Caller::connect(b.main()).await,
             Caller::connect(b.main()).await,
@@ -135,6 +144,7 @@ async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_a
         socket
             .send(hello("/live").replace("host: shop.test\r\n", &cookie))
             .await;
+
         stream
             .send(format!("GET /live HTTP/1.1\r\n{cookie}\r\n"))
             .await;
@@ -144,6 +154,7 @@ async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_a
                 .map(shoal_tests::caller::status),
             [101, 200]
         );
+
         open.push((socket, stream));
     }
 
@@ -159,6 +170,7 @@ async fn a_logout_ends_the_websockets_and_streams_of_its_session_at_every_node_a
         !open[0].1.end().await.ends_with(b"0\r\n\r\n"),
         "the stream does not look complete"
     );
+
     send(&mut open[1].0.wire, "still there", true)
         .await
         .expect("it is open");
@@ -186,9 +198,11 @@ async fn an_unreadable_cookie_is_removed_without_a_strike_and_a_session_works_at
         .with(&(text + ROUTES))
         .start()
         .await;
+
     let office = "x-forwarded-for: 203.0.113.7";
     let [mut ann, mut tab] = ["ann", "tab"].map(|name| Visitor::new(name, node.main(), &authority));
     issuer.sign_in(&mut ann, "/").await;
+
     let mut with_old_cookie = async |fields: &[&str]| {
         tab.cookies
             .insert("shoal-login-staff".into(), "1.AAAA".into());
@@ -196,9 +210,11 @@ async fn an_unreadable_cookie_is_removed_without_a_strike_and_a_session_works_at
         assert!(tab.cookies.is_empty());
         status
     };
+
     for _ in 0..5 {
         assert_eq!(with_old_cookie(&[office]).await, 401);
     }
+
     eventually("a ban for wrong keys", async || {
         with_old_cookie(&[office, "x-api-key: wrong"]).await == 429
     })
@@ -209,6 +225,7 @@ async fn an_unreadable_cookie_is_removed_without_a_strike_and_a_session_works_at
         issuer.forms().len() == 2
     })
     .await;
+
     assert_eq!(
         ann.send("POST", "/login/logout", &[office], "")
             .await
@@ -232,6 +249,7 @@ async fn a_logout_ends_the_sessions_that_later_logins_have_replaced_and_visits_e
         ScriptedIssuer::start(json!({})).await,
         ScriptedIssuer::start(json!({})).await,
     ];
+
     let routes = ["staff", "guests"]
         .map(|name| format!("[[route]]\nmatch = '/{name}'\nauth = '{name}'\nrespond = {{}}\n"))
         .concat();
@@ -244,6 +262,7 @@ async fn a_logout_ends_the_sessions_that_later_logins_have_replaced_and_visits_e
         .concat(),
     )
     .await;
+
     let mut browser = Visitor::new("ann", gateway.main(), &authority);
     let again = "/login/start?provider=staff&to=/staff";
     staff.sign_in(&mut browser, again).await;
@@ -251,6 +270,7 @@ async fn a_logout_ends_the_sessions_that_later_logins_have_replaced_and_visits_e
     staff.script().claims = json!({ "sub": "bob" });
     staff.script().user_info = Some(json!({ "sub": "bob" }));
     staff.sign_in(&mut browser, again).await;
+
     let mut of_bob = browser.clone();
     staff.sign_in(&mut browser, again).await;
     assert_eq!(
@@ -270,6 +290,7 @@ async fn a_logout_ends_the_sessions_that_later_logins_have_replaced_and_visits_e
         ],
         [401, 401]
     );
+
     for (answer, issuer) in [(first, &guests), (browser.get("/login/done").await, &staff)] {
         assert!(
             answer
@@ -279,5 +300,6 @@ async fn a_logout_ends_the_sessions_that_later_logins_have_replaced_and_visits_e
             "{answer:?}"
         );
     }
+
     assert_eq!(browser.get("/login/done").await.status, 200);
 }

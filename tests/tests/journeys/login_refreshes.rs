@@ -37,6 +37,7 @@ async fn a_refusal_in_any_form_ends_a_session_and_an_outage_or_a_refused_applica
         .with(&(issuer.provider("") + ROUTES))
         .start()
         .await;
+
     let cases = [
         (
             "400 Bad Request",
@@ -58,6 +59,7 @@ async fn a_refusal_in_any_form_ends_a_session_and_an_outage_or_a_refused_applica
     for visitor in &mut visitors {
         assert_eq!(issuer.sign_in(visitor, "/").await.status, 200);
     }
+
     for ((status, body, expected), visitor) in cases.into_iter().zip(&mut visitors) {
         issuer.script().refusal = Some((status, body));
         assert_eq!(
@@ -65,6 +67,7 @@ async fn a_refusal_in_any_form_ends_a_session_and_an_outage_or_a_refused_applica
             expected,
             "{status}"
         );
+
         if status.starts_with("408") {
             node.until_page("/v1/cluster/problems", |page| {
                 page.to_string().contains("refreshes_failing")
@@ -80,6 +83,7 @@ async fn a_refusal_in_any_form_ends_a_session_and_an_outage_or_a_refused_applica
             .to_string()
             .contains("invalid_client")
     );
+
     issuer.script().refusal = None;
     assert_eq!(after_next_refresh(&mut visitors[7], &issuer).await, 200);
     node.until_page("/v1/cluster/problems", |page| !is_listed(page))
@@ -92,11 +96,13 @@ async fn a_removed_role_goes_without_an_id_token_and_while_user_info_fails() {
     let issuer = ScriptedIssuer::start(json!({ "roles": ["admin"] })).await;
     issuer.script().user_info =
         Some(json!({ "sub": "ann", "roles": ["admin"], "department": "sales" }));
+
     let gateway = Gateway::start(&(issuer.provider("") + ROUTES)).await;
     let mut visitors = vec![Visitor::new("ann", gateway.main(), &authority); 2];
     for visitor in &mut visitors {
         assert_eq!(issuer.sign_in(visitor, "/admin").await.status, 200);
     }
+
     issuer.script().claims = json!({});
     let sources = [
         (
@@ -127,6 +133,7 @@ async fn a_refresh_that_takes_longer_than_any_other_request_to_the_issuer_loses_
     let mut ann = Visitor::new("ann", gateway.main(), &authority);
     issuer.sign_in(&mut ann, "/").await;
     issuer.script().refresh_takes = Duration::from_secs(11);
+
     let has_refreshed_twice = async || {
         assert_eq!(ann.get("/").await.status, 200);
         if issuer.forms().len() == 2 {
@@ -134,6 +141,7 @@ async fn a_refresh_that_takes_longer_than_any_other_request_to_the_issuer_loses_
         }
         (issuer.forms().len() >= 3).then_some(())
     };
+
     look_for(Duration::from_secs(60), has_refreshed_twice)
         .await
         .expect("two refreshes");

@@ -24,6 +24,7 @@ const TENANTS: [&str; 2] = [
 async fn entra(keys: &str) -> (ScriptedIssuer, String) {
     let issuer = ScriptedIssuer::start(of_tenant(TENANTS[0], TENANTS[0])).await;
     issuer.script().name = "https://login.microsoftonline.com/{tenantid}/v2.0".into();
+
     let keys = format!(
         "discovery = '{}/.well-known/openid-configuration?appid=shop'\ntenants = '{}'\n{keys}",
         issuer.url(),
@@ -33,6 +34,7 @@ async fn entra(keys: &str) -> (ScriptedIssuer, String) {
         .provider(&keys)
         .replace("{tenantid}", "organizations")
         + ROUTE;
+
     (issuer, text)
 }
 
@@ -48,6 +50,7 @@ async fn only_users_of_the_listed_tenants_sign_in_and_stay_signed_in() {
     let [mut ann, mut other] =
         ["ann", "other"].map(|name| Visitor::new(name, gateway.main(), &authority));
     assert_eq!(issuer.sign_in(&mut ann, "/").await.status, 200);
+
     issuer.script().claims = of_tenant(TENANTS[1], TENANTS[1]);
     let refused = issuer.sign_in(&mut other, "/").await;
     assert!(
@@ -58,6 +61,7 @@ async fn only_users_of_the_listed_tenants_sign_in_and_stay_signed_in() {
         "{}",
         refused.text()
     );
+
     issuer.script().claims = of_tenant(TENANTS[0], TENANTS[1]);
     assert_eq!(issuer.sign_in(&mut other, "/").await.status, 503);
 
@@ -75,10 +79,12 @@ async fn a_user_flow_of_b2c_needs_no_access_token_and_gets_the_scopes_again() {
     issuer.script().name = format!("{}/tenant/v2.0/", issuer.url());
     issuer.script().tokens =
         json!({ "access_token": null, "expires_in": null, "id_token_expires_in": "3600" });
+
     let keys = format!(
         "scopes = 'offline_access'\ndiscovery = '{}/B2C_1_in/.well-known/openid-configuration'",
         issuer.url()
     );
+
     let gateway = Gateway::start(&(issuer.provider(&keys) + ROUTE)).await;
     assert_eq!(
         issuer
@@ -120,8 +126,10 @@ async fn a_certificate_signs_each_request_for_tokens_and_a_new_one_is_used_after
                     .pem(),
         )
         .expect("a file");
+
         DecodingKey::from_rsa_pem(key.public_key_pem().as_bytes()).expect("a key")
     };
+
     let (issuer, text) = entra(&format!("client_certificate = {file:?}")).await;
     let mut key = renew();
     let gateway = Gateway::start(&text).await;
@@ -133,9 +141,11 @@ async fn a_certificate_signs_each_request_for_tokens_and_a_new_one_is_used_after
                 .status,
             200
         );
+
         let assertion = field(&issuer.forms()[round], "client_assertion").expect("an assertion");
         let mut validation = Validation::new(Algorithm::PS256);
         validation.set_audience(&[format!("{}/token", issuer.url())]);
+
         let verified = jsonwebtoken::decode::<Value>(&assertion, &key, &validation)
             .expect("it is signed with the certificate's key");
         assert_eq!(
@@ -149,9 +159,11 @@ async fn a_certificate_signs_each_request_for_tokens_and_a_new_one_is_used_after
                 .len(),
             32
         );
+
         key = renew();
         gateway.reload(&text).await.expect("it is valid");
     }
+
     fs::write(&file, "no certificate").expect("a file");
     assert!(
         gateway
@@ -172,6 +184,7 @@ async fn the_token_of_a_workload_identity_is_read_for_each_request() {
         &[("AZURE_FEDERATED_TOKEN_FILE", &file.display().to_string())],
     )
     .expect("it is valid");
+
     let gateway = Gateway::of(
         node::start(Arc::new(RealWorld::new()), config)
             .await
@@ -179,6 +192,7 @@ async fn the_token_of_a_workload_identity_is_read_for_each_request() {
     );
     let visitor = || Visitor::new("ann", gateway.main(), &authority);
     assert_eq!(issuer.sign_in(&mut visitor(), "/").await.status, 503);
+
     for (round, token) in ["a.b.first", "a.b.second"].into_iter().enumerate() {
         fs::write(&file, format!("{token}\n")).expect("a file");
         assert_eq!(issuer.sign_in(&mut visitor(), "/").await.status, 200);
@@ -199,8 +213,10 @@ async fn a_logout_gives_the_issuer_what_it_wants_and_ends_at_the_operators_page(
             .reload(&(issuer.provider(keys) + ROUTE))
             .await
             .expect("it is valid");
+
         let mut ann = Visitor::new("ann", gateway.main(), &authority);
         assert_eq!(issuer.sign_in(&mut ann, "/").await.status, 200);
+
         ann.send("POST", "/login/logout", &["accept: text/html"], "")
             .await
             .fields
@@ -208,11 +224,13 @@ async fn a_logout_gives_the_issuer_what_it_wants_and_ends_at_the_operators_page(
             .expect("a redirect")
             .to_string()
     };
+
     assert_eq!(field(&logout_with("").await, "id_token_hint"), None);
     assert!(
         field(&logout_with("id_token_hint = true").await, "id_token_hint")
             .is_some_and(|token| token.starts_with("ey"))
     );
+
     let own = "logout_url = 'https://id.test/out?client_id=other'\n\
                logout_parameters = { returnTo = '{done}', post_logout_redirect_uri = '' }";
     assert_eq!(
@@ -228,6 +246,7 @@ async fn a_logout_gives_the_issuer_what_it_wants_and_ends_at_the_operators_page(
         ),
         None
     );
+
     let done = Visitor::new("ann", gateway.main(), &authority)
         .get("/login/done")
         .await;

@@ -16,6 +16,7 @@ async fn a_request_that_comes_back_to_its_route_is_refused() {
         );
         let _gateway = Gateway::start(&text).await;
         let answer = get(here, "/a").await;
+
         // The second time that the request came by, it was refused, and had an id of its own.
         assert_eq!((answer.status, answer.code().as_str()), (508, "E5080"));
         assert!(answer.text().contains("loop"), "{}", answer.text());
@@ -37,6 +38,7 @@ async fn a_request_may_pass_the_node_again_by_another_route_or_listener() {
         + "[[route]]\nmatch = \"/inner\"\nservice = \"up\"\n"
         + "[[route]]\nmatch = \"/both\"\nlisten = [\"main\"]\nservice = \"beside\"\n"
         + "[[route]]\nmatch = \"/both\"\nlisten = [\"side\"]\nservice = \"up\"\n";
+
     let gateway = Gateway::start(&text).await;
     for path in ["/outer/inner", "/both"] {
         assert_eq!(get(gateway.main(), path).await.status, 200, "{path}");
@@ -57,6 +59,7 @@ async fn what_other_gateways_have_written_is_passed_on() {
         .status,
         200
     );
+
     let seen = origin.request();
     let marks = seen.fields.all("cdn-loop");
     assert!(

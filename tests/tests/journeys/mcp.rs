@@ -15,6 +15,7 @@ async fn a_lost_session_a_foreign_page_and_headers_that_differ_from_the_body_rea
         "mcp = true\noperations.read = {}",
     ))
     .await;
+
     for (field, tool, status) in [
         ("mcp-session-id: 0123456789abcdef.a", "read", 404),
         ("mcp-session-id: a", "read", 404),
@@ -31,6 +32,7 @@ async fn a_lost_session_a_foreign_page_and_headers_that_differ_from_the_body_rea
             "params": { "name": tool },
         })
         .to_string();
+
         let fields = [
             field,
             "content-type: application/json",
@@ -44,6 +46,7 @@ async fn a_lost_session_a_foreign_page_and_headers_that_differ_from_the_body_rea
             "{field}"
         );
     }
+
     assert_eq!(server.count(), 1);
 }
 
@@ -58,17 +61,20 @@ async fn a_list_of_tools_is_filtered_also_if_it_arrives_compressed() {
                 Compression::fast(),
             )
             .read_to_end(&mut packed)?;
+
             exchange
                 .answer("200 OK", "content-encoding: gzip\r\n", packed)
                 .await
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &server.url(),
         "mcp = true\ntransparent = true\noperations.read = {}",
     ))
     .await;
+
     let listed = ask(
         gateway.main(),
         post(
@@ -88,6 +94,7 @@ async fn a_list_of_tools_is_filtered_also_if_it_arrives_compressed() {
 #[tokio::test]
 async fn a_client_finds_entra_id_and_scopes_with_their_application() {
     const TENANT: &str = "11111111-2222-3333-4444-555555555555";
+
     let (server, keys) = (
         Origin::ok().await,
         tempfile::NamedTempFile::new().expect("a file"),
@@ -97,6 +104,7 @@ async fn a_client_finds_entra_id_and_scopes_with_their_application() {
         json!({ "keys": [SigningKey::new("a").published(json!({}))] }).to_string(),
     )
     .expect("a file");
+
     for (audiences, route, scope) in [
         ("'tools'", "scopes = ['use']", Some("api://tools/use")),
         (
@@ -111,6 +119,7 @@ async fn a_client_finds_entra_id_and_scopes_with_their_application() {
              jwks = {:?}\n",
             keys.path()
         );
+
         let gateway = Gateway::start(
             &(provider + &in_front_of(&server.url(), &format!("mcp = true\n{route}"))),
         )
@@ -119,6 +128,7 @@ async fn a_client_finds_entra_id_and_scopes_with_their_application() {
             .await
             .json();
         assert_eq!(metadata["scopes_supported"][0].as_str(), scope);
+
         if let Some(scope) = scope {
             assert_eq!(
                 metadata["authorization_servers"][0],

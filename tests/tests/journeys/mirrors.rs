@@ -58,11 +58,13 @@ async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_t
         next.url(),
         next.url().replace("127.0.0.1", "localhost"),
     );
+
     let gateway = Gateway::start(&text).await;
     assert_eq!(
         ask(gateway.main(), post("/api/written", "x")).await.status,
         200
     );
+
     for path in ["/api/a?b=c", "/api/last"] {
         assert_eq!(
             ask(
@@ -74,9 +76,11 @@ async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_t
             "ok"
         );
     }
+
     assert_eq!(get(gateway.main(), "/api/refused").await.status, 429);
     next.until("the last copy", |heard| heard.target == "/v2/last")
         .await;
+
     let copy = next
         .until("the first copy", |heard| heard.target == "/v2/a?b=c")
         .await;
@@ -86,9 +90,11 @@ async fn a_copy_is_the_request_as_the_service_gets_it_with_the_credentials_and_t
         [Some("next.test"), None, Some("mirror")]
     );
     assert!(copy.fields.get("x-new").is_some() && original.fields.get("x-shoal-copy").is_none());
+
     for name in ["x-request-id", "x-forwarded-for"] {
         assert_eq!(copy.fields.get(name), original.fields.get(name));
     }
+
     assert_eq!(
         next.count(),
         2,
@@ -107,6 +113,7 @@ async fn bodies_are_copied_however_they_come_and_one_that_is_too_large_only_reac
         &["transfer-encoding: chunked"],
         "2\r\nab\r\n1\r\nc\r\n0\r\n\r\n",
     );
+
     let large = "x".repeat((1 << 20) + 1);
     for (sent, body) in [
         (post("/large", &large), &*large),
@@ -116,10 +123,12 @@ async fn bodies_are_copied_however_they_come_and_one_that_is_too_large_only_reac
     ] {
         assert_eq!(ask(node.main(), sent).await.text(), body);
     }
+
     report(&node, "answered", 3, |report| {
         report["copies"]["too_large"] == 1
     })
     .await;
+
     let mut heard: Vec<_> = next
         .requests()
         .iter()
@@ -140,6 +149,7 @@ async fn mirrors_that_hang_or_are_dead_change_no_answer_and_their_copies_stay_wi
         "[service.stopped]\nendpoints = ['http://{}']\n",
         unused_address()
     );
+
     let (node, _cluster) =
         start(&(dead + &mirrored(&present.url(), &hanging.url(), mirrors))).await;
     let mut caller = Caller::connect(node.main()).await;
@@ -153,15 +163,18 @@ async fn mirrors_that_hang_or_are_dead_change_no_answer_and_their_copies_stay_wi
             "ok"
         );
     }
+
     let used = node.metric("shoal_mirror_memory_used_bytes").await;
     assert!(used > 32e6 && used <= f64::from(64 << 20), "{used}");
     assert!(hanging.open() <= 200);
+
     let page = node.get("/v1/cluster/mirrors").await.json();
     assert!(
         page["items"][0]["copies"]["full"].as_u64() >= Some(100)
             && page["items"][1]["copies"]["failed"].as_u64() > Some(0),
         "{page}"
     );
+
     let usage = node
         .until_page("/v1/usage?by=none", |usage| {
             usage["items"][0]["requests"].as_u64() >= Some(400)
@@ -191,9 +204,11 @@ async fn only_what_the_service_answers_is_copied_beside_a_cache_and_a_queue() {
         .status,
         202
     );
+
     for path in ["/a", "/a", "/a", "/b"] {
         assert_eq!(get(node.main(), path).await.text(), "ok");
     }
+
     until("the delivery", || present.count() == 3).await;
     report(&node, "answered", 2, |_| true).await;
     assert_eq!(next.count(), 2);
@@ -211,6 +226,7 @@ async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_n
             "same": 1,
         })
     }
+
     let present = answering(|target| {
         (
             "200 OK",
@@ -218,6 +234,7 @@ async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_n
         )
     })
     .await;
+
     let next = answering(|target| match target {
         "/missing?hush" => ("404 Not Found", json!({})),
         _ => (
@@ -232,6 +249,7 @@ async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_n
         ),
     })
     .await;
+
     let route = "mirror = { service = 'next', compare = true, ignore = '**.updated' }";
     let (node, _cluster) = start(&mirrored(&present.url(), &next.url(), route)).await;
     for target in [
@@ -242,6 +260,7 @@ async fn a_report_has_statuses_and_kinds_of_differences_and_neither_values_nor_n
     ] {
         assert_eq!(get(node.main(), target).await.status, 200);
     }
+
     let report = report(&node, "compared", 4, is_checked).await;
     let expected = [
         ": status 200 -> 404",
@@ -266,23 +285,27 @@ async fn with_a_document_differences_are_by_operation_and_have_only_its_names() 
             "application/json": { "schema": { "properties": { "total": {}, "notes": {} } } },
         },
     });
+
     let api = json!({
         "openapi": "3.1.0",
         "paths": {
             "/cart": { "post": { "operationId": "addToCart", "responses": { "200": answer } } },
         },
     });
+
     let file = tempfile::Builder::new()
         .suffix(".json")
         .tempfile()
         .expect("a file");
     std::fs::write(&file, api.to_string()).expect("it can be written");
+
     let route = format!(
         "openapi = {:?}\nmirror = {{ service = 'next', compare = true, methods = 'POST' }}",
         file.path()
     );
     let (node, _cluster) = start(&mirrored(&present.url(), &next.url(), &route)).await;
     assert_eq!(ask(node.main(), post("/cart", "")).await.status, 200);
+
     let report = report(&node, "compared", 1, |_| true).await;
     assert_eq!(
         differences(&report, false),
@@ -293,6 +316,7 @@ async fn with_a_document_differences_are_by_operation_and_have_only_its_names() 
         (&json!("addToCart"), 1),
         "a write is not repeated"
     );
+
     let explained = node
         .post(
             "/v1/explain",
@@ -325,6 +349,7 @@ async fn two_calls_of_grpc_that_fail_in_different_ways_differ() {
         })
         .await
     };
+
     let (present, next) = (failing(5).await, failing(13).await);
     let (node, _cluster) = start(&mirrored(
         &present.url(),
@@ -333,6 +358,7 @@ async fn two_calls_of_grpc_that_fail_in_different_ways_differ() {
     ))
     .await;
     assert_eq!(get(node.main(), "/a").await.status, 200);
+
     let report = report(&node, "compared", 1, is_checked).await;
     assert_eq!(
         differences(&report, false),

@@ -25,6 +25,7 @@ async fn provider() -> Origin {
             } else {
                 ""
             };
+
             match asked["model"].as_str() {
                 Some("strict") if !usage.is_empty() => {
                     exchange
@@ -80,6 +81,7 @@ async fn a_stream_costs_what_its_provider_reports_and_has_only_the_events_that_i
                 )),
         )
         .await;
+
         assert_eq!(
             send(&node, "POST /v1/chat/completions", &[], &body.to_string())
                 .await
@@ -118,6 +120,7 @@ async fn a_provider_that_refuses_the_key_or_fails_behind_its_fallback_is_a_probl
              endpoints = ['{}']\n",
             spare.url()
         );
+
         let (node, _cluster) = node(
             &[
                 service(&first),
@@ -130,9 +133,11 @@ async fn a_provider_that_refuses_the_key_or_fails_behind_its_fallback_is_a_probl
             .concat(),
         )
         .await;
+
         for _ in 0..5 {
             assert_eq!(send(&node, "POST /", &[], "").await.status, status);
         }
+
         node.until_page("/v1/cluster/problems", |page| {
             page.to_string().contains(kind)
         })
@@ -147,6 +152,7 @@ async fn the_list_of_models_has_what_its_caller_may_use() {
         r#"{"object":"list","data":[{"id":"large"},{"id":"other"}]}"#,
     )
     .await;
+
     for (others, scope, listed) in [
         ("", "none", "small"),
         ("", "large", "large small"),
@@ -162,6 +168,7 @@ async fn the_list_of_models_has_what_its_caller_may_use() {
                 .await;
         let key = key(&node, json!({ "client": "acme", "scopes": [scope] })).await;
         let list = send(&node, "GET /v1/models", &[&key], "").await.json();
+
         let ids: Vec<_> = list["data"]
             .as_array()
             .expect("a list")
@@ -176,6 +183,7 @@ async fn the_list_of_models_has_what_its_caller_may_use() {
             (listed, 401)
         );
     }
+
     assert_eq!(origin.count(), 1);
 }
 
@@ -225,12 +233,14 @@ async fn a_fallback_that_does_not_take_a_request_is_passed_over() {
         ],
         "responses": {},
     });
+
     let document = json!({
         "openapi": "3.0.3",
         "info": { "title": "a", "version": "1" },
         "paths": { "/a": { "post": post } },
     });
     write(folder.path(), "api.json", document.to_string());
+
     let openapi = format!("openapi = '{}/api.json'", folder.path().display());
     for (of_service, statuses) in [("", "[402]"), (&*openapi, "[429]")] {
         let (first, picky, last) = (
@@ -244,11 +254,13 @@ async fn a_fallback_that_does_not_take_a_request_is_passed_over() {
             picky.url(),
             last.url()
         );
+
         let keys = format!(
             "service = 'up'\n\
              fallback = [{{ service = 'picky', statuses = {statuses} }}, {{ service = 'last' }}]"
         );
         let (node, _cluster) = node(&[service(&first), others, route("/**", &keys)].concat()).await;
+
         // The later requests come during the pause.
         for line in ["POST /a", "POST /a", "POST /b"]
             .into_iter()
@@ -260,6 +272,7 @@ async fn a_fallback_that_does_not_take_a_request_is_passed_over() {
                 "{line} {of_service}"
             );
         }
+
         assert_eq!([first.count(), picky.count()], [1, 0]);
     }
 }

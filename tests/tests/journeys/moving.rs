@@ -23,6 +23,7 @@ async fn a_cookie_keeps_a_caller_at_its_endpoint_while_others_are_added_and_show
     for name in ["a", "b", "c", "d"] {
         origins.push(Origin::saying("200 OK", name).await);
     }
+
     let text = |origins: &[Origin]| {
         let urls: Vec<_> = origins.iter().map(Origin::url).collect();
         format!(
@@ -30,6 +31,7 @@ async fn a_cookie_keeps_a_caller_at_its_endpoint_while_others_are_added_and_show
              [[route]]\nmatch = '/**'\nservice = 'up'"
         )
     };
+
     let gateway = Gateway::start(&text(&origins[..2])).await;
     let mut callers = Vec::new();
     for _ in 0..30 {
@@ -40,8 +42,10 @@ async fn a_cookie_keeps_a_caller_at_its_endpoint_while_others_are_added_and_show
                 && !cookie.contains("127.0"),
             "{cookie}"
         );
+
         callers.push((cookie_of(&first).expect("a cookie"), first.text()));
     }
+
     assert_eq!(
         callers
             .iter()
@@ -50,6 +54,7 @@ async fn a_cookie_keeps_a_caller_at_its_endpoint_while_others_are_added_and_show
             .len(),
         2
     );
+
     gateway.reload(&text(&origins)).await.expect("it is valid");
     for (cookie, name) in &callers {
         let again = ask(gateway.main(), request("GET /", &[cookie], "")).await;
@@ -60,10 +65,12 @@ async fn a_cookie_keeps_a_caller_at_its_endpoint_while_others_are_added_and_show
         .reload(&text(&origins[1..]))
         .await
         .expect("it is valid");
+
     let (gone, _) = callers
         .iter()
         .find(|(_, name)| name == "a")
         .expect("a caller of the first");
+
     for cookie in [gone, "cookie: at=nonsense"] {
         let moved = ask(gateway.main(), request("GET /", &[cookie], "")).await;
         let again = ask(
@@ -90,6 +97,7 @@ async fn an_endpoint_on_a_unix_socket_gets_requests_and_probes() {
             });
         }
     });
+
     let service = format!(
         "[service.up]\nendpoints = ['unix:{}']\nhost = 'endpoint'\nhealth.path = '/up'\n",
         path.display()
@@ -104,6 +112,7 @@ async fn an_endpoint_on_a_unix_socket_gets_requests_and_probes() {
             .get("host"),
         Some("localhost")
     );
+
     origin.until("a probe", |it| it.target == "/up").await;
     relay.abort();
 }
@@ -118,6 +127,7 @@ async fn a_route_without_access_log_writes_no_line() {
         "{routes}[telemetry]\naccess_log = {{ to = {{ file = {file:?} }}, format = '{{path}}' }}"
     ))
     .await;
+
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(
         (
@@ -154,6 +164,7 @@ async fn only_the_listed_headers_pass_and_the_port_is_a_placeholder() {
             .status,
         200
     );
+
     let got = origin.request().fields;
     assert!(
         ["accept", "x-partner-id", "content-type", "x-forwarded-for"]
@@ -176,6 +187,7 @@ async fn retries_and_the_cache_go_by_the_method_that_the_endpoint_gets() {
          request.method = 'POST'",
         origins.each_ref().map(Origin::url)
     );
+
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/").await.status, 503);
     assert_eq!(
@@ -211,6 +223,7 @@ async fn a_header_for_successes_is_not_on_errors_and_redirects_are_rewritten_wit
         } else {
             "302 Found"
         };
+
         Box::pin(exchange.answer(
             status,
             "location: /login\r\nset-cookie: s=1; Path=/\r\n",
@@ -218,6 +231,7 @@ async fn a_header_for_successes_is_not_on_errors_and_redirects_are_rewritten_wit
         ))
     })
     .await;
+
     let keys = "request.strip_prefix = '/app'\n\
                 response = { set.x-all = '1', on_success.set.x-good = '1', links = 'redirects' }";
     let gateway = Gateway::start(&in_front_of(&origin.url(), keys).replace("/**", "/app/**")).await;
@@ -250,6 +264,7 @@ async fn files_are_found_with_an_ending_precompressed_or_by_the_fallback_for_all
     ] {
         fs::write(folder.path().join(name), name).expect("a file");
     }
+
     let keys =
         "fallback = 'index.html', fallback_for = 'all', endings = '.html', precompressed = true";
     let gateway = Gateway::start(&format!(
@@ -262,6 +277,7 @@ async fn files_are_found_with_an_ending_precompressed_or_by_the_fallback_for_all
         get(gateway.main(), "/missing.js").await.text(),
         "index.html"
     );
+
     let mut tags = BTreeSet::new();
     for (accepted, file, coding) in [
         ("identity", "app.js", None),
@@ -305,6 +321,7 @@ async fn callers_of_kong_get_its_headers_for_a_window_of_the_clock() {
                 limit_headers = ['kong']";
     let gateway = Gateway::start(text).await;
     let first = get(gateway.main(), "/").await.fields;
+
     let names = [
         "x-ratelimit-limit-hour",
         "x-ratelimit-remaining-hour",
@@ -315,6 +332,7 @@ async fn callers_of_kong_get_its_headers_for_a_window_of_the_clock() {
         names.map(|name| first.all(name).concat()),
         ["2", "1", "2", "1"]
     );
+
     let reset: u64 = first
         .all("ratelimit-reset")
         .concat()
@@ -333,6 +351,7 @@ async fn a_token_without_an_end_passes_only_by_choice_and_an_ended_one_never() {
     let ended = issuer.claims(json!({ "exp": 1_000 }));
     let mut endless = issuer.claims(json!({}));
     endless.as_object_mut().expect("an object").remove("exp");
+
     for (keys, expected) in [("", [401, 401]), ("require_exp = false", [200, 401])] {
         let provider = format!(
             "[auth.a]\ntype = 'jwt'\nissuer = '{}'\naudiences = {}\n{keys}\n",

@@ -32,6 +32,7 @@ fn file(node: &str, rest: &str) -> String {
              respond = {{ status = 200 }}\n"
         )
     });
+
     let listeners = "[listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"health\"]\n[listen.plain]\n\
                      bind = \"127.0.0.1:0\"\n";
     format!(
@@ -55,6 +56,7 @@ async fn served(gateway: &Gateway) -> Vec<&'static str> {
             answer => assert_eq!((answer.status, answer.code().as_str()), (503, "E5300")),
         }
     }
+
     served
 }
 
@@ -110,6 +112,7 @@ async fn the_least_important_requests_are_refused_first_and_served_again_afterwa
             "at {used} MiB"
         );
     }
+
     machine.uses(800);
     assert_eq!(
         ask(
@@ -128,10 +131,12 @@ async fn a_refusal_says_when_to_return_and_uses_up_no_limit() {
                    respond = { status = 200 }\n";
     let (machine, gateway) = Machine::start(&file(BOUND, limited)).await;
     machine.uses(NO_NORMAL);
+
     let mut waits = BTreeSet::new();
     for _ in 0..100 {
         let refused = get(gateway.main(), "/once").await;
         assert_eq!(refused.fields.get("connection"), Some("close"));
+
         waits.insert(
             refused
                 .fields
@@ -140,6 +145,7 @@ async fn a_refusal_says_when_to_return_and_uses_up_no_limit() {
                 .to_string(),
         );
     }
+
     assert_eq!(Vec::from_iter(waits), ["1", "2", "3", "4"]);
     let call = http2::request(Method::POST, "/once")
         .header("content-type", "application/grpc")
@@ -149,6 +155,7 @@ async fn a_refusal_says_when_to_return_and_uses_up_no_limit() {
         .send(call.expect("a request"))
         .await;
     assert_eq!(reply.header("grpc-status"), Some("14"));
+
     machine.uses(100);
     assert_eq!(
         [
@@ -163,6 +170,7 @@ async fn a_refusal_says_when_to_return_and_uses_up_no_limit() {
 async fn operators_are_told_when_it_began_why_and_when_it_ended() {
     let (machine, gateway) = Machine::start(&file(BOUND, "")).await;
     machine.uses(NO_NORMAL);
+
     let id = get(gateway.main(), "/normal").await.json()["request_id"]
         .as_str()
         .expect("an error has the id")
@@ -171,6 +179,7 @@ async fn operators_are_told_when_it_began_why_and_when_it_ended() {
         .await
         .text();
     assert!(story.contains("E5300"), "{story}");
+
     let began = event(&gateway, "overloaded", || ()).await;
     assert!(
         began["text"]
@@ -182,6 +191,7 @@ async fn operators_are_told_when_it_began_why_and_when_it_ended() {
         metric(&gateway, "shoal_node_overload_step{cause=\"memory\"}").await,
         12.0
     );
+
     machine.uses(100);
     assert_eq!(
         event(&gateway, "overloaded_no_more", || machine
@@ -196,12 +206,14 @@ async fn new_connections_are_refused_while_open_ones_and_health_pages_go_on() {
     let (machine, gateway) = Machine::start(&file(BOUND, "")).await;
     let mut open = Caller::connect(gateway.listener("plain")).await;
     assert_eq!(open.get("/critical").await.status, 200);
+
     machine.uses(NO_CONNECTIONS);
     assert_eq!(
         Caller::connect(gateway.listener("plain")).await.end().await,
         b""
     );
     assert_eq!(open.get("/critical").await.status, 200);
+
     machine.uses(NOTHING);
     for path in ["/livez", "/readyz", "/startupz"] {
         let answer = get(gateway.main(), path).await;
@@ -229,6 +241,7 @@ async fn silent_connections_do_not_keep_a_health_check_out() {
     for _ in 0..200 {
         silent.push(Caller::connect(gateway.main()).await);
     }
+
     assert_eq!(get(gateway.main(), "/readyz").await.status, 200);
     assert!(
         metric(
@@ -254,6 +267,7 @@ async fn a_stalled_caller_makes_room_and_a_request_that_waits_for_its_endpoint_g
     stalled.send("GET /normal HTTP/1.1\r\nHost: a").await;
     waiting.send(request("GET /up", &[], "")).await;
     until("the endpoint has the request", || origin.count() == 1).await;
+
     let mut uploading = Caller::connect(gateway.main()).await;
     uploading
         .send("POST /up HTTP/1.1\r\nHost: a\r\nContent-Length: 1000\r\n\r\nx")
@@ -262,6 +276,7 @@ async fn a_stalled_caller_makes_room_and_a_request_that_waits_for_its_endpoint_g
     machine.skip(Duration::from_secs(3));
     machine.uses(NO_NORMAL);
     assert_eq!([stalled.end().await, uploading.end().await], [b"", b""]);
+
     go.notify_one();
     go.notify_one();
     assert_eq!(waiting.answer().await.status, 200);
@@ -289,10 +304,12 @@ async fn a_large_response_to_a_request_that_was_admitted_earlier_is_not_kept_wit
         .send(&Frame::request(1, "GET", "/up", false))
         .await
         .expect("it is open");
+
     until("the endpoint has the request", || origin.count() == 1).await;
     machine.uses(NOTHING);
     go.notify_one();
     assert_eq!(caller.next_of(RST_STREAM).await.stream, 1);
+
     caller
         .send(&Frame::request(3, "GET", "/readyz", false))
         .await
@@ -305,6 +322,7 @@ async fn a_caller_of_http2_that_opens_no_window_makes_room() {
     let page = "[[route]]\nmatch = \"/page\"\nrespond = { status = 200, body = \"unread\" }\n";
     let (machine, gateway) = Machine::start(&file(BOUND, page)).await;
     const INITIAL_WINDOW_SIZE: u16 = 4;
+
     for (used, patience) in [(NO_NORMAL, 3), (NOTHING, 1)] {
         machine.uses(100);
         let mut caller = Framed::connect_with(gateway.main(), &[(INITIAL_WINDOW_SIZE, 0)]).await;
@@ -313,6 +331,7 @@ async fn a_caller_of_http2_that_opens_no_window_makes_room() {
             .await
             .expect("it is open");
         caller.next_of(HEADERS).await;
+
         until("the connection is closed", || {
             machine.skip(Duration::from_secs(patience));
             machine.uses(used);
@@ -320,6 +339,7 @@ async fn a_caller_of_http2_that_opens_no_window_makes_room() {
         })
         .await;
     }
+
     assert_eq!(
         metric(
             &gateway,
@@ -340,6 +360,7 @@ async fn an_upload_that_was_admitted_earlier_is_cut_off_without_memory() {
         .await;
     until("the endpoint has the request", || origin.count() == 1).await;
     machine.uses(NOTHING);
+
     let _ = caller.try_send(vec![b'x'; 30_000]).await;
     until("the connection is closed", || gateway.connections() == 0).await;
     assert_eq!(
@@ -357,6 +378,7 @@ async fn a_node_that_cannot_read_its_memory_keeps_what_it_knew() {
     let (machine, gateway) = Machine::start(&file(BOUND, "")).await;
     machine.look();
     assert_eq!(served(&gateway).await, IMPORTANCES);
+
     machine.uses(NO_NORMAL);
     machine.remove_files();
     machine.look();
@@ -381,6 +403,7 @@ async fn a_reload_changes_the_bound_and_a_stopped_node_looks_no_more() {
             "with {node}"
         );
     }
+
     gateway.drain(Duration::ZERO, Duration::ZERO).await;
     assert!(!machine.look());
 }
@@ -392,6 +415,7 @@ async fn workers_that_are_behind_refuse_only_while_the_file_says_so() {
         .reload(&file("overload = true", ""))
         .await
         .expect("it is valid");
+
     // For the node, every wait takes a tenth of a second longer than it should.
     let delaying = async {
         loop {
@@ -399,6 +423,7 @@ async fn workers_that_are_behind_refuse_only_while_the_file_says_so() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
+
     let checking = async {
         let began = event(&gateway, "overloaded", || ()).await;
         assert!(
@@ -407,6 +432,7 @@ async fn workers_that_are_behind_refuse_only_while_the_file_says_so() {
                 .is_some_and(|text| text.contains("its workers are")),
             "{began}"
         );
+
         eventually("refusals", async || served(&gateway).await == ["critical"]).await;
         gateway
             .reload(&file("overload = false", ""))
@@ -417,6 +443,7 @@ async fn workers_that_are_behind_refuse_only_while_the_file_says_so() {
         })
         .await;
     };
+
     tokio::select! {
         () = checking => {}
         () = delaying => {}
@@ -453,12 +480,14 @@ async fn check_cgroup(
         "/proc/self/mountinfo",
         &format!("22 1 8:1 / / rw - ext4 /dev/sda1 rw\n{mounts}"),
     );
+
     for (path, text) in files {
         let bytes = |word: &str| {
             word.strip_suffix('M')
                 .and_then(|number| number.parse::<u64>().ok())
                 .map(|number| (number * MIB).to_string())
         };
+
         let line = |line: &str| {
             line.split(' ')
                 .map(|word| bytes(word).unwrap_or_else(|| word.into()))
@@ -466,13 +495,16 @@ async fn check_cgroup(
                 .join(" ")
                 + "\n"
         };
+
         machine.write(
             &format!("/sys/fs/cgroup/{path}"),
             &text.lines().map(line).collect::<String>(),
         );
     }
+
     machine.skip(Duration::from_secs(1));
     machine.uses(100);
+
     let found = [
         metric(gateway, "shoal_node_memory_used_bytes").await,
         metric(gateway, "shoal_node_memory_bound_bytes").await,
@@ -490,6 +522,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
     let check = async |cgroup, files: &[(&str, &str)], expected| {
         check_cgroup(&machine, &gateway, cgroup, V2, files, expected).await
     };
+
     // A container sees its own cgroup as the root, and is resized.
     check("0::/\n", &[("memory.max", "max")], [0, 0]).await;
     check("0::/\n", &[("memory.max", "512M")], [100, 512]).await;
@@ -499,6 +532,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
         [100, 1024],
     )
     .await;
+
     // The page cache does not count, and the buffers of sockets do.
     let stat =
         "anon 100M\nanon_thp 50M\nfile 380M\nactive_file 300M\nsock 20M\nslab_reclaimable 10M";
@@ -512,6 +546,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
         [120, 512],
     )
     .await;
+
     // A parent is tighter, or is shared with others.
     check(
         "0::/a/b:c\n",
@@ -519,6 +554,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
         [100, 300],
     )
     .await;
+
     check(
         "0::/a/b\n",
         &[
@@ -530,6 +566,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
     )
     .await;
     assert_eq!(served(&gateway).await, IMPORTANCES);
+
     check(
         "0::/../elsewhere\n",
         &[
@@ -541,6 +578,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_2_leave() {
     .await;
     check("0::/\n", &[("memory.max", "120M")], [100, 120]).await;
     assert_eq!(served(&gateway).await, ["critical"]);
+
     gateway.reload(&file(BOUND, "")).await.expect("it is valid");
     check("0::/\n", &[("memory.max", "120M")], [100, 1000]).await;
 }
@@ -551,6 +589,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
     let check = async |cgroup, mounts: &str, files: &[(&str, &str)], expected| {
         check_cgroup(&machine, &gateway, cgroup, mounts, files, expected).await;
     };
+
     let root = "memory/memory.limit_in_bytes";
     let own = "memory/a/memory.limit_in_bytes";
     check(
@@ -560,6 +599,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
         [0, 0],
     )
     .await;
+
     check(
         "4:memory:/a\n",
         V1,
@@ -570,6 +610,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
         [100, 512],
     )
     .await;
+
     check(
         "4:memory:/a\n",
         V1,
@@ -577,6 +618,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
         [100, 256],
     )
     .await;
+
     // Both versions are mounted.
     check(
         "4:memory:/a\n0::/\n",
@@ -585,6 +627,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
         [100, 512],
     )
     .await;
+
     // Only the container's own cgroup is mounted, under the name that it has on the host or not.
     let mounted = V1.replace(" / ", " /docker\\134x2d1 ");
     check(
@@ -594,6 +637,7 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
         [100, 400],
     )
     .await;
+
     check(
         "4:memory:/docker\\x2d1\n",
         &mounted,
@@ -619,6 +663,7 @@ async fn check_warns_of_a_bound_of_memory_on_a_system_that_does_not_tell_the_mem
     };
     assert_eq!(codes(&bounded), ["W4034"]);
     assert!(codes(routes).is_empty());
+
     machine.uses(100);
     assert!(codes(&bounded).is_empty());
 }

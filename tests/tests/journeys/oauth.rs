@@ -66,6 +66,7 @@ impl Issuer {
                         }),
                     ),
                 };
+
                 sleep(Duration::from_millis(5)).await;
                 exchange
                     .answer(
@@ -76,8 +77,10 @@ impl Issuer {
                     .await
             })
         });
+
         let secret = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&secret, "of-the-gateway").expect("it is written");
+
         Self {
             server: server.await,
             tokens,
@@ -94,6 +97,7 @@ impl Issuer {
             "client_id": "acme",
             "sub": token,
         });
+
         let object = all.as_object_mut().expect("an object");
         object.extend(members.as_object().expect("an object").clone());
         object.retain(|_, value| !value.is_null());
@@ -148,6 +152,7 @@ async fn one_answer_serves_all_routes_of_its_provider_and_each_checks_its_own_ru
         Origin::ok().await,
     );
     issuer.grant("ann", json!({ "scope": "read" }));
+
     let routes = [
         ("/read", "'a'\nscopes = 'read'"),
         ("/write", "'a'\nscopes = 'write'"),
@@ -166,6 +171,7 @@ async fn one_answer_serves_all_routes_of_its_provider_and_each_checks_its_own_ru
         .concat(),
     )
     .await;
+
     let (read, write) = tokio::join!(
         with_token(&node, "GET /read", "ann"),
         with_token(&node, "GET /write", "ann")
@@ -178,6 +184,7 @@ async fn one_answer_serves_all_routes_of_its_provider_and_each_checks_its_own_ru
         ["x-shoal-client", "authorization"].map(|name| origin.last().fields.all(name).concat()),
         ["acme", ""]
     );
+
     with_token(&node, "GET /other", "ann")
         .await
         .refuses(401, "E4011");
@@ -205,6 +212,7 @@ async fn only_a_bearer_access_token_of_this_issuer_and_audience_passes() {
         .concat(),
     )
     .await;
+
     let answers = [
         (json!({ "sub": null }), [200, 200]),
         (json!({ "aud": null }), [401, 200]),
@@ -217,6 +225,7 @@ async fn only_a_bearer_access_token_of_this_issuer_and_audience_passes() {
         (json!({ "exp": now() - 600 }), [401, 401]),
         (json!({ "active": "false" }), [503, 503]),
     ];
+
     for (number, (members, expected)) in answers.into_iter().enumerate() {
         let token = format!("t{number}");
         issuer.grant(&token, members.clone());
@@ -229,11 +238,13 @@ async fn only_a_bearer_access_token_of_this_issuer_and_audience_passes() {
             "{members}"
         );
     }
+
     let asked = issuer.server.count();
     let key = node
         .post("/v1/apikeys", json!({ "client": "acme" }))
         .await
         .json();
+
     for foreign in [
         &SigningKey::new("k").sign(&json!({ "iss": "https://other.test" })),
         key["key"].as_str().expect("a key"),
@@ -259,16 +270,20 @@ async fn an_answer_ends_with_its_token_its_time_or_an_order_and_an_outage_is_not
         assert_eq!(status(token).await, 200);
         issuer.say(token, json!({ "active": false }));
     }
+
     sleep(Duration::from_secs(6)).await;
     assert_eq!([status("brief").await, status("ann").await], [401, 200]);
+
     node.post("/v1/auth/forget", json!({ "client": "ann" }))
         .await;
     assert_eq!([status("ann").await, status("bob").await], [401, 200]);
+
     sleep(Duration::from_secs(24)).await;
     issuer.say("bob", json!(500));
     with_token(&node, "GET /", "bob")
         .await
         .refuses(503, "E5037");
+
     eventually("it is a problem", async || {
         node.get("/metrics")
             .await
@@ -289,10 +304,12 @@ async fn invented_tokens_use_up_a_budget_that_valid_ones_do_not_need() {
         issuer.grant(&token, json!({}));
         assert_eq!(with_token(&node, "GET /", &token).await.status, 200);
     }
+
     let began = tokio::time::Instant::now();
     for number in 0..400 {
         with_token(&node, "GET /", &format!("invented{number}")).await;
     }
+
     assert!(
         issuer.server.count() - 150 <= (102 + began.elapsed().as_millis() as usize / 100).min(200)
     );
@@ -318,12 +335,14 @@ async fn each_destination_gets_only_what_was_exchanged_for_it_and_for_this_token
         ),
         route("/stranger", "auth = 'b'\nservice = 'up'\nmirror = 'next'"),
     ];
+
     let (node, _cluster) = node(&text.concat()).await;
     stranger.grant("foreign", json!({}));
     assert_eq!(
         with_token(&node, "GET /stranger", "foreign").await.status,
         200
     );
+
     for (token, line) in [
         ("one", "GET /"),
         ("two", "GET /"),
@@ -334,6 +353,7 @@ async fn each_destination_gets_only_what_was_exchanged_for_it_and_for_this_token
         assert_eq!(with_token(&node, line, token).await.status, 200);
         sleep(Duration::from_secs(1)).await;
     }
+
     let tokens = |origin: &Origin| {
         origin
             .requests()
@@ -346,6 +366,7 @@ async fn each_destination_gets_only_what_was_exchanged_for_it_and_for_this_token
             })
             .collect::<String>()
     };
+
     assert_eq!(
         [&own, &next, &plain].map(tokens),
         [
@@ -354,6 +375,7 @@ async fn each_destination_gets_only_what_was_exchanged_for_it_and_for_this_token
             ""
         ]
     );
+
     let forms: Vec<_> = issuer
         .server
         .requests()
@@ -376,6 +398,7 @@ async fn each_destination_gets_only_what_was_exchanged_for_it_and_for_this_token
     with_token(&node, "GET /cached", "unwanted")
         .await
         .refuses(403, "E4301");
+
     let report = node.get("/v1/upstreams").await.text();
     assert!(
         report.contains("invalid_grant") && !report.contains("unwanted"),
@@ -400,6 +423,7 @@ async fn a_file_is_refused_if_a_token_would_reach_another_issuer_or_there_is_non
         + &issuer
             .provider("realm", "")
             .replace("'\nurl", "/realm'\nurl");
+
     for (keys, said) in [
         (
             "auth = ['a', 'b']\nrespond.body = ''",
@@ -456,6 +480,7 @@ async fn an_acceptance_without_a_cookie_holds_for_requests_that_the_service_cann
         ] {
             with_token(&node, line, token).await;
         }
+
         node.post("/v1/auth/forget", json!({})).await;
         with_token(&node, "GET /first", "ann").await;
         assert_eq!(

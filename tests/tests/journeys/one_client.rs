@@ -45,9 +45,11 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
         route("/apart", "auth = 'apart'\nservice = 'up'")
             + &route("/loose", "auth = 'loose'\nservice = 'up'"),
     ];
+
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&text.concat()))).await;
     issuer.grant("token", json!({}));
     assert_eq!(with_token(&nodes[1], "GET /", "token").await.status, 200);
+
     let made = nodes[0]
         .post("/v1/apikeys?wait=cluster", json!({ "client": "acme" }))
         .await
@@ -56,6 +58,7 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
         format!("x-api-key: {}", made["key"].as_str().expect("a key")),
         authority.issue("acme", &["acme"]),
     );
+
     let statuses = async |node: &Node| {
         let (_, address) = node
             .running()
@@ -67,6 +70,7 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
             .try_call(address, "shop.test", Some(&certificate))
             .await
             .expect("a handshake");
+
         [
             send(node, "GET /", &[&key], "").await,
             with_token(node, "GET /", "token").await,
@@ -74,6 +78,7 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
         ]
         .map(|it| it.status)
     };
+
     for (method, change, status) in [
         ("PATCH", r#"{"disabled":true}"#, 401),
         (
@@ -91,15 +96,18 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
             "{}",
             changed.text()
         );
+
         for node in &nodes {
             assert_eq!(statuses(node).await, [status; 3], "{method} {change}");
         }
     }
+
     assert!(
         origin.requests()[1..]
             .iter()
             .all(|got| got.fields.get("x-tier") == Some("gold"))
     );
+
     for (line, client) in [("GET /apart", "apart:acme"), ("GET /loose", "acme")] {
         assert_eq!(with_token(&nodes[0], line, "token").await.status, 200);
         assert_eq!(origin.last().fields.get("x-shoal-client"), Some(client));
@@ -119,6 +127,7 @@ async fn a_new_revocation_list_reaches_open_connections_and_resumed_sessions() {
     let gateway = Gateway::start(&text).await;
     let address = gateway.listener("partners");
     let mut callers = Vec::new();
+
     for (name, serial) in [("lost", 7), ("kept", 8)] {
         let connector = authority.connector(&[], Some(&authority.issue_numbered(name, serial)));
         let mut caller = Caller::over(
@@ -132,13 +141,16 @@ async fn a_new_revocation_list_reaches_open_connections_and_resumed_sessions() {
         assert_eq!(caller.get("/").await.status, 200);
         callers.push((connector, caller));
     }
+
     authority.revoke(&[7], 2021);
     gateway
         .reload(&text)
         .await
         .expect("an outdated list is used");
+
     for ((connector, mut open), status) in callers.into_iter().zip([401, 200]) {
         assert_eq!(open.get("/").await.status, status);
+
         let again = async {
             let mut stream = tls(connector, address, "shop.test").await?;
             stream
@@ -148,6 +160,7 @@ async fn a_new_revocation_list_reaches_open_connections_and_resumed_sessions() {
         };
         assert_eq!(again.await.is_ok(), status == 200);
     }
+
     eventually("it is a problem", async || {
         ask(
             gateway.admin(),
@@ -174,9 +187,11 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
         ),
     ];
     let (node, _cluster) = node(&text.concat()).await;
+
     for (issuer, token) in [(&issuer, "acme"), (&issuer, "bob"), (&other, "acme")] {
         issuer.grant(token, json!({}));
     }
+
     let of_operator = node
         .post("/v1/apikeys", json!({ "client": "acme" }))
         .await
@@ -184,6 +199,7 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
     let own = async |line: &str, field: &str, body: &str| {
         send(&node, line, &["authorization: Bearer acme", field], body).await
     };
+
     let any = "accept: */*";
     let mut key = own("POST /a/keys", any, r#"{"name":"<i>ci"}"#).await.json();
     let text = |value: &serde_json::Value| value.as_str().expect("text").to_string();
@@ -201,6 +217,7 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
             .await
             .refuses(404, "E4048");
         }
+
         assert!(
             !with_token(&node, &format!("GET /{base}"), token)
                 .await
@@ -208,12 +225,14 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
                 .contains(&text(id))
         );
     }
+
     own("POST /a/keys", "origin: https://other.test", "")
         .await
         .refuses(403, "E4300");
     own("POST /a/keys", any, r#"{"scopes":["admin"]}"#)
         .await
         .refuses(400, "E4007");
+
     assert_eq!(
         [
             own("POST /a/keys", any, "").await.status,
@@ -237,6 +256,7 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
         )
         .await;
         assert_eq!(used.status, if number < 2 { 200 } else { 429 });
+
         key = own(
             &format!("POST /a/keys/{}/rotate", text(&key["id"])),
             any,
@@ -245,6 +265,7 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
         .await
         .json();
     }
+
     own(
         &format!("POST /a/keys/{}/rotate", text(&key["id"])),
         any,
@@ -252,11 +273,13 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
     )
     .await
     .refuses(409, "E4090");
+
     let overview = own("GET /a", any, "").await.json();
     assert!(
         overview["plan"] == "free" && overview["limits"][0]["limit"] == 2,
         "{overview}"
     );
+
     let client = text(&overview["client"]);
     assert!(node.get("/v1/audit").await.text().contains(&client));
     node.call(&format!("DELETE /v1/clients/{client}"), "").await;

@@ -28,10 +28,12 @@ async fn streams_use_up_a_pool_only_if_its_size_is_written() {
                         }
                         _ => return exchange.answer("200 OK", "", "").await,
                     };
+
                     exchange.say(format!("HTTP/1.1 {head}\r\n\r\n")).await?;
                     std::future::pending().await
                 })
             });
+
             let origin = origin.await;
             let (node, _cluster) =
                 node(&(service(&origin) + pool + &route("/**", "service = 'up'"))).await;
@@ -42,6 +44,7 @@ async fn streams_use_up_a_pool_only_if_its_size_is_written() {
                 caller.head().await;
                 callers.push(caller);
             }
+
             assert_eq!(origin.count(), streams);
             assert_eq!(
                 send(&node, "GET /page", &[], "").await.status,
@@ -69,6 +72,7 @@ async fn a_connection_serves_its_next_request_after_an_event_stream_unless_the_c
             exchange.say("0\r\n\r\n").await
         })
     });
+
     let origin = origin.await;
     let (node, _cluster) = node(&(service(&origin) + &route("/**", "service = 'up'"))).await;
     let mut caller = Caller::connect(node.main()).await;
@@ -78,6 +82,7 @@ async fn a_connection_serves_its_next_request_after_an_event_stream_unless_the_c
         request("GET /", &["connection: Close"], ""),
     ];
     caller.send(requests.concat() + &requests[1]).await;
+
     for _ in requests {
         assert!(caller.answer().await.text() == "x".repeat(100_000) + "y");
     }

@@ -38,11 +38,13 @@ impl Company {
             "[auth.staff]\ntype = \"jwt\"\njwks = \"{}/keys\"\naudiences = \"shoal-admin\"\n",
             keys.url()
         );
+
         let gateway = Gateway::start(&format!(
             "{staff}{}{OPERATORS}",
             in_front_of(&keys.url(), "auth = \"none\"")
         ))
         .await;
+
         Self {
             gateway,
             signer: EncodingKey::from_ec_der(&pair.serialize_der()),
@@ -60,6 +62,7 @@ impl Company {
         all.as_object_mut()
             .expect("an object")
             .extend(claims.as_object().expect("an object").clone());
+
         let head = Header {
             kid: Some("1".into()),
             ..Header::new(Algorithm::ES256)
@@ -89,11 +92,13 @@ async fn a_company_token_gives_the_roles_of_its_claims_and_names_the_person() {
         60,
         json!({ "groups": ["support"], "department": "shop", "sub": "7" }),
     );
+
     assert_eq!(
         company.order("GET /v1/config", &platform, "").await.status,
         200,
         "the first token waits for the issuer's keys"
     );
+
     company
         .order("POST /v1/apikeys", &platform, "{\"client\": \"acme\"}")
         .await
@@ -105,10 +110,12 @@ async fn a_company_token_gives_the_roles_of_its_claims_and_names_the_person() {
             .status,
         201
     );
+
     company
         .order("POST /v1/reload", &support, "")
         .await
         .refuses(403, "E9046");
+
     let both = json!({
         "groups": ["platform", "sales"],
         "department": "shop",
@@ -154,17 +161,20 @@ async fn a_company_token_without_an_entry_for_it_gives_nothing() {
             .await
             .refuses(403, "E9046");
     }
+
     let platform = json!({ "groups": "platform" });
     let other = company.token(60, json!({ "groups": "platform", "aud": "shop" }));
     company
         .order("GET /v1/config", &other, "")
         .await
         .refuses(401, "E9005");
+
     let stranger = Company::new().await.token(60, platform.clone());
     company
         .order("GET /v1/config", &stranger, "")
         .await
         .refuses(401, "E9005");
+
     for _ in 0..12 {
         let expired = company
             .order("GET /v1/config", &company.token(-600, platform.clone()), "")
@@ -172,6 +182,7 @@ async fn a_company_token_without_an_entry_for_it_gives_nothing() {
         expired.refuses(401, "E9005");
         assert_eq!(expired.json()["title"], "the token has expired");
     }
+
     assert_eq!(
         company
             .order("GET /v1/config", &company.token(60, platform), "")

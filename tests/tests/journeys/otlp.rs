@@ -37,6 +37,7 @@ async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
         })
     })
     .await;
+
     let endpoint = format!("https://localhost:{}", collector.address.port());
     let file = authority.file().display().to_string();
     for (is_believed, authority) in [
@@ -49,6 +50,7 @@ async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
         let variables = [("OTEL_EXPORTER_OTLP_ENDPOINT".to_string(), endpoint.clone())]
             .into_iter()
             .chain(authority);
+
         let text = whole(&format!(
             "{ADMIN}[[route]]\nmatch = \"/\"\nrespond = {{ status = 204 }}\n"
         ));
@@ -62,6 +64,7 @@ async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
                 .expect("a node"),
         );
         assert_eq!(get(gateway.main(), "/").await.status, 204);
+
         if is_believed {
             assert_eq!(
                 collector
@@ -78,6 +81,7 @@ async fn a_collector_is_believed_by_the_authority_that_a_variable_names() {
                     &["signal=\"traces\""],
                 )
             };
+
             eventually("a failed transfer", async || failed().await != 0.0).await;
             assert_eq!(collector.count(), 0);
         }
@@ -102,6 +106,7 @@ async fn told(gateway: &Gateway, origin: &Origin, fields: &[&str]) -> Vec<String
         "x-b3-spanid",
         "x-b3-sampled",
     ];
+
     names
         .iter()
         .flat_map(|name| {
@@ -143,6 +148,7 @@ async fn only_a_trusted_caller_decides_what_is_traced() {
             told(&gateway, &origin, &[&not_asked]).await,
             [not_asked.as_str()]
         );
+
         let seen = told(&gateway, &origin, &[&asked, "tracestate: a=1"]).await;
         let (parent, flags) = seen[0].rsplit_once('-').expect("flags");
         assert!(
@@ -155,6 +161,7 @@ async fn only_a_trusted_caller_decides_what_is_traced() {
             "{keys}"
         );
     }
+
     let gateway =
         Gateway::start(&(traces_to(&collector.url(), "") + &in_front_of(&origin.url(), ""))).await;
     assert_eq!(
@@ -165,6 +172,7 @@ async fn only_a_trusted_caller_decides_what_is_traced() {
         told(&gateway, &origin, &[]).await[0].ends_with("-01"),
         "a trace begins here"
     );
+
     let b3 = told(&gateway, &origin, &[&format!("b3: {TRACE}-{CALLER}-1")]).await;
     assert!(
         b3.len() == 1
@@ -200,8 +208,10 @@ async fn a_failed_request_has_its_spans_though_it_is_not_traced() {
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/good").await.status, 200);
     assert_eq!(get(gateway.main(), "/bad").await.status, 502);
+
     // The last spans are sent before the node ends.
     gateway.drain(Duration::ZERO, Duration::from_secs(5)).await;
+
     let sent = collector.request();
     let body = String::from_utf8_lossy(&sent.body).into_owned();
     assert!(
@@ -230,6 +240,7 @@ async fn a_collector_that_takes_nothing_delays_no_request_and_shows_in_metrics()
         })
     })
     .await;
+
     let page = Origin::start(|exchange| {
         Box::pin(async move {
             exchange.body().await?;
@@ -239,6 +250,7 @@ async fn a_collector_that_takes_nothing_delays_no_request_and_shows_in_metrics()
         })
     })
     .await;
+
     let wrong = Origin::saying("401 Unauthorized", "").await;
     let away = format!("http://{}", unused_address());
     for (endpoint, is_lost) in [
@@ -257,17 +269,20 @@ async fn a_collector_that_takes_nothing_delays_no_request_and_shows_in_metrics()
         for _ in 0..50 {
             assert_eq!(takes_ms(0, get(gateway.main(), "/")).await.status, 200);
         }
+
         let family = if is_lost {
             "shoal_telemetry_dropped_total"
         } else {
             "shoal_telemetry_transfers_failed_total"
         };
+
         eventually("the metric", async || {
             sum(&numbers(&gateway).await, family, &["signal=\"traces\""]) != 0.0
         })
         .await;
         assert_eq!(takes_ms(0, get(gateway.main(), "/")).await.status, 200);
     }
+
     until("the busy collector to be asked again", || busy.count() > 1).await;
     until_some("the body", || {
         busy.requests()
@@ -292,24 +307,28 @@ async fn a_collector_that_is_away_is_not_flooded_and_the_events_say_when_it_is_b
         } else {
             "200 OK"
         };
+
         Box::pin(async move {
             exchange.body().await?;
             exchange.answer(status, "retry-after: 0\r\n", "").await
         })
     })
     .await;
+
     let gateway = Gateway::start(&format!(
         "{ADMIN}{}{NO_CONTENT}",
         traces_to(&collector.url(), "")
     ))
     .await;
     assert_eq!(get(gateway.main(), "/").await.status, 204);
+
     until("a second attempt", || collector.count() > 1).await;
     let admin = gateway.admin();
     let token = gateway.admin_token();
     let question = format!(
         "GET /v1/events HTTP/1.1\r\nhost: {admin}\r\nauthorization: Bearer {token}\r\n\r\n"
     );
+
     let events = eventually_some("the end of the outage", async || {
         let events = ask(admin, question.clone()).await.json()["items"].take();
         (events[0]["what"] == "collector_back").then_some(events)
@@ -322,6 +341,7 @@ async fn a_collector_that_is_away_is_not_flooded_and_the_events_say_when_it_is_b
             .is_some_and(|text| text.contains(&collector.url()) && text.contains("503")),
         "{events:#}"
     );
+
     let attempts = attempts.lock().expect("no test panics in here");
     assert!(attempts[1] - attempts[0] >= Duration::from_secs(1));
 }
@@ -332,6 +352,7 @@ async fn a_collector_with_grpc_is_left_alone_for_as_long_as_its_retry_info_says(
     let endpoint = format!("http://{}", collector.local_addr().expect("an address"));
     let gateway = Gateway::start(&(traces_to(&endpoint, "protocol = \"grpc\"") + NO_CONTENT)).await;
     assert_eq!(get(gateway.main(), "/").await.status, 204);
+
     // A `google.rpc.Status` with one detail, whose `retry_delay` is 3 s. The node's own first pause
     // is 2 s at most.
     let details = [
@@ -347,9 +368,11 @@ async fn a_collector_with_grpc_is_left_alone_for_as_long_as_its_retry_info_says(
         ("grpc-status", "8"),
         ("grpc-status-details-bin", &details),
     ];
+
     let mut first = Framed::accept(&collector).await;
     let stream = first.next_of(h2::HEADERS).await.stream;
     while first.next_of(h2::DATA).await.flags & h2::END_STREAM == 0 {}
+
     let refused = Instant::now();
     first
         .send(&H2Frame::new(
@@ -360,6 +383,7 @@ async fn a_collector_with_grpc_is_left_alone_for_as_long_as_its_retry_info_says(
         ))
         .await
         .expect("the node reads");
+
     takes_ms(3000, Framed::accept(&collector))
         .await
         .next_of(h2::HEADERS)

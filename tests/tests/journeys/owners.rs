@@ -56,6 +56,7 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
             order(gateway, &line.replace("ID", id), change).await.status,
             200
         );
+
         ask(
             gateway.main(),
             request(
@@ -66,6 +67,7 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
         )
         .await
         .refuses(401, "E4012");
+
         let verdict = order(gateway, "POST /v1/apikeys/verify", json!({ "key": key }))
             .await
             .json();
@@ -79,7 +81,9 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
             client != "disabled",
             "{verdict}"
         );
+
         expected.push((client.to_string(), id.to_string()));
+
         // A key with one character missing proves nothing and names no client.
         let wrong = &key[..key.len() - 1];
         ask(
@@ -88,6 +92,7 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
         )
         .await
         .refuses(401, "E4011");
+
         assert_eq!(
             order(gateway, "POST /v1/apikeys/verify", json!({ "key": wrong }))
                 .await
@@ -95,6 +100,7 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
             json!({ "result": "unknown" })
         );
     }
+
     let lines = logging.lines(12).await;
     let refused = |path: &str| {
         lines
@@ -102,6 +108,7 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
             .filter(|line| line["status"] == 401 && line["path"] == path)
             .collect::<Vec<_>>()
     };
+
     for (client, id) in expected {
         let line = refused(&format!("/{client}"))[0];
         assert_eq!(
@@ -110,6 +117,7 @@ async fn the_line_of_a_key_that_is_not_good_any_more_says_whose_it_is() {
             "{line}"
         );
     }
+
     assert!(
         refused("/wrong").len() == 3
             && refused("/wrong")
@@ -141,9 +149,11 @@ async fn a_member_that_is_gone_is_named_until_an_operator_says_that_it_will_not_
             .json();
         ids.push(made["id"].as_str().expect("an id").to_string());
     }
+
     c.kill().await;
     a.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")])
         .await;
+
     let revoked = a
         .call(&format!("DELETE /v1/apikeys/{}?wait=cluster", ids[0]), "")
         .await;
@@ -153,6 +163,7 @@ async fn a_member_that_is_gone_is_named_until_an_operator_says_that_it_will_not_
         (202, &json!(["c"])),
         "{held}"
     );
+
     assert!(
         held["missing_since"]["c"]
             .as_str()
@@ -165,6 +176,7 @@ async fn a_member_that_is_gone_is_named_until_an_operator_says_that_it_will_not_
             .status,
         202
     );
+
     let revoked = a
         .call(&format!("DELETE /v1/apikeys/{}?wait=cluster", ids[1]), "")
         .await;
@@ -174,5 +186,6 @@ async fn a_member_that_is_gone_is_named_until_an_operator_says_that_it_will_not_
         "{}",
         revoked.text()
     );
+
     drop(b);
 }

@@ -31,6 +31,7 @@ fn parts(authority: &Authority) -> (PathBuf, Vec<(&'static str, String)>) {
             ),
         ),
     ];
+
     (
         file,
         parts
@@ -49,6 +50,7 @@ async fn a_reload_that_panics_is_refused_and_the_old_revision_serves_on() {
     );
     let (file, parts) = parts(&authority);
     world.panic_at(Some(file));
+
     for (part, text) in parts {
         let why = gateway.reload(&text).await.expect_err(part);
         assert!(
@@ -57,6 +59,7 @@ async fn a_reload_that_panics_is_refused_and_the_old_revision_serves_on() {
         );
         assert_eq!(get(gateway.main(), "/").await.text(), "first");
     }
+
     gateway
         .reload(&FIRST.replace("first", "third"))
         .await
@@ -69,6 +72,7 @@ async fn a_check_and_a_start_that_panic_give_the_reason() {
     let (authority, world) = (Authority::new(), HangingWorld::new());
     let (file, parts) = parts(&authority);
     world.panic_at(Some(file));
+
     for (part, text) in parts {
         let problems =
             node::check_files(Arc::new(world.clone()), read(&text).expect("it is good")).problems;
@@ -80,6 +84,7 @@ async fn a_check_and_a_start_that_panic_give_the_reason() {
             matches!(&reasons[..], [why] if why.starts_with(part)),
             "{reasons:?}"
         );
+
         let refused = node::start(Arc::new(world.clone()), read(&text).expect("it is good"))
             .await
             .err()
@@ -98,6 +103,7 @@ fn a_panic_while_files_are_read_is_a_problem_and_the_files_are_still_watched() {
     fs::write(&main, "include = [\"routes.toml\"]\n").expect("a file");
     fs::write(&included, FIRST).expect("a file");
     world.panic_at(Some(included.clone()));
+
     let loaded = ConfigFiles {
         path: main.clone(),
         environment: Arc::default(),

@@ -27,6 +27,7 @@ async fn the_endpoint_sees_the_path_that_was_matched() {
         let answer = get(gateway.main(), sent).await;
         assert_eq!(answer.status, 200, "{sent}: {}", answer.text());
         let seen = origin.requests()[before].target.clone();
+
         // A question mark with nothing behind it says nothing.
         assert_eq!(seen.strip_suffix('?').unwrap_or(&seen), expected, "{sent}");
     }
@@ -63,6 +64,7 @@ async fn what_need_not_be_escaped_leads_to_the_same_route_and_stays_as_it_came()
     ] {
         assert_eq!(get(gateway.main(), sent).await.status, 403, "{sent}");
     }
+
     assert_eq!(
         get(gateway.main(), "/odata/items%3Apurged/%24all")
             .await
@@ -99,6 +101,7 @@ async fn an_ambiguous_path_reaches_no_endpoint() {
             .await
             .refuses(400, "E4001");
     }
+
     assert_eq!(origin.count(), 0);
 }
 
@@ -110,6 +113,7 @@ async fn a_route_may_let_escaped_slashes_and_semicolons_pass() {
         "encoded_slash = \"keep\"\nsemicolon = \"keep\"",
     ))
     .await;
+
     for (sent, expected) in [
         ("/a%2fb", "/a%2Fb"),
         ("/a;v=1/b", "/a;v=1/b"),
@@ -119,6 +123,7 @@ async fn a_route_may_let_escaped_slashes_and_semicolons_pass() {
         assert_eq!(get(gateway.main(), sent).await.status, 200, "{sent}");
         assert_eq!(origin.requests()[before].target, expected);
     }
+
     // What hides dots is refused whatever a route says.
     get(gateway.main(), "/a/..;/b").await.refuses(400, "E4001");
     get(gateway.main(), "/a/..%2fb").await.refuses(400, "E4001");
@@ -135,6 +140,7 @@ async fn a_route_may_have_slashes_and_escapes_doubled() {
         + "[[route]]\nmatch = \"/cut/**\"\nservice = \"up\"\n\
            request = { strip_prefix = \"/cut\" }\ndouble_slash = \"keep\"\n";
     let gateway = Gateway::start(&text).await;
+
     for (sent, expected) in [
         ("/a//b///c//", "/a//b///c//"),
         ("//a.test/b?c=//", "//a.test/b?c=//"),
@@ -149,10 +155,12 @@ async fn a_route_may_have_slashes_and_escapes_doubled() {
         assert_eq!(get(gateway.main(), sent).await.status, 200, "{sent}");
         assert_eq!(origin.requests()[before].target, expected, "{sent}");
     }
+
     // Some endpoints merge slashes, so that no spelling may lead around the other route.
     for sent in ["//secret/x", "/secret//x", "/a/..//secret", "/secret//"] {
         assert_eq!(get(gateway.main(), sent).await.status, 403, "{sent}");
     }
+
     get(gateway.main(), "/a/%252e%252e/b")
         .await
         .refuses(400, "E4001");
@@ -188,6 +196,7 @@ async fn another_spelling_does_not_lead_around_a_route() {
     ] {
         assert_eq!(get(gateway.main(), sent).await.status, 403, "{sent}");
     }
+
     assert_eq!(origin.count(), 0);
 }
 

@@ -38,6 +38,7 @@ async fn placeholders_have_what_the_caller_sent_whatever_the_edits_do() {
         request.query = { remove = ["q"], set = { old = "{header.x-old}" } }
         response.set = { x-echo = "{header.x-old} {query.q}" }"#;
     let gateway = Gateway::start(&in_front_of(&origin.url(), keys)).await;
+
     let fields = [
         "x-a: 1",
         "x-b: 2",
@@ -50,6 +51,7 @@ async fn placeholders_have_what_the_caller_sent_whatever_the_edits_do() {
         request("GET /?q=J%C3%B6rg+M&q=2", &fields, ""),
     )
     .await;
+
     let heard = origin.request();
     let told =
         ["x-a", "x-b", "x-new", "x-sid", "x-old", "cookie"].map(|name| heard.fields.get(name));
@@ -64,6 +66,7 @@ async fn placeholders_have_what_the_caller_sent_whatever_the_edits_do() {
             None
         ]
     );
+
     assert!(
         heard.raw_head.contains("x-q: Jörg M\r\n"),
         "{}",
@@ -104,6 +107,7 @@ async fn text_that_no_header_can_have_counts_as_missing() {
             .status,
             200
         );
+
         let heard = origin.last();
         assert_eq!(
             ["x-q", "x-b", "x-who"].map(|name| heard.fields.get(name)),
@@ -111,6 +115,7 @@ async fn text_that_no_header_can_have_counts_as_missing() {
             "{query}"
         );
     }
+
     H2Caller::connect(gateway.main()).await.get("/").await;
     assert!(
         origin
@@ -128,6 +133,7 @@ async fn a_caller_cannot_supply_what_only_an_external_service_may_set() {
          endpoint_headers = [\"x-user\"]\n",
         service.url()
     );
+
     let gateway = Gateway::start(
         &(provider
             + &in_front_of(
@@ -154,6 +160,7 @@ async fn versions_of_an_api_have_placeholders_of_their_own() {
         "[service.up]\nendpoints = [\"{}\"]\n{api}[[route]]\nmatch = \"/**\"\napi = \"o\"\n",
         origin.url()
     );
+
     let gateway = Gateway::start(&text).await;
     assert_eq!(
         ask(gateway.main(), request("GET /?v=v1", &["x-from: a"], ""))
@@ -198,6 +205,7 @@ async fn endpoints_get_the_attributes_that_a_client_has_at_that_moment() {
     ))
     .await;
     let key = format!("x-api-key: {}", key_of(&gateway, "acme").await);
+
     for (change, expected) in [
         (json!({}), [None, None]),
         (
@@ -229,12 +237,14 @@ async fn endpoints_get_the_attributes_that_a_client_has_at_that_moment() {
             .status,
             200
         );
+
         let heard = origin.last();
         assert_eq!(
             ["x-email", "x-team"].map(|name| heard.fields.get(name)),
             expected
         );
     }
+
     let long = "x".repeat(900);
     for wrong in [
         json!({ "E Mail": "a" }),
@@ -267,6 +277,7 @@ async fn an_api_key_reaches_only_the_endpoints_of_a_provider_that_forwards_it() 
         match = "/open"
         service = "up"
         auth = "none""#;
+
     let gateway = Gateway::start(&format!(
         "{ADMIN}{providers}{}{others}",
         in_front_of(&origin.url(), "auth = \"told\"")
@@ -291,6 +302,7 @@ async fn an_api_key_reaches_only_the_endpoints_of_a_provider_that_forwards_it() 
             200,
             "{target}"
         );
+
         let heard = origin.last();
         assert_eq!(
             (
@@ -302,6 +314,7 @@ async fn an_api_key_reaches_only_the_endpoints_of_a_provider_that_forwards_it() 
             "{target}"
         );
     }
+
     assert_eq!(
         origin.last().fields.get("authorization"),
         Some(&*format!("Bearer {key}"))
@@ -313,6 +326,7 @@ async fn a_limit_for_all_has_one_bucket_for_every_caller_host_and_route() {
     let route = |path: &str, limit: &str| {
         format!("[[route]]\nmatch = \"{path}\"\nrespond = {{}}\nlimit = \"{limit}\"\n")
     };
+
     let routes = [
         route("/a", "total"),
         route("/b", "total"),
@@ -324,6 +338,7 @@ async fn a_limit_for_all_has_one_bucket_for_every_caller_host_and_route() {
          {routes}"
     ))
     .await;
+
     for (number, (path, status)) in [
         ("/a", 200),
         ("/b", 200),
@@ -344,6 +359,7 @@ async fn a_limit_for_all_has_one_bucket_for_every_caller_host_and_route() {
             "{number}"
         );
     }
+
     assert_eq!(get(gateway.main(), "/c").await.status, 429);
 }
 
@@ -360,6 +376,7 @@ async fn endpoints_can_be_told_key_scheme_and_path_and_callers_what_the_cache_di
     ))
     .await;
     let key = format!("x-api-key: {}", key_of(&gateway, "acme").await);
+
     for expected in ["miss", "hit"] {
         assert_eq!(
             ask(gateway.main(), request("GET /a%20b?c", &[&key], ""))
@@ -369,6 +386,7 @@ async fn endpoints_can_be_told_key_scheme_and_path_and_callers_what_the_cache_di
             Some(expected)
         );
     }
+
     let heard = origin.request();
     assert_eq!(
         (heard.fields.get("x-was"), heard.fields.get("x-key")),
@@ -391,6 +409,7 @@ async fn headers_that_are_set_always_are_on_shoals_own_errors_too() {
         deny = ["127.0.0.0/8"]
         respond = {}
         response.always = false"#;
+
     let gateway = Gateway::start(text).await;
     for (path, status) in [("/closed/1", 403), ("/nowhere", 404)] {
         let answer = get(gateway.main(), path).await;
@@ -407,6 +426,7 @@ async fn headers_that_are_set_always_are_on_shoals_own_errors_too() {
             answer.fields.get("x-request-id")
         );
     }
+
     assert_eq!(
         get(gateway.main(), "/closed/1").await.fields.get("x-item"),
         None
@@ -433,6 +453,7 @@ async fn the_callers_address_is_in_the_first_named_header_that_a_trusted_proxy_s
         )
         .await
     };
+
     let (trusting, other) = (start("127.0.0.0/8").await, start("10.0.0.0/8").await);
     for (gateway, fields, ip, chain) in [
         (
@@ -472,6 +493,7 @@ async fn the_callers_address_is_in_the_first_named_header_that_a_trusted_proxy_s
                 .status,
             200
         );
+
         let heard = origin.last();
         assert_eq!(
             ["x-ip", "x-forwarded-for"].map(|name| heard.fields.get(name)),

@@ -16,6 +16,7 @@ async fn opa_gets_its_own_token_and_not_the_callers() {
     let provider = provider("opa", &format!("{}/v1/data/shop/allow", opa.url()))
         + "token = { env = \"TOKEN\" }\n";
     let gateway = Gateway::start(&(provider + &in_front_of(&origin.url(), ""))).await;
+
     assert_eq!(
         call(&gateway, "GET /", &["authorization: Bearer theirs"])
             .await
@@ -41,6 +42,7 @@ async fn a_service_for_envoy_is_asked_with_the_callers_method_host_and_path() {
         })
     })
     .await;
+
     let origin = Origin::ok().await;
     let gateway = Gateway::start(
         &(provider("envoy_http", &format!("{}/check/", service.url()))
@@ -52,6 +54,7 @@ async fn a_service_for_envoy_is_asked_with_the_callers_method_host_and_path() {
         request("POST /a/../users/7?force=1", &["content-length: 2"], "{}"),
     )
     .await;
+
     let asked = service.request();
     assert_eq!(
         (post.status, asked.method.as_str(), asked.target.as_str()),
@@ -62,6 +65,7 @@ async fn a_service_for_envoy_is_asked_with_the_callers_method_host_and_path() {
         (Some("shop.test"), Some("0"))
     );
     assert_eq!(post.fields.get("x-reason"), Some("read only"));
+
     call(&gateway, "PUT /users/7", &["content-length: 0"])
         .await
         .refuses(503, "E5037");

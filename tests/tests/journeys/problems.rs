@@ -24,9 +24,11 @@ async fn a_listener_that_takes_no_further_connection_is_a_problem() {
         .await;
     let mut first = shoal_tests::Caller::connect(node.main()).await;
     assert_eq!(first.get("/hello").await.status, 200);
+
     for _ in 0..5 {
         shoal_tests::Caller::connect(node.main()).await.end().await;
     }
+
     node.until_page(PAGE, |page| {
         page["findings"][0]["text"] == "listeners that refuse connections: main"
     })
@@ -88,11 +90,13 @@ async fn what_used_to_succeed_and_now_fails_is_a_problem_until_it_succeeds_again
             "",
             "before {line}"
         );
+
         let found = problems_after(&node, 30, line, &[other_key.unwrap_or(key)]).await;
         assert!(
             found.contains(problem) && found.contains(cause),
             "{line}: {found}"
         );
+
         sleep(Duration::from_secs(400)).await;
         assert!(
             problems(&node).await.contains(problem),
@@ -104,6 +108,7 @@ async fn what_used_to_succeed_and_now_fails_is_a_problem_until_it_succeeds_again
             "after {line}"
         );
     };
+
     join_all([
         case(
             "GET /a?404",
@@ -141,6 +146,7 @@ async fn a_scanner_is_no_problem_also_if_it_comes_when_all_others_leave() {
         problems_after(&node, 30, "GET /shop", &[]).await;
         assert_eq!(problems_after(&node, 60, line, &[]).await, "", "{line}");
     }
+
     assert!(!node.get(PAGE).await.text().contains("transparent"));
 }
 
@@ -151,6 +157,7 @@ async fn a_balancer_that_stops_sending_its_proxy_header_is_a_problem_whose_comma
         "{LISTENER}proxy_protocol = ['127.0.0.0/8']\n{HELLO}"
     ))
     .await;
+
     for header in ["PROXY TCP4 192.0.2.1 192.0.2.2 1000 80\r\n", ""] {
         for _ in 0..30 {
             let mut caller = shoal_tests::Caller::connect(node.main()).await;
@@ -163,6 +170,7 @@ async fn a_balancer_that_stops_sending_its_proxy_header_is_a_problem_whose_comma
             sleep(Duration::from_secs(1)).await;
         }
     }
+
     assert_eq!(
         node.get(PAGE).await.json()["findings"][0]["next"],
         "requests --kind failed,refused --listener main"
@@ -186,6 +194,7 @@ async fn failures_that_are_too_few_at_each_node_are_summed() {
         .with(&text)
         .start()
         .await;
+
     all_see_all(&[&a, &b]).await;
     assert_eq!(problems_after(&a, 2, "GET /?500", &[]).await, "");
     assert!(
@@ -193,6 +202,7 @@ async fn failures_that_are_too_few_at_each_node_are_summed() {
             .await
             .contains("server_errors all: 100 %")
     );
+
     let hour = a.get("/v1/cluster/outcomes/service/up").await.json();
     assert_eq!(
         hour["minutes"]
@@ -240,6 +250,7 @@ async fn a_service_that_fails_behind_stale_responses_is_a_problem() {
                 .await
         })
     });
+
     let origin = origin.await;
     let (node, _cluster) = node(
         &(service(&origin)
@@ -250,6 +261,7 @@ async fn a_service_that_fails_behind_stale_responses_is_a_problem() {
     )
     .await;
     problems_after(&node, 1, "GET /", &[]).await;
+
     let found = problems_after(&node, 30, "GET /", &["x-fail: 1"]).await;
     assert!(
         found.contains("service_failing up") && !found.contains("server_errors"),

@@ -40,6 +40,7 @@ async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
         "max_body = \"1KiB\"",
     ))
     .await;
+
     assert_eq!(
         ask(
             gateway.main(),
@@ -49,6 +50,7 @@ async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
         .text(),
         "good"
     );
+
     let shown = checker.request();
     assert_eq!(
         (
@@ -71,6 +73,7 @@ async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
             &format!("2\r\nev\r\n{:x}\r\n{rest}\r\n0\r\n\r\n", rest.len()),
         )
     };
+
     let refused = ask(gateway.main(), chunked("il")).await;
     assert_eq!(
         (
@@ -80,6 +83,7 @@ async fn a_processor_sees_the_whole_request_and_the_caller_gets_its_refusal() {
         ),
         (403, Some("7"), "refused")
     );
+
     ask(gateway.main(), chunked(&"x".repeat(2000)))
         .await
         .refuses(413, "E4130");
@@ -104,6 +108,7 @@ async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_o
         ))
         .await;
         let before = origin.count();
+
         for _ in 0..times {
             takes_ms(
                 if path == "/hang" { 100 } else { 0 },
@@ -112,7 +117,9 @@ async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_o
             .await
             .refuses(503, "E5309");
         }
+
         assert_eq!(origin.count(), before);
+
         for keys in ["failure = \"pass\"", "mode = \"shadow\""] {
             gateway
                 .reload(&with_processor(
@@ -123,6 +130,7 @@ async fn a_processor_that_fails_has_the_written_outcome_and_ejects_no_endpoint_o
                 ))
                 .await
                 .expect("it is valid");
+
             assert_eq!(
                 ask(gateway.main(), post(path, &[], "evil")).await.text(),
                 "evil",
@@ -143,6 +151,7 @@ async fn a_body_that_is_too_large_to_show_does_not_pass_with_failure_pass() {
         "max_body = \"unlimited\"",
     ))
     .await;
+
     ask(
         gateway.main(),
         request("POST /", &["content-length: 100000000"], ""),
@@ -162,6 +171,7 @@ async fn hits_of_the_cache_and_requests_for_a_queue_are_shown_too() {
          [[route]]\nmatch = \"POST /jobs\"\nenqueue = \"jobs\"\nprocess = [\"check\"]\n",
         folder.path()
     );
+
     let gateway = Gateway::start(
         &(queue
             + &with_processor(
@@ -172,9 +182,11 @@ async fn hits_of_the_cache_and_requests_for_a_queue_are_shown_too() {
             )),
     )
     .await;
+
     for _ in 0..2 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
+
     assert_eq!((checker.count(), origin.count()), (2, 1));
     assert_eq!(
         ask(gateway.main(), post("/jobs", &[], "evil")).await.status,

@@ -38,9 +38,11 @@ async fn the_header_names_the_client() {
     v6.extend([0x20, 1, 0xd, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 7]);
     v6.extend([0; 16]);
     v6.extend([0x10, 0, 0, 80]);
+
     // An unknown TLV follows the addresses.
     let mut tlv = vec![192, 0, 2, 8, 10, 0, 0, 1, 0x10, 0, 0, 80];
     tlv.extend([4, 0, 3, 1, 2, 3]);
+
     for (header, expected) in [
         (
             b"PROXY TCP4 192.0.2.7 10.0.0.1 4096 80\r\n".to_vec(),
@@ -69,6 +71,7 @@ async fn the_header_names_the_client() {
             200,
             "a header is there once for a connection"
         );
+
         let seen = origin.requests();
         assert_eq!(
             seen[before].fields.get("x-forwarded-for"),
@@ -95,6 +98,7 @@ async fn a_header_may_arrive_in_any_pieces() {
         for byte in &bytes {
             caller.send([*byte]).await;
         }
+
         assert_eq!(caller.answer().await.status, 200);
         assert_eq!(
             Caller::connect(gateway.main())
@@ -106,6 +110,7 @@ async fn a_header_may_arrive_in_any_pieces() {
             "in one piece with its request"
         );
     }
+
     assert!(
         origin
             .requests()
@@ -132,6 +137,7 @@ async fn a_connection_without_the_header_is_ended() {
         let said = String::from_utf8_lossy(&caller.end().await).into_owned();
         assert!(!said.contains(" 200 "), "{said}");
     }
+
     assert_eq!(origin.count(), 0);
 }
 
@@ -149,6 +155,7 @@ async fn a_network_that_is_not_listed_may_not_send_one() {
         let _ = caller.try_send(&bytes).await;
         assert_eq!(caller.end().await, b"");
     }
+
     assert_eq!(origin.count(), 0);
 }
 
@@ -166,6 +173,7 @@ async fn where_it_is_off_the_header_is_no_request() {
         let said = String::from_utf8_lossy(&caller.end().await).into_owned();
         assert!(!said.contains(" 200 "), "{said}");
     }
+
     assert_eq!(origin.count(), 0);
 }
 
@@ -182,6 +190,7 @@ async fn the_header_comes_before_tls() {
     tokio::io::AsyncWriteExt::write_all(&mut stream, b"PROXY TCP4 192.0.2.7 10.0.0.1 1 1\r\n")
         .await
         .expect("the gateway reads");
+
     let local = stream.local_addr().expect("an address");
     let name = rustls_pki_types::ServerName::try_from("shop.test").expect("a name");
     let stream = authority
@@ -189,6 +198,7 @@ async fn the_header_comes_before_tls() {
         .connect(name, stream)
         .await
         .expect("a handshake");
+
     assert_eq!(
         Caller::over(Box::new(stream), local).get("/").await.status,
         200

@@ -51,12 +51,14 @@ async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_count
         issuer.url()
     );
     let (gateway, folder) = serving(&origin, "at_once = 1", &route).await;
+
     let [ana, bo] = ["ana", "bo"].map(|name| {
         format!(
             "authorization: Bearer {}",
             key.sign(&issuer.claims(json!({ "sub": name })))
         )
     });
+
     let sent = async |caller: &str, body| {
         post(
             &gateway,
@@ -72,6 +74,7 @@ async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_count
         )
         .await
     };
+
     let first = sent(&ana, " 200\n").await;
     let again = sent(&ana, " 200\n").await;
     assert_eq!(
@@ -82,8 +85,10 @@ async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_count
         ),
         (202, first.json(), Some("true"))
     );
+
     sent(&ana, "201").await.refuses(422, "E4220");
     assert_ne!(sent(&bo, " 200\n").await.json(), first.json());
+
     until_counts(&gateway, 0, 0).await;
     let delivered = origin.requests();
     assert_eq!(
@@ -94,6 +99,7 @@ async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_count
         ),
         (2, "/a?b=c", &b" 200\n"[..])
     );
+
     let field = |name| delivered[0].fields.get(name);
     assert_eq!(
         ["x-shoal-message-id", "x-signature", "x-shoal-attempt"].map(field),
@@ -107,6 +113,7 @@ async fn a_message_has_its_body_and_its_caller_and_no_credential_and_a_key_count
             .iter()
             .all(Option::is_some)
     );
+
     #[expect(clippy::disallowed_methods, reason = "the files are what is tested")]
     let stored =
         std::fs::read(folder.path().join("queues/q.waiting.0000000001")).expect("its file");
@@ -142,6 +149,7 @@ async fn a_message_that_keeps_failing_is_a_dead_letter_until_it_is_replayed_or_d
         "enqueue = { queue = 'q', group = 'path:name' }",
     )
     .await;
+
     for (target, statuses) in [
         ("/a?1", "429 429 408"),
         ("/a?2", "408 408"),
@@ -150,6 +158,7 @@ async fn a_message_that_keeps_failing_is_a_dead_letter_until_it_is_replayed_or_d
     ] {
         assert_eq!(post(&gateway, target, &[], statuses).await.status, 202);
     }
+
     until_counts(&gateway, 0, 2).await;
     let targets = || {
         origin
@@ -158,6 +167,7 @@ async fn a_message_that_keeps_failing_is_a_dead_letter_until_it_is_replayed_or_d
             .map(|request| request.target[3..].to_string())
             .collect::<String>()
     };
+
     assert_eq!(targets(), "11112234");
     let dead = admin(&gateway, "GET /v1/queues/q/dead", json!({}))
         .await
@@ -174,6 +184,7 @@ async fn a_message_that_keeps_failing_is_a_dead_letter_until_it_is_replayed_or_d
         json!({ "id": dead[1]["id"] }),
     )
     .await;
+
     until_counts(&gateway, 0, 1).await;
     assert_eq!(
         admin(&gateway, "POST /v1/queues/q/discard", json!({}))
@@ -198,6 +209,7 @@ async fn a_message_that_keeps_failing_is_a_dead_letter_until_it_is_replayed_or_d
             .text()
             .contains("shoal_queue_messages_total{queue=\"q\",result=\"dead\"} 2")
     );
+
     admin(&gateway, "POST /v1/queues/other/pause", json!({}))
         .await
         .refuses(404, "E9062");
@@ -210,6 +222,7 @@ async fn a_paused_queue_fills_up_and_keeps_its_messages_through_a_restart_and_wi
     let (gateway, folder) = serving(&origin, "at_once = 1", "enqueue = 'q'").await;
     until_counts(&gateway, 0, 0).await;
     admin(&gateway, "POST /v1/queues/q/pause", json!({})).await;
+
     let body = " ".repeat(400_000);
     assert_eq!(
         [
@@ -218,8 +231,10 @@ async fn a_paused_queue_fills_up_and_keeps_its_messages_through_a_restart_and_wi
         ],
         [202; 2]
     );
+
     let full = post(&gateway, "/c", &[], &body).await;
     assert_eq!(full.fields.get("retry-after"), Some("5"));
+
     full.refuses(503, "E5303");
     gateway.drain(Duration::ZERO, Duration::from_secs(60)).await;
     drop(gateway);
@@ -227,6 +242,7 @@ async fn a_paused_queue_fills_up_and_keeps_its_messages_through_a_restart_and_wi
     let whole = configuration(&folder, &origin, "at_once = 1", "enqueue = 'q'");
     let gateway = Gateway::start(whole.split("[queue.q]").next().expect("a start")).await;
     assert_eq!(until_counts(&gateway, 2, 0).await["state"], "unconfigured");
+
     gateway.reload(&whole).await.expect("it is served");
     assert_eq!(
         (
@@ -235,6 +251,7 @@ async fn a_paused_queue_fills_up_and_keeps_its_messages_through_a_restart_and_wi
         ),
         (Some("paused"), 0)
     );
+
     admin(&gateway, "POST /v1/queues/q/resume", json!({})).await;
     gateway.drain(Duration::ZERO, Duration::from_secs(60)).await;
     assert_eq!(origin.count(), 2, "a node that leaves delivers its backlog");
@@ -255,22 +272,26 @@ async fn callers_do_not_wait_for_an_endpoint_which_never_has_more_than_at_once_f
         })
     })
     .await;
+
     let rest = format!(
         "[service.up]\nendpoints = ['{}']\n[queue.q]\ndeliver = {{ service = 'up', at_once = 2 }}\n\
          [[route]]\nmatch = '/a'\nenqueue = 'q'",
         origin.url()
     );
+
     let cluster = Cluster::new();
     let (_seats, nodes) =
         together(["a", "b", "c"].map(|name| cluster.enrolled(name, "eu").with(&rest))).await;
     for node in nodes.iter().cycle().take(30) {
         assert_eq!(post_to(node.main(), "/a", &[], "").await.status, 202);
     }
+
     until("two are in flight", || counts[0].load(SeqCst) >= 2).await;
     for arrived in 3..=30 {
         gate.add_permits(1);
         until("the next one has arrived", || origin.count() >= arrived).await;
     }
+
     gate.add_permits(2);
     assert_eq!(counts[1].load(SeqCst), 2);
 }

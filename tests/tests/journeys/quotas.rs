@@ -21,12 +21,14 @@ async fn a_quota_says_what_is_left_of_it_and_when_it_is_there_again() {
     let gateway =
         Gateway::start(&(limit.to_string() + &in_front_of(&origin.url(), "limit = \"daily\"")))
             .await;
+
     for left in [1, 0] {
         let answer = get(gateway.main(), "/").await;
         assert_eq!(
             (answer.status, answer.fields.get("ratelimit-policy")),
             (200, Some(&*format!("\"daily\";q=2;w={DAY}")))
         );
+
         let state = answer
             .fields
             .get("ratelimit")
@@ -36,8 +38,10 @@ async fn a_quota_says_what_is_left_of_it_and_when_it_is_there_again() {
             "{state}"
         );
     }
+
     let refused = get(gateway.main(), "/").await;
     refused.refuses(429, "E4290");
+
     let wait: u64 = refused
         .fields
         .get("retry-after")
@@ -58,16 +62,19 @@ async fn a_node_that_is_started_again_goes_on_counting() {
         folder.path(),
         in_front_of(&origin.url(), "limit = \"monthly\"")
     );
+
     for served in [2, 1, 0] {
         let gateway = Gateway::start(&text).await;
         for _ in 0..served {
             assert_eq!(get(gateway.main(), "/").await.status, 200);
         }
+
         if served < 2 {
             get(gateway.main(), "/").await.refuses(429, "E4290");
         }
         gateway.drain(Duration::ZERO, Duration::from_secs(5)).await;
     }
+
     assert_eq!(origin.count(), 3);
 }
 
@@ -82,8 +89,10 @@ async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start(
         in_front_of(&origin.url(), "limit = [\"few\", \"hourly\"]")
     );
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
+
     for turn in 1..=4 {
         assert_eq!(get(nodes[turn % 3].main(), "/").await.status, 200);
+
         for node in &nodes {
             node.until_page(STATUS, |page| {
                 page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 4 - turn
@@ -91,12 +100,14 @@ async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start(
             .await;
         }
     }
+
     for node in &nodes {
         eventually("word that nothing is left", async || {
             get(node.main(), "/").await.status == 429
         })
         .await;
     }
+
     assert_eq!(origin.count(), 4);
 
     let key = json!({ "key": ["127.0.0.1"] });
@@ -107,10 +118,12 @@ async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start(
             .status,
         200
     );
+
     for node in &nodes {
         node.until_page(STATUS, |page| page["remaining"] == 4).await;
     }
     assert_eq!(get(nodes[0].main(), "/").await.status, 200);
+
     for (limit, key, status, code) in [
         ("many", key, 404, "E9024"),
         ("few", json!({ "key": "127.0.0.1" }), 422, "E9015"),
@@ -132,10 +145,13 @@ async fn used_up() -> (Cluster, [Seat; 3], [Node; 3], Origin) {
         in_front_of(&origin.url(), "limit = \"few\"")
     );
     let (mut seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
+
     // Each start is at another address: where the others are is said anew.
     seats.iter_mut().for_each(|seat| seat.keys.clear());
+
     for turn in 1..=6 {
         assert_eq!(get(nodes[turn % 3].main(), "/").await.status, 200);
+
         for node in &nodes {
             node.until_page(STATUS, |page| {
                 page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 6 - turn
@@ -143,6 +159,7 @@ async fn used_up() -> (Cluster, [Seat; 3], [Node; 3], Origin) {
             .await;
         }
     }
+
     (cluster, seats, nodes, origin)
 }
 
@@ -153,6 +170,7 @@ async fn leave(node: Node) {
             .status,
         202
     );
+
     node.drained(Duration::ZERO, Duration::from_secs(5)).await;
 }
 
@@ -178,9 +196,11 @@ async fn a_quota_that_is_used_up_stays_so_when_nodes_are_restarted_one_by_one_an
         seat.keys.clear();
         next.push(seat);
     }
+
     for node in nodes {
         leave(node).await;
     }
+
     let (_, nodes) = together::<3>(next.try_into().unwrap_or_else(|_| unreachable!("three"))).await;
     admit_nothing(&nodes, &origin).await;
 }
@@ -191,6 +211,7 @@ async fn a_node_that_is_cut_off_is_ready_after_a_while_and_knows_what_all_nodes_
     for node in nodes {
         leave(node).await;
     }
+
     let alone = seats[1].start().await;
     let asks = "not ready\nwaiting for the usage of quotas from other nodes\n";
     assert_eq!(alone.get("/readyz").await.text(), asks);
@@ -203,6 +224,7 @@ async fn a_quota_that_is_used_up_stays_so_when_one_disk_is_lost_and_when_all_are
     let (cluster, seats, [a, b, c], origin) = used_up().await;
     let disk = RealWorld::new().disk();
     leave(b).await;
+
     let backup = Backup::read_from(disk.clone(), seats[1].state_dir()).expect("it can be read");
     let folders: [_; 4] = std::array::from_fn(|_| tempfile::tempdir().expect("a folder"));
     let anew = |at: usize, folder: &tempfile::TempDir| {
@@ -215,10 +237,12 @@ async fn a_quota_that_is_used_up_stays_so_when_one_disk_is_lost_and_when_all_are
     for node in [a, b, c] {
         node.kill().await;
     }
+
     backup
         .for_node("b", "a")
         .restore(&disk, folders[0].path())
         .expect("there is nothing yet");
+
     let (_, nodes) = together([0, 1, 2].map(|at| anew(at, &folders[at]))).await;
     admit_nothing(&nodes, &origin).await;
 }

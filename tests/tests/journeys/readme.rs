@@ -25,6 +25,7 @@ async fn the_examples_of_the_readme_work_when_they_are_pasted() {
         ))
         .await;
     assert_eq!(failed, [""; 0], "{printed}");
+
     for part in [
         "HTTP/1.1 200",
         "\nhi\n",
@@ -43,6 +44,7 @@ async fn the_examples_of_the_readme_work_when_they_are_pasted() {
 )]
 async fn the_first_configuration_of_each_guide_is_a_whole_file_that_passes_the_check() {
     let reader = Reader::new(205);
+
     // Its configuration names a document, which the block before it writes.
     reader.run(&recipe("openapi.md", "orders.yaml")).await;
     let examples: Vec<_> = guides()
@@ -50,6 +52,7 @@ async fn the_first_configuration_of_each_guide_is_a_whole_file_that_passes_the_c
         .filter_map(|page| Some((blocks(&page, "toml").into_iter().next()?, page)))
         .collect();
     assert!(examples.len() > 30, "{} examples", examples.len());
+
     for (text, page) in examples {
         fs::write(reader.folder.path().join("shoal.toml"), &text).expect("a file");
         let mut check = reader.shell("shoal check");
@@ -59,6 +62,7 @@ async fn the_first_configuration_of_each_guide_is_a_whole_file_that_passes_the_c
                 .filter_map(|rest| rest.split('"').next())
                 .map(|name| (name, "5a".repeat(32))),
         );
+
         let output = check.output().await.expect("there is a shell");
         assert!(
             output.status.success(),
@@ -81,16 +85,19 @@ async fn the_made_up_token_is_in_a_private_file_while_the_node_runs() {
         .folder
         .path()
         .join(format!("run/shoal/admin-{}-9901.token", reader.ip));
+
     let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
     assert_eq!(
         (mode(&file), mode(file.parent().expect("a folder"))),
         (0o600, 0o700)
     );
+
     let refused = String::from_utf8(reader.run("shoal limits").await.stderr).expect("text");
     assert!(
         refused.contains("there is no token file for this address in $XDG_RUNTIME_DIR/shoal"),
         "{refused}"
     );
+
     // The address is found in a file that has mistakes by now.
     assert!(
         reader
@@ -99,6 +106,7 @@ async fn the_made_up_token_is_in_a_private_file_while_the_node_runs() {
             .status
             .success()
     );
+
     within("the node's end", node.wait())
         .await
         .expect("it was started");

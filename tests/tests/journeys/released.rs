@@ -25,6 +25,7 @@ async fn left(node: &Gateway, path: &str, field: &str) -> usize {
     {
         admitted += 1;
     }
+
     admitted
 }
 
@@ -45,6 +46,7 @@ async fn check_quotas_and_audit(data: &ReleasedData, node: &Gateway, entries: us
         .await,
         6
     );
+
     let audit = call(
         node.admin(),
         "GET /v1/audit?limit=100",
@@ -81,6 +83,7 @@ async fn a_state_directory_of_format_2_opens_whole() {
         ],
         [0, 18]
     );
+
     let issued = [
         ("TOKEN", "GET /orders/1", 200),
         ("TOKEN_ANA", "GET /books", 200),

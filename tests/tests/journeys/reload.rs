@@ -27,6 +27,7 @@ async fn the_next_request_meets_the_new_revision() {
     let gateway = Gateway::start(&answering("one")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/page").await.text(), "one");
+
     gateway
         .reload(&answering("two"))
         .await
@@ -47,6 +48,7 @@ async fn a_bad_text_leaves_the_good_one_in_place() {
         assert!(gateway.reload(bad).await.is_err(), "{bad}");
         assert_eq!(get(gateway.main(), "/page").await.text(), "one");
     }
+
     assert_eq!(gateway.running().gateway().revision, revision);
 }
 
@@ -61,6 +63,7 @@ async fn a_websocket_on_a_route_that_stays_stays() {
             .reload(&text(&format!("round {round}")))
             .await
             .expect("a good text");
+
         websocket::echo(&mut caller, &format!("after {round}")).await;
         assert_eq!(
             get(gateway.main(), "/page").await.text(),
@@ -83,6 +86,7 @@ async fn a_request_in_flight_ends_under_the_rules_it_began_with() {
         }
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &origin.url(),
         "response = { set = { x-rules = \"old\" } }",
@@ -90,12 +94,14 @@ async fn a_request_in_flight_ends_under_the_rules_it_began_with() {
     .await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(shoal_tests::request("GET /", &[], "")).await;
+
     origin.until("the request", |_| true).await;
     gateway
         .reload(&answering("new"))
         .await
         .expect("a good text");
     go.notify_one();
+
     let answer = caller.answer().await;
     assert_eq!(
         (answer.status, answer.fields.get("x-rules")),
@@ -128,6 +134,7 @@ async fn responses_that_go_on_keep_no_replaced_configuration_in_memory() {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(shoal_tests::request("GET /h1", &[], "")).await;
         caller.begin().await;
+
         let mut of_h2 = h2::Framed::connect(gateway.main()).await;
         of_h2
             .send(&h2::Frame::request(1, "GET", "/h2", false))
@@ -153,6 +160,7 @@ async fn connections_to_an_endpoint_survive_a_reload() {
         let text = in_front_of(&origin.url(), "") + &answering(&round.to_string());
         gateway.reload(&text).await.expect("a good text");
     }
+
     assert_eq!(origin.connections(), 1);
 }
 
@@ -164,6 +172,7 @@ async fn what_a_caller_has_used_up_stays_used_up() {
              limit = \"1/h per client_ip\"\n"
         )
     };
+
     let gateway = Gateway::start(&text("one")).await;
     assert_eq!(get(gateway.main(), "/page").await.status, 200);
     gateway.reload(&text("two")).await.expect("a good text");
@@ -180,11 +189,13 @@ async fn a_new_listener_answers_and_a_removed_one_leaves() {
         .reload(&format!("{main}{side}{}", answering("two")))
         .await
         .expect("a good text");
+
     assert_eq!(
         gateway.main(),
         before,
         "a listener that stays keeps its port"
     );
+
     let beside = gateway.listener("side");
     let mut caller = Caller::connect(beside).await;
     assert_eq!(caller.get("/page").await.text(), "two");
@@ -198,6 +209,7 @@ async fn a_new_listener_answers_and_a_removed_one_leaves() {
         b"",
         "an idle connection of the removed one ends"
     );
+
     // Its port is free again once whatever was in the backlog is served.
     eventually("the port to be closed", async || {
         Caller::try_connect(beside).await.is_none()
@@ -220,6 +232,7 @@ async fn a_request_on_a_removed_listener_is_answered() {
         }
     })
     .await;
+
     let main = "[listen.main]\nbind = \"127.0.0.1:0\"\n";
     let side = "[listen.side]\nbind = \"127.0.0.1:0\"\n";
     let gateway = Gateway::start(&format!("{main}{side}{}", in_front_of(&origin.url(), ""))).await;
@@ -230,12 +243,14 @@ async fn a_request_on_a_removed_listener_is_answered() {
         .reload(&format!("{main}{}", in_front_of(&origin.url(), "")))
         .await
         .expect("a good text");
+
     go.notify_one();
     let answer = caller.answer().await;
     assert_eq!(
         (answer.status, answer.fields.get("connection")),
         (200, Some("close"))
     );
+
     caller.end().await;
 }
 
@@ -246,6 +261,7 @@ async fn a_listener_may_get_another_name() {
         |name: &str, body: &str| format!("[listen.{name}]\nbind = \"{free}\"\n{}", answering(body));
     let gateway = Gateway::start(&text("main", "one")).await;
     assert_eq!(get(free, "/page").await.text(), "one");
+
     gateway
         .reload(&text("other", "two"))
         .await
@@ -263,6 +279,7 @@ async fn an_address_in_use_leaves_everything_as_it_was() {
         taken.0,
         answering("two")
     );
+
     let error = gateway
         .reload(&text)
         .await
@@ -283,6 +300,7 @@ async fn a_node_that_is_in_its_own_way_says_so() {
             answering("one")
         )
     };
+
     let gateway = Gateway::start(&text(&free.to_string())).await;
     let error = gateway
         .reload(&text(&format!("0.0.0.0:{}", free.port())))
@@ -306,6 +324,7 @@ async fn no_request_fails_while_revisions_change() {
                 } else {
                     "same".to_string()
                 };
+
                 format!(
                     "[[route]]\nid = \"r{number}\"\nmatch = \"/r/{number}\"\n\
                      respond = {{ body = \"{body}\" }}\n"
@@ -314,6 +333,7 @@ async fn no_request_fails_while_revisions_change() {
             .collect();
         in_front_of(&origin.url(), "") + &answering(&round.to_string()) + &routes
     };
+
     let gateway = Arc::new(Gateway::start(&text(0)).await);
     let mut socket = websocket::open(&gateway, "/chat").await;
     let over = Arc::new(AtomicBool::new(false));
@@ -336,6 +356,7 @@ async fn no_request_fails_while_revisions_change() {
             }
         });
     }
+
     for round in 1..=input_size(10, 30) {
         if round % 10 == 0 {
             assert!(
@@ -345,14 +366,17 @@ async fn no_request_fails_while_revisions_change() {
                     .is_err()
             );
         }
+
         gateway.reload(&text(round)).await.expect("a good text");
         assert_eq!(
             get(gateway.main(), "/page").await.text(),
             round.to_string(),
             "a revision answers before the next one"
         );
+
         websocket::echo(&mut socket, "still here").await;
     }
+
     over.store(true, SeqCst);
     asking.join_all().await;
     assert!(answered.load(SeqCst) > 0);
@@ -368,9 +392,11 @@ async fn reloads_are_in_the_audit_log_with_their_author() {
     let first = gateway.running().gateway().revision.to_string();
     write(&path, &text("two"));
     watched.until_told(&["applied"]).await;
+
     let second = gateway.running().gateway().revision.to_string();
     write(&path, "nonsense");
     watched.until_told(&["applied", "rejected"]).await;
+
     let token = gateway.admin_token();
     let asks = format!(
         "GET /v1/audit HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n\r\n"
@@ -381,6 +407,7 @@ async fn reloads_are_in_the_audit_log_with_their_author() {
             .map(|member| page["items"][at][member].to_string())
             .join(" ")
     };
+
     assert_eq!(
         [entry(0), entry(1), entry(2)],
         [
@@ -389,6 +416,7 @@ async fn reloads_are_in_the_audit_log_with_their_author() {
             "\"SIGHUP\" \"reload\" 200",
         ]
     );
+
     assert!(
         page["items"][0]["changed"]["refused"]
             .as_str()
@@ -416,6 +444,7 @@ impl Watched {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("shoal.toml");
         write(&path, text);
+
         let world = shoal_tests::world();
         let files = node::lifecycle::reload::ConfigFiles {
             path,
@@ -426,6 +455,7 @@ impl Watched {
             .gateway
             .unwrap_or_else(|| panic!("{:?}", loaded.problems));
         let gateway = Gateway::of(node::start(world, gateway).await.expect("a node"));
+
         let (ask, asked) = mpsc::channel(1);
         let told = Arc::new(std::sync::Mutex::new(Vec::new()));
         let watching = tokio::spawn({
@@ -438,6 +468,7 @@ impl Watched {
                             node::lifecycle::reload::ReloadOutcome::Applied { .. } => "applied",
                             node::lifecycle::reload::ReloadOutcome::Rejected { .. } => "rejected",
                         };
+
                         told.lock()
                             .expect("no test panics in here")
                             .push(name.to_string());
@@ -445,6 +476,7 @@ impl Watched {
                     .await;
             }
         });
+
         let watched = Self {
             gateway,
             watching,
@@ -452,6 +484,7 @@ impl Watched {
             told,
             folder,
         };
+
         // The first answer says that watching has begun; a change before it could be taken for how
         // things always were.
         watched
@@ -491,12 +524,15 @@ async fn a_changed_file_is_read_again_by_itself() {
     let watched = Watched::start(&answering("one")).await;
     let file = watched.folder.path().join("shoal.toml");
     assert_eq!(get(watched.gateway.main(), "/page").await.text(), "one");
+
     write(&file, &answering("two"));
     watched.until_told(&["applied"]).await;
     assert_eq!(get(watched.gateway.main(), "/page").await.text(), "two");
+
     write(&file, "[[route]]\nmatch = \"bad\"\n");
     watched.until_told(&["applied", "rejected"]).await;
     assert_eq!(get(watched.gateway.main(), "/page").await.text(), "two");
+
     write(&file, &answering("three"));
     watched
         .until_told(&["applied", "rejected", "applied"])
@@ -513,6 +549,7 @@ async fn a_signal_reads_the_file_again_at_once() {
         .send(data_plane::live::reload_request::ReloadRequest::default())
         .await
         .expect("the reload task runs");
+
     until("the new text", || {
         watched.told().contains(&"applied".to_string())
     })
@@ -531,8 +568,10 @@ async fn a_file_that_comes_into_an_included_folder_is_found() {
         "[[route]]\nmatch = \"/more\"\nrespond = { body = \"more\" }\n",
     )
     .expect("a file");
+
     watched.until_told(&["applied"]).await;
     assert_eq!(get(watched.gateway.main(), "/more").await.text(), "more");
+
     std::fs::remove_file(routes.join("more.toml")).expect("the file");
     watched.until_told(&["applied", "applied"]).await;
     get(watched.gateway.main(), "/more")
@@ -556,6 +595,7 @@ async fn a_renewed_certificate_is_noticed_by_itself() {
             .text(),
         "one"
     );
+
     let renewed = successor.issue("gateway", &["shop.test"]);
     std::fs::copy(&renewed.cert, &files.cert).expect("a copy");
     std::fs::copy(&renewed.key, &files.key).expect("a copy");
@@ -574,6 +614,7 @@ async fn a_file_that_is_emptied_before_it_is_written_anew_closes_nothing() {
     std::fs::write(&file, "").expect("a file");
     watched.until_told(&["rejected"]).await;
     serves().await;
+
     // Half of a file may be a sound one.
     for half in [
         "[admin]\nenabled = false\n",
@@ -585,6 +626,7 @@ async fn a_file_that_is_emptied_before_it_is_written_anew_closes_nothing() {
             .send(data_plane::live::reload_request::ReloadRequest::default())
             .await
             .expect("the reload task runs");
+
         let told = watched.told().len();
         until("the half is refused", || watched.told().len() > told).await;
         assert_eq!(watched.told().last().map(String::as_str), Some("rejected"));
@@ -596,6 +638,7 @@ async fn a_file_that_is_emptied_before_it_is_written_anew_closes_nothing() {
 async fn an_operator_may_mean_a_configuration_without_routes() {
     let watched = Watched::start(&answering("one")).await;
     write(&watched.folder.path().join("shoal.toml"), "");
+
     let ask = async |allow_empty| {
         let (answer, answered) = tokio::sync::oneshot::channel();
         watched
@@ -606,14 +649,17 @@ async fn an_operator_may_mean_a_configuration_without_routes() {
             })
             .await
             .expect("the reload task runs");
+
         answered.await.expect("an answer")
     };
+
     let why = ask(false).await.expect_err("it has no route");
     assert!(
         why.contains("no route") && why.contains("--allow-empty"),
         "{why}"
     );
     assert_eq!(ask(true).await.expect("it is meant").changed, "routes -1");
+
     get(watched.gateway.main(), "/page")
         .await
         .refuses(404, "E4040");
@@ -634,8 +680,10 @@ async fn what_a_restart_is_needed_for_is_told_until_then_and_not_shown_as_in_eff
             })
             .await
             .expect("the reload task runs");
+
         answered.await.expect("an answer").expect("it is good")
     };
+
     for (workers, later) in [
         ("workers = 2\n", 1),
         ("workers = 2\n# A comment.\n", 1),

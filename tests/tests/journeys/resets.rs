@@ -41,9 +41,11 @@ async fn a_rate_is_forgiven_on_all_nodes() {
     for _ in 0..3 {
         assert_eq!(get(nodes[0].main(), "/").await.status, 200);
     }
+
     until_refused(&nodes).await;
     let before = origin.count();
     reset(&nodes[1]).await;
+
     for node in &nodes {
         assert_eq!(
             node.get(STATUS).await.json()["remaining"],
@@ -52,9 +54,11 @@ async fn a_rate_is_forgiven_on_all_nodes() {
             node.name
         );
     }
+
     for _ in 0..3 {
         assert_eq!(get(nodes[2].main(), "/").await.status, 200);
     }
+
     until_refused(&nodes).await;
     assert!(
         origin.count() <= before + 6,
@@ -85,6 +89,7 @@ impl Caller {
                 }
             })
         };
+
         let asking = nodes.iter().zip(&admitted).map(ask).collect();
         Self {
             ends,
@@ -116,6 +121,7 @@ async fn a_caller_that_goes_on_asking_is_admitted_again_by_all_nodes_after_each_
             for node in &nodes {
                 node.until_page(STATUS, |page| page["remaining"] == 0).await;
             }
+
             let before = caller.admitted();
             reset(&nodes[round % 3]).await;
             until(&format!("{limit}: what the reset gives"), || {
@@ -129,6 +135,7 @@ async fn a_caller_that_goes_on_asking_is_admitted_again_by_all_nodes_after_each_
             })
             .await;
         }
+
         caller.end().await;
     }
 }
@@ -138,6 +145,7 @@ async fn a_quota_that_was_reset_does_not_come_back_with_a_node_that_was_away_or_
     let (_cluster, seats, nodes, origin) = limited("quota = \"6/month\"").await;
     for turn in 1..=6 {
         assert_eq!(get(nodes[turn % 3].main(), "/").await.status, 200);
+
         for node in &nodes {
             node.until_page(STATUS, |page| {
                 page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 6 - turn
@@ -145,17 +153,20 @@ async fn a_quota_that_was_reset_does_not_come_back_with_a_node_that_was_away_or_
             .await;
         }
     }
+
     let [a, b, c] = nodes;
     assert_eq!(
         c.post("/v1/leave", json!({ "wait": false })).await.status,
         202
     );
+
     c.drained(Duration::ZERO, Duration::from_secs(5)).await;
     reset(&a).await;
 
     let c = seats[2].start().await;
     c.until_ready().await;
     a.kill().await;
+
     let a = seats[0].start().await;
     a.until_ready().await;
     for (left, node) in [(5, &c), (4, &a), (3, &b)] {
@@ -165,5 +176,6 @@ async fn a_quota_that_was_reset_does_not_come_back_with_a_node_that_was_away_or_
                 .await;
         }
     }
+
     assert_eq!(origin.count(), 9);
 }

@@ -29,9 +29,11 @@ async fn acquainted(cluster: &Cluster, rest: &str) -> ([Seat; 3], [Node; 3]) {
     let (mut seats, nodes) = together(cluster.three().map(|seat| seat.with(rest))).await;
     for seat in &mut seats {
         until_stored(seat, 2, |_| true).await;
+
         // Each start is at another address.
         seat.keys.clear();
     }
+
     (seats, nodes)
 }
 
@@ -44,6 +46,7 @@ async fn a_node_that_restarts_without_its_peers_names_them_as_unconfirmed_for_a_
         "[listen.main]\nbind = \"127.0.0.1:0\"\n[config]\nsource = \"cluster\"\n",
     )
     .await;
+
     let document =
         |text: &str| json!({ "main": "a.toml", "files": { "a.toml": text } }).to_string();
     assert_eq!(
@@ -53,15 +56,19 @@ async fn a_node_that_restarts_without_its_peers_names_them_as_unconfirmed_for_a_
             .status,
         201
     );
+
     let key = nodes[0]
         .post("/v1/apikeys?wait=cluster", json!({ "client": "acme" }))
         .await
         .json();
+
     for node in nodes {
         node.kill().await;
     }
+
     let a = seat.start().await;
     a.until_ready().await;
+
     let revoked = a
         .call(
             &format!(
@@ -77,12 +84,14 @@ async fn a_node_that_restarts_without_its_peers_names_them_as_unconfirmed_for_a_
         (&json!(1), &json!(3)),
         "{revoked}"
     );
+
     let names = |members: &Value| json!([members[0]["name"], members[1]["name"]]);
     let purged = a
         .post("/v1/cache/purge", json!({ "all": true }))
         .await
         .json();
     assert_eq!(names(&purged["unconfirmed"]), json!(["b", "c"]), "{purged}");
+
     let changed = a
         .call(
             "PUT /v1/documents/main?now",
@@ -109,6 +118,7 @@ async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_th
     for node in nodes {
         node.kill().await;
     }
+
     let a = seat_a.start().await;
     a.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "gone")])
         .await;
@@ -117,6 +127,7 @@ async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_th
         a.metric("shoal_cluster_regions{reachable=\"no\"}").await,
         1.0
     );
+
     assert!(
         a.members()
             .await
@@ -133,12 +144,14 @@ async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_th
                 admitted += usize::from(get(a.main(), "/").await.status == 200);
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
+
             if admitted > 33 {
                 break;
             }
         }
     })
     .await;
+
     let is_missing = |event: &Value| event["what"] == "missing" && event["about"] == "b, c";
     a.until_page("/v1/events", |page| {
         page["items"]
@@ -154,12 +167,14 @@ async fn the_first_node_back_after_an_outage_admits_the_whole_limit_and_shows_th
         node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")])
             .await;
     }
+
     assert_eq!(
         a.post("/v1/members/forget", json!({ "region": "us" }))
             .await
             .json()["forgotten"],
         json!(["c"])
     );
+
     all_see_all(&[&a, &b]).await;
     assert_eq!(
         b.metric("shoal_cluster_regions{reachable=\"no\"}").await,
@@ -172,6 +187,7 @@ async fn a_member_that_has_left_while_a_node_was_down_is_not_missed_by_it() {
     let cluster = Cluster::new();
     let ([_, seat_b, _], [a, b, c]) = acquainted(&cluster, "").await;
     b.kill().await;
+
     // A peer of which no running node knows, as after it has left long ago.
     let store = NodeStore::open_shared(RealWorld::new().disk(), Some(seat_b.state_dir()))
         .expect("it can be opened");
@@ -190,6 +206,7 @@ async fn a_member_that_has_left_while_a_node_was_down_is_not_missed_by_it() {
     for node in [a, b, c] {
         node.kill().await;
     }
+
     seat_b
         .start()
         .await

@@ -37,6 +37,7 @@ async fn an_endpoint_that_refuses_connections_is_passed_over() {
         .await;
         assert_eq!((answer.status, answer.text().as_str()), (200, "hello"));
     }
+
     assert_eq!(origin.count(), 6);
 }
 
@@ -54,6 +55,7 @@ async fn a_post_is_never_sent_twice() {
         .refuses(502, "E5021");
         assert_eq!(one.count() + two_.count(), count);
     }
+
     // Not even where the connection had been used before.
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
@@ -65,17 +67,20 @@ async fn a_post_is_never_sent_twice() {
         })
     })
     .await;
+
     let gateway = Gateway::start(
         &two(&origin.url(), &one.url(), "").replace(&format!(", \"{}\"", one.url()), ""),
     )
     .await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     ask(
         gateway.main(),
         request("POST /", &["content-length: 5"], "hello"),
     )
     .await
     .refuses(502, "E5021");
+
     assert_eq!(
         origin
             .requests()
@@ -94,6 +99,7 @@ async fn a_get_that_broke_off_is_tried_elsewhere() {
     for _ in 0..4 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
+
     assert!(bad.count() >= 1, "it was tried");
     assert_eq!(good.count(), 4);
 }
@@ -119,6 +125,7 @@ async fn a_put_is_tried_elsewhere_with_its_whole_body() {
             );
         }
     }
+
     assert!(
         bad.count() >= 1
             && bad
@@ -139,10 +146,12 @@ async fn a_body_too_large_to_keep_is_not_tried_again() {
         &[&format!("content-length: {}", body.len())],
         &body,
     );
+
     let mut statuses = Vec::new();
     for _ in 0..2 {
         statuses.push(ask(gateway.main(), &put).await.status);
     }
+
     statuses.sort();
     assert_eq!(
         (statuses, bad.count(), good.count()),
@@ -161,6 +170,7 @@ async fn a_connection_that_was_closed_while_idle_costs_nothing() {
         })
     })
     .await;
+
     let gateway = Gateway::start(
         &two(&origin.url(), &origin.url(), "retry = { max = 0 }").replacen(
             &format!(", \"{}\"", origin.url()),
@@ -169,6 +179,7 @@ async fn a_connection_that_was_closed_while_idle_costs_nothing() {
         ),
     )
     .await;
+
     let mut caller = Caller::connect(gateway.main()).await;
     for _ in 0..50 {
         assert_eq!(caller.get("/").await.status, 200);
@@ -193,6 +204,7 @@ async fn statuses_that_a_service_names_are_tried_elsewhere() {
             "retry = { statuses = [503] }",
         ))
         .await;
+
         let mut caller = Caller::connect(gateway.main()).await;
         let mut statuses = vec![
             caller.ask(request(line, &[], "")).await.status,
@@ -246,11 +258,13 @@ async fn retries_stay_within_their_budget() {
          backoff_max = \"0ms\" }",
     ))
     .await;
+
     let began = Instant::now();
     for _ in 0..40 {
         assert_eq!(get(gateway.main(), "/").await.status, 503);
     }
     let retries = bad.count() + good.count() - 40;
+
     // Three at once, and three for each second that has passed.
     let most = 3 + 3 * (began.elapsed().as_secs() as usize + 1);
     assert!((1..=most).contains(&retries), "{retries} retries");

@@ -24,6 +24,7 @@ async fn check(route: &str, path: &str, cases: &[(&str, &str, &str)]) {
         origin.url()
     ))
     .await;
+
     for (name, said, expected) in cases {
         let said = said
             .replace("INNER", &origin.address.to_string())
@@ -97,6 +98,7 @@ async fn links_and_cookies_stay_below_a_stripped_prefix() {
             "__Host-a=1; Path=/; Secure",
         ),
     ];
+
     check(
         "match = '/app/**'\nrequest.strip_prefix = '/app'\nresponse.links = 'rewrite'",
         "/app/app",
@@ -119,6 +121,7 @@ async fn links_follow_a_rewritten_path_back() {
         &cases,
     )
     .await;
+
     let cases = [
         ("location", "/legacy//other.test", "/other.test"),
         ("set-cookie", "a=1; Path=/legacy", "a=1; Path=/"),
@@ -178,6 +181,7 @@ async fn errors_have_own_bodies_and_keep_their_status_and_headers() {
                       content_type = 'application/json' }";
         format!("[defaults.errors]\nE4040.body = '{not_found}'\n{others}\n{route}{plain}")
     };
+
     let gateway = Gateway::start(&with("nothing for {request_id}")).await;
     let answer = get(gateway.main(), "/missing").await;
     assert_eq!(
@@ -188,6 +192,7 @@ async fn errors_have_own_bodies_and_keep_their_status_and_headers() {
         )
     );
     assert_eq!(get(gateway.main(), "/limited").await.status, 200);
+
     let answer = get(gateway.main(), "/limited").await;
     assert_eq!(
         (
@@ -197,6 +202,7 @@ async fn errors_have_own_bodies_and_keep_their_status_and_headers() {
         ),
         (429, r#"{"error":"E4290","status":429}"#, true)
     );
+
     get(gateway.main(), "/plain").await.refuses(403, "E4030");
     gateway.reload(&with("gone")).await.expect("it is valid");
     assert_eq!(get(gateway.main(), "/missing").await.text(), "gone");
@@ -218,6 +224,7 @@ async fn the_body_of_an_endpoint_is_replaced_only_by_choice() {
         )
         .await
     };
+
     let answer = say("401", "www-authenticate: Basic").await;
     assert_eq!(
         (
@@ -227,6 +234,7 @@ async fn the_body_of_an_endpoint_is_replaced_only_by_choice() {
         ),
         (401, "sign in", Some("Basic"))
     );
+
     assert!(
         !say("401", "content-encoding: gzip")
             .await

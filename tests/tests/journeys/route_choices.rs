@@ -26,6 +26,7 @@ async fn the_matches_of_a_route_share_its_id_and_its_inline_limit() {
         limit = "3/h burst 3 per client_ip"
         request = { path = "/item/{id}", set = { x-route = "{route}" } }
     "#;
+
     let gateway = Gateway::start(&(service(&origin) + route)).await;
     at_host(&gateway, "c.test", "/items/0")
         .await
@@ -37,9 +38,11 @@ async fn the_matches_of_a_route_share_its_id_and_its_inline_limit() {
     ] {
         assert_eq!(at_host(&gateway, host, path).await.status, 200);
     }
+
     at_host(&gateway, "b.test", "/items/4")
         .await
         .refuses(429, "E4290");
+
     let seen: Vec<_> = origin
         .requests()
         .iter()
@@ -57,6 +60,7 @@ fn a_match_that_leaves_a_protected_list_changes_one_route_and_opens_it() {
         );
         read(&(in_front_of("http://127.0.0.1:1", "") + &guarded)).expect("a configuration")
     };
+
     let changes = config::diff(
         &with(r#"["/a/**", "/b/**", "/c/**"]"#),
         &with(r#"["/a/**", "/c/**"]"#),
@@ -108,6 +112,7 @@ fn policies_of_the_defaults_mean_what_they_mean_in_a_route() {
                     double_escape = 'keep'\nwebsocket = false\n\
                     path_case = 'ignore'\n\
                     response = { links = 'rewrite', cookies.secure = true }\n";
+
     let with = |defaults: &str, own: &str| {
         let text = format!(
             "[node]\nstate_dir = 'state'\n[auth.keys]\ntype = 'api_key'\n[defaults]\n{defaults}"
@@ -116,6 +121,7 @@ fn policies_of_the_defaults_mean_what_they_mean_in_a_route() {
             .expect("a configuration")
             .revision
     };
+
     assert_eq!(with(policies, ""), with("", policies));
     assert_eq!(
         with("scopes = ['read']\n", "auth = 'none'"),
@@ -137,6 +143,7 @@ async fn a_route_that_inherits_adds_to_the_default_headers() {
         respond = {}
         response.set = { x-d = "own" }
     "#;
+
     let gateway = Gateway::start(text).await;
     for (path, expected) in [
         ("/adds", ["default", "own", "", "own"]),
@@ -179,6 +186,7 @@ async fn another_spelling_of_a_path_is_no_way_around_a_stricter_route() {
         match = "/**"
         respond = { status = 202 }
     "#;
+
     let gateway = Gateway::start(&(service(&origin) + routes)).await;
     for (path, status) in [
         ("/API/Products/1", 200),
@@ -193,6 +201,7 @@ async fn another_spelling_of_a_path_is_no_way_around_a_stricter_route() {
     ] {
         assert_eq!(get(gateway.main(), path).await.status, status, "{path}");
     }
+
     assert_eq!(origin.request().target, "/Products/1");
 }
 
@@ -204,6 +213,7 @@ async fn a_write_purges_all_spellings_of_its_path() {
         "path_case = 'ignore'\ncache = { ttl = '1h' }",
     ))
     .await;
+
     for (line, count) in [
         ("GET /Items/1", 1),
         ("GET /Items/1", 1),
@@ -237,6 +247,7 @@ async fn groups_of_a_regular_expression_are_captures_and_lead_to_no_other_host()
         service = "up"
         request = { path = "/users/{name}", query.set = { as = "x{ending}" } }
     "#;
+
     let gateway = Gateway::start(&(service(&origin) + routes)).await;
     assert_eq!(
         at_host(&gateway, "a.test", "/c/a%20b/?x=1")
@@ -266,10 +277,12 @@ async fn groups_of_a_regular_expression_are_captures_and_lead_to_no_other_host()
             .get("location"),
         Some("http://a.test/search?q=a%20b%26c%3Dd&all")
     );
+
     get(gateway.main(), "/u/@..").await.refuses(400, "E4001");
     for path in ["/u/%40ann.json", "/u/@bob"] {
         assert_eq!(get(gateway.main(), path).await.status, 200);
     }
+
     assert_eq!(
         origin
             .requests()
@@ -288,6 +301,7 @@ async fn pages_may_use_only_the_listed_methods() {
         "cors = { origins = '*', methods = ['GET', 'PUT'] }",
     ))
     .await;
+
     for (method, is_allowed) in [("PUT", true), ("POST", false)] {
         let asks = [
             "origin: https://app.test",
@@ -304,6 +318,7 @@ async fn pages_may_use_only_the_listed_methods() {
             ),
             (Some("GET, PUT"), is_allowed)
         );
+
         let answer = ask(
             gateway.main(),
             request(&format!("{method} /"), &asks[..1], ""),

@@ -17,11 +17,13 @@ async fn check(routes: &[(&str, &str)], cases: &[(&str, &str, &str, &str)]) {
             .collect::<String>(),
     )
     .await;
+
     for (line, host, field, expected) in cases {
         let mut request = format!("{line} HTTP/1.1\r\nhost: {host}\r\n");
         if !field.is_empty() {
             request += &format!("{field}\r\n");
         }
+
         let answer = ask(gateway.main(), request + "\r\n").await;
         match *expected {
             "-" => answer.refuses(404, "E4040"),
@@ -173,6 +175,7 @@ async fn a_refusal_says_which_request_it_was_about() {
     let gateway = Gateway::start(&route("one", "match = \"/one\"")).await;
     let answer = get(gateway.main(), "/other").await;
     answer.refuses(404, "E4040");
+
     let problem = answer.json();
     assert_eq!(problem["type"], "/errors/E4040");
     assert_eq!(
@@ -190,6 +193,7 @@ async fn a_refusal_of_head_has_a_length_and_no_body() {
     let refused = caller.ask(request("HEAD /other", &[], "")).await;
     assert_eq!((refused.status, refused.body.len()), (404, 0));
     assert_ne!(refused.fields.get("content-length"), Some("0"));
+
     // Had there been a body, it would stand where this answer begins.
     assert_eq!(caller.get("/one").await.text(), "one");
 }
@@ -202,6 +206,7 @@ async fn a_fixed_answer_is_given_as_it_is_written() {
                 [[route]]\nmatch = \"/empty\"\nrespond = { status = 204 }\n\
                 [[route]]\nmatch = \"/gone\"\nrespond = { status = 410, body = \"gone\" }\n\
                 response = { set = { x-reason = \"age\" } }\n";
+
     let gateway = Gateway::start(text).await;
     let mut caller = Caller::connect(gateway.main()).await;
     let robots = caller.get("/robots.txt").await;
@@ -210,11 +215,13 @@ async fn a_fixed_answer_is_given_as_it_is_written() {
         (203, "Disallow: /\n")
     );
     assert_eq!(robots.fields.get("content-type"), Some("text/plain"));
+
     let head = caller.ask(request("HEAD /robots.txt", &[], "")).await;
     assert_eq!(
         (head.status, head.fields.get("content-length")),
         (203, Some("12"))
     );
+
     let empty = caller.get("/empty").await;
     assert_eq!(
         (
@@ -224,6 +231,7 @@ async fn a_fixed_answer_is_given_as_it_is_written() {
         ),
         (204, false, false)
     );
+
     let gone = caller.get("/gone").await;
     assert_eq!(
         (gone.status, gone.fields.get("x-reason")),
@@ -291,6 +299,7 @@ async fn a_redirect_keeps_the_port_that_was_asked_for() {
         "[[route]]\nmatch = \"/old/{name}\"\nredirect = { path = \"/new/{name}\" }\n",
     )
     .await;
+
     let answer = ask(
         gateway.main(),
         "GET /old/x HTTP/1.1\r\nhost: shop.test:8080\r\n\r\n",
@@ -334,6 +343,7 @@ async fn a_split_follows_its_weights_and_a_sticky_caller_stays() {
         old.url(),
         new.url()
     );
+
     let gateway = Gateway::start(&text).await;
     let mut caller = Caller::connect(gateway.main()).await;
     let mut seen = std::collections::BTreeMap::<String, usize>::new();
@@ -341,6 +351,7 @@ async fn a_split_follows_its_weights_and_a_sticky_caller_stays() {
         *seen.entry(caller.get("/even/x").await.text()).or_default() += 1;
         assert_eq!(caller.get("/none/x").await.text(), "old");
     }
+
     // Each has one half; that one of them gets less than 10 of 60 happens once in a hundred million
     // runs.
     assert!(
@@ -360,8 +371,10 @@ async fn a_split_follows_its_weights_and_a_sticky_caller_stays() {
                 "session {session} stays"
             );
         }
+
         *chosen.entry(first).or_default() += 1;
     }
+
     assert_eq!(chosen.len(), 2, "{chosen:?}");
 }
 
@@ -389,6 +402,7 @@ async fn a_route_admits_only_its_networks() {
             request("GET /", &[&format!("x-forwarded-for: {from}")], ""),
         )
         .await;
+
         if allowed {
             assert_eq!(answer.status, 200, "{keys} from {from}");
         } else {
@@ -421,6 +435,7 @@ async fn a_route_for_get_takes_head_unless_another_route_names_it() {
              response = {{ set = {{ x-route = \"{id}\" }} }}\n"
         )
     };
+
     let text = [
         route("one", "GET /one"),
         route("any", "/**"),
@@ -429,6 +444,7 @@ async fn a_route_for_get_takes_head_unless_another_route_names_it() {
     ]
     .concat();
     let gateway = Gateway::start(&text).await;
+
     for (line, id) in [
         ("HEAD /one", "one"),
         ("GET /two", "two"),
@@ -437,6 +453,7 @@ async fn a_route_for_get_takes_head_unless_another_route_names_it() {
     ] {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(request(line, &[], "")).await;
+
         let answer = caller
             .answer_to(line.split(' ').next().unwrap_or_default())
             .await;

@@ -25,6 +25,7 @@ async fn order(gateway: &Gateway, line: &str, body: Value) -> Answer {
          content-length: {}\r\n",
         body.len()
     );
+
     ask(
         address,
         format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -43,6 +44,7 @@ async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_c
         issuer.url(),
         issuer.claims(json!({}))["aud"]
     );
+
     let gateway = Gateway::start(
         &[
             ADMIN,
@@ -53,6 +55,7 @@ async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_c
         .concat(),
     )
     .await;
+
     let bearer = |claims: Value| format!("Bearer {}", key.sign(&issuer.claims(claims)));
     let send = async |path: &str, claims: Value| {
         ask(
@@ -65,6 +68,7 @@ async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_c
         )
         .await
     };
+
     for (path, tenant) in [
         ("/tenants/acme/a", "acme"),
         ("/tenants/%61cme/a", "acme"),
@@ -76,6 +80,7 @@ async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_c
             "{path}"
         );
     }
+
     for claims in [
         json!({ "tenant": "other" }),
         json!({ "tenant": ["acme"] }),
@@ -83,6 +88,7 @@ async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_c
     ] {
         send("/tenants/acme/a", claims).await.refuses(403, "E4038");
     }
+
     send("/tenants/acme/../other/a", json!({ "tenant": "acme" }))
         .await
         .refuses(403, "E4038");
@@ -97,10 +103,12 @@ async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_c
         "callers are not told the condition: {}",
         refused.text()
     );
+
     let line = format!(
         "GET /v1/requests?id={}",
         refused.json()["request_id"].as_str().expect("an id")
     );
+
     let record = eventually_some("the record", async || {
         order(&gateway, &line, json!({})).await.json()["items"]
             .get(0)
@@ -114,6 +122,7 @@ async fn a_caller_reaches_only_the_tenant_of_its_token_and_operators_see_which_c
             .is_some_and(|why| why.contains("claim `tenant`")),
         "{record}"
     );
+
     let question = json!({
         "method": "GET",
         "url": "http://shop.test/tenants/acme/a",
@@ -138,6 +147,7 @@ async fn an_error_refuses_also_where_the_condition_is_negated() {
         r#"require = ["headers['X-Role'] != 'admin'", "!(int(query.n) > 5)"]"#,
     ))
     .await;
+
     let send = async |query: &str, fields: &[&str]| {
         ask(
             gateway.main(),
@@ -146,6 +156,7 @@ async fn an_error_refuses_also_where_the_condition_is_negated() {
         .await
     };
     assert_eq!(send("n=5", &["x-role: guest"]).await.status, 200);
+
     for fields in [
         &[][..],
         &["x-role: admin"],
@@ -153,6 +164,7 @@ async fn an_error_refuses_also_where_the_condition_is_negated() {
     ] {
         send("n=5", fields).await.refuses(403, "E4038");
     }
+
     for query in [
         "",
         "n=6",
@@ -165,6 +177,7 @@ async fn an_error_refuses_also_where_the_condition_is_negated() {
     ] {
         send(query, &["x-role: guest"]).await.refuses(403, "E4038");
     }
+
     assert_eq!(origin.count(), 1);
 }
 
@@ -174,6 +187,7 @@ async fn work_beyond_the_bound_fails() {
     let keys = r#"require = "query.a.split(',').all(x, query.a.split(',').all(y, x.size() + y.size() < 9))""#;
     let gateway = Gateway::start(&in_front_of(&origin.url(), keys)).await;
     assert_eq!(get(gateway.main(), "/?a=1,2,3").await.status, 200);
+
     get(gateway.main(), &format!("/?a={}", "1,".repeat(3000)))
         .await
         .refuses(403, "E4038");
@@ -188,6 +202,7 @@ async fn a_condition_of_the_defaults_holds_beside_a_routes_own_and_for_hits_of_t
     );
     let gateway = Gateway::start(&(recipe("rules.md", "x-middleware") + &route)).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     for sent in [
         "x-middleware-subrequest:",
         "X-Middleware-Subrequest: a",
@@ -197,6 +212,7 @@ async fn a_condition_of_the_defaults_holds_beside_a_routes_own_and_for_hits_of_t
     {
         ask(gateway.main(), sent).await.refuses(403, "E4038");
     }
+
     ask(gateway.main(), request("DELETE /", &[], ""))
         .await
         .refuses(403, "E4038");
@@ -217,6 +233,7 @@ async fn a_limit_counts_only_the_requests_that_meet_its_condition_or_make_it_fai
         .concat(),
     )
     .await;
+
     let statuses = async |from: &str, queries: &[&str]| {
         let mut all = Vec::new();
         for query in queries {
@@ -233,8 +250,10 @@ async fn a_limit_counts_only_the_requests_that_meet_its_condition_or_make_it_fai
                 .status,
             );
         }
+
         all
     };
+
     assert_eq!(statuses("10.1.2.3", &[""; 5]).await, [200; 5]);
     assert_eq!(
         statuses(
@@ -249,6 +268,7 @@ async fn a_limit_counts_only_the_requests_that_meet_its_condition_or_make_it_fai
         .await,
         [200, 429, 200, 429]
     );
+
     for outside in ["10.2.2.3", "2001:db8::1"] {
         assert_eq!(statuses(outside, &[""; 4]).await, [200, 200, 200, 429]);
     }
@@ -262,6 +282,7 @@ async fn a_computed_value_replaces_what_the_caller_sent_also_if_it_fails() {
         r#"request = { set = { x-next = { expr = "int(query.n) + 1" }, x-text = { expr = "query.n" } }, query.set = { m = { expr = "query.n" } } }
            response.set = { x-odd = { expr = "int(query.n) % 2 == 1" } }"#,
     );
+
     let gateway =
         Gateway::start(&[shop(&origin), recipe("rules.md", "x-shard"), others].concat()).await;
     let send = async |target: &str| {
@@ -276,6 +297,7 @@ async fn a_computed_value_replaces_what_the_caller_sent_also_if_it_fails() {
         .await;
         (origin.last(), answer)
     };
+
     assert_eq!(send("/shops/eu-7/a").await.0.fields.all("x-shard"), ["eu"]);
     let (heard, answer) = send("/?n=7").await;
     assert_eq!(
@@ -286,6 +308,7 @@ async fn a_computed_value_replaces_what_the_caller_sent_also_if_it_fails() {
         ),
         ("/?n=7&m=7", Some("8"), Some("true"))
     );
+
     let (heard, answer) = send("/?n=a%0D%0Ab%26c").await;
     assert_eq!(
         (

@@ -37,12 +37,14 @@ async fn a_head_that_takes_too_long_is_408() {
             String::from_utf8_lossy(&caller.end().await).into_owned()
         })
         .await;
+
         // One byte could still be the beginning of something else than HTTP/1.1, which has no 408.
         assert!(
             said.starts_with("HTTP/1.1 408 ") || (begun.len() == 1 && said.is_empty()),
             "{begun:?}: {said}"
         );
     }
+
     until("their connections to be forgotten", || {
         gateway.connections() == 0
     })
@@ -66,6 +68,7 @@ async fn a_head_that_trickles_is_not_given_more_time() {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     let said = String::from_utf8_lossy(&caller.end().await).into_owned();
     assert!(!said.contains(" 200 "), "{said}");
 }
@@ -75,6 +78,7 @@ async fn a_second_head_has_as_long_as_the_first() {
     let (gateway, _origin) = bounded("head_timeout = \"200ms\", keep_alive = \"60s\"").await;
     let mut caller = Caller::connect(gateway.main()).await;
     assert_eq!(caller.get("/").await.status, 200);
+
     let said = takes_ms(200, async {
         caller.send("GET /slow HTTP/1.1\r\n").await;
         String::from_utf8_lossy(&caller.end().await).into_owned()
@@ -93,6 +97,7 @@ async fn a_connection_that_asks_for_nothing_is_ended() {
         .await,
         b""
     );
+
     until("the connection to be forgotten", || {
         gateway.connections() == 0
     })
@@ -120,6 +125,7 @@ async fn an_idle_connection_of_http_2_is_kept_as_long_as_the_bound_says() {
         .await
         .expect("the gateway reads");
     caller.next_of(h2::DATA).await;
+
     // A ping is no head that has begun.
     for ping in 0..3_u64 {
         caller
@@ -128,10 +134,12 @@ async fn an_idle_connection_of_http_2_is_kept_as_long_as_the_bound_says() {
             .expect("the gateway reads");
         tokio::time::sleep(Duration::from_millis(250)).await;
     }
+
     caller
         .send(&Frame::request(3, "GET", "/", false))
         .await
         .expect("the gateway reads");
+
     let answer = loop {
         let frame = caller.next_of(h2::HEADERS).await;
         if frame.stream == 3 {
@@ -139,6 +147,7 @@ async fn an_idle_connection_of_http_2_is_kept_as_long_as_the_bound_says() {
         }
     };
     assert_eq!(answer.stream, 3);
+
     // The caller has a second to close after the GOAWAY.
     assert_eq!(
         takes_ms(1500 + 1000, caller.end()).await,
@@ -156,6 +165,7 @@ async fn a_connection_of_http_2_that_asks_for_nothing_is_ended() {
     .await;
     takes_ms(200, async {
         let mut begun = Framed::connect(gateway.main()).await;
+
         // A header block that is never completed.
         let begin = Frame {
             flags: h2::END_STREAM,
@@ -180,6 +190,7 @@ async fn a_body_that_stands_still_is_408() {
             .refuses(408, "E4080");
         caller.end().await;
     }
+
     assert!(origin.requests().iter().all(|request| !request.complete));
 }
 
@@ -190,11 +201,13 @@ async fn a_body_slower_than_its_least_rate_is_408() {
     caller
         .send(request("POST /", &["content-length: 100000"], ""))
         .await;
+
     let trickle = async {
         loop {
             if caller.try_send("x").await.is_err() {
                 return;
             }
+
             // Once the ten seconds of grace are over, the next byte is one too late.
             if tokio::time::timeout(Duration::from_millis(400), caller.wire.fill())
                 .await
@@ -204,12 +217,14 @@ async fn a_body_slower_than_its_least_rate_is_408() {
             }
         }
     };
+
     takes_ms(
         10400,
         tokio::time::timeout(Duration::from_secs(20), trickle),
     )
     .await
     .expect("the body is refused");
+
     let said = String::from_utf8_lossy(&caller.wire.buffer).into_owned();
     assert!(said.starts_with("HTTP/1.1 408 "), "{said}");
 }
@@ -224,9 +239,11 @@ async fn endless() -> Origin {
                     u64::MAX / 2
                 ))
                 .await?;
+
             loop {
                 exchange.say([b'x'; 16 * 1024]).await?;
             }
+
             #[expect(
                 unreachable_code,
                 reason = "it gives the type of the loop that only an error ends"
@@ -246,6 +263,7 @@ async fn a_caller_that_reads_nothing_is_ended() {
     .await;
     let mut caller = Caller::connect_narrow(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
+
     until("the connection to be ended", || {
         origin.count() == 1 && gateway.connections() == 0
     })
@@ -265,6 +283,7 @@ async fn a_caller_of_http_2_that_opens_no_window_is_ended() {
         .send(&Frame::request(1, "GET", "/", false))
         .await
         .expect("the gateway reads");
+
     // It reads what it is sent and answers pings, and yet never takes more than the first 64 KiB.
     let ended = async {
         while let Some(frame) = caller.next().await {
@@ -273,6 +292,7 @@ async fn a_caller_of_http_2_that_opens_no_window_is_ended() {
             }
         }
     };
+
     // The connection looks at its responses for the first time after `head_timeout`.
     takes_ms(
         10_000 + 400,
@@ -290,6 +310,7 @@ async fn an_unread_response_releases_its_endpoint_though_others_move() {
         listener("bounds = { write_stall = \"100ms\" }") + &in_front_of(&origin.url(), "") + quick;
     let gateway = Gateway::start(&text).await;
     let mut caller = Framed::connect(gateway.main()).await;
+
     // There is room on the connection, and none for the first answer after its first 64 KiB.
     caller
         .send(&Frame::new(
@@ -300,11 +321,13 @@ async fn an_unread_response_releases_its_endpoint_though_others_move() {
         ))
         .await
         .expect("the gateway reads");
+
     caller
         .send(&Frame::request(1, "GET", "/", false))
         .await
         .expect("the gateway reads");
     until("the endpoint to be asked", || origin.open() == 1).await;
+
     let mut stream = 1;
     let goes_on = async {
         while origin.open() > 0 {
@@ -317,6 +340,7 @@ async fn an_unread_response_releases_its_endpoint_though_others_move() {
             while caller.next().await.expect("the connection stays").stream != stream {}
         }
     };
+
     shoal_tests::wait::within("the endpoint to be let go", goes_on).await;
 }
 
@@ -333,6 +357,7 @@ async fn a_deadline_resets_a_stream_that_waits_for_its_window_and_leaves_the_con
         .send(&Frame::request(1, "GET", "/", false))
         .await
         .expect("the gateway reads");
+
     let reset = async {
         while caller.next().await.expect("the connection stays").kind != h2::RST_STREAM {}
     };
@@ -341,6 +366,7 @@ async fn a_deadline_resets_a_stream_that_waits_for_its_window_and_leaves_the_con
         shoal_tests::wait::within("the stream to be reset", reset),
     )
     .await;
+
     // The pool may have opened a spare one by now.
     until("the endpoint's connection to be closed", || {
         origin.open() < origin.connections()
@@ -357,12 +383,14 @@ async fn a_small_unread_response_ends_its_connection_though_others_move() {
         &(listener("bounds = { write_stall = \"60ms\", keep_alive = \"100ms\" }") + routes),
     )
     .await;
+
     // Each stream may be sent one byte.
     let mut caller = Framed::connect_with(gateway.main(), &[(INITIAL_WINDOW_SIZE, 1)]).await;
     caller
         .send(&Frame::request(1, "GET", "/text", false))
         .await
         .expect("the gateway reads");
+
     let mut stream = 1;
     let goes_on = async {
         loop {
@@ -374,6 +402,7 @@ async fn a_small_unread_response_ends_its_connection_though_others_move() {
             {
                 return;
             }
+
             loop {
                 match caller.next().await {
                     None => return,
@@ -384,6 +413,7 @@ async fn a_small_unread_response_ends_its_connection_though_others_move() {
             }
         }
     };
+
     shoal_tests::wait::within("the connection to be told to end", goes_on).await;
     until("the connection to be ended", || gateway.connections() == 0).await;
 }
@@ -397,6 +427,7 @@ async fn a_body_that_does_not_come_before_the_deadline_is_the_callers() {
         "deadlines = { total = \"200ms\" }",
     ))
     .await;
+
     for _ in 0..6 {
         let mut caller = Caller::connect(gateway.main()).await;
         caller
@@ -419,6 +450,7 @@ async fn a_slow_reader_is_served_to_the_end() {
     let mut caller = Caller::connect_narrow(gateway.main()).await;
     caller.wire.gulp = 64 * 1024;
     caller.send(request("GET /", &[], "")).await;
+
     let (_, mut decoder) = caller.begin().await;
     let mut size = 0;
     while let Some(piece) = caller
@@ -431,6 +463,7 @@ async fn a_slow_reader_is_served_to_the_end() {
             tokio::time::sleep(Duration::from_millis(160)).await;
         }
     }
+
     assert_eq!(size, body.len());
 }
 
@@ -449,11 +482,14 @@ async fn honest_callers_are_served_beside_slow_ones() {
             .await;
         slow.push(caller);
     }
+
     for _ in 0..20 {
         assert_eq!(takes_ms(0, get(gateway.main(), "/")).await.status, 200);
     }
+
     let mut h2 = H2Caller::connect(gateway.main()).await;
     assert_eq!(h2.get("/").await.status, 200);
+
     drop(slow);
     until("the slow ones to be forgotten", || {
         gateway.connections() <= 1

@@ -20,6 +20,7 @@ async fn a_port_in_use_is_named() {
         in_front_of("http://127.0.0.1:9", "")
     ))
     .await;
+
     assert!(
         error.contains("[listen.main]")
             && error.contains(&address.to_string())
@@ -27,6 +28,7 @@ async fn a_port_in_use_is_named() {
         "{error}"
     );
     assert_eq!(error.lines().count(), 1);
+
     let error = refused(&format!("[admin]\nbind = \"{address}\"\n")).await;
     assert!(
         error.contains("[admin]") && error.contains("in use"),
@@ -40,6 +42,7 @@ async fn files_that_do_not_fit_are_named() {
     let one = authority.issue("one", &["a.test"]);
     let other = authority.issue("other", &["a.test"]);
     std::fs::write(authority.folder().join("noise"), "noise").expect("a file");
+
     let noise = authority.folder().join("noise");
     for (cert, key, part) in [
         (&one.cert, &other.key, "other.key"),
@@ -83,6 +86,7 @@ async fn nothing_is_bound_by_a_node_that_does_not_start() {
         "[listen.a]\nbind = \"{free}\"\n[listen.b]\nbind = \"{}\"\n",
         taken.local_addr().expect("an address")
     );
+
     refused(&text).await;
     assert!(
         tokio::net::TcpListener::bind(free).await.is_ok(),
@@ -98,6 +102,7 @@ async fn every_problem_of_a_text_is_told_at_once() {
          [[route]]\nmatch = \"nonsense\"\nservice = \"up\"\n",
     )
     .expect_err("it is full of mistakes");
+
     for part in [
         "test.toml:5:",
         "test.toml:6:",
@@ -121,6 +126,7 @@ async fn health_is_answered_on_a_listener_that_serves_it() {
         &(listener("serve = [\"health\"]") + &in_front_of("http://127.0.0.1:9", "")),
     )
     .await;
+
     for path in ["/livez", "/readyz", "/startupz"] {
         assert_eq!(get(gateway.main(), path).await.status, 200, "{path}");
     }
@@ -140,6 +146,7 @@ async fn metrics_are_answered_on_a_listener_that_serves_them_and_on_no_other() {
         "{}",
         page.text()
     );
+
     get(gateway.main(), "/metrics").await.refuses(404, "E4040");
     get(gateway.listener("inner"), "/livez")
         .await

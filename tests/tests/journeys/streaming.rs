@@ -34,20 +34,24 @@ async fn an_event_arrives_before_the_next_one_is_sent() {
                          transfer-encoding: chunked\r\n\r\n",
                     )
                     .await?;
+
                 for event in 0..5 {
                     next.notified().await;
                     exchange.chunk(format!("data: {event}\n\n")).await?;
                 }
+
                 exchange.chunk("").await
             })
         }
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /events", &[], "")).await;
     let (head, mut body) = caller.begin().await;
     assert_eq!(head.fields.get("content-type"), Some("text/event-stream"));
+
     for event in 0..5 {
         next.notify_one();
         let piece = caller
@@ -60,6 +64,7 @@ async fn an_event_arrives_before_the_next_one_is_sent() {
             format!("data: {event}\n\n")
         );
     }
+
     assert_eq!(caller.piece(&mut body).await.expect("an end"), None);
 }
 
@@ -73,6 +78,7 @@ async fn an_upload_reaches_the_endpoint_while_it_is_sent() {
         let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(request("POST /", &[field], "")).await;
+
         for count in 1..=3 {
             caller.send(piece).await;
             origin
@@ -81,9 +87,11 @@ async fn an_upload_reaches_the_endpoint_while_it_is_sent() {
                 })
                 .await;
         }
+
         if field.contains("chunked") {
             caller.send("0\r\n\r\n").await;
         }
+
         assert_eq!(caller.answer().await.status, 200);
         assert_eq!(origin.request().text(), "hellohellohello");
     }
@@ -103,11 +111,13 @@ async fn both_ways_flow_at_once() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller
         .send(request("POST /", &["transfer-encoding: chunked"], ""))
         .await;
+
     let (_, mut body) = caller.begin().await;
     for word in ["one", "two", "six"] {
         caller.send(format!("3\r\n{word}\r\n")).await;
@@ -118,6 +128,7 @@ async fn both_ways_flow_at_once() {
             .expect("an echo");
         assert_eq!(String::from_utf8_lossy(&piece), word);
     }
+
     caller.send("0\r\n\r\n").await;
     assert_eq!(caller.piece(&mut body).await.expect("an end"), None);
 }
@@ -133,6 +144,7 @@ async fn gushing(sent: Arc<AtomicU64>) -> Origin {
                     u64::MAX / 2
                 ))
                 .await?;
+
             let piece = vec![b'x'; 64 * 1024];
             loop {
                 exchange.say(&piece).await?;
@@ -154,8 +166,10 @@ async fn standstill(what: &str, number: impl Fn() -> u64) -> u64 {
             } else {
                 0
             };
+
             seen = number();
         }
+
         seen
     })
     .await
@@ -169,11 +183,13 @@ async fn a_caller_that_does_not_read_holds_its_endpoint_back() {
     let mut caller = Caller::connect_narrow(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
     let taken = standstill("the endpoint to be held back", || sent.load(SeqCst)).await;
+
     // What the kernel keeps on two connections, and a little of the gateway's.
     assert!(
         taken < 24 * MIB as u64,
         "{taken} bytes were taken from the endpoint for a caller that reads nothing"
     );
+
     drop(caller);
     until("the endpoint to be let go", || origin.open() == 0).await;
 }
@@ -186,6 +202,7 @@ async fn an_endpoint_that_does_not_read_holds_its_caller_back() {
     caller
         .send(request("POST /", &["content-length: 9000000000"], ""))
         .await;
+
     let sent = AtomicU64::new(0);
     let sending = async {
         let piece = vec![b'x'; 64 * 1024];
@@ -198,6 +215,7 @@ async fn an_endpoint_that_does_not_read_holds_its_caller_back() {
             sent.fetch_add(piece.len() as u64, SeqCst);
         }
     };
+
     tokio::select! {
         taken = standstill("the caller to be held back", || sent.load(SeqCst)) => {
             assert!(
@@ -226,6 +244,7 @@ async fn large_bodies_arrive_as_they_were_sent() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "max_body = \"unlimited\"")).await;
     for (field, chunked) in [
         (format!("content-length: {size}"), false),
@@ -245,9 +264,11 @@ async fn large_bodies_arrive_as_they_were_sent() {
                 false => caller.send(piece).await,
             }
         }
+
         if chunked {
             caller.send("0\r\n\r\n").await;
         }
+
         let answer = caller.answer().await;
         assert!(
             answer.status == 200 && answer.body == noise(size),
@@ -269,6 +290,7 @@ async fn trailers_of_an_answer_reach_a_caller_that_takes_them() {
             })
         })
         .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     let answer = caller.ask(request("GET /", &["te: trailers"], "")).await;
@@ -277,6 +299,7 @@ async fn trailers_of_an_answer_reach_a_caller_that_takes_them() {
         ("hello", Some("42"))
     );
     assert_eq!(answer.fields.get("trailer"), Some("x-sum"));
+
     // One that did not ask for them gets a whole answer all the same.
     assert_eq!(caller.get("/").await.text(), "hello");
 }
@@ -296,6 +319,7 @@ async fn trailers_of_a_request_do_no_harm() {
         ))
         .await;
     assert_eq!(answer.status, 200);
+
     let seen = origin.request();
     assert_eq!(seen.text(), "hello");
     assert!(seen.trailers.0.is_empty(), "{:?}", seen.trailers);
@@ -311,6 +335,7 @@ async fn a_caller_is_told_to_continue_only_once_its_body_is_wanted() {
     )
     .replace("/**", "/here");
     let gateway = Gateway::start(&text).await;
+
     let expecting = |path: &str, length: u64| {
         request(
             &format!("POST {path}"),
@@ -323,6 +348,7 @@ async fn a_caller_is_told_to_continue_only_once_its_body_is_wanted() {
     caller.send(expecting("/here", 5)).await;
     let (go_on, _) = caller.begin().await;
     assert!(go_on.start.starts_with("HTTP/1.1 100 "), "{}", go_on.start);
+
     caller.send("hello").await;
     assert_eq!(caller.answer().await.text(), "hello");
 
@@ -339,6 +365,7 @@ async fn a_caller_is_told_to_continue_only_once_its_body_is_wanted() {
             "{path} {length}: the first thing said is the refusal"
         );
     }
+
     assert_eq!(origin.count(), 1);
 }
 
@@ -353,6 +380,7 @@ async fn an_answer_may_come_before_the_request_is_whole() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller
@@ -377,6 +405,7 @@ async fn what_a_refused_caller_still_sends_is_not_taken_for_a_request() {
         ))
         .await;
     assert_eq!(caller.answer().await.status, 404);
+
     // Whether the connection goes on or not, the body is not answered.
     let _ = caller.try_send(request("GET /nowhere", &[], "")).await;
     let rest = String::from_utf8_lossy(&caller_end(caller).await).into_owned();
@@ -399,6 +428,7 @@ async fn a_caller_that_is_still_sending_can_read_why_it_was_refused() {
         caller
             .send(request("POST /", &["content-length: 400000"], ""))
             .await;
+
         // The refusal is on its way before the body is sent; all of that must not destroy it.
         let _ = caller.try_send(vec![b'x'; 400_000]).await;
         caller.answer().await.refuses(413, "E4130");
@@ -414,6 +444,7 @@ async fn a_refused_caller_is_heard_out_for_a_moment() {
         .send(request("POST /", &["content-length: 300000"], ""))
         .await;
     caller.answer().await.refuses(413, "E4130");
+
     // Were the connection closed with these unread, it would be reset, and the next would not be
     // taken.
     for _ in 0..20 {
@@ -422,6 +453,7 @@ async fn a_refused_caller_is_heard_out_for_a_moment() {
             .await
             .expect("what was on its way is taken");
     }
+
     assert_eq!(caller.end().await, b"");
     assert_eq!(origin.count(), 0);
 }
@@ -435,6 +467,7 @@ async fn a_refusal_says_whether_its_connection_goes_on() {
         .send(request("POST /nowhere", &["content-length: 6"], ""))
         .await;
     caller.send("little").await;
+
     let little = caller.answer().await;
     assert_eq!(
         (little.status, little.fields.get("connection")),
@@ -485,6 +518,7 @@ async fn an_answer_that_breaks_off_does_not_look_whole() {
         let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(request("GET /", &[], "")).await;
+
         let raw = within("the head of an answer", caller.wire.head())
             .await
             .expect("the connection still stands");
@@ -520,6 +554,7 @@ async fn an_endpoint_that_keeps_its_connection_is_asked_on_it_after_a_stream() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     for _ in 0..5 {
         assert_eq!(get(gateway.main(), "/").await.text(), "ab");

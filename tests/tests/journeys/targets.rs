@@ -29,16 +29,20 @@ async fn a_query_keeps_its_meaning_whatever_is_left_unescaped_in_it() {
     ] {
         let mut caller = Caller::connect(gateway.main()).await;
         let request = get([b"/q?", sent].concat(), "shop.test");
+
         // Whole, behind another request, and in two pieces.
         assert_eq!(caller.ask(&request).await.status, 200, "{expected}");
+
         caller.send([&request[..], &request].concat()).await;
         assert_eq!(
             [caller.answer().await.status, caller.answer().await.status],
             [200, 200],
             "{expected}"
         );
+
         caller.send(&request[..8]).await;
         assert_eq!(caller.ask(&request[8..]).await.status, 200, "{expected}");
+
         let seen: Vec<String> = origin
             .requests()
             .iter()
@@ -73,6 +77,7 @@ async fn a_signed_query_is_passed_on_as_it_came() {
             format!("/b?{sent}")
         );
     }
+
     // What a signature was made over need not be a URI.
     assert_eq!(origin.take_faults().len(), 3);
 }
@@ -90,6 +95,7 @@ async fn a_server_can_be_asked_for_its_options() {
         .status,
         200
     );
+
     assert_eq!(origin.request().target, "*");
     assert_eq!(
         ask(gateway.main(), "GET * HTTP/1.1\r\nhost: shop.test\r\n\r\n")

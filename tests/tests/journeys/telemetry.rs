@@ -21,10 +21,12 @@ pub(super) async fn numbers(gateway: &Gateway) -> BTreeMap<String, f64> {
     )
     .await;
     assert_eq!(page.status, 200);
+
     let text = page.text();
     let lines = text
         .lines()
         .filter(|line| !line.starts_with('#') && !line.is_empty());
+
     lines
         .map(|line| {
             let (series, value) = line
@@ -60,6 +62,7 @@ async fn an_endpoint_and_its_caller_know_a_request_by_the_same_id() {
         request("GET /", &["x-request-id: mine"], ""),
     )
     .await;
+
     let other = get(gateway.main(), "/").await;
     let ids: Vec<_> = [&one, &other]
         .iter()
@@ -73,6 +76,7 @@ async fn an_endpoint_and_its_caller_know_a_request_by_the_same_id() {
         .collect();
     assert_ne!(ids[0], ids[1]);
     assert_ne!(ids[0], "mine", "a caller does not choose it");
+
     for (seen, id) in origin.requests().iter().zip(&ids) {
         assert_eq!(seen.fields.get("x-request-id"), Some(id.as_str()));
         assert!(
@@ -90,6 +94,7 @@ async fn a_trusted_proxy_may_bring_an_id() {
             + &in_front_of(&origin.url(), "")),
     )
     .await;
+
     let answer = ask(
         gateway.main(),
         request("GET /", &["x-request-id: from-the-edge"], ""),
@@ -109,12 +114,15 @@ async fn what_endpoints_take_is_not_the_overhead_of_the_node() {
         &(ADMIN.to_string() + &in_front_of(&origin.url(), "").replace("/**", "/here")),
     )
     .await;
+
     for path in ["/here", "/here", "/elsewhere"] {
         get(gateway.main(), path).await;
     }
+
     let numbers = numbers(&gateway).await;
     let total = |family: &str| sum(&numbers, family, &[]);
     assert_eq!(total("shoal_overhead_seconds_count"), 3.0);
+
     let parts =
         total("shoal_overhead_seconds_sum") + total("http_client_request_duration_seconds_sum");
     let whole = total("http_server_request_duration_seconds_sum");
@@ -184,6 +192,7 @@ async fn each_request_is_one_line() {
         request("POST /here/x?token=secret", &fields, "abc"),
     )
     .await;
+
     get(logging.gateway.main(), "/elsewhere").await;
     let lines = logging.lines(2).await;
     let line = &lines[0];
@@ -212,6 +221,7 @@ async fn each_request_is_one_line() {
     ] {
         assert_eq!(line[key], expected, "{key}: {line}");
     }
+
     assert!(
         line["dur_ms"].as_f64() >= line["upstream_ms"].as_f64(),
         "{line}"
@@ -243,6 +253,7 @@ async fn a_line_names_the_host_that_the_certificate_does_not_cover() {
         .ask("GET / HTTP/1.1\r\nhost: other.test\r\n\r\n")
         .await
         .refuses(421, "E4210");
+
     let line = &logging.lines(1).await[0];
     assert_eq!(
         (&line["status"], &line["host"]),
@@ -259,6 +270,7 @@ async fn a_line_cannot_be_forged() {
         &in_front_of(&origin.url(), ""),
     )
     .await;
+
     let long = "y".repeat(3_000);
     ask(
         logging.gateway.main(),
@@ -274,6 +286,7 @@ async fn a_line_cannot_be_forged() {
     )
     .await;
     get(logging.gateway.main(), "/next").await;
+
     let lines = logging.lines(2).await;
     assert_eq!(
         (lines.len(), &lines[0]["status"], &lines[0]["path"]),
@@ -298,6 +311,7 @@ async fn secrets_are_not_logged_even_where_they_are_asked_for() {
         &in_front_of(&origin.url(), ""),
     )
     .await;
+
     let fields = [
         "authorization: Bearer hidden",
         "cookie: a=hidden",
@@ -319,6 +333,7 @@ async fn a_share_of_answers_is_logged() {
     for _ in 0..20 {
         caller.get("/here").await;
     }
+
     caller.get("/elsewhere").await;
     let lines = logging.lines(1).await;
     assert!(lines.len() == 1 && lines[0]["status"] == 404, "{lines:?}");
@@ -332,6 +347,7 @@ async fn a_caller_that_went_away_is_logged_as_such() {
     caller.send(request("GET /", &[], "")).await;
     origin.until("the request", |_| true).await;
     drop(caller);
+
     let line = &logging.lines(1).await[0];
     assert_eq!(
         (&line["status"], &line["error_code"]),
@@ -380,6 +396,7 @@ async fn a_request_that_cannot_be_read_is_told_why_and_leaves_a_line() {
         answer.refuses(status, code);
         assert_eq!(answer.fields.get("connection"), Some("close"), "{answer:?}");
         assert_eq!(caller.end().await, b"");
+
         let line = &logging.lines(count + 1).await[count];
         assert_eq!(
             (&line["status"], &line["error_code"]),
@@ -419,6 +436,7 @@ async fn a_request_of_http_2_that_the_codec_refuses_leaves_a_line() {
         ))
         .await
         .expect("the gateway reads");
+
     let line = &logging.lines(1).await[0];
     assert_eq!(
         (&line["client_ip"], &line["error_code"], &line["proto"]),
@@ -434,13 +452,16 @@ async fn many_requests_that_cannot_be_read_are_few_lines() {
         ask(logging.gateway.main(), "HELLO\r\n\r\n")
             .await
             .refuses(400, "E4000");
+
         // One that asks for nothing has nothing to be refused.
         drop(Caller::connect(logging.gateway.main()).await);
     }
+
     logging
         .gateway
         .drain(Duration::ZERO, Duration::from_secs(5))
         .await;
+
     let counts: Vec<u64> = logging
         .lines(2)
         .await
@@ -465,6 +486,7 @@ async fn an_answer_that_broke_off_is_logged_as_such() {
     let mut caller = Caller::connect(logging.gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
     caller.end().await;
+
     let line = &logging.lines(1).await[0];
     assert_eq!(
         (&line["status"], &line["error_code"], &line["bytes_out"]),
@@ -484,6 +506,7 @@ async fn requests_are_counted_by_route_method_and_status() {
     for name in ["a", "b", "c", "d"] {
         caller.get(&format!("/here/{name}")).await;
     }
+
     caller.get("/elsewhere").await;
     let numbers = numbers(&gateway).await;
     for (family, labels, expected) in [
@@ -553,6 +576,7 @@ async fn requests_are_counted_by_route_method_and_status() {
             assert_eq!(found, expected, "{family} {labels:?} in {numbers:#?}");
         }
     }
+
     let series = numbers["shoal_metrics_series"];
     assert_eq!(series as usize, numbers.len(), "it counts its own lines");
 }
@@ -575,6 +599,7 @@ async fn what_was_ended_or_refused_is_counted_by_its_reason() {
     let mut idle = Caller::connect(gateway.main()).await;
     idle.get("/").await;
     takes_ms(150, idle.end()).await;
+
     let mut large = Caller::connect(gateway.main()).await;
     let _ = large
         .try_send(request(
@@ -584,6 +609,7 @@ async fn what_was_ended_or_refused_is_counted_by_its_reason() {
         ))
         .await;
     large.end().await;
+
     let mut garbage = Caller::connect(gateway.main()).await;
     let _ = garbage.try_send("garbage\r\n\r\n").await;
     garbage.end().await;
@@ -603,6 +629,7 @@ async fn what_was_ended_or_refused_is_counted_by_its_reason() {
         .filter(|series| series.starts_with("shoal_connections_ended_total"))
         .collect();
     assert_eq!(counted(&after) - counted(&before), 5.0, "{after:#?}");
+
     let moved = reasons
         .iter()
         .filter(|series| after[**series] > before.get(**series).copied().unwrap_or_default())
@@ -616,6 +643,7 @@ async fn a_route_that_is_gone_takes_its_series_with_it() {
     let text = |id: &str| {
         ADMIN.to_string() + &in_front_of(&origin.url(), "").replace("\"all\"", &format!("\"{id}\""))
     };
+
     let gateway = Gateway::start(&text("first")).await;
     get(gateway.main(), "/").await;
     assert_eq!(
@@ -626,6 +654,7 @@ async fn a_route_that_is_gone_takes_its_series_with_it() {
         ),
         1.0
     );
+
     gateway.reload(&text("second")).await.expect("a good text");
     get(gateway.main(), "/").await;
     let numbers = numbers(&gateway).await;
@@ -637,6 +666,7 @@ async fn a_route_that_is_gone_takes_its_series_with_it() {
         ),
         1.0
     );
+
     assert!(
         !numbers
             .keys()
@@ -664,6 +694,7 @@ async fn a_log_that_cannot_be_written_stops_no_request() {
     for _ in 0..50 {
         assert_eq!(caller.get("/").await.status, 200);
     }
+
     eventually("what was dropped to be counted", async || {
         sum(
             &numbers(&gateway).await,
@@ -687,9 +718,11 @@ async fn a_connection_that_was_turned_away_is_counted_by_its_reason() {
         )
         + "[listen.proxied]\nbind = \"127.0.0.1:0\"\nproxy_protocol = [\"127.0.0.0/8\"]\n"
         + &in_front_of(&origin.url(), "");
+
     let gateway = Gateway::start(&text).await;
     let mut one = Caller::connect(gateway.main()).await;
     assert_eq!(one.get("/").await.status, 200);
+
     Caller::connect(gateway.main()).await.end().await;
     let garbage = request("GET /", &[], "");
     for listener in ["secure", "proxied"] {
@@ -697,6 +730,7 @@ async fn a_connection_that_was_turned_away_is_counted_by_its_reason() {
         let _ = caller.try_send(&garbage).await;
         caller.end().await;
     }
+
     let numbers = numbers(&gateway).await;
     for listener in ["main", "secure", "proxied"] {
         let label = format!("listener=\"{listener}\"");
@@ -706,6 +740,7 @@ async fn a_connection_that_was_turned_away_is_counted_by_its_reason() {
             "{listener}: {numbers:#?}"
         );
     }
+
     let reasons = numbers
         .iter()
         .filter(|(series, value)| {
@@ -723,6 +758,7 @@ async fn series_stay_within_their_cap() {
             format!("[[route]]\nid = \"r{number}\"\nmatch = \"/r/{number}\"\nservice = \"up\"\n")
         })
         .collect();
+
     let text = ADMIN.to_string()
         + "[telemetry]\naccess_log = { to = \"off\" }\nmax_series = 500\n"
         + &in_front_of(&origin.url(), "")
@@ -732,6 +768,7 @@ async fn series_stay_within_their_cap() {
     for number in 0..200 {
         assert_eq!(caller.get(&format!("/r/{number}")).await.status, 200);
     }
+
     let numbers = numbers(&gateway).await;
     assert!(
         numbers["shoal_metrics_series"] <= 600.0,

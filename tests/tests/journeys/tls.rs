@@ -37,6 +37,7 @@ async fn alpn_chooses_the_protocol() {
     .await
     .expect("a handshake");
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
+
     let get = http::Request::get("https://shop.test/")
         .body(http2::nothing())
         .expect("a request");
@@ -50,6 +51,7 @@ async fn alpn_chooses_the_protocol() {
         Caller::over(Box::new(stream), local).get("/").await.status,
         200
     );
+
     for seen in origin.requests() {
         assert_eq!(seen.fields.get("x-forwarded-proto"), Some("https"));
     }
@@ -65,6 +67,7 @@ async fn a_protocol_that_the_listener_does_not_speak_is_not_agreed_on() {
             + &in_front_of(&origin.url(), "")),
     )
     .await;
+
     let stream = tls(
         authority.connector(&["h2", "http/1.1"], None),
         gateway.main(),
@@ -96,6 +99,7 @@ async fn a_caller_is_shown_the_certificate_of_the_name_it_asks_for() {
     .iter()
     .map(|(called, names)| authority.issue(called, names).toml())
     .collect();
+
     let text = listener(&format!(
         "tls = {{ certificates = [{}] }}",
         tables.join(", ")
@@ -120,6 +124,7 @@ async fn a_caller_is_shown_the_certificate_of_the_name_it_asks_for() {
             status => assert_eq!(answer.status, status, "{host} on a connection for {name}"),
         }
     }
+
     assert!(
         authority
             .try_call(gateway.main(), "unknown.test", None)
@@ -141,6 +146,7 @@ async fn a_misdirected_request_of_http_2_does_not_end_the_connection() {
     .await
     .expect("a handshake");
     let mut caller = H2Caller::over(stream).await;
+
     for (host, status) in [("shop.test", 200), ("other.test", 421), ("shop.test", 200)] {
         let get = http::Request::builder()
             .method(Method::GET)
@@ -214,6 +220,7 @@ async fn a_failed_handshake_keeps_its_reason() {
             .await
             .is_err()
     );
+
     drop(Caller::connect(gateway.main()).await);
     let named = format!(
         "listener main: the TLS handshake with {} has failed: the caller does not speak TLS",
@@ -233,6 +240,7 @@ async fn a_handshake_that_takes_too_long_is_ended() {
     let authority = Authority::new();
     let origin = Origin::ok().await;
     let files = authority.issue("gateway", &["shop.test"]);
+
     // Longer than the default, so that the time shows which of the two has ended it.
     let keys = format!(
         "tls = {}\nbounds = {{ tls_handshake = \"6s\" }}",
@@ -243,6 +251,7 @@ async fn a_handshake_that_takes_too_long_is_ended() {
     let mut silent = Caller::connect(gateway.main()).await;
     let mut begun = Caller::connect(gateway.main()).await;
     begun.send([0x16, 3, 1, 2, 0, 1]).await;
+
     let end = async |caller: &mut Caller| {
         caller.end().await;
         assert!(
@@ -251,6 +260,7 @@ async fn a_handshake_that_takes_too_long_is_ended() {
             connected.elapsed()
         );
     };
+
     takes_ms(6000, async {
         tokio::join!(end(&mut silent), end(&mut begun))
     })
@@ -280,6 +290,7 @@ async fn a_changed_certificate_is_shown_from_the_next_connection_on() {
             .is_err(),
         "the old authority did not issue what is shown"
     );
+
     assert_eq!(
         successor
             .call(gateway.main(), "shop.test")
@@ -328,6 +339,7 @@ async fn an_endpoint_is_believed_only_with_the_right_certificate() {
     })
     .await;
     let url = format!("https://{}", origin.address);
+
     for (ca, name, good) in [
         (authority.file(), "", true),
         (authority.file(), ", server_name = \"inside.test\"", true),
@@ -342,6 +354,7 @@ async fn an_endpoint_is_believed_only_with_the_right_certificate() {
             answer.refuses(502, "E5020");
         }
     }
+
     assert_eq!(origin.count(), 2);
 }
 
@@ -357,6 +370,7 @@ async fn an_endpoint_may_show_the_very_certificate_that_is_named_for_it() {
     let url = format!("https://{}", origin.address);
     let gateway = to_endpoint(url.clone(), &format!("ca = {:?}", own.cert)).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     for table in [
         format!("ca = {:?}", other.cert),
         format!("ca = {:?}, server_name = \"outside.test\"", own.cert),
@@ -376,6 +390,7 @@ async fn operators_see_why_an_endpoint_is_not_connected() {
             Box::pin(async move { exchange.answer("200 OK", "", "ok").await })
         })
     };
+
     let itself = authority.issue_by_itself("itself", &["127.0.0.1"]);
     let misnamed = serve(&files).await;
     let expired = serve(&expired).await;
@@ -413,6 +428,7 @@ async fn operators_see_why_an_endpoint_is_not_connected() {
             ),
             (&json!("healthy"), &json!(false), &json!(null))
         );
+
         get(gateway.main(), "/").await.refuses(502, "E5020");
         let after = endpoint(&gateway).await;
         let why = after["connect_error"]["what"].as_str().unwrap_or_default();
@@ -442,17 +458,20 @@ async fn an_endpoint_agrees_on_its_protocol_by_alpn() {
         Box::pin(async move { exchange.answer("200 OK", "", "ok").await })
     })
     .await;
+
     let table = format!("ca = {:?}", authority.file());
     let gateway = to_endpoint(format!("https://{}", h2.address), &table).await;
     for _ in 0..3 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
+
     assert!(
         h2.requests()
             .iter()
             .all(|request| request.version == http::Version::HTTP_2)
     );
     assert_eq!(h2.requests()[0].uri.scheme_str(), Some("https"));
+
     let gateway = to_endpoint(format!("https://{}", h1.address), &table).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 }
@@ -467,6 +486,7 @@ async fn an_endpoint_that_speaks_plain_text_instead_of_tls_is_a_bad_gateway() {
     )
     .await;
     get(gateway.main(), "/").await.refuses(502, "E5020");
+
     // What arrived was a handshake, which is no request.
     origin.take_faults();
 }
@@ -489,6 +509,7 @@ async fn a_websocket_reaches_an_endpoint_that_would_rather_speak_http_2() {
         },
     )
     .await;
+
     let gateway = to_endpoint(
         format!("https://{}", origin.address),
         &format!("ca = {:?}", authority.file()),
@@ -513,6 +534,7 @@ async fn a_listener_speaks_the_versions_that_it_is_told_to() {
                 .status,
             200
         );
+
         let old = tls(
             authority.connector_of(&rustls::version::TLS12),
             gateway.main(),
@@ -533,6 +555,7 @@ async fn an_endpoint_is_shown_the_certificate_of_its_service() {
     })
     .await;
     let url = format!("https://{}", origin.address);
+
     let shown = format!(
         "ca = {:?}, cert = {:?}, key = {:?}",
         authority.file(),
@@ -541,6 +564,7 @@ async fn an_endpoint_is_shown_the_certificate_of_its_service() {
     );
     let gateway = to_endpoint(url.clone(), &shown).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     let gateway = to_endpoint(url, &format!("ca = {:?}", authority.file())).await;
     assert_eq!(get(gateway.main(), "/").await.status, 502);
     assert_eq!(origin.count(), 1);
@@ -554,6 +578,7 @@ async fn a_chain_in_any_order_is_shown_to_callers_and_endpoints_from_its_own_cer
         Box::pin(exchange.answer("200 OK", "", ""))
     })
     .await;
+
     for (order, shown) in [
         ("cirk", "cir"),
         ("kric", "cir"),
@@ -569,6 +594,7 @@ async fn a_chain_in_any_order_is_shown_to_callers_and_endpoints_from_its_own_cer
             files.cert,
             files.key
         );
+
         let route = in_front_of(&format!("https://{}", origin.address), "")
             .replace("[service.up]", &service);
         let gateway =
@@ -595,6 +621,7 @@ async fn a_chain_in_any_order_is_shown_to_callers_and_endpoints_from_its_own_cer
                 .expect("it is from the file")
                 .0
         };
+
         let stream = tls(authority.connector(&[], None), gateway.main(), "shop.test")
             .await
             .expect("a handshake");
@@ -625,6 +652,7 @@ async fn nodes_form_a_cluster_with_chains_in_any_order() {
             .reveal(),
     )
     .expect("a file");
+
     let seat = |name, order| {
         let files = authority.issue_chain(name, order);
         let ca = authority.file();
@@ -634,6 +662,7 @@ async fn nodes_form_a_cluster_with_chains_in_any_order() {
         );
         cluster.seat(name, "eu").with_keys(&keys)
     };
+
     let a = seat("a", "kric").start().await;
     let b = seat("b", "ick").joins(&a).start().await;
     all_see_all(&[&a, &b]).await;

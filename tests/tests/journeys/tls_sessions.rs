@@ -21,8 +21,10 @@ async fn resumes(caller: &TlsConnector, node: &Node, listener: &str) -> bool {
         .await
         .expect("a handshake");
     let is_resumed = stream.get_ref().1.handshake_kind() == Some(rustls::HandshakeKind::Resumed);
+
     // Tickets follow the handshake.
     Caller::over(Box::new(stream), address).get("/").await;
+
     is_resumed
 }
 
@@ -36,6 +38,7 @@ async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_lo
              tls = {{ cert = {cert:?}, key = {key:?}{keys} }}\n"
         )
     };
+
     let usual = listener("one", "") + &listener("two", "");
     let asking = listener(
         "one",
@@ -44,6 +47,7 @@ async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_lo
             authority.file()
         ),
     ) + &listener("two", "");
+
     let seats = [
         cluster.founder("a", "eu").with(&usual),
         cluster.enrolled("b", "eu").with(&usual),
@@ -56,6 +60,7 @@ async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_lo
         assert!(!resumes(&caller, &a, listener).await);
         caller
     };
+
     for version in [&TLS13, &TLS12] {
         for node in [&b, &c] {
             eventually("the peer has the key", async || {
@@ -63,6 +68,7 @@ async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_lo
             })
             .await;
         }
+
         for (node, listener) in [(&a, "two"), (&b, "two"), (&c, "one"), (&d, "one")] {
             assert!(
                 !resumes(&with_session(version, "one").await, node, listener).await,
@@ -75,6 +81,7 @@ async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_lo
         with_session(&TLS13, "two").await,
         with_session(&TLS13, "two").await,
     ];
+
     let locked = a
         .post(
             "/v1/cluster/lock-out",
@@ -83,6 +90,7 @@ async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_lo
         .await;
     assert_eq!(locked.status, 200, "{}", locked.text());
     assert!(!resumes(&earlier[0], &a, "two").await && !resumes(&earlier[1], &b, "two").await);
+
     eventually("the peer has the new key", async || {
         resumes(&with_session(&TLS13, "two").await, &b, "two").await
     })

@@ -57,12 +57,14 @@ async fn endpoints_learn_what_the_issuer_says_and_nothing_that_the_caller_claims
         &format!("authorization: bearer {token}\r\n{forged}"),
     )
     .await;
+
     assert_eq!(
         answer.status,
         200,
         "the first token waits for the issuer's keys: {}",
         answer.text()
     );
+
     let heard = origin.request();
     let field = |name: &str| heard.fields.get(name).map(str::to_string);
     assert_eq!(
@@ -84,12 +86,14 @@ async fn endpoints_learn_what_the_issuer_says_and_nothing_that_the_caller_claims
         nothing.fields.get("www-authenticate"),
         Some("Bearer realm=\"shoal\"")
     );
+
     let expired = bearer(
         &gateway,
         &key.sign(&issuer.claims(json!({ "exp": now() - 100 }))),
     )
     .await;
     expired.refuses(401, "E4012");
+
     let challenge = "Bearer realm=\"shoal\", error=\"invalid_token\", error_description=\"the \
                      token has expired\"";
     assert_eq!(expired.fields.get("www-authenticate"), Some(challenge));
@@ -118,8 +122,10 @@ async fn new_keys_are_fetched_when_a_token_needs_them_and_unknown_ones_not_again
     for answer in futures_util::future::join_all(waiting).await {
         assert_eq!(answer.status, 200);
     }
+
     let fetched = issuer.fetches();
     assert_eq!(fetched, 2, "all of them waited for one fetch");
+
     let unknown = never.sign(&issuer.claims(json!({})));
     for _ in 0..5 {
         bearer(&gateway, &unknown).await.refuses(401, "E4011");
@@ -137,8 +143,10 @@ async fn tokens_are_accepted_while_the_issuer_is_away() {
     let first = key.sign(&issuer.claims(json!({})));
     let second = key.sign(&issuer.claims(json!({ "sub": "bob" })));
     assert_eq!(bearer(&gateway, &first).await.status, 200);
+
     drop(issuer);
     assert_eq!(bearer(&gateway, &second).await.status, 200);
+
     gateway
         .reload(&text.replace("/**", "/{rest=**}"))
         .await
@@ -148,6 +156,7 @@ async fn tokens_are_accepted_while_the_issuer_is_away() {
         200,
         "a reload keeps the keys"
     );
+
     gateway
         .reload(&text.replace("type = \"jwt\"", "type = \"jwt\"\nleeway = \"5s\""))
         .await
@@ -165,6 +174,7 @@ async fn each_provider_says_what_it_expects_and_any_of_them_suffices() {
     let issuer = Issuer::start(&[&key]).await;
     let origin = Origin::ok().await;
     let open = "[[route]]\nmatch = \"/open/**\"\nservice = \"origin\"\nauth = \"none\"\n";
+
     let keys = "[auth.partner]\ntype = \"api_key\"\nquery = \"api_key\"\n[admin]\n\
                 bind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
     let gateway = Gateway::start(
@@ -179,6 +189,7 @@ async fn each_provider_says_what_it_expects_and_any_of_them_suffices() {
     .await;
     let nothing = show(&gateway, "/", "").await;
     nothing.refuses(401, "E4010");
+
     assert_eq!(
         nothing.fields.all("www-authenticate"),
         [
@@ -200,12 +211,14 @@ async fn each_provider_says_what_it_expects_and_any_of_them_suffices() {
         "POST /apikeys HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\
          content-type: application/json\r\n"
     );
+
     let made = ask(
         address,
         format!("{head}content-length: {}\r\n\r\n{body}", body.len()),
     )
     .await
     .json();
+
     let secret = made["key"].as_str().expect("a key");
     assert_eq!(
         show(&gateway, &format!("/orders?a=1&api_key={secret}&b=2"), "")
@@ -264,10 +277,12 @@ async fn limits_count_by_a_claim() {
         .concat(),
     )
     .await;
+
     let token = |tenant: &str, sub: &str| {
         key.sign(&issuer.claims(json!({ "tenant_id": tenant, "sub": sub })))
     };
     assert_eq!(bearer(&gateway, &token("a", "ann")).await.status, 200);
+
     bearer(&gateway, &token("a", "bob"))
         .await
         .refuses(429, "E4290");
@@ -281,18 +296,21 @@ async fn one_node_asks_an_issuer_for_all() {
     let issuer = Issuer::start(&[&old]).await;
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
+
     let rest = [
         provider(&issuer, ""),
         route(&origin, ""),
         "[listen.main]\nbind = \"127.0.0.1:0\"\n".to_string(),
     ]
     .concat();
+
     let (_seats, nodes) = together(
         cluster
             .three()
             .map(|seat| seat.with(&rest).with_long_waits()),
     )
     .await;
+
     let ask_all = async |token: String| {
         let request = format!("GET / HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\n\r\n");
         let answers = nodes.iter().map(|node| ask(node.main(), request.clone()));
@@ -302,10 +320,12 @@ async fn one_node_asks_an_issuer_for_all() {
             .map(|answer| answer.status)
             .collect::<Vec<_>>()
     };
+
     assert_eq!(
         ask_all(old.sign(&issuer.claims(json!({})))).await,
         [200, 200, 200]
     );
+
     let before = issuer.fetches();
     issuer.rotate(&[&new]);
     assert_eq!(

@@ -88,6 +88,7 @@ async fn a_line_tells_the_trace_of_its_caller_from_one_that_no_endpoint_knows() 
     for fields in [&[][..], &[&*format!("traceparent: {PARENT}")], &[&*b3]] {
         ask(logging.gateway.main(), request("GET /", fields, "")).await;
     }
+
     let lines = logging.lines(3).await;
     assert_eq!(
         (
@@ -98,6 +99,7 @@ async fn a_line_tells_the_trace_of_its_caller_from_one_that_no_endpoint_knows() 
         "{}",
         lines[0]
     );
+
     for line in &lines[1..] {
         assert_eq!(
             (&line["trace_id"], &line["parent_span_id"]),

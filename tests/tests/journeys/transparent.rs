@@ -39,12 +39,14 @@ async fn path_and_query_arrive_byte_for_byte() {
         "/a/%2e%2e/b;c%3Bd/e%2Ff%5Cg\\h//i%09j/%252Fk",
     ] {
         assert_eq!(get(gateway.main(), target).await.status, 200, "{target}");
+
         // The endpoint has a character for each byte.
         assert_eq!(
             last(&origin).target,
             target.bytes().map(char::from).collect::<String>()
         );
     }
+
     assert_eq!(
         H2Caller::connect(gateway.main())
             .await
@@ -62,6 +64,7 @@ async fn written_rewrites_change_only_their_part_of_a_path() {
     let route = |path: &str, keys: &str| {
         format!("[[route]]\nmatch = \"{path}\"\nservice = \"up\"\n{keys}\n")
     };
+
     let text = format!(
         "[defaults]\n{TRANSPARENT}\n[service.up]\nendpoints = [\"{}\"]\nbase_path = \"/base\"\n",
         origin.url()
@@ -71,6 +74,7 @@ async fn written_rewrites_change_only_their_part_of_a_path() {
             "double_slash = \"merge\"\nsemicolon = \"reject\"",
         )
         + &route("/new/{rest=**}", "request.path = \"/v2/{rest}\"");
+
     let gateway = Gateway::start(&text).await;
     for (sent, expected) in [
         ("/strip//a/./%2f;<", "/base//a/./%2f;<"),
@@ -82,6 +86,7 @@ async fn written_rewrites_change_only_their_part_of_a_path() {
         assert_eq!(get(gateway.main(), sent).await.status, 200, "{sent}");
         assert_eq!(last(&origin).target, expected);
     }
+
     for sent in [
         "/strip/..;/strip/a",
         "/strip/%2e%2e%2fa",
@@ -105,12 +110,14 @@ async fn host_request_id_and_names_with_underscores_pass_both_ways() {
     })
     .await;
     let gateway = Gateway::start(&beside_strict(&origin, "")).await;
+
     let asked = |path: &str| {
         format!(
             "GET {path} HTTP/1.1\r\nhost: Shop.Test.:80\r\nx-request-id: a b\r\n\
              x-amz-meta-user_id: 7\r\n\r\n"
         )
     };
+
     let seen = |got: &Recorded| {
         ["host", "x-request-id", "x-amz-meta-user_id"]
             .map(|name| got.fields.get(name).map(String::from))
@@ -149,6 +156,7 @@ async fn a_name_with_underscores_never_passes_for_one_that_shoal_sets_removes_or
     let by_header = "[[route]]\nid = \"beta\"\nmatch = \"/**\"\nheaders = { x-beta = \"1\" }\n\
                      respond.status = 403\n";
     let gateway = Gateway::start(&(beside_strict(&origin, keys) + by_header)).await;
+
     let imitations = [
         "x_user",
         "x_team-id",
@@ -160,6 +168,7 @@ async fn a_name_with_underscores_never_passes_for_one_that_shoal_sets_removes_or
         "x_request_id",
         "content_length",
     ];
+
     let lines: Vec<_> = imitations
         .iter()
         .chain(&["x_own"])
@@ -178,6 +187,7 @@ async fn a_name_with_underscores_never_passes_for_one_that_shoal_sets_removes_or
         .status,
         200
     );
+
     let got = last(&origin);
     let mut with_underscores: Vec<_> = got
         .fields
@@ -197,6 +207,7 @@ async fn long_urls_and_large_bodies_pass_there_and_nowhere_else() {
         Gateway::start(&(listener("serve = [\"health\"]") + &beside_strict(&origin, ""))).await;
     let long = "a".repeat(60_000);
     let cookie = format!("cookie: {}", "a".repeat(40_000));
+
     let upload = |path: &str| {
         request(
             &format!("PUT {path}"),
@@ -204,6 +215,7 @@ async fn long_urls_and_large_bodies_pass_there_and_nowhere_else() {
             &"a".repeat(3_000_000),
         )
     };
+
     assert_eq!(
         ask(
             gateway.main(),
@@ -214,6 +226,7 @@ async fn long_urls_and_large_bodies_pass_there_and_nowhere_else() {
         200
     );
     assert_eq!(ask(gateway.main(), upload("/")).await.status, 200);
+
     let mut h2 = H2Caller::connect(gateway.main()).await;
     assert_eq!(
         h2.send(
@@ -237,6 +250,7 @@ async fn long_urls_and_large_bodies_pass_there_and_nowhere_else() {
         .await
         .refuses(431, "E4310");
     }
+
     ask(
         gateway.main(),
         request(
@@ -247,6 +261,7 @@ async fn long_urls_and_large_bodies_pass_there_and_nowhere_else() {
     )
     .await
     .refuses(413, "E4130");
+
     for path in [
         "/strict/a%09",
         "/strict/a%2Fb",
@@ -256,6 +271,7 @@ async fn long_urls_and_large_bodies_pass_there_and_nowhere_else() {
     ] {
         get(gateway.main(), path).await.refuses(400, "E4001");
     }
+
     ask(
         gateway.main(),
         request("POST /", &["content-length: 1", "content-length: 2"], "ab"),
@@ -274,6 +290,7 @@ async fn switching() -> Origin {
             else {
                 return exchange.answer("200 OK", "", "plain").await;
             };
+
             exchange.hang_up();
             exchange
                 .say(format!(
@@ -281,6 +298,7 @@ async fn switching() -> Origin {
                      upgrade: {protocol}\r\n\r\n"
                 ))
                 .await?;
+
             let body = exchange.body().await?;
             while exchange.wire.buffer.len() < 4 && exchange.wire.fill().await? > 0 {}
             let rest = std::mem::take(&mut exchange.wire.buffer);
@@ -308,11 +326,13 @@ async fn any_upgrade_becomes_a_tunnel_and_loses_no_byte_of_its_body() {
         caller.send(request("POST /exec", &fields, "bo")).await;
         shoal_tests::wait::until("the head", || origin.count() > number).await;
         caller.send("dy").await;
+
         let head = caller.head().await;
         assert_eq!(
             (&*head.start, head.fields.get("upgrade")),
             ("HTTP/1.1 101 Switching Protocols", Some(protocol))
         );
+
         caller.send("ping").await;
         assert_eq!(within("the echo", caller.end()).await, b"bodyping");
         assert_eq!(last(&origin).fields.get("upgrade"), Some(protocol));
@@ -334,6 +354,7 @@ async fn no_upgrade_carries_requests_past_the_routes() {
             "",
         )
     };
+
     for (path, offered, arrives) in [
         ("/", "h2c", None),
         ("/", "TLS/1.2, HTTP/2.0, tcp", Some("tcp")),
@@ -347,6 +368,7 @@ async fn no_upgrade_carries_requests_past_the_routes() {
         );
         assert_eq!(last(&origin).fields.get("upgrade"), arrives);
     }
+
     ask(gateway.main(), upgrade("/", "tcp", "x-switch-to: h2c"))
         .await
         .refuses(502, "E5021");
@@ -382,6 +404,7 @@ async fn a_name_with_dots_passes_on_every_route_unless_php_would_take_it_for_ano
         "x.banned: 1",
         "x.own: 1",
     ];
+
     for path in ["/", "/strict/a"] {
         assert_eq!(
             ask(gateway.main(), request(&format!("GET {path}"), &lines, ""))
@@ -389,6 +412,7 @@ async fn a_name_with_dots_passes_on_every_route_unless_php_would_take_it_for_ano
                 .status,
             200
         );
+
         let odd: Vec<_> = last(&origin)
             .fields
             .0
@@ -410,6 +434,7 @@ async fn a_426_still_names_the_protocol_that_the_endpoint_wants() {
         ))
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), TRANSPARENT)).await;
     assert_eq!(
         get(gateway.main(), "/").await.fields.get("upgrade"),

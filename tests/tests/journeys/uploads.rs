@@ -80,6 +80,7 @@ async fn an_unfinished_upload_holds_no_endpoint_and_its_space_only_until_its_cal
     slow.send([CHUNKED, &chunk(&numbers(100_000))].concat())
         .await;
     eventually("a file has a part of it", async || !is_empty().await).await;
+
     ask(gateway.main(), with_length(&large))
         .await
         .refuses(503, "E5314");
@@ -89,6 +90,7 @@ async fn an_unfinished_upload_holds_no_endpoint_and_its_space_only_until_its_cal
     ask(gateway.main(), with_length(&numbers(401 << 10)))
         .await
         .refuses(413, "E4130");
+
     assert_eq!(
         (
             origin.connections(),
@@ -96,6 +98,7 @@ async fn an_unfinished_upload_holds_no_endpoint_and_its_space_only_until_its_cal
         ),
         (0, 0)
     );
+
     eventually("it is a problem", async || {
         has_metric(&gateway, "uploads_refused").await
     })
@@ -115,6 +118,7 @@ async fn without_a_directory_a_large_body_is_streamed_and_the_node_says_so() {
             .status,
         200
     );
+
     assert!(origin.last().text() == body && origin.last().fields.get("content-length").is_none());
     assert!(
         has_metric(
@@ -136,6 +140,7 @@ async fn a_call_is_not_buffered_and_a_limit_refuses_before_the_body_is_sent() {
     )
     .await;
     assert_eq!(origin.last().fields.get("content-length"), None);
+
     ask(gateway.main(), with("expect: 100-continue"))
         .await
         .refuses(429, "E4290");

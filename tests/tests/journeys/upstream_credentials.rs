@@ -79,14 +79,17 @@ async fn a_token_replaces_what_the_caller_has_sent() {
         &format!("{}, scopes = [\"a\", \"b\"]", oauth(&tokens)),
     ))
     .await;
+
     let request = "GET / HTTP/1.1\r\nhost: a.test\r\nauthorization: Bearer the-callers-own\r\n\r\n";
     for _ in 0..2 {
         assert_eq!(ask(gateway.main(), request).await.status, 200);
     }
+
     for request in origin.requests() {
         assert_eq!(authorization(&request), "Bearer token-1");
         assert!(!request.raw_head.contains("the-callers-own"));
     }
+
     let asked = tokens.request();
     assert_eq!(
         (&*asked.method, &*asked.target, &*asked.text()),
@@ -106,6 +109,7 @@ async fn a_token_endpoint_gets_the_fields_that_it_asks_for_and_may_answer_in_its
         r#"{"access_token":"t","token_type":"BearerToken","expires_in":1799.5}"#,
     )
     .await;
+
     let origin = Origin::ok().await;
     let keys = r#"resource = "urn:orders", parameters = { grant_type = "account_credentials", "a&b" = "c d", pin = { env = "TOKEN" } }"#;
     let gateway = Gateway::start(&with_credentials(
@@ -124,6 +128,7 @@ async fn a_token_endpoint_gets_the_fields_that_it_asks_for_and_may_answer_in_its
 #[tokio::test(start_paused = true)]
 async fn a_token_is_renewed_without_a_refused_request() {
     const LIFETIME: Duration = Duration::from_secs(2);
+
     let issued = Arc::new(Mutex::new(HashMap::new()));
     let known = issued.clone();
     let tokens = Origin::start(move |exchange| {
@@ -133,6 +138,7 @@ async fn a_token_is_renewed_without_a_refused_request() {
         issue(exchange, number, LIFETIME.as_secs())
     })
     .await;
+
     let origin = Origin::start(move |exchange| {
         let issued = known
             .lock()
@@ -155,10 +161,12 @@ async fn a_token_is_renewed_without_a_refused_request() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&with_credentials(&origin, &oauth(&tokens))).await;
     let mut seen = BTreeSet::new();
     eventually("a second token", async || {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
+
         seen.extend(
             origin
                 .requests()
@@ -178,12 +186,14 @@ async fn azures_services_are_asked_as_documented() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("token");
     std::fs::write(&file, "a.b.c\n").expect("a file");
+
     let machine = format!(
         "type = \"azure_managed_identity\", resource = \"api://orders\", endpoint = \
          \"{}/identity\"",
         tokens.url()
     );
     let app = format!("{machine}, client_id = \"1-2\", identity_header = {{ env = \"TOKEN\" }}");
+
     let pod = format!(
         "type = \"azure_workload_identity\", tenant = \"contoso\", client_id = \"1-2\", \
          scopes = \"api://orders/.default\", authority = \"{}\", token_file = {file:?}",
@@ -193,12 +203,14 @@ async fn azures_services_are_asked_as_documented() {
         let gateway = Gateway::start(&with_credentials(&origin, &credentials)).await;
         assert_eq!(get(gateway.main(), "/").await.status, 200, "{credentials}");
     }
+
     let seen: Vec<_> = origin
         .requests()
         .iter()
         .map(|request| authorization(request).to_string())
         .collect();
     assert_eq!(seen, ["Bearer token-1", "Bearer token-2", "Bearer token-3"]);
+
     let asked = tokens.requests();
     assert_eq!(
         asked[0].target,
@@ -236,6 +248,7 @@ async fn a_workload_identity_takes_from_azures_variables_what_the_file_leaves_ou
         std::fs::write(folder.path().join(name), name).expect("a file");
         folder.path().join(name).display().to_string()
     });
+
     let host = format!("{}/", of_variable.url());
     let variables = [
         ("AZURE_FEDERATED_TOKEN_FILE", &*mounted),
@@ -245,12 +258,14 @@ async fn a_workload_identity_takes_from_azures_variables_what_the_file_leaves_ou
         ", authority = \"{}\", token_file = {written:?}",
         of_file.url()
     );
+
     for (keys, asked, assertion) in [("", &of_variable, "mounted"), (&*keys, &of_file, "written")] {
         let config = read_with(
             &with_credentials(&origin, &format!("{POD}{keys}")),
             &variables,
         )
         .expect("it is sound");
+
         let gateway = Gateway::of(
             node::start(shoal_tests::world(), config)
                 .await
@@ -279,11 +294,13 @@ async fn azures_variables_are_checked_and_shown_and_change_no_revision() {
             ],
         )
     };
+
     let unset = with("", "").expect("it is sound");
     let pod = with("/wi/a17/token", "login.test").expect("it is sound");
     let shown = |config: &config::GatewayConfig| {
         config.describe()["services"][0]["credentials"]["from_environment"].clone()
     };
+
     assert_eq!(
         shown(&pod),
         serde_json::json!({ "authority": "https://login.test", "token_file": "/wi/a17/token" })
@@ -308,6 +325,7 @@ async fn a_token_from_a_cache_is_renewed_by_its_date() {
         Box::pin(async move { exchange.answer("200 OK", "", token).await })
     })
     .await;
+
     let machine = format!(
         "type = \"azure_managed_identity\", resource = \"api://orders\", endpoint = \"{}\"",
         tokens.url()
@@ -327,9 +345,11 @@ async fn a_fixed_credential_needs_no_server() {
                        x-functions-key: mine\r\n\r\n";
         assert_eq!(ask(gateway.main(), request).await.status, 200);
     }
+
     let [basic, key] = &origin.requests()[..] else {
         panic!("two requests")
     };
+
     // `shop:` and the token, in base64.
     assert_eq!(
         authorization(basic),
@@ -367,6 +387,7 @@ async fn without_a_token_callers_get_503_and_operators_the_reason() {
     let refused = get(gateway.main(), "/").await;
     refused.refuses(503, "E5036");
     assert_eq!(refused.fields.get("retry-after"), Some("1"));
+
     let admin = gateway.admin();
     let token = gateway.admin_token();
     let shown = ask(
@@ -376,6 +397,7 @@ async fn without_a_token_callers_get_503_and_operators_the_reason() {
         ),
     )
     .await;
+
     let state = &shown.json()[0]["credentials"];
     assert_eq!(state["token"], "missing");
     assert_eq!(
@@ -396,6 +418,7 @@ async fn an_endpoint_that_refuses_the_token_has_it_renewed_once() {
     let origin = Origin::saying("401 Unauthorized", "").await;
     let gateway = Gateway::start(&with_credentials(&origin, &oauth(&tokens))).await;
     assert_eq!(get(gateway.main(), "/").await.status, 401);
+
     until("a second token", || tokens.count() == 2).await;
     eventually("a request with it", async || {
         assert_eq!(get(gateway.main(), "/").await.status, 401);
@@ -416,12 +439,14 @@ async fn a_reload_keeps_the_token_unless_its_settings_change() {
     let text = with_credentials(&origin, &oauth(&tokens));
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     gateway
         .reload(&text.replace("credentials =", "via = true\ncredentials ="))
         .await
         .expect("a good text");
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     assert_eq!(tokens.count(), 1);
+
     gateway
         .reload(&text.replace("client_id = \"shop\"", "client_id = \"store\""))
         .await
@@ -446,6 +471,7 @@ async fn proxy(server: &Origin) -> (String, Arc<Mutex<Vec<String>>>) {
             .local_addr()
             .expect("a bound listener has an address")
     );
+
     let asked = Arc::new(Mutex::new(Vec::new()));
     let server = server.address;
     let record = asked.clone();
@@ -455,6 +481,7 @@ async fn proxy(server: &Origin) -> (String, Arc<Mutex<Vec<String>>>) {
             while !head.ends_with(b"\r\n\r\n") {
                 head.push(caller.read_u8().await.expect("a whole head"));
             }
+
             record
                 .lock()
                 .expect("no test panics in here")
@@ -463,10 +490,12 @@ async fn proxy(server: &Origin) -> (String, Arc<Mutex<Vec<String>>>) {
                 .write_all(b"HTTP/1.1 200 Connection established\r\n\r\n")
                 .await
                 .expect("an open connection");
+
             let mut server = TcpStream::connect(server).await.expect("it listens");
             let _ = copy_bidirectional(&mut caller, &mut server).await;
         }
     });
+
     (url, asked)
 }
 
@@ -480,12 +509,14 @@ async fn a_token_endpoint_is_reached_through_the_proxy_and_endpoints_are_not() {
     })
     .await;
     let (url, asked) = proxy(&tokens).await;
+
     let credentials = format!(
         "{}, ca = {:?}",
         oauth(&tokens).replace(&tokens.url(), "https://login.test"),
         authority.file()
     );
     let gateway = read(&with_credentials(&origin, &credentials)).expect("a good text");
+
     let environment = [
         ("HTTPS_PROXY".to_string(), url),
         (
@@ -497,6 +528,7 @@ async fn a_token_endpoint_is_reached_through_the_proxy_and_endpoints_are_not() {
         proxy: ProxySettings::from_environment(&environment.into()),
         ..StartOptions::default()
     };
+
     let gateway = Gateway::of(
         start_with_options(shoal_tests::world(), gateway, options)
             .await
@@ -504,6 +536,7 @@ async fn a_token_endpoint_is_reached_through_the_proxy_and_endpoints_are_not() {
     );
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     assert_eq!(authorization(&origin.request()), "Bearer token-1");
+
     let asked = asked.lock().expect("no test panics in here").clone();
     assert_eq!(
         asked,

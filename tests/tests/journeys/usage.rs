@@ -68,6 +68,7 @@ async fn stop(node: Node) {
             .status,
         202
     );
+
     node.drained(Duration::ZERO, Duration::from_secs(5)).await;
 }
 
@@ -104,12 +105,14 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
     ] {
         assert_eq!(call(&node, path, key).await, status, "{path}");
     }
+
     assert_eq!(
         node.post("/v1/drills", json!({ "actor": "root/usage", "do": "kill" }))
             .await
             .status,
         202
     );
+
     stop(node).await;
 
     let node = seat.start().await;
@@ -117,6 +120,7 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
         .get(&format!("{PAGE}&by=client,route,version"))
         .await
         .json();
+
     let expected = json!([
         [null, null, null, 1, 1, 0, 0],
         [null, "orders", null, 1, 1, 0, 0],
@@ -140,12 +144,14 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
         page["items"][2]["bytes_out"].as_u64() > Some(10),
         "{page:#}"
     );
+
     let key = format!("/v1/apikeys/{}", acme["id"].as_str().expect("an id"));
     assert_eq!(
         node.until_page(&key, |key| key["last_used"].is_string())
             .await["last_used_here"],
         Value::Null
     );
+
     let own = ask(
         node.main(),
         request(
@@ -171,11 +177,13 @@ async fn requests_refusals_errors_bytes_and_cost_are_counted_by_client_and_route
         ],
         [401, 400]
     );
+
     let minutes = node.get("/v1/usage?route=stock&by=minute").await.json();
     assert!(
         minutes["items"][0]["latency_ms"]["mean"].as_f64() > Some(0.0),
         "{minutes:#}"
     );
+
     let callers =
         &node.get("/v1/cluster/versions").await.json()["items"][0]["versions"][0]["callers"];
     assert_eq!(
@@ -196,16 +204,19 @@ async fn counts_outlive_all_nodes_that_made_them_and_a_killed_node_is_named() {
     for node in [&a, &a, &b] {
         assert_eq!(call(node, "/free", &key).await, 200);
     }
+
     let seat = cluster.enrolled("c", "us").with(TEXT).joins(&a);
     let c = seat.start().await;
     all_see_all(&[&a, &b, &c]).await;
     stop(a).await;
     stop(b).await;
+
     let page = c.get(PAGE).await.json();
     assert_eq!(
         (columns(&page, &["client", "requests"]), &page["missing"]),
         (json!([["acme", 3]]), &json!([]))
     );
+
     let page_of_key = format!("/v1/apikeys/{}", key["id"].as_str().expect("an id"));
     c.until_page(&page_of_key, |key| key["last_used"].is_string())
         .await;
@@ -219,6 +230,7 @@ async fn counts_outlive_all_nodes_that_made_them_and_a_killed_node_is_named() {
     d.until_page(&page_of_key, |key| key["state"] == "active")
         .await;
     assert_eq!(call(&d, "/free", &key).await, 200);
+
     until_requests(&c, 4).await;
     let names = || {
         std::fs::read_dir(seat.state_dir().join("usage"))
@@ -226,12 +238,14 @@ async fn counts_outlive_all_nodes_that_made_them_and_a_killed_node_is_named() {
             .flatten()
             .map(|entry| entry.file_name())
     };
+
     let is_day_of_d = |name: &str| name.starts_with("day-") && name.ends_with("-d.v1");
     until("the copy of d's day", || {
         names().any(|name| is_day_of_d(&name.to_string_lossy()))
     })
     .await;
     d.kill().await;
+
     let page = c
         .until_page(PAGE, |page| page["silent"][0]["name"] == "d")
         .await;
@@ -255,9 +269,11 @@ async fn pages_and_rankings_add_up_the_rows_of_all_nodes() {
             assert_eq!(call(&nodes[(number + turn) % 3], "/free", &key).await, 200);
         }
     }
+
     for node in &nodes {
         until_requests(node, 15).await;
     }
+
     let mut rows = Vec::new();
     let mut cursor = String::new();
     for node in &nodes {
@@ -268,6 +284,7 @@ async fn pages_and_rankings_add_up_the_rows_of_all_nodes() {
             .map(|next| format!("&cursor={next}"))
             .unwrap_or_default();
     }
+
     assert_eq!(
         (json!(rows), &*cursor),
         (
@@ -275,6 +292,7 @@ async fn pages_and_rankings_add_up_the_rows_of_all_nodes() {
             ""
         )
     );
+
     let top = nodes[2]
         .get(&format!("{PAGE}&top=2&order=cost"))
         .await
@@ -287,6 +305,7 @@ async fn pages_and_rankings_add_up_the_rows_of_all_nodes() {
         ),
         (json!([["a", 5], ["b", 4]]), &json!(5), &json!(15))
     );
+
     for wrong in [
         "by=key",
         "cursor=x",
@@ -320,6 +339,7 @@ async fn a_report_names_a_folder_that_cannot_be_read_and_a_file_that_no_member_h
         call(&node, "/free", &key_of(&node, "acme").await).await,
         200
     );
+
     until_requests(&node, 1).await;
     stop(node).await;
 
@@ -330,6 +350,7 @@ async fn a_report_names_a_folder_that_cannot_be_read_and_a_file_that_no_member_h
         .expect("a file in its place");
     let node = seat.start().await;
     assert_eq!(kinds(&node.get(PAGE).await.json()), ["unreadable"]);
+
     std::fs::remove_file(&folder)
         .and_then(|()| std::fs::rename(&aside, &folder))
         .expect("it is back");
@@ -358,6 +379,7 @@ async fn usage_and_the_addresses_in_it_can_be_turned_off() {
             .with(&format!("[telemetry.usage]\n{keys}\n{open}"));
         let node = seat.start().await;
         assert_eq!(call(&node, "/stock?v=v1", &Value::Null).await, 502);
+
         stop(node).await;
         let node = seat.start().await;
         let page = node.get(PAGE).await.json();
@@ -365,6 +387,7 @@ async fn usage_and_the_addresses_in_it_can_be_turned_off() {
             (columns(&page, &["requests"]), &kinds(&page)[..]),
             (requests, missing)
         );
+
         assert!(
             !node
                 .get("/v1/cluster/versions")

@@ -35,6 +35,7 @@ impl Operated {
             stdout,
             stderr,
         } = peers::shoal(&line.split(' ').collect::<Vec<_>>(), &environment, input).await;
+
         let text = |bytes| String::from_utf8(bytes).expect("text");
         Printed {
             exit: status.code().expect("it has ended"),
@@ -80,6 +81,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
         )
         .await;
     assert_eq!(made.exit, 0, "{}", made.err);
+
     let ana = basic("ana:correct: horse");
     for _ in 0..2 {
         assert_eq!(
@@ -87,6 +89,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
             200
         );
     }
+
     let refused = node
         .order("POST /v1/apikeys", &ana, json!({ "client": "acme" }))
         .await;
@@ -96,6 +99,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
         "{}",
         refused.text()
     );
+
     for wrong in ["ana:correct: hors", "eve:correct: horse", "ana"] {
         let refused = node
             .order("GET /v1/config", &basic(wrong), Value::Null)
@@ -121,6 +125,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
             .status,
         200
     );
+
     node.order("POST /v1/login", &token, json!({}))
         .await
         .refuses(401, "E9050");
@@ -134,12 +139,14 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
         .refuses(403, "E9046");
     node.succeed("users change ana --admin-role viewer", "")
         .await;
+
     assert_eq!(
         node.order("GET /v1/config", &token, Value::Null)
             .await
             .status,
         200
     );
+
     node.succeed("users disable ana", "").await;
     node.order("GET /v1/config", &token, Value::Null)
         .await
@@ -152,6 +159,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
     node.order("GET /v1/config", &token, Value::Null)
         .await
         .refuses(401, "E9005");
+
     assert_eq!(
         node.order("GET /v1/config", &basic("ana:battery staple"), Value::Null)
             .await
@@ -166,8 +174,10 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
             .is_some_and(|line| line.starts_with("ana   active  read    -      viewer")),
         "{list}"
     );
+
     node.succeed("users delete ana", "").await;
     assert_eq!(node.succeed("users list -o json", "").await, "[]");
+
     let log = node.succeed("admin audit -o json", "").await;
     let log: Value = serde_json::from_str(&log).expect("JSON");
     let by_ana: Vec<&Value> = log["items"]
@@ -176,6 +186,7 @@ async fn a_user_signs_in_to_the_admin_api_until_disabled() {
         .iter()
         .filter(|entry| entry["who"] == "ana")
         .collect();
+
     assert_eq!(
         by_ana
             .iter()
@@ -193,16 +204,19 @@ async fn after_wrong_passwords_the_right_one_has_to_wait() {
         .shoal("users create ana --admin-role metrics", "correct horse")
         .await;
     assert_eq!(made.exit, 0, "{}", made.err);
+
     for _ in 0..5 {
         node.order("GET /metrics", &basic("ana:guess"), Value::Null)
             .await
             .refuses(401, "E9050");
     }
+
     let refused = node
         .order("GET /metrics", &basic("ana:correct horse"), Value::Null)
         .await;
     refused.refuses(429, "E9051");
     assert!(refused.fields.get("retry-after").is_some());
+
     let login = node.shoal("login ana", "correct horse").await;
     assert!(
         login.exit == 5 && login.err.contains("try again in"),
@@ -255,17 +269,20 @@ async fn a_client_gets_a_secret_that_no_route_accepts() {
         first.out,
         first.err
     );
+
     let second = node.shoal("clients secret acme", "").await;
     assert!(
         second.out != first.out && second.err.contains("stays valid until"),
         "{}",
         second.err
     );
+
     let asked = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx-api-key: {}\r\n\r\n",
         first.out.trim_end()
     );
     ask(node.0.main(), asked).await.refuses(401, "E4011");
+
     let list = node.succeed("keys list acme", "").await;
     assert_eq!(
         list.lines()
@@ -274,6 +291,7 @@ async fn a_client_gets_a_secret_that_no_route_accepts() {
         2,
         "{list}"
     );
+
     let id = second.out.split('_').nth(2).expect("an id").to_string();
     assert_eq!(
         node.succeed(&format!("keys revoke {id}"), "")
@@ -292,6 +310,7 @@ async fn a_client_gets_a_secret_that_no_route_accepts() {
         "clients secret acme --scope write --public-key {}",
         file.display()
     );
+
     fs::write(&file, pair.serialize_pem()).expect("a file");
     let refused = node.shoal(&store, "").await;
     assert!(
@@ -299,8 +318,10 @@ async fn a_client_gets_a_secret_that_no_route_accepts() {
         "{}",
         refused.err
     );
+
     fs::write(&file, pair.public_key_pem()).expect("a file");
     assert!(node.succeed(&store, "").await.starts_with("stored EC "));
+
     let keys = async || {
         let clients: Value =
             serde_json::from_str(&node.succeed("clients list -o json", "").await).expect("JSON");
@@ -310,6 +331,7 @@ async fn a_client_gets_a_secret_that_no_route_accepts() {
         keys().await,
         json!([[{ "id": null, "type": "EC" }], ["write"]])
     );
+
     node.succeed("clients secret acme --no-public-key", "")
         .await;
     assert_eq!(keys().await, json!([[], []]));

@@ -45,6 +45,7 @@ async fn each_version_has_its_service_its_changes_and_its_headers() {
         "{}",
         first.text()
     );
+
     for (name, value) in [
         ("deprecation", "@1577836800"),
         ("sunset", "Thu, 01 Jan 2099 00:00:00 GMT"),
@@ -92,6 +93,7 @@ async fn a_version_is_served_after_its_end_unless_it_says_otherwise() {
         )
         .await
     };
+
     assert_eq!(call("sunset = 2021-01-01").await.status, 200);
     let gone = call("sunset = 2021-01-01\nafter_sunset = \"gone\"").await;
     gone.refuses(410, "E4100");
@@ -116,12 +118,14 @@ async fn the_callers_of_a_version_are_known_at_every_node() {
             200
         );
     }
+
     let page = nodes[0].get("/v1/cluster/versions").await.json();
     assert_eq!(
         (&page["items"][0]["api"], &page["silent"]),
         (&json!("orders"), &json!([])),
         "{page:#}"
     );
+
     let callers = |version: usize| &page["items"][0]["versions"][version]["callers"];
     assert_eq!(
         (&callers(0)[0]["caller"], &callers(0)[0]["calls"]),

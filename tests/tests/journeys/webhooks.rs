@@ -99,6 +99,7 @@ async fn the_service_gets_the_body_and_the_signature_of_each_sender_as_they_came
             .ask(posting("/", &[], BODY))
             .await
             .refuses(401, "E4010");
+
         assert_eq!(
             caller
                 .ask(posting("/", &[&fields, "x-shoal-client: other"], BODY))
@@ -107,6 +108,7 @@ async fn the_service_gets_the_body_and_the_signature_of_each_sender_as_they_came
             200,
             "{sender}"
         );
+
         let got = origin.request();
         assert_eq!(
             (got.text().as_str(), got.fields.all("x-shoal-client")),
@@ -133,6 +135,7 @@ async fn a_body_is_verified_however_it_is_framed() {
         .ask(posting("/", &[&by_github(BODY)], ""))
         .await
         .refuses(401, "E4014");
+
     assert_eq!(
         caller
             .ask(posting("/", &[&by_github(&long)], &long))
@@ -156,6 +159,7 @@ async fn a_body_is_verified_however_it_is_framed() {
             "",
         ))
         .await;
+
     assert!(caller.head().await.start.contains("100"));
     assert_eq!(
         caller
@@ -179,6 +183,7 @@ async fn a_body_is_verified_however_it_is_framed() {
             status
         );
     }
+
     assert_eq!(
         origin
             .requests()
@@ -233,6 +238,7 @@ async fn what_the_head_gives_away_is_refused_before_the_body_is_asked_for() {
         answer.refuses(status, code);
         assert!(answer.text().contains(detail), "{}", answer.text());
     }
+
     let endless = request(
         "POST /",
         &[&by_stripe(now()), "transfer-encoding: chunked"],
@@ -265,12 +271,14 @@ async fn no_action_serves_a_request_that_is_not_verified() {
                 request(&format!("{method} /"), &[&by_github(body)], ""),
             )
         };
+
         assert_eq!(signed("").await.status, status, "{action}");
         signed(BODY).await.refuses(401, "E4014");
         post(&gateway, &[&by_github("")], BODY)
             .await
             .refuses(401, "E4014");
     }
+
     let (gateway, origin) = serving("github", "").await;
     let upgrade = websocket::hello("/").replacen("\r\n", &format!("\r\n{}\r\n", by_github("")), 1);
     ask(gateway.main(), upgrade).await.refuses(401, "E4014");
@@ -303,6 +311,7 @@ async fn forged_requests_use_up_no_limit_but_that_of_their_address() {
             .await
             .refuses(401, "E4014");
         post(&gateway, &[], BODY).await.refuses(401, "E4010");
+
         for status in [after_forgeries, after_forgeries, 429] {
             assert_eq!(
                 post(&gateway, &[&by_github(BODY)], BODY).await.status,
@@ -325,6 +334,7 @@ async fn only_verified_requests_are_stored_and_one_that_comes_again_is_stored_on
         folder.path(),
         origin.url()
     );
+
     let gateway = Gateway::start(&(provider("hook", "standard", "") + &rest)).await;
     post(&gateway, &[&by_standard("webhook", "1")], "forged")
         .await
@@ -336,6 +346,7 @@ async fn only_verified_requests_are_stored_and_one_that_comes_again_is_stored_on
     )
     .await
     .refuses(400, "E4000");
+
     for (family, is_replayed) in [("webhook", false), ("webhook", true), ("svix", true)] {
         let answer = post(&gateway, &[&by_standard(family, "1")], BODY).await;
         assert_eq!(
@@ -343,6 +354,7 @@ async fn only_verified_requests_are_stored_and_one_that_comes_again_is_stored_on
             (202, is_replayed)
         );
     }
+
     let got = origin
         .until("the message is delivered", |got| got.complete)
         .await;
@@ -362,6 +374,7 @@ async fn beside_other_providers_a_signature_counts_and_is_passed_on_only_if_it_i
         "[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = '*'\n",
         issuer.url()
     ) + &provider("hook", "standard", "");
+
     let token = format!(
         "authorization: Bearer {}",
         key.sign(&issuer.claims(json!({ "sub": "ann" })))
@@ -372,6 +385,7 @@ async fn beside_other_providers_a_signature_counts_and_is_passed_on_only_if_it_i
         &(providers.clone() + &in_front_of(&origin.url(), "auth = ['hook', 'staff']")),
     )
     .await;
+
     post(&gateway, &[&signed], "forged")
         .await
         .refuses(401, "E4014");
@@ -386,6 +400,7 @@ async fn beside_other_providers_a_signature_counts_and_is_passed_on_only_if_it_i
         .reload(&(providers + &in_front_of(&origin.url(), "auth = { all = ['hook', 'staff'] }")))
         .await
         .expect("a good file");
+
     post(&gateway, &[&signed, &token], "by ann")
         .await
         .refuses(401, "E4014");
@@ -478,6 +493,7 @@ async fn slack_gets_its_challenge_and_200_and_an_event_that_it_sends_again_is_st
         folder.path(),
         origin.url()
     );
+
     let gateway = Gateway::start(&(provider("hook", "slack", "") + &rest)).await;
     let send = async |body: &str| {
         let time = now();
@@ -492,12 +508,14 @@ async fn slack_gets_its_challenge_and_200_and_an_event_that_it_sends_again_is_st
         )
         .await
     };
+
     assert_eq!(
         send(r#"{"type":"url_verification","challenge":"a\"b"}"#)
             .await
             .json(),
         json!({ "challenge": "a\"b" })
     );
+
     for (body, is_repeated) in [
         (r#"{"event":{"id":7},"try":1}"#, false),
         (r#"{"event":{"id":7},"try":2}"#, true),
@@ -514,6 +532,7 @@ async fn slack_gets_its_challenge_and_200_and_an_event_that_it_sends_again_is_st
             (200, String::new(), is_repeated)
         );
     }
+
     gateway
         .drain(
             std::time::Duration::ZERO,

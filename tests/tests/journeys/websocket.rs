@@ -16,11 +16,13 @@ async fn a_websocket_carries_messages_both_ways() {
     for word in ["one", "two", "three"] {
         echo(&mut caller, word).await;
     }
+
     let seen = origin.request();
     assert_eq!(seen.target, "/chat");
     assert_eq!(seen.fields.get("sec-websocket-key"), Some(KEY));
     assert_eq!(seen.fields.get("sec-websocket-version"), Some("13"));
     assert_eq!(gateway.connections(), 1);
+
     drop(caller);
     until("the endpoint to be let go", || origin.open() == 0).await;
     until("the connection to be forgotten", || {
@@ -39,6 +41,7 @@ async fn an_endpoint_may_end_a_websocket() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = open(&gateway, "/").await;
     assert_eq!(
@@ -82,14 +85,17 @@ async fn nothing_of_a_declined_websocket_is_passed_on() {
     let origin = Origin::saying("400 Bad Request", "no").await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
+
     // Sent before the endpoint has agreed to anything, in the hope that it is tunnelled.
     caller
         .send(hello("/") + "GET /smuggled HTTP/1.1\r\nhost: shop.test\r\n\r\n")
         .await;
     assert_eq!(caller.answer().await.status, 400);
+
     let _ = caller.wire.finish().await;
     caller.end().await;
     let seen = origin.requests();
+
     // It may be answered as the request that it is; as such it has been through everything that
     // requests go through.
     assert!(
@@ -106,6 +112,7 @@ async fn bytes_sent_before_the_greeting_is_over_are_kept() {
     let mut caller = Caller::connect(gateway.main()).await;
     let mut early = hello("/").into_bytes();
     early.extend([0x81, 0x82, 0, 0, 0, 0, b'h', b'i']);
+
     caller.send(early).await;
     assert!(caller.head().await.start.starts_with("HTTP/1.1 101 "));
     assert_eq!(
@@ -127,6 +134,7 @@ async fn a_websocket_that_stays_silent_is_ended() {
     .await;
     let mut caller = open(&gateway, "/").await;
     echo(&mut caller, "hello").await;
+
     // The first interval has had data.
     takes_ms(2 * 200, caller.end()).await;
     until("the endpoint to be let go", || origin.open() == 0).await;
@@ -159,6 +167,7 @@ async fn a_websocket_is_one_of_the_requests_that_its_service_may_have() {
         Gateway::start(&(service + "[[route]]\nmatch = \"/**\"\nservice = \"up\"\n")).await;
     let mut caller = open(&gateway, "/").await;
     echo(&mut caller, "here").await;
+
     ask(gateway.main(), hello("/")).await.refuses(503, "E5031");
     drop(caller);
     eventually("its place to be free again", async || {
@@ -182,6 +191,7 @@ async fn usage_has_the_bytes_of_a_websocket() {
     let mut caller = open(&gateway, "/chat").await;
     echo(&mut caller, "0123456789").await;
     drop(caller);
+
     let admin = gateway.admin();
     let token = gateway.admin_token();
     let head = format!(
@@ -191,6 +201,7 @@ async fn usage_has_the_bytes_of_a_websocket() {
         let row = ask(admin, &head).await.json()["items"][0].clone();
         ["requests", "bytes_in", "bytes_out"].map(|name| row[name].as_u64().unwrap_or_default())
     };
+
     // With the heads of the frames, and the caller's mask.
     eventually("the bytes", async || counted().await == [1, 16, 12]).await;
 }

@@ -25,6 +25,7 @@ async fn intranet() -> Origin {
             }
             _ => {}
         }
+
         match users.get(&connection).cloned().flatten() {
             Some(name) => {
                 Box::pin(exchange.answer("200 OK", "cache-control: max-age=60\r\n", name))
@@ -69,6 +70,7 @@ async fn sign_in(gateway: &Gateway, name: &str) -> Caller {
             .text(),
         name
     );
+
     caller
 }
 
@@ -80,6 +82,7 @@ async fn each_caller_stays_who_it_is_and_no_other_caller_becomes_it() {
             sign_in(&gateway, "ann").await,
             sign_in(&gateway, "bob").await,
         );
+
         for _ in 0..4 {
             assert_eq!(get(gateway.main(), "/").await.status, 401);
             assert_eq!(
@@ -87,6 +90,7 @@ async fn each_caller_stays_who_it_is_and_no_other_caller_becomes_it() {
                 ("ann".into(), "bob".into())
             );
         }
+
         let open = || origins.iter().map(Origin::open).sum::<usize>();
         let before = open();
         drop((ann, bob));
@@ -110,6 +114,7 @@ async fn callers_that_share_the_connection_of_a_trusted_proxy_are_told_apart() {
             .text(),
         "ann"
     );
+
     for _ in 0..4 {
         assert_eq!(
             proxy
@@ -136,6 +141,7 @@ async fn a_caller_of_http_2_keeps_its_login_to_itself() {
         .header("authorization", "Negotiate ann")
         .body(http2::nothing());
     assert_eq!(ann.send(signed.expect("a request")).await.text(), "ann");
+
     for _ in 0..4 {
         assert_eq!(get(gateway.main(), "/").await.status, 401);
     }
@@ -154,6 +160,7 @@ async fn a_login_stays_at_its_side_of_a_split() {
         &(services + "[[route]]\nmatch = '/**'\nsplit = [{ service = 'a' }, { service = 'b' }]"),
     )
     .await;
+
     for _ in 0..20 {
         assert_eq!(sign_in(&gateway, "ann").await.get("/").await.text(), "ann");
     }
@@ -184,6 +191,7 @@ async fn idle_callers_with_a_login_leave_the_authorisation_service_to_others() {
         "[auth.windows]\ntype = 'external'\nurl = '{}/check'\ntimeout = '30s'\n",
         checker.url()
     );
+
     let node = "[node]\nmax_connections = 1000\nmax_connections_per_address = 1000\n";
     let gateway =
         Gateway::start(&[node, &provider, &in_front_of(&origin.url(), "")].concat()).await;

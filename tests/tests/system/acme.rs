@@ -32,6 +32,7 @@ async fn three_nodes_place_one_order_whose_challenge_others_answer_and_all_show_
         false,
     )
     .await;
+
     let cluster = Cluster::new();
     let rest = listeners("127.0.0.1:0", &format!("acme = [{API:?}]")) + &pebble.section() + GUARDED;
     let (seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
@@ -49,22 +50,26 @@ async fn three_nodes_place_one_order_whose_challenge_others_answer_and_all_show_
                 .cycle();
             let node = others.nth(answered_by.len()).expect("two others");
             answered_by.push(node.name.clone());
+
             let mut endpoint = TcpStream::connect(address(node, "http"))
                 .await
                 .expect("it listens");
             tokio::spawn(async move { copy_bidirectional(&mut caller, &mut endpoint).await });
         }
     };
+
     let first = tokio::select! {
         shown = pebble.until_shown(address(&nodes[0], "main"), API, None) => shown,
         () = balancing => unreachable!("it does not end"),
     };
+
     for node in &nodes {
         assert_eq!(
             pebble.until_shown(address(node, "main"), API, None).await,
             first
         );
     }
+
     let listed = nodes[1].get("/v1/certificates").await.json();
     let ordered_by = &listed["items"][0]["acme"]["ordered_by"];
     assert!(
@@ -101,6 +106,7 @@ async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_n
     let old = own.issue("old", &[API, "a-gone.shop.test"]);
     let key = folder.path().join("external");
     std::fs::write(&key, EXTERNAL_KEY).expect("a file");
+
     let text = |more: &str| {
         let tls = format!("cert = {:?}, key = {:?}{more}", old.cert, old.key);
         let account = format!(
@@ -113,11 +119,13 @@ async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_n
             + &account
             + GUARDED
     };
+
     let gateway = Gateway::start(&text("")).await;
     gateway
         .reload(&text(", acme = [\"a-gone.shop.test\", \"API.shop.test.\"]"))
         .await
         .expect("it is valid");
+
     let first = pebble.until_shown(gateway.main(), API, None).await;
     until_failed(&gateway, 0).await;
     assert!(
@@ -139,6 +147,7 @@ async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_n
             format!("GET /.well-known/acme-challenge/x HTTP/1.1\r\nhost: {host}\r\n\r\n"),
         )
     };
+
     assert_eq!(
         (
             challenge(API).await.status,
@@ -162,6 +171,7 @@ async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_n
         .all(|it| listed.contains(it)),
         "{listed}"
     );
+
     printed(
         &shoal(
             &["certificates", "--renew", API, "--json"],
@@ -170,6 +180,7 @@ async fn a_node_alone_moves_from_a_file_to_acme_and_a_name_that_fails_holds_up_n
         )
         .await,
     );
+
     pebble.until_shown(gateway.main(), API, Some(&first)).await;
     assert_eq!(
         admin(&gateway, "POST /v1/certificates/other.test/renew")

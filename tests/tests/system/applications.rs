@@ -15,6 +15,7 @@ async fn check(application: &str) {
     let shoal = shoal.display().to_string();
     let programs = beside_build("").display().to_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/applications/try.py");
+
     // The script gives up before `run` does, so that it ends its servers and prints their logs.
     let arguments = [
         "-B",
@@ -27,11 +28,13 @@ async fn check(application: &str) {
         "180",
         application,
     ];
+
     take_turn().await;
     let output = run("python3", &arguments).await;
     if output.status.code() == Some(MISSING) {
         missing(application, &String::from_utf8_lossy(&output.stderr).trim());
     }
+
     let said = printed(&output);
     assert!(said.contains("1 passed, 0 failed"), "{said}");
 }

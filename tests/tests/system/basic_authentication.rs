@@ -70,6 +70,7 @@ async fn users_of_a_file_get_in_with_every_usual_hash() {
         bare.fields.get("www-authenticate"),
         Some("Basic realm=\"shoal\", charset=\"UTF-8\"")
     );
+
     for (_, name) in kinds {
         for _ in 0..2 {
             assert_eq!(
@@ -79,16 +80,19 @@ async fn users_of_a_file_get_in_with_every_usual_hash() {
                 200,
                 "{name}"
             );
+
             log_in(gateway.main(), &format!("{name}:pass"))
                 .await
                 .refuses(401, "E4011");
         }
     }
+
     log_in(gateway.main(), "fred:pass:fred")
         .await
         .refuses(401, "E4011");
     log_in(gateway.main(), "ann").await.refuses(401, "E4011");
     assert_eq!(origin.count(), 2 * kinds.len());
+
     let requests = origin.requests();
     let (first, last) = (&requests[0].fields, &requests[requests.len() - 1].fields);
     assert_eq!(
@@ -96,6 +100,7 @@ async fn users_of_a_file_get_in_with_every_usual_hash() {
         (Some("ann"), None),
         "the password is not forwarded"
     );
+
     // The fields here have a character for each byte.
     let utf8: String = "müller".bytes().map(char::from).collect();
     assert_eq!(last.get("x-shoal-client"), Some(&*utf8));
@@ -108,6 +113,7 @@ async fn a_changed_password_counts_from_the_next_reload_on() {
     let text = format!("{}{}", users.provider(), in_front_of(&origin.url(), ""));
     let gateway = Gateway::start(&text).await;
     assert_eq!(log_in(gateway.main(), "ann:pass:ann").await.status, 200);
+
     users.set("-B", "ann", "new").await;
     gateway.reload(&text).await.expect("the file is good");
     log_in(gateway.main(), "ann:pass:ann")
@@ -138,6 +144,7 @@ async fn after_five_wrong_passwords_a_name_has_to_wait_at_that_address_alone() {
         in_front_of(&origin.url(), "")
     ))
     .await;
+
     let authorization = |login: &str| format!("Basic {}", STANDARD.encode(login));
     let log_in_from = async |address: &str, login: &str| {
         let fields = [
@@ -150,6 +157,7 @@ async fn after_five_wrong_passwords_a_name_has_to_wait_at_that_address_alone() {
         )
         .await
     };
+
     let explain = async || {
         let question = json!({
             "method": "GET",
@@ -163,12 +171,14 @@ async fn after_five_wrong_passwords_a_name_has_to_wait_at_that_address_alone() {
             "host: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {length}\r\n\
              content-type: application/json"
         );
+
         let answer = ask(
             address,
             format!("POST /v1/explain HTTP/1.1\r\n{head}\r\n\r\n{question}"),
         )
         .await;
         assert_eq!(answer.status, 200, "{}", answer.text());
+
         answer.json()
     };
 
@@ -183,10 +193,12 @@ async fn after_five_wrong_passwords_a_name_has_to_wait_at_that_address_alone() {
                     "reject"
                 }
             );
+
             log_in_from("192.0.2.1", &format!("{name}:{password}"))
                 .await
                 .refuses(401, "E4011");
         }
+
         for password in ["old", "another", &format!("pass:{name}")] {
             let refused = log_in_from("192.0.2.1", &format!("{name}:{password}")).await;
             refused.refuses(429, "E4292");
@@ -198,6 +210,7 @@ async fn after_five_wrong_passwords_a_name_has_to_wait_at_that_address_alone() {
             assert!((1..=10).contains(&wait), "{wait}");
         }
     }
+
     assert_eq!(explain().await["verdict"]["code"], "E4292");
     assert_eq!(log_in_from("192.0.2.2", "ann:pass:ann").await.status, 200);
     assert_eq!(log_in_from("192.0.2.1", "bob:pass:bob").await.status, 200);

@@ -39,6 +39,7 @@ async fn a_request_in_which_a_field_could_hide_is_refused() {
             .await
             .refuses(415, "E4151");
     }
+
     for body in [
         r#"{"a":{"b":1,"b":2}}"#,
         r#"{"role":"admin""#,
@@ -49,9 +50,11 @@ async fn a_request_in_which_a_field_could_hide_is_refused() {
             .await
             .refuses(400, "E4004");
     }
+
     send(main, "GET /", &[JSON, "content-encoding: gzip"], body)
         .await
         .refuses(400, "E4004");
+
     let chunked = format!("800\r\n{0}\r\n800\r\n{0}\r\n0\r\n\r\n", " ".repeat(2048));
     ask(
         main,
@@ -59,6 +62,7 @@ async fn a_request_in_which_a_field_could_hide_is_refused() {
     )
     .await
     .refuses(413, "E4130");
+
     let upgrade = [
         "connection: upgrade",
         "upgrade: websocket",
@@ -68,6 +72,7 @@ async fn a_request_in_which_a_field_could_hide_is_refused() {
     ask(main, request("GET /", &upgrade, ""))
         .await
         .refuses(403, "E4031");
+
     let packed = gzipped(body).await;
     let bomb = gzipped(&" ".repeat(1 << 20)).await;
     send(main, "POST /", &[JSON, "content-encoding: gzip"], bomb)
@@ -101,6 +106,7 @@ async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoin
         &[],
     )
     .await;
+
     let main = gateway.main();
     let body = r#"{"secret":"hunter2","a":1}"#;
     let large = format!(r#"{{"secret":"hunter2","a":"{}"}}"#, "a".repeat(1024));
@@ -121,6 +127,7 @@ async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoin
         assert!(!answer.text().contains("hunter2"));
         answer.refuses(502, "E5024");
     }
+
     assert_eq!(origin.count(), 8, "none is sent again");
     let upstreams = admin(&gateway, "GET /v1/upstreams", "").await.text();
     assert!(
@@ -150,6 +157,7 @@ async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoin
             (status, "", Some("b"), false)
         );
     }
+
     let problem = send(
         main,
         "POST /",
@@ -162,6 +170,7 @@ async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoin
         (409, r#"{"a":1}"#)
     );
     assert_eq!(send(main, "POST /", &["status: 201"], "").await.status, 201);
+
     let metrics = admin(&gateway, "GET /metrics", "").await.text();
     for line in [
         "shoal_body_problems_total{route=\"all\",result=\"response\"} 8",
@@ -184,6 +193,7 @@ async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoin
         packed,
     )
     .await;
+
     assert_eq!(
         (
             unpacked.text().as_str(),
@@ -191,6 +201,7 @@ async fn a_response_in_which_a_field_could_hide_is_not_passed_on_and_its_endpoin
         ),
         (r#"{"a":1}"#, false)
     );
+
     let asked = origin.requests().pop().expect("a request").fields;
     assert_eq!(
         (asked.get("accept-encoding"), asked.has("range")),
@@ -215,6 +226,7 @@ async fn a_call_of_grpc_by_json_is_changed_and_a_binary_one_is_refused() {
         .text(),
         "{}"
     );
+
     let found = send(
         gateway.main(),
         "POST /v3/kv/range?keysOnly=true",

@@ -54,11 +54,13 @@ async fn shop() -> (Origin, String) {
                 .get("x-name")
                 .unwrap_or("nobody")
                 .to_string();
+
             let caching = if exchange.request.target.contains("/cached") {
                 "public, max-age=600"
             } else {
                 "no-store"
             };
+
             exchange
                 .answer(
                     "200 OK",
@@ -73,6 +75,7 @@ async fn shop() -> (Origin, String) {
         "[listen.main]\nbind = '127.0.0.1:0'\n[service.shop]\nendpoints = ['{}']\n",
         origin.url()
     );
+
     (origin, text)
 }
 
@@ -88,11 +91,13 @@ async fn failure(page: &Answer, node: &Node) -> (u16, String) {
         "{}",
         page.text()
     );
+
     let told = node
         .until_page(&format!("/v1/requests?id={id}"), |page| {
             page["items"][0].is_object()
         })
         .await;
+
     (
         page.status,
         told["items"][0]["login"]
@@ -122,16 +127,19 @@ async fn chromium_signs_in_and_out_across_three_nodes() {
             "auth = 'wide'\nrequire = 'size(claim.groups) == 300'",
         ),
     ];
+
     let (_seats, nodes) = together(
         cluster
             .three()
             .map(|seat| seat.trusting("127.0.0.1/32").with(&text.concat())),
     )
     .await;
+
     let mut front = format!(
         "[listen.main]\nbind = '127.0.0.1:0'\ntls = {}\n",
         authority.issue("front", &["localhost"]).toml()
     );
+
     for node in &nodes {
         front += &format!(
             "[service.{0}]\nendpoints = ['http://{1}']\n{2}",
@@ -143,11 +151,13 @@ async fn chromium_signs_in_and_out_across_three_nodes() {
             )
         );
     }
+
     let all: Vec<_> = nodes
         .iter()
         .map(|node| format!("http://{}", node.main()))
         .collect();
     front += &format!("[service.all]\nendpoints = {all:?}\nbalance = 'round_robin'\n");
+
     let front = Gateway::start(
         &[
             front,
@@ -175,6 +185,7 @@ async fn chromium_signs_in_and_out_across_three_nodes() {
     ];
     assert_eq!(seen.lines().collect::<Vec<_>>(), expected);
     assert_eq!(issuer.refreshes().await, 1);
+
     let completed = async |node: &Node| {
         node.metric("shoal_logins_total{provider=\"staff\",event=\"completed\"}")
             .await
@@ -197,6 +208,7 @@ async fn tabs_that_begin_without_a_cookie_do_not_undo_the_logins_of_each_other()
     )
     .await;
     issuer.add_site(SITE, gateway.main()).await;
+
     let mut ann = Visitor::new("ann", gateway.main(), &authority);
     let mut tabs = vec![ann.clone(); 10];
     let mut addresses = Vec::new();
@@ -210,9 +222,11 @@ async fn tabs_that_begin_without_a_cookie_do_not_undo_the_logins_of_each_other()
                 .to_string(),
         );
     }
+
     // Each time the first tab is at the issuer, the cookie of another tab arrives.
     let mut next = addresses[0].clone();
     ann.cookies.clone_from(&tabs[0].cookies);
+
     for late in tabs[1..].chunks(5) {
         let answer = ann.open_until(&next, "/login/callback?").await;
         let Some(callback) = answer.fields.get("location") else {
@@ -222,10 +236,13 @@ async fn tabs_that_begin_without_a_cookie_do_not_undo_the_logins_of_each_other()
         ann.cookies
             .extend(late.iter().flat_map(|tab| tab.cookies.clone()));
     }
+
     assert_eq!(ann.open(&next).await.text(), "ann");
+
     for address in &addresses[1..] {
         assert_eq!(ann.open(address).await.text(), "ann");
     }
+
     assert_eq!(
         ann.cookies.len(),
         2,
@@ -257,6 +274,7 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
     .concat();
     let gateway = Gateway::start(&text).await;
     issuer.add_site(SITE, gateway.main()).await;
+
     let [mut ann, mut bob, mut guest] =
         ["ann", "bob", "guest"].map(|name| Visitor::new(name, gateway.main(), &authority));
     ann.get("/cart").await.refuses(401, "E4010");
@@ -268,6 +286,7 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
     )
     .await
     .refuses(401, "E4010");
+
     ann.send(
         "GET",
         "/cart",
@@ -280,6 +299,7 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
 
     ann.cookies.insert("theme".into(), "dark".into());
     assert_eq!(ann.open("/cart?id=1&next=%2F").await.text(), "ann");
+
     let last = || origin.requests().pop().expect("a request");
     assert_eq!(
         (&*last().target, last().fields.get("cookie")),
@@ -306,6 +326,7 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
             .status,
         200
     );
+
     ann.send("POST", "/cart", &["origin: http://blog.shop.test:8080"], "")
         .await
         .refuses(401, "E4011");
@@ -313,6 +334,7 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
         .get("http://blog.test/cart")
         .await
         .refuses(401, "E4011");
+
     assert_eq!(
         [
             ann.get("/limited").await.status,
@@ -327,11 +349,13 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
         "cache.per = 'caller'",
         "cache.per = 'caller'\nrequire = \"!has(claim.name) || claim.name != 'BOB'\"",
     );
+
     gateway.reload(&text).await.expect("it is valid");
     assert_eq!(
         (ann.get("/cart").await.status, issuer.refreshes().await),
         (200, 0)
     );
+
     bob.get("/cached").await.refuses(403, "E4038");
     let first = ann.get("/cached").await;
     let second = ann.get("/cached").await;
@@ -342,6 +366,7 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
         ),
         (true, Some("no-store"))
     );
+
     assert!(
         !second.fields.has("set-cookie")
             && second
@@ -369,6 +394,7 @@ async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
     .concat();
     let node = cluster.enrolled("a", "eu").with(&text).start().await;
     issuer.add_site(SITE, node.main()).await;
+
     let visitor = |name| Visitor::new(name, node.main(), &authority);
     let callback = async |visitor: &mut Visitor<'_>| {
         visitor
@@ -379,6 +405,7 @@ async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
             .expect("a redirect")
             .to_string()
     };
+
     let fails = async |page: Answer, status: u16, reason: &str| {
         let (found, told) = failure(&page, &node).await;
         assert!(found == status && told.contains(reason), "{found} {told}");
@@ -392,6 +419,7 @@ async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
         "`state`",
     )
     .await;
+
     fails(
         ann.open(&own.replace("iss=https", "iss=http")).await,
         400,
@@ -405,12 +433,14 @@ async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
         "access_denied",
     )
     .await;
+
     // Somebody who is made to open the callback of another signs in as themselves.
     assert_eq!(visitor("bob").open(&own).await.text(), "bob");
     assert_eq!(
         [ann.open(&own).await.text(), ann.open(&own).await.text()],
         ["ann", "ann"]
     );
+
     ann.cookies.remove(SESSION);
     assert_eq!(
         ann.open(&own).await.text(),
@@ -432,6 +462,7 @@ async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
         )
         .await;
     }
+
     ann.get("http://blog.test/login/start")
         .await
         .refuses(404, "E4040");
@@ -442,12 +473,14 @@ async fn a_login_that_goes_wrong_ends_at_a_page_and_never_in_a_loop() {
         eve.get("/cart").await.refuses(401, "E4011");
         assert_eq!(eve.open("/cart").await.text(), "eve");
     }
+
     fails(
         visitor("most").open("/cart").await,
         503,
         "its largest part is the claim `groups`",
     )
     .await;
+
     let mut without = visitor("cy");
     without.keeps = |_| false;
     fails(without.open("/cart").await, 400, "may block cookies").await;
@@ -476,11 +509,13 @@ async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_d
         together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&text))).await;
     let for_another = format!("logout_token={}", issuer.token("https://api.test").await);
     issuer.add_site(SITE, b.main()).await;
+
     let [mut ann, mut at_home, mut bob] =
         ["ann", "ann", "bob"].map(|name| Visitor::new(name, a.main(), &authority));
     for visitor in [&mut ann, &mut at_home, &mut bob] {
         assert_eq!(visitor.open("/").await.status, 200);
     }
+
     assert!(
         ann.send("GET", "/login/logout", &["sec-fetch-site: cross-site"], "")
             .await
@@ -510,6 +545,7 @@ async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_d
         .nth(1)
         .and_then(|rest| rest.split('"').next())
         .expect("a form");
+
     ann.send(
         "POST",
         &format!("{}/session/end/confirm", issuer.url()),
@@ -517,6 +553,7 @@ async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_d
         &format!("xsrf={secret}&logout=yes"),
     )
     .await;
+
     eventually("the logout at the issuer", async || {
         ann.get("/").await.status == 401
     })
@@ -529,6 +566,7 @@ async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_d
             .status,
         200
     );
+
     eventually("the operator's logout", async || {
         at_home.get("/").await.status == 401
     })
@@ -543,10 +581,12 @@ async fn the_issuer_and_an_operator_end_sessions_on_all_nodes_and_another_site_d
 async fn an_operators_logout_names_the_members_that_do_not_have_it() {
     let authority = Authority::new();
     let cluster = Cluster::new();
+
     // No browser signs in, so the issuer may answer anything.
     let issuer = Origin::ok().await;
     let secret = authority.folder().join("secret");
     std::fs::write(&secret, "secret of the shop").expect("a file");
+
     let login = |name: &str| {
         let keys = format!(
             "type = 'oidc'\nissuer = '{}'\nclient_id = '{name}'\nclient_secret.file = {secret:?}",
@@ -560,6 +600,7 @@ async fn an_operators_logout_names_the_members_that_do_not_have_it() {
             )
         )
     };
+
     let text = login("guests") + &login("staff");
     let (seats, [a, b]) =
         together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&text))).await;
@@ -573,6 +614,7 @@ async fn an_operators_logout_names_the_members_that_do_not_have_it() {
             json!({ "user": "ann", "providers": ["guests", "staff"] })
         )
     );
+
     let held = a
         .post("/v1/auth/logout?wait=cluster&timeout=20s", ann())
         .await;
@@ -598,6 +640,7 @@ async fn an_operators_logout_names_the_members_that_do_not_have_it() {
         .admin_address()
         .expect("it has an admin listener")
         .to_string();
+
     let token = a.running().admin_token().reveal().to_string();
     let (exit, out, err) = sign_out(&admin, &token, &[]).await;
     assert_eq!(exit, 7, "{out}{err}");
@@ -605,6 +648,7 @@ async fn an_operators_logout_names_the_members_that_do_not_have_it() {
         out.contains("has ended on 1 of 2 nodes") && err.contains("b has been gone since"),
         "{out}{err}"
     );
+
     let (exit, out, err) = sign_out(&admin, &token, &["--accept-missing", "-o", "json"]).await;
     let printed: Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!(
@@ -627,6 +671,7 @@ async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_
     require_more_addresses();
     const EU: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const US: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+
     let authority = Authority::new();
     let cluster = Cluster::new();
     let link = RegionLink::new();
@@ -636,6 +681,7 @@ async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_
         provider("strict", &issuer, &authority, "stale_ok = '1s'"),
     ]
     .concat();
+
     let routes = [("/**", "staff"), ("/strict", "strict")]
         .map(|(path, name)| route(path, &format!("auth = '{name}'\nrespond.body = 'ok'")));
     let text = providers + &routes.concat();
@@ -644,6 +690,7 @@ async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_
         .with(&text)
         .start_on(link.world(US))
         .await;
+
     // Without the issuer, too, while the link is cut.
     let c = cluster
         .enrolled("c", "us")
@@ -654,6 +701,7 @@ async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_
         .await;
     all_see_all(&[&a, &c]).await;
     issuer.add_site(SITE, a.main()).await;
+
     let mut ann = Visitor::new("brief", a.main(), &authority);
     assert_eq!(
         [ann.open("/").await.status, ann.open("/strict").await.status],
@@ -670,6 +718,7 @@ async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_
         (ann.get("/").await.status, issuer.refreshes().await),
         (200, 0)
     );
+
     ann.node = a.main();
     eventually("a refresh on the issuer's side of the cut", async || {
         let answer = ann.get("/").await;
@@ -677,6 +726,7 @@ async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_
         answer.fields.has("set-cookie")
     })
     .await;
+
     ann.node = c.main();
     assert_eq!(
         (ann.get("/").await.status, issuer.refreshes().await),
@@ -687,6 +737,7 @@ async fn users_keep_working_through_a_cut_and_without_the_issuer_until_stale_ok_
     assert_eq!(ann.send("POST", "/login/logout", &[], "").await.status, 204);
     copy.node = a.main();
     assert_eq!(copy.get("/").await.status, 200);
+
     link.heal();
     eventually("the logout after the cut", async || {
         copy.get("/").await.status == 401
@@ -706,8 +757,10 @@ async fn a_session_deletes_nothing_for_another_site_and_reaches_no_endpoint_once
         Gateway::start(&[&*shop, &provider("staff", &issuer, &authority, ""), &routes].concat())
             .await;
     issuer.add_site(SITE, gateway.main()).await;
+
     let mut ann = Visitor::new("ann", gateway.main(), &authority);
     assert_eq!(ann.open("/cart").await.status, 200);
+
     for foreign in [
         "origin: http://other.test",
         "sec-fetch-site: cross-site",
@@ -724,6 +777,7 @@ async fn a_session_deletes_nothing_for_another_site_and_reaches_no_endpoint_once
             "{foreign}"
         );
     }
+
     assert_eq!(
         ann.send("GET", "/remove", &["sec-fetch-site: same-origin"], "")
             .await
@@ -739,6 +793,7 @@ async fn a_session_deletes_nothing_for_another_site_and_reaches_no_endpoint_once
         .await
         .expect("it is valid");
     assert_eq!(ann.get("/last").await.status, 200);
+
     let heard = origin.requests().pop().expect("a request");
     assert_eq!(
         (
@@ -755,6 +810,7 @@ async fn an_operator_signs_in_to_the_console_at_the_issuer_as_the_manual_says_an
     let mut issuer = Issuer::start(&authority).await;
     let admin = shoal_tests::ports::unused_address();
     let (url, ca) = (issuer.url(), authority.file());
+
     let manual = include_str!("../../../docs/admin.md")
         .split_once("[service.console]")
         .and_then(|(_, rest)| rest.split_once("```"));
@@ -763,6 +819,7 @@ async fn an_operator_signs_in_to_the_console_at_the_issuer_as_the_manual_says_an
         .0
         .replace("127.0.0.1:9901", &admin.to_string())
         .replace("console.example.com", "localhost");
+
     let text = [
         format!(
             "[listen.main]\nbind = '127.0.0.1:0'\ntls = {}\n",
@@ -794,6 +851,7 @@ async fn an_operator_signs_in_to_the_console_at_the_issuer_as_the_manual_says_an
         seen.lines().collect::<Vec<_>>(),
         ["a change: 200", "afterwards: 401"]
     );
+
     let token = gateway.admin_token();
     let audit = shoal_tests::ask(
         admin,

@@ -9,6 +9,7 @@ async fn accepts(gateway: &Gateway, suite: &str) -> bool {
     } else {
         ["-tls1_2", "-cipher"]
     };
+
     let output = run(
         "openssl",
         &[
@@ -21,6 +22,7 @@ async fn accepts(gateway: &Gateway, suite: &str) -> bool {
         ],
     )
     .await;
+
     String::from_utf8_lossy(&output.stdout).contains(&format!("Cipher is {suite}"))
 }
 
@@ -32,6 +34,7 @@ async fn only_chosen_suites_are_accepted_and_a_list_for_tls_12_leaves_13_alone()
         "TLS_AES_128_GCM_SHA256",
         "TLS_AES_256_GCM_SHA384",
     ];
+
     let authority = Authority::new();
     let gateway = Gateway::start(&text(&authority, "min = \"1.2\"")).await;
     for (keys, expected) in [
@@ -52,11 +55,13 @@ async fn only_chosen_suites_are_accepted_and_a_list_for_tls_12_leaves_13_alone()
             .reload(&text(&authority, keys))
             .await
             .expect("it is valid");
+
         for (suite, expected) in offered.into_iter().zip(expected) {
             let accepted = accepts(&gateway, suite).await;
             assert_eq!(accepted, expected, "{suite} with {keys}");
         }
     }
+
     let refused = gateway
         .reload(&text(
             &authority,
@@ -79,6 +84,7 @@ async fn the_order_of_the_list_decides() {
         &format!("ciphers = \"{first}:{second}\""),
     ))
     .await;
+
     let arguments = [
         "s_client",
         "-connect",

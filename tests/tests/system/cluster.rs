@@ -25,6 +25,7 @@ async fn a_member_that_is_gone_is_told_as_such_and_since_when() {
         .map(|seat| seat.with(&in_front_of(&origin.url(), "")));
     let (_seats, [a, b, c]) = together(seats).await;
     c.kill().await;
+
     for node in [&a, &b] {
         node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")])
             .await;
@@ -35,6 +36,7 @@ async fn a_member_that_is_gone_is_told_as_such_and_since_when() {
             "{}",
             refusal.text()
         );
+
         let member = node.get("/v1/members/c").await.json();
         assert!(
             member["gone_for_ms"].is_u64() && member["link"].is_null(),
@@ -45,6 +47,7 @@ async fn a_member_that_is_gone_is_told_as_such_and_since_when() {
             1.0
         );
         assert_eq!(get(node.main(), "/").await.status, 200);
+
         let views = node
             .until_page("/v1/views", |views| {
                 views["regions"]["us"]["reachable"] == false
@@ -66,6 +69,7 @@ async fn a_frozen_node_is_gone_and_is_back_when_it_goes_on() {
         node.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "alive")])
             .await;
     }
+
     a.get("/v1/members/b/config").await.refuses(504, "E9032");
     drop(thaw);
     all_see_all(&[&a, &b, &c]).await;
@@ -77,6 +81,7 @@ async fn a_dead_member_is_forgotten_on_demand_and_comes_back_as_a_new_life() {
     let before = a.get("/v1/members/c").await.json()["generation"]
         .as_u64()
         .expect("a number");
+
     a.post("/v1/members/forget", json!({ "name": "c" }))
         .await
         .refuses(409, "E9033");
@@ -84,10 +89,12 @@ async fn a_dead_member_is_forgotten_on_demand_and_comes_back_as_a_new_life() {
         .await
         .refuses(409, "E9033");
     c.kill().await;
+
     for node in [&a, &b] {
         node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")])
             .await;
     }
+
     let forgotten = a
         .post("/v1/members/forget", json!({ "region": "us" }))
         .await;
@@ -97,10 +104,12 @@ async fn a_dead_member_is_forgotten_on_demand_and_comes_back_as_a_new_life() {
         "{}",
         forgotten.text()
     );
+
     for node in [&a, &b] {
         node.until_sees(&[("a", "alive"), ("b", "alive")]).await;
         node.get("/v1/members/c/config").await.refuses(404, "E9031");
     }
+
     let c = c_seat.start().await;
     all_see_all(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
@@ -109,20 +118,24 @@ async fn a_dead_member_is_forgotten_on_demand_and_comes_back_as_a_new_life() {
             .expect("a number");
         assert!(generation > before, "{generation} and {before}");
     }
+
     b.kill().await;
     for node in [&a, &c] {
         node.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "alive")])
             .await;
     }
+
     let forgotten = c.post("/v1/members/forget", json!({ "name": "b" })).await;
     assert_eq!(
         (forgotten.status, &forgotten.json()["forgotten"]),
         (202, &json!(["b"])),
         "by one of another region"
     );
+
     for node in [&a, &c] {
         node.until_sees(&[("a", "alive"), ("c", "alive")]).await;
     }
+
     let b = b_seat.start().await;
     all_see_all(&[&a, &b, &c]).await;
 }

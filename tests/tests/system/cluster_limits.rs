@@ -12,6 +12,7 @@ async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_requ
         "rate = \"9/h\"\nburst = 9\nstrict = \"cluster\"\npartitioned = \"deny\"\nwait = \"500ms\"";
     let (_cluster, _seats, nodes, origin) = limited(limit).await;
     assert_eq!(get(nodes[0].main(), "/").await.status, 200);
+
     let mut frozen = None;
     for node in &nodes {
         // The one whose own bucket has less than before owns the key of the whole cluster.
@@ -19,6 +20,7 @@ async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_requ
             frozen = Some(node);
         }
     }
+
     let frozen = frozen.expect("one node has counted it");
     let thaw = frozen.freeze().await;
     let other = nodes
@@ -27,6 +29,7 @@ async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_requ
         .expect("there are three");
     get(other.main(), "/").await.refuses(429, "E4290");
     assert_eq!(origin.count(), 1);
+
     eventually("another owner", async || {
         get(other.main(), "/").await.status == 200
     })

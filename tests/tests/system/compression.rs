@@ -23,6 +23,7 @@ async fn curl_decodes_what_it_asked_for() {
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "compress = true")).await;
     let url = format!("http://{}/", gateway.main());
     for version in ["--http1.1", "--http2-prior-knowledge", "--http1.0"] {
@@ -45,6 +46,7 @@ async fn curl_decodes_what_it_asked_for() {
                 ],
             )
             .await;
+
             let (body, about) = printed(&output)
                 .rsplit_once('\n')
                 .map(|(body, about)| (body.to_string(), about.to_string()))
@@ -54,6 +56,7 @@ async fn curl_decodes_what_it_asked_for() {
                 "{version} {coding}: {} bytes",
                 body.len()
             );
+
             let (size, about) = about.split_once(' ').expect("words");
             assert_eq!(about, format!("{coding} \"v1~{coding}\""), "{version}");
             assert!(
@@ -77,15 +80,18 @@ async fn a_compressed_line_arrives_before_the_next_one_is_sent() {
                         "HTTP/1.1 200 OK\r\n{PLAIN}transfer-encoding: chunked\r\n\r\n"
                     ))
                     .await?;
+
                 for line in 0..5 {
                     next.notified().await;
                     exchange.chunk(format!("line {line}\n")).await?;
                 }
+
                 exchange.chunk("").await
             })
         }
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "compress = true")).await;
     let url = format!("http://{}/", gateway.main());
     for coding in ["zstd", "br", "gzip"] {
@@ -95,6 +101,7 @@ async fn a_compressed_line_arrives_before_the_next_one_is_sent() {
             &["-sSN", "-m", "20", "--compressed", "-H", &accepted, &url],
         )
         .await;
+
         for line in 0..5 {
             next.notify_one();
             let read = within("a line", lines.next_line())
@@ -103,10 +110,12 @@ async fn a_compressed_line_arrives_before_the_next_one_is_sent() {
                 .expect("a line");
             assert_eq!(read, format!("line {line}"), "{coding}");
         }
+
         assert_eq!(
             within("the end", lines.next_line()).await.expect("text"),
             None
         );
+
         curl.ended().await;
     }
 }

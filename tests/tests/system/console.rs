@@ -21,6 +21,7 @@ const MARKUP: &str = "<script>marked=1</script><img/src=x/onerror=marked=1>";
 async fn link_as(token: &str, gateway: &Gateway) -> String {
     // A link expires, and the browser's turn may be minutes away.
     take_turn().await;
+
     let made = admin_as(token, gateway, "POST /v1/session/codes", json!({}))
         .await
         .json();
@@ -131,6 +132,7 @@ async fn what_callers_and_operators_chose_stays_text() {
         Issuer::start(&[&key]).await,
         Origin::saying("400 Bad Request", MARKUP).await,
     );
+
     let route = format!(
         "[[route]]\nid = 'all'\nmatch = 'GET /**'\nscopes = '{MARKUP}'\n\
          respond = {{ status = 503 }}\n"
@@ -140,6 +142,7 @@ async fn what_callers_and_operators_chose_stays_text() {
         issuer.url(),
         shop(&origin)
     );
+
     let (gateway, _folder) = serving(&main, MARKUP).await;
     let token = key.sign(&issuer.claims(json!({ "azp": MARKUP, "scope": MARKUP })));
     let failed = ask(
@@ -159,24 +162,28 @@ async fn what_callers_and_operators_chose_stays_text() {
         ),
         (503, 202)
     );
+
     admin(
         &gateway,
         "POST /v1/clients",
         json!({ "name": "acme", "note": MARKUP }),
     )
     .await;
+
     let made = admin(
         &gateway,
         "POST /v1/apikeys",
         json!({ "client": "acme", "name": MARKUP }),
     )
     .await;
+
     admin(
         &gateway,
         "POST /v1/bans",
         json!({ "client": MARKUP, "reason": MARKUP }),
     )
     .await;
+
     let revision = admin(&gateway, "GET /v1/documents/main", json!({})).await["revision"].take();
     let named = [
         format!(
@@ -191,6 +198,7 @@ async fn what_callers_and_operators_chose_stays_text() {
         format!("#/clients/{}", encoded(MARKUP)),
         format!("#/routes/{}", encoded(MARKUP)),
     ];
+
     let lists = [
         "#/",
         "#/requests",
@@ -201,6 +209,7 @@ async fn what_callers_and_operators_chose_stays_text() {
         "#/configuration",
         "#/configuration/main",
     ];
+
     let link = link_as(&gateway.admin_token(), &gateway).await;
     let arguments = [
         &["text", &link, MARKUP, "#/queues/q", "#/bans", "#/audit"][..],
@@ -229,12 +238,14 @@ async fn the_certificate_of_a_listener_is_listed() {
 async fn the_overview_stops_naming_a_member_once_it_answers_again() {
     let (gateway, _folder) = serving("[[route]]\nmatch = '/'\nrespond = {}\n", "first").await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     // Without counts, the console asks for them again anyway.
     let has_counts = async || {
         admin(&gateway, "GET /v1/usage?since=90d&by=day", json!({})).await["items"]
             .get(0)
             .cloned()
     };
+
     eventually_some("the request to be counted", has_counts).await;
     let link = link_as(&gateway.admin_token(), &gateway).await;
     let seen = open_pages(&["away", &link]).await;
@@ -252,6 +263,7 @@ async fn what_a_role_may_not_do_is_not_offered() {
         ["#/actors/a/root", "Actor"],
         ["#/cache", "Cache"],
     ];
+
     let menu = "Overview, Requests, Routes, Services, Limits, Clients, Certificates, \
                 Configuration, Actors, Cache, Queues, Bans";
     let cases = [
@@ -280,6 +292,7 @@ async fn what_a_role_may_not_do_is_not_offered() {
                 .into(),
         ),
     ];
+
     for (mut terms, pages, expected) in cases {
         terms["name"] = "ana".into();
         let made = admin(&gateway, "POST /v1/tokens", terms).await;
@@ -302,12 +315,14 @@ async fn a_replay_and_a_purge_say_what_they_hit_and_are_audited_under_the_operat
         .status,
         202
     );
+
     let made = admin(
         &gateway,
         "POST /v1/tokens",
         json!({ "name": "ana", "roles": ["operator"] }),
     )
     .await;
+
     let link = link_as(made["key"].as_str().expect("a token"), &gateway).await;
     let seen = open_pages(&["replay", &link, "q", "news"]).await;
     assert_eq!(
@@ -318,6 +333,7 @@ async fn a_replay_and_a_purge_say_what_they_hit_and_are_audited_under_the_operat
          All nodes remove the 0 responses of the route news. The next requests for them go to the \
          endpoints.\nPurged on a.\n"
     );
+
     until("the message is sent again", || origin.count() == 2).await;
     let audit = admin(&gateway, "GET /v1/audit?limit=2", json!({})).await;
     let entries: Value = audit["items"]
@@ -326,6 +342,7 @@ async fn a_replay_and_a_purge_say_what_they_hit_and_are_audited_under_the_operat
         .iter()
         .map(|entry| json!([entry["who"], entry["what"]]))
         .collect();
+
     assert_eq!(
         entries,
         json!([
@@ -362,6 +379,7 @@ async fn each_problem_links_to_a_page_with_its_graph_and_its_failing_requests() 
     );
     let (gateway, _folder) = serving(&main, "").await;
     let link = link_as(&gateway.admin_token(), &gateway).await;
+
     // The requests end with the browser's script, which has a timeout.
     let callers = async {
         for path in ["/cart", "/staff", "/none"].into_iter().cycle() {
@@ -369,6 +387,7 @@ async fn each_problem_links_to_a_page_with_its_graph_and_its_failing_requests() 
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
     };
+
     let arguments = [
         "incident",
         &link,
@@ -385,6 +404,7 @@ async fn each_problem_links_to_a_page_with_its_graph_and_its_failing_requests() 
         seen = open_pages(&arguments) => seen,
         () = callers => unreachable!("they do not end"),
     };
+
     let expected = [
         "a graph is on the first screen: true",
         ": shop | 500 failed",

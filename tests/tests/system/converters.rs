@@ -49,6 +49,7 @@ async fn a_file_with_a_login_named_locations_and_pages_for_errors_converts_whole
         "{}",
         converted.text
     );
+
     // All requests at once may take longer than one program is given.
     for part in 0..6 {
         compared_with_nginx(&["part", &part.to_string(), "6", &path]).await;
@@ -73,6 +74,7 @@ async fn the_servers_of_certbot_become_listeners_and_a_burst_admits_one_more() {
             converted.text
         );
     }
+
     assert!(converted.route("a-test-other").contains(
         "match = \"a.test/**\"\nlisten = [\"http\"]\n\
          redirect = { scheme = \"https\", status = 301 }"

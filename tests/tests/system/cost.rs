@@ -25,6 +25,7 @@ async fn mirror() -> Origin {
                     .map(|line| format!("{line}\r\n"))
                     .unwrap_or_default()
             };
+
             let status = asked.get("status").unwrap_or("200");
             exchange
                 .say(format!(
@@ -35,6 +36,7 @@ async fn mirror() -> Origin {
             exchange
                 .chunk(asked.get("body").unwrap_or("-").replace('|', "\n"))
                 .await?;
+
             if asked.has("hang") {
                 exchange.silence().await
             } else {
@@ -116,8 +118,10 @@ async fn a_caller_waits_for_all_of_its_debt_and_a_limit_on_requests_counts_one()
         left(&send(gateway.main(), &["say: x-cost: 3890"]).await),
         "\"all#1\";r=3"
     );
+
     let refused = get(gateway.main(), "/").await;
     refused.refuses(429, "E4290");
+
     let wait: u64 = refused
         .fields
         .get("retry-after")
@@ -147,6 +151,7 @@ async fn missing_wrong_and_huge_costs_errors_and_cache_hits_have_their_price() {
         )
         .await;
     }
+
     let (gateway, origin) = serving("limit = 'tokens'\ncache = true\ncost = { json = 'n' }").await;
     for expected in [999, 899, 898] {
         let answer = send(
@@ -156,6 +161,7 @@ async fn missing_wrong_and_huge_costs_errors_and_cache_hits_have_their_price() {
         .await;
         assert_eq!(left(&answer), format!("\"tokens\";r={expected}"));
     }
+
     assert_eq!(origin.count(), 1);
 }
 
@@ -171,6 +177,7 @@ async fn a_field_counts_also_if_the_route_removes_it() {
         .text(),
         "{}"
     );
+
     until_metric(
         &gateway,
         "shoal_cost_total{route=\"all\",basis=\"reported\"} 100",
@@ -190,11 +197,13 @@ async fn events_pass_at_once_and_a_caller_that_leaves_pays_for_what_it_has_got()
             "",
         ))
         .await;
+
     let (_, mut decoder) = caller.begin().await;
     assert_eq!(
         caller.piece(&mut decoder).await.expect("a piece"),
         Some(events.replace('|', "\n").into_bytes())
     );
+
     drop(caller);
     until_metric(
         &gateway,
@@ -211,17 +220,20 @@ async fn all_nodes_refuse_a_caller_that_has_used_up_a_rate_or_a_quota_at_one() {
         ("strict", "rate = '1000/h'\nstrict = 'cluster'"),
         ("quota", "quota = '1000/month'"),
     ];
+
     let route = |(name, limit): (&str, &str)| {
         format!(
             "[limit.{name}]\n{limit}\n[[route]]\nmatch = '/{name}'\nservice = 'up'\n\
              limit = '{name}'\ncost.header = 'x-cost'\n"
         )
     };
+
     let rest = format!(
         "[service.up]\nendpoints = ['{}']\n{}",
         origin.url(),
         limits.map(route).concat()
     );
+
     let cluster = Cluster::new();
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     for (name, _) in limits {
@@ -234,6 +246,7 @@ async fn all_nodes_refuse_a_caller_that_has_used_up_a_rate_or_a_quota_at_one() {
             .status,
             200
         );
+
         for node in &nodes {
             let path = format!("/{name}");
             node.until_page(
@@ -265,6 +278,7 @@ async fn a_redis_keeps_the_debt_for_all_nodes() {
         ],
     )
     .await;
+
     let route = in_front_of(&origin.url(), "limit = 'tokens'\ncost.header = 'x-cost'");
     let text =
         format!("{route}{LIMITS}backend = 'redis'\n[redis]\naddress = '{store}'\nwait = '1s'\n");
@@ -272,10 +286,12 @@ async fn a_redis_keeps_the_debt_for_all_nodes() {
     for node in &nodes {
         until_metric(node, "shoal_ratelimit_store_answers 1").await;
     }
+
     assert_eq!(
         send(nodes[0].main(), &["say: x-cost: 4000"]).await.status,
         200
     );
+
     let wait = eventually_some("a refusal", async || {
         get(nodes[1].main(), "/")
             .await
@@ -298,6 +314,7 @@ async fn usage_has_the_reported_cost() {
         ))
         .start()
         .await;
+
     for cost in [40, 2] {
         assert_eq!(
             send(node.main(), &[&format!("say: x-cost: {cost}")])
@@ -306,6 +323,7 @@ async fn usage_has_the_reported_cost() {
             200
         );
     }
+
     node.until_page("/v1/usage?since=9d&by=none", |page| {
         page["items"][0]["cost"] == 42
     })
@@ -322,6 +340,7 @@ async fn work_in_the_background_is_charged_once_whichever_node_is_asked_for_it()
     );
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     let mut round = 0;
+
     // The other nodes hear of a charge a moment after it, so each round has another response.
     eventually("a node knows what another has charged", async || {
         round += 1;
@@ -330,6 +349,7 @@ async fn work_in_the_background_is_charged_once_whichever_node_is_asked_for_it()
         for node in [&nodes[0], &nodes[0], &nodes[1]] {
             assert_eq!(send(node.main(), &[&body]).await.status, 200);
         }
+
         let metrics = nodes[1].get("/metrics").await.text();
         metrics.lines().any(|line| {
             line.starts_with("shoal_cost_requests_total")

@@ -14,6 +14,7 @@ async fn an_address_that_swallows_connections_is_given_up_in_time() {
             .expect("a free port");
         socket.listen(1).expect("a listener")
     };
+
     let address = listener.local_addr().expect("an address");
     let mut waiting = Vec::new();
     loop {
@@ -24,6 +25,7 @@ async fn an_address_that_swallows_connections_is_given_up_in_time() {
         }
         assert!(waiting.len() < 100, "a backlog of one has an end");
     }
+
     let gateway = Gateway::start(&in_front_of(
         &format!("http://{address}"),
         "deadlines = { connect = \"200ms\" }",

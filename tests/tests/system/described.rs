@@ -11,10 +11,12 @@ async fn a_client_that_is_generated_from_the_document_works() {
     );
     let node = cluster.founder("a", "eu").with(&text).start().await;
     shoal_tests::get(node.main(), "/").await;
+
     let python = shoal_tests::peers::beside_build("client_generator/bin/python")
         .display()
         .to_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/admin_client.py");
+
     let admin = node
         .running()
         .admin_address()
@@ -23,6 +25,7 @@ async fn a_client_that_is_generated_from_the_document_works() {
     let arguments = [script, &admin, shoal_tests::gateway::TOKEN];
     let output = shoal_tests::peers::run(&python, &arguments).await;
     let printed = String::from_utf8_lossy(&output.stdout);
+
     let expected = [
         "left out: []",
         "a key of acme with ['read']",

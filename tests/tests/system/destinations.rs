@@ -240,6 +240,7 @@ impl Case {
                 .into_iter()
                 .flat_map(move |mode| WAYS.map(|way| (setting, mode, way)))
         });
+
         // A file has few rules for bans, and a slow response takes its time.
         let all = all.filter(|(setting, mode, _)| {
             mode.is_empty() || !["ban", "deadlines"].contains(&setting.name)
@@ -249,6 +250,7 @@ impl Case {
                 .iter()
                 .all(|it| (it.0, it.1) != (setting.name, way.0))
         });
+
         all.enumerate()
             .map(|(number, (setting, mode, way))| Self {
                 id: format!("c{number}"),
@@ -275,27 +277,32 @@ impl Case {
             mode,
             way: (way, keys),
         } = self;
+
         let is_operation = way.starts_with("operation");
         let undone = if is_operation || *way != "plain" && rules.is_empty() {
             undone
         } else {
             &""
         };
+
         let keys = keys
             .replace("$TO", "service = '$ID'\n$EDITS")
             .replace("$EDITS", edits)
             .replace("$RULES", rules)
             .replace("$ID", id);
+
         let banned = if is_operation {
             format!("{id}:large")
         } else {
             id.clone()
         };
+
         let ban = if *name == "ban" {
             format!("[ban.{id}]\ncount = 418\nafter = '2/h'\nroutes = ['{banned}']")
         } else {
             String::new()
         };
+
         format!(
             "[service.{id}]\nendpoints = {endpoints:?}\n{service}\n{ban}\n[[route]]\nid = '{id}'\n\
              match = '{id}.test/{{rest=**}}'\n{mode}\n{route}\n{undone}\n{keys}\n"
@@ -311,15 +318,18 @@ impl Case {
             } else {
                 r#"{"model":"large"}"#
             };
+
             let fields = format!(
                 "x-version: v2\r\ncontent-type: application/json\r\n{}",
                 self.setting.fields.replace("$KEY", key)
             );
+
             let (method, path) = line.split_once(' ').expect("a method and a path");
             let headers: BTreeMap<_, _> = fields
                 .lines()
                 .filter_map(|field| field.split_once(": "))
                 .collect();
+
             // `explain` cannot know that a service will fail.
             if !self.way.0.ends_with("fallback") {
                 let question = json!({
@@ -328,6 +338,7 @@ impl Case {
                     "headers": headers,
                     "body": body,
                 });
+
                 let explained = node
                     .order("POST /v1/explain", &question.to_string())
                     .await
@@ -338,16 +349,19 @@ impl Case {
                     explained["service"]["name"] == **id
                 ));
             }
+
             let sent = format!(
                 "{line} HTTP/1.1\r\nhost: {id}.test\r\n{fields}content-length: {}\r\n\r\n{body}",
                 body.len()
             );
             seen.push(ask(node.main(), sent).await.status.to_string());
         }
+
         let got = origins
             .iter()
             .flat_map(Origin::requests)
             .filter(|got| got.fields.get("host") == Some(&format!("{id}.test")));
+
         let mut got = Vec::from_iter(got.map(|got| {
             let fields = [
                 "api-key",
@@ -362,6 +376,7 @@ impl Case {
         }));
         got.sort();
         seen.extend(got);
+
         match self.setting.name {
             "usage" => {
                 let is_counted = async || {
@@ -371,6 +386,7 @@ impl Case {
                         .contains(id)
                         .then_some(())
                 };
+
                 look_for(Duration::from_secs(30), is_counted)
                     .await
                     .expect("the request is counted");
@@ -391,6 +407,7 @@ impl Case {
             ),
             _ => {}
         }
+
         seen
     }
 }
@@ -408,6 +425,7 @@ async fn service() -> Origin {
                 }
                 _ => "200 OK",
             };
+
             exchange.answer(status, "", "").await
         })
     })
@@ -427,6 +445,7 @@ async fn differences(
             "parameters": [{ "name": "b", "in": "query", "schema": { "type": "integer" } }],
         },
     });
+
     write(
         folder.path(),
         "api.yaml",
@@ -437,11 +456,13 @@ async fn differences(
         })
         .to_string(),
     );
+
     write(
         folder.path(),
         "body.json",
         r#"{ "type": "object", "required": ["model"] }"#,
     );
+
     let (_processor, port, _) = python_processor().await;
     let (decoy, origins) = (
         answering("500 Failed", "").await,
@@ -456,11 +477,13 @@ async fn differences(
          {DECOY}\n",
         decoy.url()
     );
+
     let issuer = Origin::saying(
         "200 OK",
         r#"{"active":true,"aud":"api","access_token":"exchanged"}"#,
     )
     .await;
+
     let mut cases = Case::all();
     if is_current {
         text += "[auth.tokens]\ntype = 'introspection'\nissuer = '$ISSUER'\nurl = '$ISSUER'\n\
@@ -469,11 +492,13 @@ async fn differences(
     } else {
         cases.retain(|case| case.setting.name != "exchange");
     }
+
     text.extend(
         cases
             .iter()
             .map(|case| case.text(&origins.each_ref().map(Origin::url))),
     );
+
     let mut node = ProcessNode::new(
         folder.path(),
         number,
@@ -482,6 +507,7 @@ async fn differences(
     );
     node.run(release, &["cluster", "init"]).await;
     node.start(release, None).await;
+
     assert_eq!(
         node.order(
             &format!(
@@ -494,6 +520,7 @@ async fn differences(
         .status,
         200
     );
+
     let key = node
         .order(
             "POST /v1/apikeys",
@@ -510,6 +537,7 @@ async fn differences(
         )
         .await;
     }
+
     let (mut plain, mut found) = (Vec::new(), BTreeMap::new());
     for case in cases {
         let mut seen = case
@@ -523,12 +551,14 @@ async fn differences(
                 "{plain:?}"
             );
         }
+
         let mut expected = plain.clone();
         for lines in [&mut seen, &mut expected] {
             lines.retain(|line| {
                 !line.starts_with("explain") || is_current && !case.way.0.ends_with("fallback")
             });
         }
+
         if seen != expected {
             found.entry(case.setting.name).or_insert(format!(
                 "{} with {:?}: {seen:?}, and not {expected:?}",
@@ -536,6 +566,7 @@ async fn differences(
             ));
         }
     }
+
     found
 }
 
@@ -555,6 +586,7 @@ async fn the_comparison_finds_the_faults_of_an_earlier_release() {
         .map(|setting| setting.name)
         .filter(|name| !found.contains_key(name))
         .collect();
+
     // It has no exchange, which is therefore not tried.
     assert_eq!(alike, ["exchange", "head"], "{found:#?}");
 }

@@ -49,6 +49,7 @@ async fn call(gateway: &Gateway, line: &str, body: &str) -> Value {
         "{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\
          content-length: {length}\r\n"
     );
+
     ask(
         address,
         format!("{head}content-type: application/json\r\n\r\n{body}"),
@@ -81,6 +82,7 @@ fn hosts(service: &Value) -> Vec<String> {
             .0
             .to_string()
     };
+
     service["endpoints"]
         .as_array()
         .expect("a list")
@@ -119,17 +121,20 @@ async fn every_address_of_a_name_is_an_endpoint() {
     let origins = Origin::siblings::<2>().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(60, &["127.0.0.1", "127.0.0.2"]));
+
     let gateway = Gateway::start(&named(&names, &origins, "")).await;
     assert_eq!(
         get(gateway.main(), "/").await.status,
         200,
         "requests do not wait for names"
     );
+
     let service = has(&gateway, &["127.0.0.1", "127.0.0.2"]).await;
     assert_eq!(
         (&service["names"][0]["name"], &service["names"][0]["state"]),
         (&NAME.into(), &"fresh".into())
     );
+
     asks_all(&gateway, &[&origins[0], &origins[1]]).await;
 }
 
@@ -141,6 +146,7 @@ async fn addresses_change_under_load_and_no_request_fails() {
     names.set(NAME, Says::addresses(1, &["127.0.0.1", "127.0.0.2"]));
     let gateway = Gateway::start(&named(&names, &origins, "")).await;
     has(&gateway, &["127.0.0.1", "127.0.0.2"]).await;
+
     let stop = Arc::new(AtomicBool::new(false));
     let address = gateway.main();
     let trickle = tokio::spawn({
@@ -153,6 +159,7 @@ async fn addresses_change_under_load_and_no_request_fails() {
             statuses
         }
     });
+
     for (ips, gone) in [
         (["127.0.0.2", "127.0.0.3"], 0),
         (["127.0.0.1", "127.0.0.3"], 1),
@@ -161,10 +168,12 @@ async fn addresses_change_under_load_and_no_request_fails() {
         names.set(NAME, Says::addresses(1, &ips));
         let service = has(&gateway, &ips).await;
         assert_eq!(service["endpoints"].as_array().map(Vec::len), Some(2));
+
         until("the end of the connections to the old address", || {
             origins[gone].open() == 0
         })
         .await;
+
         let count = origins[gone].connections();
         let others: Vec<&Origin> = (0..3)
             .filter(|at| *at != gone)
@@ -177,6 +186,7 @@ async fn addresses_change_under_load_and_no_request_fails() {
             "an address that is gone gets no connection"
         );
     }
+
     stop.store(true, Relaxed);
     let statuses = trickle.await.expect("the caller does not panic");
     assert!(statuses.iter().all(|status| *status == 200), "{statuses:?}");
@@ -199,6 +209,7 @@ async fn what_servers_fail_to_say_takes_no_address_away() {
             Some(says) => names.set(NAME, says),
             None => names.remove(NAME),
         }
+
         let service = shows(&gateway, what, |service| {
             service["names"][0]["state"] == "stale"
         })
@@ -209,6 +220,7 @@ async fn what_servers_fail_to_say_takes_no_address_away() {
             found(&["127.0.0.1", "127.0.0.2"]),
             "{what}"
         );
+
         asks_all(&gateway, &[&origins[0], &origins[1]]).await;
     }
 }
@@ -218,6 +230,7 @@ async fn a_name_that_stays_gone_stands_for_itself_again() {
     let origins = Origin::siblings::<1>().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(1, &["127.0.0.1"]));
+
     let gateway = Gateway::start(&named(&names, &origins, "discovery = { stale = \"1s\" }")).await;
     has(&gateway, &["127.0.0.1"]).await;
     names.remove(NAME);
@@ -225,6 +238,7 @@ async fn a_name_that_stays_gone_stands_for_itself_again() {
         hosts(service) == [NAME]
     })
     .await;
+
     get(gateway.main(), "/").await.refuses(502, "E5020");
     names.set(NAME, Says::addresses(1, &["127.0.0.1"]));
     has(&gateway, &["127.0.0.1"]).await;
@@ -237,6 +251,7 @@ async fn srv_records_bring_ports_and_weights_and_there_is_no_endpoint_before_the
     let far = Origin::ok().await;
     let names = NameServer::start().await;
     names.set("node.test", Says::addresses(60, &["127.0.0.1"]));
+
     let text = service(
         &names,
         "discovery = { kind = \"srv\", name = \"_http._tcp.orders.test\", ttl_max = \"1s\" }",
@@ -252,14 +267,17 @@ async fn srv_records_bring_ports_and_weights_and_there_is_no_endpoint_before_the
         port: origin.address.port(),
         target: "node.test".into(),
     };
+
     names.set(
         "_http._tcp.orders.test",
         Says::Records(60, vec![record(&near, 30), record(&far, 10)]),
     );
+
     let service = shows(&gateway, "two endpoints", |service| {
         hosts(service).len() == 2
     })
     .await;
+
     let mut weights: Vec<(String, u64)> = Vec::new();
     for endpoint in service["endpoints"].as_array().expect("a list") {
         weights.push((
@@ -267,6 +285,7 @@ async fn srv_records_bring_ports_and_weights_and_there_is_no_endpoint_before_the
             endpoint["weight"].as_u64().expect("a weight"),
         ));
     }
+
     let mut expected = vec![
         (format!("node.test@{}", near.address), 30),
         (format!("node.test@{}", far.address), 10),
@@ -283,11 +302,13 @@ async fn a_reload_keeps_the_addresses_and_their_connections() {
     let origins = Origin::siblings::<2>().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(1, &["127.0.0.1", "127.0.0.2"]));
+
     let gateway = Gateway::start(&named(&names, &origins, "")).await;
     has(&gateway, &["127.0.0.1", "127.0.0.2"]).await;
     asks_all(&gateway, &[&origins[0], &origins[1]]).await;
     names.set(NAME, Says::Silence);
     let connections = origins.each_ref().map(Origin::connections);
+
     for seconds in 5..8 {
         let text = named(
             &names,
@@ -299,8 +320,10 @@ async fn a_reload_keeps_the_addresses_and_their_connections() {
             hosts(&seen(&gateway).await),
             found(&["127.0.0.1", "127.0.0.2"])
         );
+
         asks_all(&gateway, &[&origins[0], &origins[1]]).await;
     }
+
     assert_eq!(origins.each_ref().map(Origin::connections), connections);
 }
 
@@ -314,6 +337,7 @@ async fn killing_the_services_actor_takes_no_address_away() {
     has(&gateway, &["127.0.0.1", "127.0.0.2"]).await;
     asks_all(&gateway, &[&origins[0], &origins[1]]).await;
     names.set(NAME, Says::ServerFailure);
+
     let connections = origins.each_ref().map(Origin::connections);
     let actor = "GET /v1/actors/root%2Fservices%2Fup%2Fservice";
     for life in 1..4 {
@@ -323,6 +347,7 @@ async fn killing_the_services_actor_takes_no_address_away() {
             "{\"actor\":\"root/services/up/service\",\"do\":\"kill\"}",
         )
         .await;
+
         eventually("another life", async || {
             assert_eq!(get(gateway.main(), "/").await.status, 200);
             let shown = call(&gateway, actor, "").await;
@@ -334,6 +359,7 @@ async fn killing_the_services_actor_takes_no_address_away() {
             found(&["127.0.0.1", "127.0.0.2"])
         );
     }
+
     assert_eq!(origins.each_ref().map(Origin::connections), connections);
     names.set(NAME, Says::addresses(1, &["127.0.0.2"]));
     has(&gateway, &["127.0.0.2"]).await;
@@ -348,6 +374,7 @@ async fn a_node_that_looks_names_up_leaves_in_time() {
         &format!("endpoints = [\"http://{NAME}:80\"]"),
     ))
     .await;
+
     until("a question", || names.asked(NAME) > 0).await;
     assert_eq!(
         within(
@@ -364,11 +391,13 @@ async fn an_answer_that_was_cut_anywhere_is_asked_for_again_over_tcp() {
     let origin = Origin::ok().await;
     let ips: Vec<String> = (1..=40).map(|last| format!("127.0.0.{last}")).collect();
     let ips: Vec<&str> = ips.iter().map(String::as_str).collect();
+
     // Before the first record, within the header of one, and within the address of another.
     for keeps in [0, 5, 12 + 16 * 8 - 2] {
         let names = NameServer::start().await;
         names.cut_behind(keeps);
         names.set(NAME, Says::addresses(60, &ips));
+
         let gateway = Gateway::start(&named(&names, std::slice::from_ref(&origin), "")).await;
         shows(&gateway, "all addresses", |service| {
             service["endpoints"]

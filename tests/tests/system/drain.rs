@@ -24,6 +24,7 @@ async fn leave_under_load(first: Gateway, next: Gateway, workers: usize) {
     let answered = Arc::new(AtomicUsize::new(0));
     let moved = Arc::new(AtomicUsize::new(0));
     let mut asking = tokio::task::JoinSet::new();
+
     for number in 0..workers {
         let over = over.clone();
         let answered = answered.clone();
@@ -36,15 +37,18 @@ async fn leave_under_load(first: Gateway, next: Gateway, workers: usize) {
                     caller = Caller::connect(next_address).await;
                     moved.fetch_add(1, SeqCst);
                 }
+
                 let answer = caller
                     .ask(request("POST /", &["content-length: 5"], "hello"))
                     .await;
                 assert_eq!(answer.status, 200, "caller {number}");
+
                 answered.fetch_add(1, SeqCst);
                 told = answer.fields.get("connection") == Some("close");
             }
         });
     }
+
     until("traffic", || answered.load(SeqCst) > 100).await;
     let cut_off = within("the node", leave(&first, Duration::from_millis(500), LONG))
         .await
@@ -75,6 +79,7 @@ async fn no_caller_that_heeds_goaway_notices_a_drain() {
     let over = Arc::new(AtomicBool::new(false));
     let answered = Arc::new(AtomicUsize::new(0));
     let mut asking = tokio::task::JoinSet::new();
+
     for _ in 0..4 {
         let over = over.clone();
         let answered = answered.clone();
@@ -84,6 +89,7 @@ async fn no_caller_that_heeds_goaway_notices_a_drain() {
                 if caller.is_over() {
                     caller = H2Caller::connect(next_address).await;
                 }
+
                 match caller.post("/", "hello").await {
                     Some(reply) => {
                         assert_eq!(
@@ -97,12 +103,14 @@ async fn no_caller_that_heeds_goaway_notices_a_drain() {
             }
         });
     }
+
     until("traffic", || answered.load(SeqCst) > 100).await;
     let cut_off = within("the node", leave(&first, Duration::from_millis(300), LONG))
         .await
         .expect("it leaves");
     let after = answered.load(SeqCst);
     until("traffic elsewhere", || answered.load(SeqCst) > after + 100).await;
+
     over.store(true, SeqCst);
     asking.join_all().await;
     assert_eq!(cut_off, 0);
@@ -122,6 +130,7 @@ async fn a_connection_that_was_let_in_is_answered() {
     let closed = Arc::new(AtomicUsize::new(0));
     let answered = Arc::new(AtomicUsize::new(0));
     let mut asking = tokio::task::JoinSet::new();
+
     for _ in 0..4 {
         let closed = closed.clone();
         let answered = answered.clone();
@@ -134,9 +143,11 @@ async fn a_connection_that_was_let_in_is_answered() {
                 assert_eq!(answer.status, 200);
                 answered.fetch_add(1, SeqCst);
             }
+
             closed.fetch_add(1, SeqCst);
         });
     }
+
     until("traffic", || answered.load(SeqCst) > 100).await;
     assert_eq!(
         within("the node", leave(&first, Duration::from_millis(100), LONG))
@@ -144,6 +155,7 @@ async fn a_connection_that_was_let_in_is_answered() {
             .expect("it leaves"),
         0
     );
+
     asking.join_all().await;
     assert_eq!(closed.load(SeqCst), 4);
 }

@@ -19,6 +19,7 @@ async fn command(node: &Node, verb: &str, origin: &Origin, flags: &[&str]) -> (i
         .admin_address()
         .expect("it has one")
         .to_string();
+
     let token = node.running().admin_token().reveal().to_string();
     let endpoint = origin.address.to_string();
     let arguments = [&["upstreams", verb, "up", &endpoint], flags].concat();
@@ -47,6 +48,7 @@ async fn an_order_says_where_it_holds_and_reaches_all_members_if_that_is_asked_f
             .is_some_and(|members| members.len() == 3)
     })
     .await;
+
     let local = order_at(&a, drained, "drain", json!({})).await;
     let sending = |name: &str| json!({ "name": name, "draining": false, "active_requests": 0 });
     assert_eq!(
@@ -63,6 +65,7 @@ async fn an_order_says_where_it_holds_and_reaches_all_members_if_that_is_asked_f
         (&json!(["a", "b", "c"]), &json!([]), &json!(true)),
         "{all}"
     );
+
     for node in [&a, &b, &c] {
         assert_eq!(
             reaching_through(node.main(), drained).await,
@@ -71,6 +74,7 @@ async fn an_order_says_where_it_holds_and_reaches_all_members_if_that_is_asked_f
             node.name
         );
     }
+
     let is_for_all = |entry: &Value| entry["changed"]["all_nodes"] == true && entry["node"] == "a";
     b.until_page("/v1/audit", |page| {
         page["items"]
@@ -94,6 +98,7 @@ async fn an_order_says_where_it_holds_and_reaches_all_members_if_that_is_asked_f
             && !said.contains("nothing is in flight"),
         "{code}: {said}"
     );
+
     c.kill().await;
     let (code, said) = command(&a, "drain", drained, &["--all-nodes"]).await;
     assert!(
@@ -101,6 +106,7 @@ async fn an_order_says_where_it_holds_and_reaches_all_members_if_that_is_asked_f
         "{code}: {said}"
     );
     assert!(!said.contains("nothing is in flight"), "{said}");
+
     let (code, said) = command(&a, "undrain", drained, &["--all-nodes", "--accept-missing"]).await;
     assert!(
         code == 0
@@ -123,6 +129,7 @@ async fn a_wait_for_all_nodes_covers_the_requests_of_another_member() {
 
     // While the other endpoint drains at `b`, its request goes to the slow one.
     order_at(&b, quick, "drain", json!({})).await;
+
     let listener = b.main();
     let caller = tokio::spawn(async move { get(listener, "/slow").await });
     until("the request", || slow.count() == 1).await;
@@ -143,8 +150,10 @@ async fn a_wait_for_all_nodes_covers_the_requests_of_another_member() {
         code == 7 && said.contains("b has 1 request in flight"),
         "{code}: {said}"
     );
+
     told.add_permits(1);
     assert_eq!(caller.await.expect("it does not panic").status, 200);
+
     let (code, said) = command(&a, "drain", slow, &["--all-nodes", "--wait"]).await;
     assert!(
         code == 0 && said.contains("at a, b: nothing is in flight"),

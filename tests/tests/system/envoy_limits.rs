@@ -5,12 +5,14 @@ use shoal_tests::{Caller, Gateway, Origin, manual::recipe, peers, request};
 #[tokio::test]
 async fn envoy_enforces_the_limit_of_the_manual() {
     const PAGE: &str = "envoy-rate-limits.md";
+
     let gateway = Gateway::start(
         &recipe(PAGE, "[limit.per-user]")
             .replace(":8081", ":0")
             .replace("100/min", "2/h"),
     )
     .await;
+
     let origin = Origin::ok().await;
     let folder = tempfile::tempdir().expect("a folder");
     let socket = folder.path().join("envoy");
@@ -32,16 +34,19 @@ async fn envoy_enforces_the_limit_of_the_manual() {
         )
         // A busy machine may need longer than the default.
         .replace("0.02s", "10s");
+
     let _envoy = peers::envoy(&yaml).await;
     let stream = shoal_tests::wait::until_some("Envoy to listen", || {
         std::os::unix::net::UnixStream::connect(&socket).ok()
     })
     .await;
     stream.set_nonblocking(true).expect("a socket");
+
     let mut caller = Caller::over(
         Box::new(tokio::net::UnixStream::from_std(stream).expect("a socket")),
         gateway.listener("envoy"),
     );
+
     for (user, status, left) in [
         ("ann", 200, "1"),
         ("ann", 200, "0"),
@@ -63,5 +68,6 @@ async fn envoy_enforces_the_limit_of_the_manual() {
             "{told:?}"
         );
     }
+
     assert_eq!(origin.count(), 3);
 }

@@ -18,6 +18,7 @@ async fn any_node_tells_what_happened_in_the_cluster_in_order() {
          health = {{ path = \"/\", interval = \"200ms\", timeout = \"200ms\" }}\n\
          [[route]]\nmatch = \"/**\"\nservice = \"shop\"\n"
     );
+
     let cluster = Cluster::new();
     let (_seats, [a, b, c]) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     let endpoint = format!("{address} of shop");
@@ -36,6 +37,7 @@ async fn any_node_tells_what_happened_in_the_cluster_in_order() {
         path: path.clone(),
         environment: Arc::default(),
     };
+
     let (_ask, asked) = tokio::sync::mpsc::channel(1);
     let refused = format!("config not_reloaded {}", path.display());
     tokio::select! {
@@ -84,6 +86,7 @@ async fn any_node_tells_what_happened_in_the_cluster_in_order() {
         "",
     )
     .await;
+
     let [listed, notes] =
         [output.stdout, output.stderr].map(|text| String::from_utf8(text).expect("text"));
     assert!(

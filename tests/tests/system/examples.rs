@@ -16,6 +16,7 @@ async fn ten_lines_answer_their_curl() {
             ("127.0.0.1:3000", &origin.address.to_string()),
         ],
     );
+
     let gateway = Gateway::start(&text).await;
     let url = format!("http://{}/hello/world", gateway.main());
     let output = run("curl", &["-sS", "-m", "10", "-i", &url]).await;
@@ -29,14 +30,17 @@ async fn ten_lines_answer_their_curl() {
         said.contains("q=10;w=1") && said.contains(";r=9;"),
         "{said}"
     );
+
     let mut caller = Caller::connect(gateway.main()).await;
     let mut statuses = Vec::new();
     for _ in 0..30 {
         statuses.push(caller.get("/hello/world").await.status);
     }
+
     assert!(
         statuses.contains(&200) && statuses.contains(&429),
         "ten a second, and no more: {statuses:?}"
     );
+
     caller.get("/goodbye").await.refuses(404, "E4040");
 }

@@ -38,6 +38,7 @@ async fn a_server_of_envoys_protocol_accepts_and_changes_headers() {
     ] {
         assert_eq!(received.fields.all(name), values, "{name}");
     }
+
     let seen: serde_json::Value = serde_json::from_str(
         received
             .fields
@@ -49,6 +50,7 @@ async fn a_server_of_envoys_protocol_accepts_and_changes_headers() {
         seen["source"]["address"]["socketAddress"]["address"],
         "127.0.0.1"
     );
+
     let http = &seen["request"]["http"];
     for (name, value) in [
         ("method", "GET"),
@@ -59,6 +61,7 @@ async fn a_server_of_envoys_protocol_accepts_and_changes_headers() {
     ] {
         assert_eq!(http[name], value, "{name}");
     }
+
     for (name, value) in [
         (":method", "GET"),
         (":path", "/orders/7?page=2"),
@@ -66,6 +69,7 @@ async fn a_server_of_envoys_protocol_accepts_and_changes_headers() {
     ] {
         assert_eq!(http["headers"][name], value, "{name}");
     }
+
     assert_eq!(http["id"].as_str(), received.fields.get("x-request-id"));
     assert_eq!(
         (
@@ -84,6 +88,7 @@ async fn a_server_of_envoys_protocol_refuses() {
         (denied.status, denied.text().as_str()),
         (401, "who are you?")
     );
+
     assert_eq!(
         (
             denied.fields.get("www-authenticate"),
@@ -97,11 +102,13 @@ async fn a_server_of_envoys_protocol_refuses() {
             .status,
         403
     );
+
     get_with(&gateway, "x-case: broken\r\n")
         .await
         .refuses(503, "E5037");
     assert_eq!(origin.count(), 0);
     assert_eq!(get_with(&gateway, "x-case: silent\r\n").await.status, 200);
+
     server.end().await;
     get_with(&gateway, "").await.refuses(503, "E5037");
 }

@@ -26,6 +26,7 @@ async fn provider() -> Origin {
                 "completion_tokens": 2,
                 "total_tokens": tokens(&asked),
             });
+
             if asked["stream"] != true {
                 let body = json!({
                     "choices": [{ "message": { "content": "one two" } }],
@@ -39,12 +40,14 @@ async fn provider() -> Origin {
                     )
                     .await;
             }
+
             exchange
                 .say(
                     "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\
                      transfer-encoding: chunked\r\n\r\n",
                 )
                 .await?;
+
             for text in ["one", " two"] {
                 exchange
                     .chunk(format!(
@@ -53,6 +56,7 @@ async fn provider() -> Origin {
                     ))
                     .await?;
             }
+
             exchange
                 .chunk(format!(
                     "data: {}\n\ndata: [DONE]\n\n",
@@ -75,6 +79,7 @@ async fn complete_beside(first: &str) {
         .replace("http://127.0.0.1:8002", &second.url())
         .replace("FIRST_KEY", "TOKEN")
         .replace("SECOND_KEY", "SCRAPER");
+
     let cluster = Cluster::new();
     let (_seats, nodes) = together(
         cluster
@@ -85,6 +90,7 @@ async fn complete_beside(first: &str) {
     let urls = nodes
         .each_ref()
         .map(|node| format!("http://{}/v1", node.main()));
+
     for (name, script) in [
         ("python", "completions.py"),
         ("javascript", "completions.js"),
@@ -96,6 +102,7 @@ async fn complete_beside(first: &str) {
             )
             .await
             .json();
+
         for node in &nodes {
             node.until_page(
                 &format!("/v1/apikeys/{}", made["id"].as_str().expect("an id")),
@@ -103,6 +110,7 @@ async fn complete_beside(first: &str) {
             )
             .await;
         }
+
         let key = made["key"].as_str().expect("a key");
         let said =
             model_clients::client(script, &[key, name, "300", &urls[0], &urls[1], &urls[2]]).await;
@@ -113,6 +121,7 @@ async fn complete_beside(first: &str) {
              address (E4046)\n"
         );
     }
+
     let mut billed = BTreeMap::<(String, String), u64>::new();
     for got in second.requests() {
         assert_eq!(
@@ -124,12 +133,14 @@ async fn complete_beside(first: &str) {
             "{}",
             got.raw_head
         );
+
         let asked: Value = serde_json::from_slice(&got.body).expect("JSON");
         let route = if asked["model"] == "large-2026" {
             "chat:large"
         } else {
             "chat:small"
         };
+
         *billed
             .entry((
                 asked["messages"][0]["content"]
@@ -140,7 +151,9 @@ async fn complete_beside(first: &str) {
             ))
             .or_default() += tokens(&asked);
     }
+
     assert_eq!(billed.len(), 4);
+
     let counted = |page: &Value| -> BTreeMap<_, _> {
         let text = |row: &Value, key: &str| row[key].as_str().unwrap_or_default().to_owned();
         let rows = page["items"]
@@ -148,6 +161,7 @@ async fn complete_beside(first: &str) {
             .into_iter()
             .flatten()
             .filter(|row| row["route"] != "chat");
+
         rows.map(|row| {
             (
                 (text(row, "client"), text(row, "route")),
@@ -156,6 +170,7 @@ async fn complete_beside(first: &str) {
         })
         .collect()
     };
+
     nodes[1]
         .until_page("/v1/usage?since=9d&by=client,route", |page| {
             counted(page) == billed

@@ -18,6 +18,7 @@ async fn a_change_to_a_file_that_was_just_served_shows_at_once() {
     ]);
     let at = |name: &str| top.path().join("public").join(name);
     symlink("v1", at("current")).expect("a link");
+
     let made = fs::symlink_metadata(at("current"))
         .and_then(|link| link.modified())
         .expect("a time");
@@ -26,24 +27,28 @@ async fn a_change_to_a_file_that_was_just_served_shows_at_once() {
         made.elapsed().is_ok_and(|age| age.as_millis() > 1_100)
     })
     .await;
+
     for name in ["v1/edited", "v1/removed", "v1/moved/x", "current/kept"].repeat(2) {
         assert_eq!(
             get(gateway.main(), &format!("/app/{name}")).await.text(),
             name.replace("current", "v1")
         );
     }
+
     get(gateway.main(), "/app/new").await.refuses(404, "E4045");
 
     fs::write(at("v1/edited"), "V1/EDITED")
         .and(fs::write(at("new"), "new"))
         .and(fs::remove_file(at("v1/removed")))
         .expect("changes");
+
     fs::rename(at("v1/moved"), at("../outside"))
         .and(symlink(at("../outside"), at("v1/moved")))
         .expect("a link");
     fs::remove_file(at("current"))
         .and(symlink("v2", at("current")))
         .expect("a link");
+
     for (name, content) in [
         ("v1/edited", "V1/EDITED"),
         ("new", "new"),
@@ -54,6 +59,7 @@ async fn a_change_to_a_file_that_was_just_served_shows_at_once() {
             content
         );
     }
+
     for name in ["v1/removed", "v1/moved/x"] {
         get(gateway.main(), &format!("/app/{name}"))
             .await

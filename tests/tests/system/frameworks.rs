@@ -37,6 +37,7 @@ impl Shop {
              openapi = {{ file = {document:?}, thorough = true, multi_segment = 'name' }}\n\
              [[route]]\nmatch = '/**'\nservice = 'shop'\n{route}"
         );
+
         Self {
             gateway: Gateway::start(&text).await,
             url,
@@ -67,6 +68,7 @@ impl Shop {
 async fn what_fastapi_accepts_of_a_browser_and_of_its_generated_client_passes() {
     let shop = Shop::start("fastapi_shop", "response.json.remove = 'secret'").await;
     shop.accepts_what_the_service_accepts().await;
+
     let preflight = request(
         "OPTIONS /shops/",
         &[
@@ -75,6 +77,7 @@ async fn what_fastapi_accepts_of_a_browser_and_of_its_generated_client_passes() 
         ],
         "",
     );
+
     let answer = ask(shop.gateway.main(), preflight).await;
     assert_eq!(
         (
@@ -104,9 +107,11 @@ async fn after_a_burst_no_unused_connection_takes_a_thread_of_gunicorn() {
         page.lines()
             .any(|line| line.starts_with("http_client_open_connections{") && line.ends_with(" 0"))
     };
+
     // It lasts for longer than the pool takes to notice it.
     let burst = join_all((0..160).map(|_| get(gateway.main(), "/files/slow"))).await;
     assert!(burst.iter().all(|answer| answer.status == 200));
+
     eventually(
         "gunicorn has closed the idle connections, and none has taken their place",
         has_none_open,
@@ -117,6 +122,7 @@ async fn after_a_burst_no_unused_connection_takes_a_thread_of_gunicorn() {
 #[tokio::test]
 async fn django_reads_a_chunked_upload_only_if_it_is_buffered() {
     let shop = Shop::start("django_shop", "").await;
+
     // Its error says how far it has read.
     let body = " ".repeat(200_000) + "?";
     let head = "POST /shops/ HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
@@ -127,6 +133,7 @@ async fn django_reads_a_chunked_upload_only_if_it_is_buffered() {
             &format!("buffer_uploads = {is_buffered}"),
         ))
         .await;
+
         let said = ask(
             gateway.main(),
             format!("{head}\r\n\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len()),

@@ -42,6 +42,7 @@ async fn a_service_of_grpc_is_called_with_json() {
     let etcd = Etcd::start().await;
     let gateway = Gateway::start(&etcd.service("")).await;
     let main = gateway.main();
+
     // Bytes are base64: `foo` and `bar`.
     let put = post(
         main,
@@ -56,6 +57,7 @@ async fn a_service_of_grpc_is_called_with_json() {
         put.text()
     );
     assert_eq!(put.json()["header"]["revision"], "2");
+
     // The path that every method has, and names as they are in the file.
     let range = post(
         main,
@@ -85,12 +87,14 @@ async fn a_service_of_grpc_is_called_with_json() {
         .refuses(404, "E4042");
     let wrong = ask(main, request("GET /v3/kv/put", &[], "")).await;
     assert_eq!(wrong.fields.get("allow"), Some("POST"));
+
     wrong.refuses(405, "E4051");
     let unknown = post(main, "/v3/kv/put", &json!({ "kee": "Zm9v" })).await;
     assert_eq!(
         unknown.json()["detail"],
         "etcdserverpb.PutRequest has no field `kee` at line 1 column 6"
     );
+
     unknown.refuses(400, "E4002");
 }
 
@@ -111,6 +115,7 @@ async fn each_message_of_a_stream_reaches_the_caller_when_it_comes() {
             .await;
         let (head, mut decoder) = caller.begin().await;
         assert_eq!(head.fields.get("content-type"), Some(content_type));
+
         let mut message = async |before: &str| -> Value {
             let piece = caller
                 .piece(&mut decoder)
@@ -125,12 +130,14 @@ async fn each_message_of_a_stream_reaches_the_caller_when_it_comes() {
                 .expect("a message is JSON")
         };
         assert_eq!(message(before).await["created"], true);
+
         post(
             main,
             "/v3/kv/put",
             &json!({ "key": "Zm9v", "value": "YmFy" }),
         )
         .await;
+
         let next = if before == "[" { ",\n" } else { before };
         assert_eq!(message(next).await["events"][0]["kv"]["value"], "YmFy");
     }
@@ -141,6 +148,7 @@ async fn calls_that_are_grpc_already_pass_unchanged() {
     let etcd = Etcd::start().await;
     let gateway = Gateway::start(&etcd.service("")).await;
     let mut caller = H2Caller::connect(gateway.main()).await;
+
     // A request for the key `foo`.
     let call = h2_request(Method::POST, "/etcdserverpb.KV/Range")
         .header("content-type", "application/grpc")
@@ -190,6 +198,7 @@ async fn a_service_that_describes_itself_needs_no_files() {
         get(main, "/v1/orders/7").await.json(),
         json!({ "id": "7", "total": "1990" })
     );
+
     let missing = get(main, "/v1/orders/missing").await;
     let detail = json!({
         "@type": "type.googleapis.com/google.rpc.ResourceInfo",
@@ -203,6 +212,7 @@ async fn a_service_that_describes_itself_needs_no_files() {
             json!({ "code": 5, "message": "there is no such order", "details": [detail] })
         )
     );
+
     let sum = post(
         main,
         "/v1/orders:import",
@@ -217,6 +227,7 @@ async fn a_stream_of_the_caller_may_be_longer_than_any_message() {
     let (_server, text) = orders(", message_max = \"1KiB\"").await;
     let gateway = Gateway::start(&text).await;
     described(&gateway).await;
+
     let import = |body: &str| {
         let length = format!("content-length: {}", body.len());
         ask(
@@ -228,15 +239,18 @@ async fn a_stream_of_the_caller_may_be_longer_than_any_message() {
             ),
         )
     };
+
     assert_eq!(
         import(&"{\"total\":1}\n".repeat(1000)).await.json(),
         json!({ "total": "1000" })
     );
+
     let wrong = import(&format!("{}{{\"totl\":1}}", "{\"total\":1}\n".repeat(1000))).await;
     assert_eq!(
         wrong.json()["detail"],
         "message 1001: shop.v1.Order has no field `totl` at line 1 column 7"
     );
+
     wrong.refuses(400, "E4002");
     import(&format!("{{\"id\":\"{}\"}}", "x".repeat(1024)))
         .await
@@ -254,12 +268,14 @@ async fn what_a_service_has_said_serves_a_start_without_it() {
         folder.path().join("grpc-orders.binpb").exists()
     })
     .await;
+
     drop(gateway);
     server.end().await;
     let gateway = eventually_some("the node's files to be free", async || {
         Gateway::try_start(&text).await.ok()
     })
     .await;
+
     // The methods are known, and no endpoint is there to be called.
     get(gateway.main(), "/v1/order/7")
         .await
@@ -274,6 +290,7 @@ async fn a_stream_that_fails_or_breaks_says_so_in_its_own_form() {
     let (server, text) = orders("").await;
     let gateway = Gateway::start(&text).await;
     described(&gateway).await;
+
     let main = gateway.main();
     let failed = get(main, "/v1/orders?case=fails").await;
     let error = json!({ "error": { "code": 14, "message": "no database", "details": [] } });
@@ -290,6 +307,7 @@ async fn a_stream_that_fails_or_breaks_says_so_in_its_own_form() {
             "",
         ))
         .await;
+
     let (_, mut decoder) = caller.begin().await;
     let first = caller
         .piece(&mut decoder)
@@ -297,12 +315,14 @@ async fn a_stream_that_fails_or_breaks_says_so_in_its_own_form() {
         .expect("the stream goes on")
         .expect("a message");
     assert_eq!(String::from_utf8_lossy(&first), "data: {\"id\":\"1\"}\n\n");
+
     server.end().await;
     let last = caller
         .piece(&mut decoder)
         .await
         .expect("an event comes before the end")
         .expect("a message");
+
     let expected =
         "event: error\ndata: {\"code\":14,\"message\":\"the answer broke off\",\"details\":[]}\n\n";
     assert_eq!(String::from_utf8_lossy(&last), expected);
@@ -318,6 +338,7 @@ async fn the_paths_of_a_service_are_listed_and_described_for_generators() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("shoal.toml");
     std::fs::write(&file, whole(&etcd.service(""))).expect("a file");
+
     let file = file.display().to_string();
     let output = shoal(&["routes", &file], &[], "").await;
     let listed = printed(&output);
@@ -341,6 +362,7 @@ async fn the_paths_of_a_service_are_listed_and_described_for_generators() {
             .lines()
             .any(|line| line.split_whitespace().eq(["calls", "etcdserverpb.KV.Put"]))
     );
+
     let output = shoal(&["routes", &file, "--openapi", "etcd"], &[], "").await;
     let document: openapiv3::OpenAPI =
         serde_json::from_str(&printed(&output)).expect("an OpenAPI document");
@@ -356,21 +378,25 @@ async fn a_file_in_parts_has_its_own_type() {
     let (_server, text) = orders("").await;
     let gateway = Gateway::start(&text).await;
     described(&gateway).await;
+
     let main = gateway.main();
     let file = get(main, "/v1/orders:export").await;
     assert_eq!(
         (file.status, file.fields.get("content-type"), &*file.text()),
         (200, Some("text/csv"), "1;1990\n2;500\n")
     );
+
     let failed = get(main, "/v1/orders:export?case=fails").await;
     assert_eq!(
         (failed.status, &failed.json()["message"]),
         (503, &json!("no database"))
     );
+
     let mut caller = Caller::connect(main).await;
     caller
         .send(request("GET /v1/orders:export?case=breaks", &[], ""))
         .await;
+
     let (_, mut decoder) = caller.begin().await;
     let broken = loop {
         match caller.piece(&mut decoder).await {
@@ -391,12 +417,14 @@ async fn a_path_that_cannot_be_mapped_is_a_warning_of_check_and_a_line_of_the_lo
                 service Orders {\n  rpc Get(Order) returns (Order) { option (google.api.http) = { \
                 get: \"/v1/{id}\" }; }\n}\n";
     std::fs::write(&proto, text).expect("a file");
+
     // What a node has kept of another service is of no use either.
     std::fs::write(
         folder.path().join("grpc-other.binpb"),
         b"\x0a\x0b\x0a\x01a\x62\x06proto4",
     )
     .expect("a file");
+
     let away = format!("endpoints = [\"http://{}\"]", unused_address());
     let text = format!(
         "[node]\nstate_dir = {:?}\nworkers = 1\n[service.up]\n{away}\n\
@@ -406,6 +434,7 @@ async fn a_path_that_cannot_be_mapped_is_a_warning_of_check_and_a_line_of_the_lo
         folder.path()
     );
     std::fs::write(&file, whole(&text)).expect("a file");
+
     let why = "a path of the method `Orders.Get` is not served: the path `/v1/{id}` is wrong: \
                Order has no field `id`";
     let checked = printed(&shoal(&["check", &file.display().to_string()], &[], "").await);
@@ -427,6 +456,7 @@ async fn a_path_that_cannot_be_mapped_is_a_warning_of_check_and_a_line_of_the_lo
         .kill_on_drop(true)
         .spawn()
         .expect("a node");
+
     let mut lines = BufReader::new(node.stderr.take().expect("it is piped")).lines();
     let mut expected = vec![
         why,

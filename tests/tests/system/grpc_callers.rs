@@ -37,6 +37,7 @@ async fn the_time_that_a_caller_waits_is_a_deadline_and_refusals_have_details() 
         (1..10_000).contains(&left),
         "{left} ms: what has passed is taken off"
     );
+
     let answer = call(&gateway, "60").await;
     let left: u64 = answer["answer"]
         .as_str()
@@ -53,6 +54,7 @@ async fn the_time_that_a_caller_waits_is_a_deadline_and_refusals_have_details() 
         (&json!("RESOURCE_EXHAUSTED"), &json!(8)),
         "{refused:#}"
     );
+
     let details = refused["status"]["details"].as_array().expect("details");
     assert_eq!(
         (&details[0]["reason"], &details[0]["domain"]),
@@ -74,6 +76,7 @@ async fn web_pages_of_other_sites_call_grpc_services() {
          cors = {{ origins = [\"*\"] }}\n"
     ))
     .await;
+
     for format in ["binary", "text"] {
         let seen = call_from_page(&[&format!("http://{}", gateway.main()), format]).await;
         let expected = "answer: true\nerror: 5 no such order\nmessage: n1\nmessage: n2\n\

@@ -23,6 +23,7 @@ async fn json_is_read_and_written_as_the_conformance_suite_of_protobuf_demands()
         folder.path()
     );
     std::fs::write(&file, whole(&(node + &suite.routes()))).expect("a file");
+
     let _node = start(
         &program.display().to_string(),
         &["run", "-c", &file.display().to_string()],

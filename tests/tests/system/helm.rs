@@ -49,6 +49,7 @@ impl Place {
         let program = shoal_program();
         let mut cluster = KubernetesCluster::start().await;
         cluster.start_controllers().await;
+
         let cluster = Arc::new(cluster);
         shoal_tests::ports::require_more_addresses();
         Self {
@@ -97,6 +98,7 @@ impl Place {
                 sleep(LOOK).await;
             }
         });
+
         match looked.await {
             Ok(ready) => ready,
             Err(_elapsed) => panic!(
@@ -115,6 +117,7 @@ impl Place {
                 reached_at(pod["status"]["podIP"].as_str()?),
             ))
         };
+
         let looked = timeout(PATIENCE, async {
             loop {
                 let list = self
@@ -125,6 +128,7 @@ impl Place {
                         &Value::Null,
                     )
                     .await;
+
                 let mut pods = HashMap::new();
                 for (name, address) in list["items"]
                     .as_array()
@@ -139,12 +143,14 @@ impl Place {
                         pods.insert(name, address);
                     }
                 }
+
                 if pods.len() == count {
                     return pods;
                 }
                 sleep(LOOK).await;
             }
         });
+
         looked.await.unwrap_or_else(|_| {
             panic!(
                 "{count} pods have not started in {namespace}:\n{}",
@@ -176,6 +182,7 @@ impl Place {
                 "",
             )
             .await;
+
         let fields = format!(
             "host: {pod}:9901\r\nauthorization: Bearer {token}\r\ncontent-type: application/json"
         );
@@ -183,6 +190,7 @@ impl Place {
             "{line} HTTP/1.1\r\n{fields}\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );
+
         ask(SocketAddr::new(pod, 9901), request).await.json()
     }
 
@@ -192,6 +200,7 @@ impl Place {
         let items = page["items"]
             .as_array()
             .unwrap_or_else(|| panic!("no members: {page}"));
+
         items
             .iter()
             .map(|member| {
@@ -238,6 +247,7 @@ impl Place {
             .expect("a list")
             .iter()
             .flat_map(|slice| slice["endpoints"].as_array().into_iter().flatten());
+
         let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);
         ready
             .map(|endpoint| {
@@ -292,6 +302,7 @@ impl Callers {
                                 .status,
                         )
                     };
+
                     match timeout(Duration::from_secs(5), called).await {
                         Ok(Some(200)) => count.fetch_add(1, Relaxed),
                         other => {
@@ -299,11 +310,14 @@ impl Callers {
                             0
                         }
                     };
+
                     sleep(Duration::from_millis(10)).await;
                 }
             }
+
             failures
         });
+
         Self {
             stop,
             answered,
@@ -345,6 +359,7 @@ async fn a_release_is_a_region_whose_pods_come_and_go_unnoticed() {
          region=eu,regions={{us}},{QUICK} {config}"
     );
     printed(&place.helm(&install).await);
+
     let first = place.until_ready("shop", 2).await;
     place.until_together(&[("shop", &first)]).await;
     place.until_answers("shop", "/hello", 200).await;
@@ -387,9 +402,11 @@ async fn a_release_is_a_region_whose_pods_come_and_go_unnoticed() {
                 ))
                 .await,
         );
+
         place.until_ready("shop", count).await;
         callers.go_on(50).await;
     }
+
     let second = place.until_ready("shop", 2).await;
     assert!(
         second.keys().all(|name| !first.contains_key(name)),
@@ -405,6 +422,7 @@ async fn a_release_is_a_region_whose_pods_come_and_go_unnoticed() {
             "",
         )
         .await;
+
     let third = place.until_ready("shop", 2).await;
     assert!(!third.contains_key(lost));
     place.until_together(&[("shop", &third)]).await;
@@ -425,6 +443,7 @@ async fn a_release_is_a_region_whose_pods_come_and_go_unnoticed() {
         .cluster
         .send("POST", "/api/v1/namespaces/us/secrets", &copied)
         .await;
+
     let address = fourth.values().next().expect("a pod");
     printed(
         &place
@@ -433,6 +452,7 @@ async fn a_release_is_a_region_whose_pods_come_and_go_unnoticed() {
             ))
             .await,
     );
+
     let others = place.until_ready("us", 2).await;
     place
         .until_together(&[("shop", &fourth), ("us", &others)])
@@ -453,6 +473,7 @@ async fn pods_with_documents_are_ready_after_the_first_apply_and_keep_it_on_thei
             )
             .await;
     }
+
     let documents = json!({
         "enabled": true,
         "trial": ["node 1s"],
@@ -464,8 +485,10 @@ async fn pods_with_documents_are_ready_after_the_first_apply_and_keep_it_on_thei
         "persistence": { "enabled": true },
         "documents": documents,
     });
+
     let file = place.folder.path().join("values.json");
     std::fs::write(&file, values.to_string()).expect("a file");
+
     let notes = printed(
         &place
             .helm(&format!(
@@ -499,8 +522,10 @@ async fn pods_with_documents_are_ready_after_the_first_apply_and_keep_it_on_thei
             .order("shop", pods["shoal-0"], "PUT /v1/documents/main", &body)
             .await
     };
+
     let refused = apply("other").await;
     assert!(refused.to_string().contains("E3021"), "{refused}");
+
     let applied = apply("orders").await;
     assert_eq!(
         applied["served_by"],
@@ -518,6 +543,7 @@ async fn pods_with_documents_are_ready_after_the_first_apply_and_keep_it_on_thei
         new.iter().all(|(name, address)| pods[name] != *address),
         "{new:?} are the old pods"
     );
+
     for address in new.values() {
         assert_eq!(
             shoal_tests::get(SocketAddr::new(*address, 8080), "/hello")
@@ -541,6 +567,7 @@ async fn nodes_elsewhere_get_a_token_and_pods_may_read_the_endpoints_of_named_na
             ))
             .await,
     );
+
     place.until_ready("shop", 1).await;
     place
         .kubectl(
@@ -548,6 +575,7 @@ async fn nodes_elsewhere_get_a_token_and_pods_may_read_the_endpoints_of_named_na
             "",
         )
         .await;
+
     place
         .kubectl(
             "wait --for=condition=complete job/once --namespace shop --timeout=60s",
@@ -555,6 +583,7 @@ async fn nodes_elsewhere_get_a_token_and_pods_may_read_the_endpoints_of_named_na
         )
         .await;
     assert!(place.secret("shop", "shoal-join").await["token"].is_string());
+
     for what in ["watch endpointslices.discovery.k8s.io", "get services"] {
         let may =
             format!("auth can-i {what} --as=system:serviceaccount:shop:shoal --namespace shop");
@@ -566,6 +595,7 @@ async fn nodes_elsewhere_get_a_token_and_pods_may_read_the_endpoints_of_named_na
 async fn a_secret_of_any_name_is_in_the_folder_of_that_name() {
     let place = Place::new().await;
     place.kubectl("create namespace shop", "").await;
+
     let pair =
         rcgen::generate_simple_self_signed(["shop.example.com".to_owned()]).expect("a certificate");
     let certificate =
@@ -589,6 +619,7 @@ async fn a_secret_of_any_name_is_in_the_folder_of_that_name() {
         "1.0",
         &long,
     ];
+
     let origin = Origin::ok().await;
     let mut config = format!("[service.shop]\nendpoints = [\"{}\"]\n", origin.url());
     for name in names {
@@ -600,9 +631,11 @@ async fn a_secret_of_any_name_is_in_the_folder_of_that_name() {
                 &json!({ "metadata": { "name": name }, "stringData": { "value": name } }),
             )
             .await;
+
         config += &format!("[[route]]\nmatch = \"/{name}\"\nservice = \"shop\"\n");
         config += &format!("response.set.x-secret = {{ file = \"/run/secrets/{name}/value\" }}\n");
     }
+
     let twice = [names, names].concat();
     let values = json!({
         "region": "eu",
@@ -611,6 +644,7 @@ async fn a_secret_of_any_name_is_in_the_folder_of_that_name() {
         "tls": { "secretName": "callers" },
         "config": config,
     });
+
     let file = place.folder.path().join("values.json");
     std::fs::write(&file, values.to_string()).expect("a file");
     printed(
@@ -675,6 +709,7 @@ async fn callers_from_outside_keep_their_addresses_or_are_not_bounded_by_a_share
             only[1],
         ];
         let rendered = printed(&cluster.run("helm", &render, "").await);
+
         let apply = [
             "apply",
             "--server-side",
@@ -690,11 +725,13 @@ async fn callers_from_outside_keep_their_addresses_or_are_not_bounded_by_a_share
                 .find(|object| object["kind"] == kind && object["metadata"]["name"] == "shoal")
                 .expect("the chart makes it")
         };
+
         assert_eq!(
             object("Service")["spec"]["externalTrafficPolicy"].as_str(),
             policy,
             "{values}"
         );
+
         let lines = object("ConfigMap")["data"]["shoal.toml"]
             .as_str()
             .expect("a file")
@@ -719,6 +756,7 @@ async fn kubernetes_takes_what_the_chart_makes_of_every_setting() {
             &json!({ "metadata": { "name": "shop" } }),
         )
         .await;
+
     for (kind, plural) in [
         ("ServiceMonitor", "servicemonitors"),
         ("PrometheusRule", "prometheusrules"),
@@ -735,6 +773,7 @@ async fn kubernetes_takes_what_the_chart_makes_of_every_setting() {
                 "versions": [{ "name": "v1", "served": true, "storage": true, "schema": schema }],
             },
         });
+
         cluster
             .send(
                 "POST",
@@ -743,6 +782,7 @@ async fn kubernetes_takes_what_the_chart_makes_of_every_setting() {
             )
             .await;
     }
+
     let established = ["wait", "--for=condition=Established", "crd", "--all"];
     printed(&cluster.run("kubectl", &established, "").await);
     let values = concat!(env!("CARGO_MANIFEST_DIR"), "/helm");
@@ -763,6 +803,7 @@ async fn kubernetes_takes_what_the_chart_makes_of_every_setting() {
         let apply = ["apply", "--server-side", "--dry-run=server", "--filename=-"];
         printed(&cluster.run("kubectl", &apply, &rendered).await);
     }
+
     for (mistake, said) in [
         ("replicas=2", "the region is missing"),
         ("region=eu,replica=3", "'replica' not allowed"),
@@ -855,6 +896,7 @@ async fn queues_on_disk_need_volumes_and_those_in_brokers_can_add_pods() {
             .run("helm", &["template", "shoal", CHART, values], "")
             .await,
     );
+
     for part in [
         "kind: ScaledObject",
         "minReplicaCount: 2",
@@ -864,10 +906,12 @@ async fn queues_on_disk_need_volumes_and_those_in_brokers_can_add_pods() {
     ] {
         assert!(rendered.contains(part), "{part} is not in {rendered}");
     }
+
     assert!(
         !rendered.contains("kind: HorizontalPodAutoscaler") && !rendered.contains("replicas:"),
         "KEDA is not alone: {rendered}"
     );
+
     for (mistake, said) in [
         ("autoscaling.requests=100", "neither autoscaling.requests"),
         (

@@ -12,6 +12,7 @@ async fn changed_claims_revocations_and_logouts_at_oidc_provider_hold_by_the_nex
     let shoal = shoal.display().to_string();
     let programs = beside_build("").display().to_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/issuers/try.py");
+
     // The script gives up before `run` does, so that it ends its servers and prints their logs.
     let arguments = [
         "-B",
@@ -24,6 +25,7 @@ async fn changed_claims_revocations_and_logouts_at_oidc_provider_hold_by_the_nex
         "180",
         "oidc_provider",
     ];
+
     let output = run("python3", &arguments).await;
     if output.status.code() == Some(MISSING) {
         missing(
@@ -31,6 +33,7 @@ async fn changed_claims_revocations_and_logouts_at_oidc_provider_hold_by_the_nex
             &String::from_utf8_lossy(&output.stderr).trim(),
         );
     }
+
     let said = printed(&output);
     assert!(said.contains("1 passed, 0 failed"), "{said}");
 }

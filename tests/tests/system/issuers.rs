@@ -36,6 +36,7 @@ async fn key_set(authority: &Authority, issuer: &Issuer<'_>) -> Vec<String> {
         .as_array()
         .expect("a key set has keys")
         .clone();
+
     keys.iter()
         .map(|key| key["kid"].as_str().expect("each has an id").to_string())
         .collect()
@@ -54,6 +55,7 @@ async fn the_issuer_and_oauth2_proxy_do_what_the_other_tests_need() {
 
     let proxy = Oauth2Proxy::start(&authority, &issuer).await;
     assert_eq!(get(proxy.address, "/oauth2/auth").await.status, 401);
+
     let sign_in = get(proxy.address, "/oauth2/sign_in?rd=/orders").await;
     assert_eq!(sign_in.status, 302);
     assert!(
@@ -102,14 +104,17 @@ impl Load {
             shown: Arc::default(),
             callers: JoinSet::new(),
         };
+
         for number in 0..CALLERS {
             let (mut tokens, shown) = (load.tokens.subscribe(), load.shown.clone());
             load.callers.spawn(async move {
                 let (mut caller, mut refused) = (Caller::connect(gateway).await, Vec::new());
+
                 // The load ends when the sender is gone.
                 while tokens.has_changed().is_ok() {
                     let mut all = tokens.borrow_and_update().clone();
                     let count = all.len();
+
                     // At every moment, some show old tokens and some new ones.
                     all.rotate_left(number % count);
                     for token in all {
@@ -118,11 +123,14 @@ impl Load {
                             refused.push(format!("{} {}", answer.status, answer.text()));
                         }
                     }
+
                     shown[number].store(count, SeqCst);
                 }
+
                 refused
             });
         }
+
         load.show(Vec::new()).await;
         load
     }
@@ -156,6 +164,7 @@ async fn no_caller_is_refused_when_the_issuer_changes_its_keys_or_is_gone() {
         issuer.rotate().await;
         load.show(tokens(&issuer, 2).await).await;
     }
+
     // Once for each key, and once more for a token that came while the keys were on their way.
     let fetches = issuer.fetches().await;
     assert!(
@@ -194,11 +203,13 @@ async fn a_cluster_asks_the_issuer_for_a_new_key_once() {
             .map(|answer| answer.status)
             .collect::<Vec<_>>()
     };
+
     assert_eq!(status(&issuer.token(AUDIENCE).await).await, [200; 3]);
 
     let (before, began) = (issuer.fetches().await, Instant::now());
     issuer.rotate().await;
     assert_eq!(status(&issuer.token(AUDIENCE).await).await, [200; 3]);
+
     let (fetches, seconds) = (
         issuer.fetches().await - before,
         began.elapsed().as_secs() as usize,

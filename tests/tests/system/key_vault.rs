@@ -53,6 +53,7 @@ async fn microsofts_client_takes_the_stand_in_for_a_vault() {
     [("db", "one"), ("old", "two"), ("old.disabled", "")]
         .into_iter()
         .for_each(|(name, content)| vault.set(name, content));
+
     let read = brokers::client(
         "key_vault_client",
         &[
@@ -64,6 +65,7 @@ async fn microsofts_client_takes_the_stand_in_for_a_vault() {
         ],
     )
     .await;
+
     let expected = [
         json!({ "name": "db", "value": "one" }),
         json!({ "name": "old", "error": "HttpResponseError", "status": 403 }),
@@ -77,6 +79,7 @@ async fn a_rotated_secret_is_used_without_a_reload_and_a_node_starts_while_the_v
     let (release, vault) = (Release::current(), KeyVault::start().await);
     let folder = tempfile::tempdir().expect("a folder");
     vault.set("db", "first-value");
+
     let mut node = started(
         &release,
         folder.path(),
@@ -85,6 +88,7 @@ async fn a_rotated_secret_is_used_without_a_reload_and_a_node_starts_while_the_v
     )
     .await;
     until_shows(&node, "db", "first-value").await;
+
     let tokens = vault.metadata_service.count();
     vault.set("db", "second-value");
     until_shows(&node, "db", "second-value").await;
@@ -99,6 +103,7 @@ async fn a_rotated_secret_is_used_without_a_reload_and_a_node_starts_while_the_v
         metric(&node, "shoal_key_vault_failing").await.as_deref() == Some("1")
     })
     .await;
+
     until("the vault's reason", || {
         node.logged()
             .contains("keeps its last value: the vault answers with status 403: SecretDisabled")
@@ -118,6 +123,7 @@ async fn a_rotated_secret_is_used_without_a_reload_and_a_node_starts_while_the_v
         .iter()
         .for_each(|name| fs::remove_file(vault.file(name)).expect("it is there"));
     until_shows(&node, "db", "third-value").await;
+
     let said = node.logged() + &node.order("GET /v1/config", "").await.text();
     assert!(
         !said.contains("-value") && !said.contains("vault-token"),
@@ -139,6 +145,7 @@ async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once()
             vault.file("shop.pfx"),
         ]
         .map(|path| path.display().to_string());
+
         let export = [
             "pkcs12",
             "-export",
@@ -155,6 +162,7 @@ async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once()
         ];
         printed(&run("openssl", &[&export[..], ciphers].concat()).await)
     };
+
     // With the ciphers of Windows, which Key Vault uses.
     archive(
         "old.test",
@@ -168,6 +176,7 @@ async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once()
         ],
     )
     .await;
+
     let ip = ProcessNode::new(folder.path(), 221, "a", "").main().ip();
     let secure = SocketAddr::new(ip, 8443);
     let reference = vault
@@ -186,6 +195,7 @@ async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once()
         ),
     )
     .await;
+
     let status_at = async |name: &str| {
         authority
             .call(secure, name)
@@ -206,6 +216,7 @@ async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once()
         .replace('\n', " ");
     vault.set("shop", &key);
     fs::remove_file(vault.file("shop.pfx")).expect("it is there");
+
     let (code, said) = node.ask(&release, &["reload"]).await;
     assert!(
         code != 0 && said.contains("line break") && !said.contains("80, 82, 73"),
@@ -215,6 +226,7 @@ async fn a_certificate_in_pkcs12_is_served_and_a_reload_asks_the_vault_at_once()
         metric(&node, "shoal_key_vault_failing").await.as_deref(),
         Some("1")
     );
+
     node.kill().await;
     node.start(&release, None).await;
     assert_eq!(status_at("new.test").await, 200);
@@ -234,6 +246,7 @@ async fn check_tells_the_vaults_answer_and_asks_a_failing_vault_three_times_in_a
         ),
     )
     .expect("a file");
+
     // Without `credentials`, these variables of App Service name the identity.
     let endpoint = vault.metadata_service.url();
     let variables = [
@@ -247,10 +260,12 @@ async fn check_tells_the_vaults_answer_and_asks_a_failing_vault_three_times_in_a
             String::from_utf8_lossy(&output.stdout).into_owned(),
         )
     };
+
     let (is_good, said) = check(&["--without-secrets"]).await;
     assert_eq!((is_good, vault.asked()), (true, 0), "{said}");
 
     ["a", "b"].iter().for_each(|name| vault.set(name, "value"));
+
     let (is_good, said) = check(&[]).await;
     assert!(
         !is_good
@@ -282,6 +297,7 @@ async fn check_names_the_role_only_if_the_vault_forbids_the_secret() {
         ("IDENTITY_HEADER", "header"),
     ];
     vault.set("db.disabled", "");
+
     // The vault's error repeats the name of a missing secret.
     for (name, names_role) in [("db", true), ("db403", false)] {
         let route = showing(&vault, name);
@@ -293,6 +309,7 @@ async fn check_names_the_role_only_if_the_vault_forbids_the_secret() {
             ),
         )
         .expect("a file");
+
         let output = shoal(&["check", &file], &variables, "").await;
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(said.contains("the vault answers with status"), "{said}");
@@ -311,6 +328,7 @@ async fn a_document_gets_the_secrets_that_the_node_allows_and_follows_them() {
     ["shop-db", "other"]
         .iter()
         .for_each(|name| vault.set(name, "first-value"));
+
     let allow = format!(
         "[config]\nsource = \"cluster\"\n[[config.allow]]\nkey_vault = \"{}/secrets/shop-*\"\n",
         vault.url()
@@ -319,6 +337,7 @@ async fn a_document_gets_the_secrets_that_the_node_allows_and_follows_them() {
     node.run(&release, &["cluster", "init"]).await;
     node.launch(&release, None);
     until("the start", || node.logged().contains("9901")).await;
+
     let apply = async |name: &str| {
         fs::write(folder.path().join("main.toml"), showing(&vault, name)).expect("a file");
         node.ask(
@@ -327,13 +346,16 @@ async fn a_document_gets_the_secrets_that_the_node_allows_and_follows_them() {
         )
         .await
     };
+
     let (code, said) = apply("other").await;
     assert!(
         code != 0 && said.contains("E3021") && vault.asked() == 0,
         "{said}"
     );
+
     let (code, said) = apply("shop-db").await;
     assert_eq!(code, 0, "{said}");
+
     until_shows(&node, "shop-db", "first-value").await;
     vault.set("shop-db", "second-value");
     until_shows(&node, "shop-db", "second-value").await;

@@ -20,6 +20,7 @@ async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
     let a = first.start().await;
     let b = second.joins(&a).start_on(Arc::new(world.clone())).await;
     all_see_all(&[&a, &b]).await;
+
     let mut made = Vec::new();
     for _ in 0..3 {
         made.push(
@@ -28,9 +29,11 @@ async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
                 .json(),
         );
     }
+
     let key = |made: &Value| made["key"].as_str().expect("a key").to_string();
     let id = |made: &Value| made["id"].as_str().expect("an id").to_string();
     let hangs = world.hang();
+
     for made in &made {
         until_answers(&b, &key(made), 200).await;
         assert_eq!(
@@ -39,17 +42,21 @@ async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
                 .status,
             200
         );
+
         until_answers(&b, &key(made), 401).await;
     }
+
     for page in ["/v1/apikeys", "/v1/members", "/v1/audit", "/metrics"] {
         assert_eq!(b.get(page).await.status, 200, "{page}");
     }
+
     let order = json!({ "actor": "root/cluster/news", "do": "kill" });
     assert_eq!(
         b.post("/v1/drills", order).await.status,
         202,
         "orders that need no disk are followed"
     );
+
     let kept = a
         .post(
             "/v1/apikeys?wait=cluster&timeout=100ms",
@@ -61,6 +68,7 @@ async fn a_disk_that_hangs_holds_up_nothing_that_others_tell() {
         (202, json!(["b"])),
         "what no disk has taken is not promised"
     );
+
     drop(hangs);
     let kept = a
         .post("/v1/apikeys?wait=cluster", json!({ "client": "acme" }))

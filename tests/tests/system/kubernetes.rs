@@ -37,11 +37,13 @@ async fn shop() -> KubernetesCluster {
             { "apiGroups": [""], "resources": ["services"], "verbs": ["get"] },
         ],
     });
+
     let binding = json!({
         "metadata": { "name": "gateway" },
         "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "gateway" },
         "subjects": [{ "kind": "ServiceAccount", "name": "gateway", "namespace": "shop" }],
     });
+
     cluster
         .send(
             "POST",
@@ -49,6 +51,7 @@ async fn shop() -> KubernetesCluster {
             &json!({ "metadata": { "name": "shop" } }),
         )
         .await;
+
     for account in ["gateway", "stranger"] {
         cluster
             .send(
@@ -58,11 +61,13 @@ async fn shop() -> KubernetesCluster {
             )
             .await;
     }
+
     cluster.send("POST", &format!("{roles}/roles"), &role).await;
     cluster
         .send("POST", &format!("{roles}/rolebindings"), &binding)
         .await;
     create_service(&cluster, "orders").await;
+
     cluster
 }
 
@@ -83,6 +88,7 @@ fn slice(service: &str, name: &str, port: u16, pods: &[i16]) -> Value {
         let conditions = json!({ "ready": *pod > 0, "serving": true, "terminating": *pod < 0 });
         json!({ "addresses": [format!("10.1.0.{}", pod.abs())], "conditions": conditions })
     };
+
     json!({
         "metadata": { "name": name, "labels": { "kubernetes.io/service-name": service } },
         "addressType": "IPv4",
@@ -145,6 +151,7 @@ async fn rests(gateway: SocketAddr, origin: &Origin) {
             for _ in 0..50 {
                 assert_eq!(caller.get("/").await.status, 200);
             }
+
             if origin.count() == before {
                 return;
             }
@@ -162,6 +169,7 @@ async fn no_request_fails_while_pods_come_and_go_and_the_api_server_is_away() {
     let orders = |pods: &[i16]| slice("orders", "orders-1", port, pods);
     let path = format!("{SLICES}/orders-1");
     cluster.send("POST", SLICES, &orders(&[1, 2])).await;
+
     let gateway = start(
         &cluster,
         &cluster.token_file("shop", "gateway").await,
@@ -178,14 +186,17 @@ async fn no_request_fails_while_pods_come_and_go_and_the_api_server_is_away() {
             while !ends.load(Relaxed) {
                 let answer = caller.get("/").await;
                 assert_eq!(answer.status, 200);
+
                 if answer.fields.get("connection") == Some("close") {
                     caller = Caller::connect(address).await;
                 }
+
                 // Leaves time for the API server, which has to start meanwhile.
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         })
     });
+
     takes_part(&origins[0]).await;
     takes_part(&origins[1]).await;
     cluster.send("PUT", &path, &orders(&[1, 2, 3])).await;
@@ -200,6 +211,7 @@ async fn no_request_fails_while_pods_come_and_go_and_the_api_server_is_away() {
         away["why"].as_str().is_some_and(|why| !why.is_empty()),
         "{away}"
     );
+
     takes_part(&origins[1]).await;
     takes_part(&origins[2]).await;
     cluster.start_api().await;
@@ -212,11 +224,13 @@ async fn no_request_fails_while_pods_come_and_go_and_the_api_server_is_away() {
     for caller in callers {
         caller.await.expect("every request was answered 200");
     }
+
     cluster.send("PUT", &path, &orders(&[])).await;
     assert_eq!(
         becomes(&gateway, "empty").await["why"],
         "no pod of the Service is ready"
     );
+
     eventually("503", async || get(address, "/").await.status == 503).await;
     get(address, "/").await.refuses(503, "E5034");
 }
@@ -236,6 +250,7 @@ async fn a_service_that_is_missing_or_forbidden_has_no_endpoints_and_says_why() 
         becomes(&gateway, "empty").await["why"],
         "there is no such Service"
     );
+
     create_service(&cluster, "users").await;
     cluster
         .send(
@@ -244,6 +259,7 @@ async fn a_service_that_is_missing_or_forbidden_has_no_endpoints_and_says_why() 
             &slice("users", "users-1", origin.address.port(), &[1]),
         )
         .await;
+
     eventually("the new Service", async || {
         get(gateway.main(), "/").await.status == 200
     })
@@ -256,6 +272,7 @@ async fn a_service_that_is_missing_or_forbidden_has_no_endpoints_and_says_why() 
     )
     .await;
     get(stranger.main(), "/").await.refuses(503, "E5034");
+
     let why = becomes(&stranger, "empty").await["why"].to_string();
     assert!(
         why.contains("403 Forbidden") && why.contains("system:serviceaccount:shop:stranger"),
@@ -278,11 +295,13 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
             { "apiGroups": [""], "resources": ["services"], "verbs": ["get", "list", "watch"] },
         ],
     });
+
     let binding = json!({
         "metadata": { "name": "watcher" },
         "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "watcher" },
         "subjects": [{ "kind": "ServiceAccount", "name": "watcher", "namespace": "shop" }],
     });
+
     cluster
         .send(
             "POST",
@@ -294,6 +313,7 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
     cluster
         .send("POST", &format!("{roles}/rolebindings"), &binding)
         .await;
+
     let origin = Origin::ok().await;
     cluster
         .send(
@@ -302,6 +322,7 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
             &slice("orders", "orders-1", origin.address.port(), &[1]),
         )
         .await;
+
     let set_port = async |port: u16| {
         let ports =
             json!({ "spec": { "ports": [{ "name": "http", "port": port, "targetPort": 8080 }] } });
@@ -309,6 +330,7 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
             .send("PATCH", "/api/v1/namespaces/shop/services/orders", &ports)
             .await;
     };
+
     let token = cluster.token_file("shop", "gateway").await;
     let reader = start(&cluster, &token, "orders").await;
     let watcher = start(
@@ -317,12 +339,14 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
         "orders",
     )
     .await;
+
     let reload = async |port: u16| {
         reader
             .reload(&text(&cluster, &token, "orders").replace("shop:80", &format!("shop:{port}")))
             .await
             .expect("it is sound")
     };
+
     let serves = async |gateway: &Gateway| {
         eventually("200", async || get(gateway.main(), "/").await.status == 200).await
     };
@@ -334,6 +358,7 @@ async fn a_service_whose_port_changes_is_followed_with_or_without_the_right_to_w
         becomes(&watcher, "empty").await["why"],
         "the Service has no port 80, but 81 (http)"
     );
+
     reload(81).await;
     serves(&reader).await;
 
@@ -358,6 +383,7 @@ async fn restored_api_server(pod: watch::Receiver<u16>, is_orderly: bool) -> Ori
                 exchange
                     .say("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")
                     .await?;
+
                 let _ = pod.changed().await;
                 exchange.hang_up();
                 return if is_orderly {
@@ -366,6 +392,7 @@ async fn restored_api_server(pod: watch::Receiver<u16>, is_orderly: bool) -> Ori
                     Ok(())
                 };
             }
+
             let mut slice = slice("orders", "orders-1", port, &[1]);
             slice["endpoints"][0]["addresses"] = json!(["127.0.0.1"]);
             let list = json!({ "metadata": { "resourceVersion": "1000" }, "items": [slice] });
@@ -403,12 +430,14 @@ async fn pods_are_listed_again_after_the_api_server_was_away() {
         );
         let gateway = Gateway::start(&(table + &in_front_of("k8s://orders.shop:80", ""))).await;
         assert_eq!(get(gateway.main(), "/").await.status, 200);
+
         until("the watch", || {
             api.requests()
                 .iter()
                 .any(|request| request.target.contains("resourceVersion=1000"))
         })
         .await;
+
         pod.send_replace(new.address.port());
         eventually("a request at the new pod", async || {
             assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -430,6 +459,7 @@ async fn a_stopped_api_server_comes_back_with_its_objects() {
         .await;
     cluster.stop_api().await;
     cluster.start_api().await;
+
     let listed = cluster
         .run(
             "kubectl",

@@ -42,6 +42,7 @@ impl Browser {
             "-w",
             "\n%{http_code}\n%{url_effective}",
         ];
+
         // The second one is a lie that must not reach the endpoint.
         let headers = [
             "-H",
@@ -49,6 +50,7 @@ impl Browser {
             "-H",
             "x-auth-request-email: boss@shop.test",
         ];
+
         let form: Vec<&str> = form.map_or(Vec::new(), |form| vec!["-d", form]);
         let output = run("curl", &[&common[..], &headers, &form, &[url]].concat()).await;
         let printed = String::from_utf8_lossy(&output.stdout);
@@ -57,6 +59,7 @@ impl Browser {
             "{url}: {printed}{}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         let mut parts = printed.rsplitn(3, '\n').map(String::from);
         let mut next = || parts.next().expect("curl prints three parts");
         Page {
@@ -86,6 +89,7 @@ async fn a_person_logs_in_and_arrives_where_they_wanted_to_go() {
     let proxy = Oauth2Proxy::start(&authority, &issuer).await;
     let written = recipe("external-authorisation.md", "oauth2-proxy")
         .replace("oauth2-proxy:4180", &proxy.address.to_string());
+
     // A busy machine may need longer.
     let written = written.replace("\"2s\"", "\"10s\"");
     let gateway = Gateway::start(&format!(
@@ -108,10 +112,12 @@ async fn a_person_logs_in_and_arrives_where_they_wanted_to_go() {
     );
     let login = browser.open(&wanted.replace("%2F", "/"), None).await;
     assert!(login.url.starts_with(&issuer.url()), "{}", login.url);
+
     let consent = browser
         .open(login.form(), Some("prompt=login&login=ann&password=any"))
         .await;
     assert_eq!(origin.count(), 0);
+
     let arrived = browser.open(consent.form(), Some("prompt=consent")).await;
     assert_eq!(
         (
@@ -126,6 +132,7 @@ async fn a_person_logs_in_and_arrives_where_they_wanted_to_go() {
     assert_eq!(asked.target, "/orders?page=2&of=https:%2F%2Fa.test");
     assert_eq!(asked.fields.get("x-auth-request-user"), Some("ann"));
     assert_eq!(asked.fields.all("x-auth-request-email"), ["ann@shop.test"]);
+
     let again = browser.open(&wanted, None).await;
     assert_eq!((again.url, origin.count()), (wanted, 2));
 }

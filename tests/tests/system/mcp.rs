@@ -18,6 +18,7 @@ async fn sessions_of_both_official_clients_hold_at_two_replicas_behind_three_nod
     let guide = guide
         .replace("http://127.0.0.1:8001", &one)
         .replace("http://127.0.0.1:8002", &other);
+
     let cluster = Cluster::new();
     let (_seats, nodes) = together(
         cluster
@@ -29,6 +30,7 @@ async fn sessions_of_both_official_clients_hold_at_two_replicas_behind_three_nod
         .post("/v1/clients/acme/secret", json!({ "scopes": ["orders"] }))
         .await
         .json();
+
     for node in &nodes {
         node.until_page(
             &format!("/v1/apikeys/{}", made["id"].as_str().expect("an id")),
@@ -36,6 +38,7 @@ async fn sessions_of_both_official_clients_hold_at_two_replicas_behind_three_nod
         )
         .await;
     }
+
     // It sends each request to the next node.
     let endpoints = nodes
         .each_ref()
@@ -46,6 +49,7 @@ async fn sessions_of_both_official_clients_hold_at_two_replicas_behind_three_nod
     );
     let balancer = Gateway::start(&balancer).await;
     let issuer = format!("http://{}", balancer.main());
+
     for script in ["sessions.py", "sessions.js"] {
         let arguments = [
             &format!("{issuer}/mcp"),
@@ -60,6 +64,7 @@ async fn sessions_of_both_official_clients_hold_at_two_replicas_behind_three_nod
             "{script}"
         );
     }
+
     assert!(!deleted.exists());
 }
 
@@ -74,6 +79,7 @@ async fn the_conformance_suite_passes_through_shoal_all_that_it_passes_directly(
         "[service.up]\nendpoints = ['{one}', '{other}']\nhost = 'endpoint'\n{route}"
     ))
     .await;
+
     let direct = mcp_conformance(&format!("{one}/mcp")).await;
     assert!(direct.len() >= 15, "{direct:?}");
     assert_eq!(

@@ -36,6 +36,7 @@ async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field
             next,
             "mirror = { service = 'next', compare = true }",
         );
+
         let a = cluster.founder("a", "eu").with(&text).start().await;
         let b = cluster
             .enrolled("b", "eu")
@@ -44,6 +45,7 @@ async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field
             .start()
             .await;
         all_see_all(&[&a, &b]).await;
+
         for item in 0..20 {
             let node = [&a, &b][item % 2];
             let coding = ["accept-encoding: gzip", "accept-encoding: identity"][item / 10];
@@ -57,8 +59,10 @@ async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field
                 200
             );
         }
+
         let report = report(&b, "compared", 20, is_checked).await;
         assert_eq!(differences(&report, false), expected, "{report}");
+
         let noise: Vec<_> = differences(&report, true)
             .into_iter()
             .filter(|it| !it.starts_with("second"))

@@ -61,6 +61,7 @@ async fn silence_about_one_family_does_not_hide_the_other() {
         NAME,
         Says::NothingOnIpv6(Box::new(Says::addresses(30, &["127.0.0.1"]))),
     );
+
     let text = named(&names.keys(), &origin).replace("5s", "1s");
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -85,6 +86,7 @@ async fn a_server_that_is_down_leaves_it_to_the_next() {
     let origin = Origin::ok().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(30, &["127.0.0.1"]));
+
     let servers = format!(
         "[node]\ndns = [\"{}\", \"{}\"]\n\n",
         unused_address(),
@@ -100,6 +102,7 @@ async fn a_reload_may_name_other_servers() {
     let before = NameServer::start().await;
     let after = NameServer::start().await;
     after.set(NAME, Says::addresses(30, &["127.0.0.1"]));
+
     let gateway = Gateway::start(&named(&before.keys(), &origin)).await;
     get(gateway.main(), "/").await.refuses(502, "E5020");
     gateway
@@ -114,6 +117,7 @@ async fn a_name_with_an_address_of_each_family_is_reached_by_the_one_that_answer
     let origin = only_at("::1").await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(30, &["127.0.0.1", "::1"]));
+
     let gateway = watched(
         &names.keys(),
         &format!("http://{NAME}:{}", origin.address.port()),

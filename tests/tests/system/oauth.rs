@@ -20,6 +20,7 @@ async fn each_node_asks_oidc_provider_once_about_a_token_until_it_is_told_to_for
     let (authority, cluster, origin) = (Authority::new(), Cluster::new(), Origin::ok().await);
     let mut issuer = Issuer::start(&authority).await;
     write(authority.folder(), "secret", "secret of the robot");
+
     let (url, secret) = (issuer.url(), authority.folder().join("secret"));
     let client = format!(
         "client_id = 'robot'\nclient_secret.file = {secret:?}\nsecret_in = 'body'\nca = {:?}\n",
@@ -37,21 +38,25 @@ async fn each_node_asks_oidc_provider_once_about_a_token_until_it_is_told_to_for
         ),
         route("/", "scopes = 'orders'\nrespond.body = ''") + &route("/orders", "service = 'up'"),
     ];
+
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&text.concat()))).await;
     let mut tokens = Vec::new();
     for _ in 0..10 {
         tokens.push(issuer.token("urn:opaque:api").await);
     }
+
     let fields: Vec<_> = tokens
         .iter()
         .map(|token| format!("authorization: Bearer {token}"))
         .collect();
+
     for node in &nodes {
         let mut caller = Caller::connect(node.main()).await;
         for field in fields.iter().cycle().take(100) {
             assert_eq!(caller.ask(request("GET /", &[field], "")).await.status, 200);
         }
     }
+
     assert_eq!(issuer.introspections().await, 30);
 
     assert_eq!(
@@ -60,6 +65,7 @@ async fn each_node_asks_oidc_provider_once_about_a_token_until_it_is_told_to_for
             .status,
         200
     );
+
     let exchanged = origin
         .last()
         .fields
@@ -84,6 +90,7 @@ async fn each_node_asks_oidc_provider_once_about_a_token_until_it_is_told_to_for
             .status,
         200
     );
+
     for node in &nodes {
         send(node, "GET /", &[&fields[0]], "")
             .await
@@ -96,6 +103,7 @@ async fn two_people_manage_their_own_keys_in_chromium_also_during_a_partition() 
     require_more_addresses();
     const EU: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
     const US: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+
     let (authority, cluster, link) = (Authority::new(), Cluster::new(), RegionLink::new());
     let mut issuer = Issuer::start(&authority).await;
     let text = [
@@ -104,12 +112,14 @@ async fn two_people_manage_their_own_keys_in_chromium_also_during_a_partition() 
             + &route("/", "auth = 'keys'\nrespond.body = ''"),
     ]
     .concat();
+
     let a = cluster
         .enrolled("a", "eu")
         .trusting("127.0.0.1/32")
         .with(&text)
         .start_on(link.world(US))
         .await;
+
     let c = cluster
         .enrolled("c", "us")
         .with(&text)
@@ -119,6 +129,7 @@ async fn two_people_manage_their_own_keys_in_chromium_also_during_a_partition() 
         .await;
     all_see_all(&[&a, &c]).await;
     a.until_ready().await;
+
     let tls = authority.issue("front", &["localhost"]).toml();
     let front = format!(
         "[listen.main]\nbind = '127.0.0.1:0'\ntls = {tls}\n[service.a]\n\
@@ -135,6 +146,7 @@ async fn two_people_manage_their_own_keys_in_chromium_also_during_a_partition() 
         if is_cut {
             link.cut();
         }
+
         let seen = browser::manage_keys(&[&site]).await;
         link.heal();
         for key in seen

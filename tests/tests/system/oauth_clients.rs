@@ -91,6 +91,7 @@ async fn curl_gets_uses_and_revokes_a_token() {
         .await;
         printed(&output)
     };
+
     let granted = curl(
         "/auth",
         &["-u", &client, "-d", "grant_type=client_credentials"],
@@ -115,6 +116,7 @@ async fn curl_gets_uses_and_revokes_a_token() {
         curl("/auth/introspect", &["-u", &client, "-d", &shown]).await,
         "{\"active\":false}"
     );
+
     let refused = curl(
         "/orders",
         &["-H", &bearer, "-o", "/dev/null", "-w", "%{http_code}"],

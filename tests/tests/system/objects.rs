@@ -60,6 +60,7 @@ async fn shop() -> (KubernetesCluster, String) {
                 ],
             },
         });
+
         api.send(
             "POST",
             "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
@@ -67,6 +68,7 @@ async fn shop() -> (KubernetesCluster, String) {
         )
         .await;
     }
+
     for name in ["shop", "shoal"] {
         api.send(
             "POST",
@@ -75,6 +77,7 @@ async fn shop() -> (KubernetesCluster, String) {
         )
         .await;
     }
+
     let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/shoal");
     let values =
         "region=eu,image.repository=shoal,gatewayApi.enabled=true,ingressController.enabled=true";
@@ -84,6 +87,7 @@ async fn shop() -> (KubernetesCluster, String) {
         "",
     )
     .await;
+
     shoal_tests::peers::printed(
         &api.run(
             "helm",
@@ -100,6 +104,7 @@ async fn shop() -> (KubernetesCluster, String) {
         )
         .await,
     );
+
     let text = format!(
         "[listen.main]\nbind = \"127.0.0.1:0\"\n[listen.https]\nbind = \"127.0.0.1:0\"\n\
          tls = \"ingress\"\n\
@@ -111,6 +116,7 @@ async fn shop() -> (KubernetesCluster, String) {
         api.token_file("shoal", "shoal").await,
         api.ca(),
     );
+
     (api, text)
 }
 
@@ -145,6 +151,7 @@ fn slice(service: &str, origins: &[&Origin]) -> Value {
             "addresses": [origin.address.ip().to_string().replace("127.0.0", "10.1.0")],
         })
     };
+
     json!({
         "metadata": { "name": service, "labels": { "kubernetes.io/service-name": service } },
         "addressType": "IPv4",
@@ -180,6 +187,7 @@ async fn all_have_status(api: &KubernetesCluster) -> Value {
         route["status"]["parents"][0]["conditions"][0]["observedGeneration"]
             == route["metadata"]["generation"]
     };
+
     eventually_some("the status of all routes", async || {
         let routes = api.send("GET", ROUTES, &Value::Null).await["items"].take();
         routes
@@ -209,6 +217,7 @@ async fn call_until(
             count += 1;
         }
     }
+
     count
 }
 
@@ -224,18 +233,21 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
     let chat = echoing().await;
     add_service(&api, "web", &[&origins[0]]).await;
     add_service(&api, "chat", &[&chat]).await;
+
     api.send(
         "POST",
         SECRETS,
         &secret(&authority.issue("shop", &["shop.test"])),
     )
     .await;
+
     let https = json!({
         "name": "https",
         "port": 443,
         "protocol": "HTTPS",
         "tls": { "certificateRefs": [{ "name": "tls" }] },
     });
+
     let gateway = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "metadata": { "name": "main" },
         "spec": { "gatewayClassName": "shoal", "listeners": [https] },
@@ -255,6 +267,7 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
             .start_on(pod_network())
             .await,
     ];
+
     for number in [2, 3] {
         nodes.push(
             pod(&cluster, number, &text, api.address.port())
@@ -263,11 +276,13 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
                 .await,
         );
     }
+
     all_see_all(&nodes.iter().collect::<Vec<_>>()).await;
     until("the Gateway's listener on all pods", || {
         nodes.iter().all(|node| listener(node, "k8s.").is_some())
     })
     .await;
+
     let addresses: Vec<SocketAddr> = nodes
         .iter()
         .filter_map(|node| listener(node, "k8s."))
@@ -282,11 +297,13 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
     let mut socket: Caller = authority.call(addresses[0], "shop.test").await;
     socket.send(hello("/chat")).await;
     assert_eq!(shoal_tests::caller::status(&socket.head().await), 101);
+
     let is_over = Arc::new(AtomicBool::new(false));
     let callers: Vec<_> = addresses
         .iter()
         .map(|address| tokio::spawn(call_until(is_over.clone(), authority.clone(), *address)))
         .collect();
+
     for change in 0..changes {
         let round = change / 5;
         let (method, path, object) = match change % 5 {
@@ -322,19 +339,23 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
                 slice("web", &[&origins[round % 3], &origins[(round + 1) % 3]]),
             ),
         };
+
         api.send(method, &path, &object).await;
         echo(&mut socket, "still there").await;
     }
+
     all_have_status(&api).await;
     is_over.store(true, Relaxed);
     for caller in callers {
         let count = caller.await.expect("no request has failed");
         assert!(count > 0, "no request came during {changes} changes");
     }
+
     assert!(origins.iter().all(|origin| origin.count() > 0));
 
     // Each pod is the first writer of some of twenty routes.
     nodes.pop().expect("a node").kill().await;
+
     for number in 0..20 {
         api.send(
             "POST",
@@ -343,6 +364,7 @@ async fn three_pods_fail_no_request_during_many_changes_and_one_writes_in_place_
         )
         .await;
     }
+
     all_have_status(&api).await;
     echo(&mut socket, "still there").await;
 }
@@ -354,18 +376,21 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
     add_service(&api, "web", &[&origin]).await;
+
     api.send(
         "POST",
         SECRETS,
         &secret(&authority.issue("shop", &["shop.test"])),
     )
     .await;
+
     let ingress = |name: &str, path: &str, (annotation, value): (&str, &str)| {
         let path = json!({
             "path": path,
             "pathType": "ImplementationSpecific",
             "backend": { "service": { "name": "web", "port": { "number": 80 } } },
         });
+
         json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "Ingress",
@@ -381,6 +406,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
             },
         })
     };
+
     api.send(
         "POST",
         INGRESSES,
@@ -400,6 +426,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
         ),
     )
     .await;
+
     let seat = pod(&cluster, 1, &text, api.address.port());
     let get = async |node: &Node, path: &str| {
         let mut caller = authority
@@ -423,6 +450,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
     );
     assert_eq!(get(&node, "/WEB/cart?id=1").await.status, 200);
     assert_eq!(origin.request().target, "/cart?id=1");
+
     get(&node, "/web/admin/secrets").await.refuses(503, "E5310");
     eventually("an Event", async || {
         api.send("GET", "/api/v1/namespaces/shop/events", &Value::Null)
@@ -431,12 +459,14 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
             .contains("access_by_lua_file")
     })
     .await;
+
     assert!(
         node.get("/v1/routes")
             .await
             .text()
             .contains("Ingress shop/web")
     );
+
     let opened = json!({
         "objects": [ingress("admin", "/web/admin/secrets", ("proxy-body-size", "1m"))],
         "impact": true,
@@ -445,6 +475,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
         node.post("/v1/objects/diff", opened).await.json()["same"],
         false
     );
+
     get(&node, "/web/admin/secrets").await.refuses(503, "E5310");
 
     // The node's own file has no route, and is reloaded all the same. One that has lost
@@ -454,6 +485,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
         "{}[defaults]\nresponse.set.x-reloaded = 'yes'\n",
         seat.text()
     );
+
     let environment = Arc::new(
         [(
             "TOKEN".to_owned(),
@@ -461,6 +493,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
         )]
         .into(),
     );
+
     let files = ConfigFiles { path, environment };
     let reload = async |text: &str| {
         std::fs::write(&files.path, text).expect("it can be written");
@@ -472,6 +505,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
             outcome = outcomes.recv() => outcome.expect("it reports"),
         }
     };
+
     let half = reload(whole.split("[listen.https]").next().expect("a first part")).await;
     assert!(matches!(
         half,
@@ -494,6 +528,7 @@ async fn an_ingress_is_served_named_and_kept_through_a_restart_without_the_api_s
     node.until_metric("shoal_kubernetes_watch_failing", |value| value == 1.0)
         .await;
     assert_eq!(get(&node, "/web").await.status, 200);
+
     node.kill().await;
     let node = seat.start_on(pod_network()).await;
     node.until_ready().await;
@@ -518,6 +553,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
     let [origin] = Origin::siblings::<1>().await;
     let login = Origin::saying("401 Unauthorized", "").await;
     add_service(&api, "web", &[&origin]).await;
+
     let authority = Authority::new();
     let dashboard = Origin::start_tls(
         authority.acceptor(&authority.issue("other", &["other.test"]), &["http/1.1"]),
@@ -525,11 +561,13 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
     )
     .await;
     add_service(&api, "dashboard", &[&dashboard]).await;
+
     let users = json!({
         "metadata": { "name": "users" },
         "stringData": { "auth": "admin:$apr1$n7Cu6gHl$E47ogf7CO8NRYjEjBOkWM.\n" },
     });
     api.send("POST", SECRETS, &users).await;
+
     let check = format!("{}/check", login.url());
     let nextcloud = "server_tokens off;\nproxy_hide_header X-Powered-By;\n\
                      rewrite ^/.well-known/webfinger /index.php/.well-known/webfinger last;\n\
@@ -538,6 +576,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
                      location = /robots.txt { allow all; log_not_found off; access_log off; }\n\
                      location ~ ^/(?:build|tests|config|lib|3rdparty|templates|data)/ { deny all; \
                      }\n";
+
     let all: [(&str, &[(&str, &str)]); 5] = [
         (
             "authelia",
@@ -603,11 +642,13 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
             ],
         ),
     ];
+
     for (name, annotations) in all {
         let annotations: Value = annotations
             .iter()
             .map(|(key, value)| (format!("nginx.ingress.kubernetes.io/{key}"), *value))
             .collect();
+
         let service = json!({
             "name": if name == "rook" { "dashboard" } else { "web" },
             "port": { "number": 80 },
@@ -617,6 +658,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
             "ingressClassName": "shoal",
             "rules": [{ "host": format!("{name}.test"), "http": { "paths": [path] } }],
         });
+
         api.send(
             "POST",
             INGRESSES,
@@ -624,6 +666,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
         )
         .await;
     }
+
     let text = format!(
         "[[config.allow]]\ndocuments = ['k8s/shop/*']\nhosts = ['127.0.0.1']\n\
          {text}ingress.unverified_tls = true\n"
@@ -632,6 +675,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
         .start_on(pod_network())
         .await;
     node.until_ready().await;
+
     let address = listener(&node, "main").expect("a listener");
     let get = async |name: &str, path: &str, more: &str| {
         ask(
@@ -640,6 +684,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
         )
         .await
     };
+
     let location = async |name: &str, path: &str| {
         get(name, path, "")
             .await
@@ -652,6 +697,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
         location("authelia", "/a").await.as_deref(),
         Some("https://auth.test?rm=GET&rd=http%3A%2F%2Fauthelia.test%2Fa")
     );
+
     let start =
         "https://authentik.test/outpost.goauthentik.io/start?rd=http%3A%2F%2Fauthentik.test%2Fa";
     assert_eq!(location("authentik", "/a").await.as_deref(), Some(start));
@@ -683,6 +729,7 @@ async fn the_ingresses_of_authelia_authentik_nextcloud_rook_and_linkerd_work_unc
         .status,
         200
     );
+
     let seen = origin.requests().pop().expect("a request");
     assert_eq!(
         (seen.fields.get("host"), seen.fields.get("origin")),
@@ -707,6 +754,7 @@ async fn a_browser_stays_on_its_side_of_a_canary_and_errors_get_the_page_of_the_
     ] {
         add_service(&api, name, &[origin]).await;
     }
+
     let all: [(_, _, &[_]); 3] = [
         ("stable", "shop.test", &[("affinity", "cookie")]),
         (
@@ -720,11 +768,13 @@ async fn a_browser_stays_on_its_side_of_a_canary_and_errors_get_the_page_of_the_
             &[("custom-http-errors", "404"), ("default-backend", "pages")],
         ),
     ];
+
     for (name, host, annotations) in all {
         let annotations: Value = annotations
             .iter()
             .map(|(key, value)| (format!("nginx.ingress.kubernetes.io/{key}"), *value))
             .collect();
+
         let path = json!({
             "path": "/",
             "pathType": "Prefix",
@@ -734,6 +784,7 @@ async fn a_browser_stays_on_its_side_of_a_canary_and_errors_get_the_page_of_the_
             "ingressClassName": "shoal",
             "rules": [{ "host": host, "http": { "paths": [path] } }],
         });
+
         api.send(
             "POST",
             INGRESSES,
@@ -741,6 +792,7 @@ async fn a_browser_stays_on_its_side_of_a_canary_and_errors_get_the_page_of_the_
         )
         .await;
     }
+
     let node = pod(&cluster, 1, &text, api.address.port())
         .start_on(pod_network())
         .await;
@@ -754,6 +806,7 @@ async fn a_browser_stays_on_its_side_of_a_canary_and_errors_get_the_page_of_the_
             .get("set-cookie")
             .and_then(|cookie| cookie.split(';').next())
             .expect("a cookie");
+
         for _ in 0..4 {
             let again = ask(
                 address,
@@ -763,6 +816,7 @@ async fn a_browser_stays_on_its_side_of_a_canary_and_errors_get_the_page_of_the_
             assert_eq!((again.status, again.fields.get("set-cookie")), (200, None));
         }
     }
+
     let counts = sides.each_ref().map(|side| side.requests().len());
     assert!(
         counts.iter().all(|count| *count > 0 && count % 5 == 0),
@@ -775,6 +829,7 @@ async fn a_browser_stays_on_its_side_of_a_canary_and_errors_get_the_page_of_the_
     )
     .await;
     assert_eq!((answer.status, &*answer.text()), (404, "page"));
+
     let told = pages.request();
     let fields = ["x-code", "x-format", "x-original-uri", "x-service-name"]
         .map(|name| told.fields.get(name));

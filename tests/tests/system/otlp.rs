@@ -21,10 +21,12 @@ async fn in_the_middle(protocol: &str, keys: &str) -> (TracedShop, Gateway) {
     } else {
         ""
     };
+
     let telemetry = traces_to(
         &format!("http://127.0.0.1:{}", shop.collector),
         &format!("{protocol}\n{keys}"),
     );
+
     let [one, other] = shop.service;
     let service = format!(
         "[service.shop]\nendpoints = [\"http://127.0.0.1:{one}\", \"http://127.0.0.1:{other}\"]\n\
@@ -44,11 +46,13 @@ fn assert_one_tree(spans: &[Value]) {
         .map(|span| (span["id"].as_str().expect("an id"), span))
         .collect();
     assert_eq!(by_id.len(), spans.len(), "ids are unique");
+
     let roots: Vec<_> = spans.iter().filter(|span| span["parent"] == "").collect();
     assert!(
         roots.len() == 1 && roots[0]["from"] == "caller",
         "{roots:#?}"
     );
+
     for span in spans {
         assert_eq!(span["trace"], roots[0]["trace"]);
         let parent = span["parent"].as_str().filter(|parent| !parent.is_empty());
@@ -75,6 +79,7 @@ async fn a_caller_the_gateway_and_a_service_make_one_tree_of_spans() {
             )
             .await;
         assert_one_tree(&spans);
+
         let server = of(&spans, "shoal", "GET /items/{id}")[0];
         let attempt = of(&spans, "shoal", "GET")[0];
         assert_eq!(
@@ -87,6 +92,7 @@ async fn a_caller_the_gateway_and_a_service_make_one_tree_of_spans() {
             (&of(&spans, "caller", "call")[0]["id"], &server["id"])
         );
         assert_eq!(of(&spans, "service", "serve")[0]["parent"], attempt["id"]);
+
         for (name, expected) in [
             ("http.request.method", "GET"),
             ("url.path", "/items/7"),
@@ -101,6 +107,7 @@ async fn a_caller_the_gateway_and_a_service_make_one_tree_of_spans() {
         ] {
             assert_eq!(server["attributes"][name], expected, "{name}: {server:#}");
         }
+
         let url = attempt["attributes"]["url.full"]
             .as_str()
             .expect("an address");
@@ -129,9 +136,11 @@ async fn every_attempt_has_a_span_of_its_own_that_its_endpoint_knows() {
         .call(&format!("http://{}/flaky", gateway.main()), "")
         .await;
     assert_one_tree(&spans);
+
     let attempts = of(&spans, "shoal", "GET");
     let served = of(&spans, "service", "serve");
     assert_eq!((attempts.len(), served.len()), (2, 2), "{spans:#?}");
+
     let attribute = |at: usize, name: &str| attempts[at]["attributes"][name].as_str();
     assert_eq!(
         (
@@ -151,6 +160,7 @@ async fn every_attempt_has_a_span_of_its_own_that_its_endpoint_knows() {
         (&attempts[0]["status"], &attempts[1]["status"]),
         (&2.into(), &0.into())
     );
+
     for attempt in attempts {
         assert_eq!(
             served
@@ -175,11 +185,13 @@ async fn log_records_have_the_text_and_the_attributes_that_the_file_chooses() {
             "",
         )
         .await;
+
     let record = received
         .iter()
         .find(|item| item.get("body").is_some())
         .expect("a log record");
     assert_eq!(record["body"], "GET \"identity\" 200 on main");
+
     let took = record["attributes"]["took"].as_f64().expect("a number");
     assert_eq!(
         record["attributes"],
@@ -206,6 +218,7 @@ async fn the_access_log_goes_to_the_collector_though_no_file_has_it() {
             .into_iter()
             .partition(|item| item.get("body").is_some());
         let record = &records[0];
+
         let server = of(&spans, "shoal", "GET /items/{id}")[0];
         assert_eq!(
             (&record["trace"], &record["id"], &record["resource"]),
@@ -216,6 +229,7 @@ async fn the_access_log_goes_to_the_collector_though_no_file_has_it() {
             (1, &"GET /items/7 200".into(), &json!([9, "info"]))
         );
         assert!(record["time"].as_u64() >= server["begin"].as_u64());
+
         for (name, expected) in [
             ("http.request.method", json!("GET")),
             ("url.path", json!("/items/7")),
@@ -237,6 +251,7 @@ async fn the_access_log_goes_to_the_collector_though_no_file_has_it() {
         ] {
             assert_eq!(record["attributes"][name], expected, "{name}: {record:#}");
         }
+
         assert!(
             record["attributes"]["shoal.dur_ms"]
                 .as_f64()
@@ -252,6 +267,7 @@ async fn the_access_log_goes_to_the_collector_though_no_file_has_it() {
             .iter()
             .find(|item| item.get("body").is_some())
             .expect("a log record");
+
         let attempts = record["attributes"]["shoal.attempts"]["values"]
             .as_array()
             .expect("a list");
@@ -273,9 +289,11 @@ async fn the_span_of_a_grpc_call_has_its_method_and_status() {
         "[service.up]\nendpoints = [\"http://{}\"]\nprotocol = \"h2\"\n",
         origin.address
     );
+
     let route = "[[route]]\nmatch = \"/shop.Orders/**\"\nservice = \"up\"\n";
     let gateway = Gateway::start(&(traces_to(&collector, keys) + &service + route)).await;
     let mut caller = H2Caller::connect(gateway.main()).await;
+
     // Only the last one is an error of the server, so only it is sent though nothing is sampled.
     for status in ["0", "5", "13"] {
         let (push, body) = http2::pushed();
@@ -286,6 +304,7 @@ async fn the_span_of_a_grpc_call_has_its_method_and_status() {
         push.send(Frame::trailers(trailers))
             .expect("the call reads it");
         drop(push);
+
         let call = http2::request(Method::POST, "/shop.Orders/Get")
             .header("content-type", "application/grpc")
             .body(body);
@@ -295,8 +314,10 @@ async fn the_span_of_a_grpc_call_has_its_method_and_status() {
             Some(status.as_bytes())
         );
     }
+
     let spans = shop.collected().await;
     assert_eq!(spans.len(), 2, "{spans:#?}");
+
     for span in of(&spans, "shoal", "shop.Orders/Get") {
         let expected = [
             ("rpc.system.name", "grpc"),
@@ -319,6 +340,7 @@ async fn spans_of_calls_by_json_and_grpc_web_have_the_method_and_its_error() {
         &format!("http://127.0.0.1:{}", shop.collector),
         "protocol = \"grpc\"\nsample = \"0%\"",
     );
+
     for (form, steps) in [
         (CallForm::Json, &[Step::Status(14)][..]),
         (
@@ -329,12 +351,14 @@ async fn spans_of_calls_by_json_and_grpc_web_have_the_method_and_its_error() {
         let endpoint = GrpcEndpoint::start(steps);
         let (gateway, _folder) = gateway_before(&[&endpoint], &telemetry).await;
         assert!(!form.call(&gateway, None).await);
+
         let spans = shop.collected().await;
         assert_eq!(
             of(&spans, "shoal", "shop.Orders/Get").len(),
             2,
             "{spans:#?}"
         );
+
         for span in &spans {
             let found = ["rpc.method", "rpc.status_code", "error.type"]
                 .map(|name| span["attributes"][name].clone());
@@ -358,6 +382,7 @@ async fn an_authoriser_a_processor_and_a_fallback_have_their_spans_and_the_opera
         &format!("http://127.0.0.1:{}", shop.collector),
         "span_attributes.coding = '{header.accept-encoding}'",
     );
+
     let url = format!("http://127.0.0.1:{}", shop.service[0]);
     let [dead, other] = [unused_address(), unused_address()];
     let rest = format!(
@@ -368,11 +393,13 @@ async fn an_authoriser_a_processor_and_a_fallback_have_their_spans_and_the_opera
          [[route]]\nmatch = '/items'\nservice = 'first'\nfallback.service = 'shop'\n\
          process = 'check'\n"
     );
+
     let gateway = Gateway::start(&(telemetry + &rest)).await;
     let spans = shop
         .call(&format!("http://{}/items", gateway.main()), "")
         .await;
     assert_one_tree(&spans);
+
     let attempts = of(&spans, "shoal", "GET");
     assert_eq!(
         attempts
@@ -381,6 +408,7 @@ async fn an_authoriser_a_processor_and_a_fallback_have_their_spans_and_the_opera
             .collect::<Vec<_>>(),
         ["first", "first", "shop"]
     );
+
     for call in [
         of(&spans, "shoal", "authorize gate")[0],
         of(&spans, "shoal", "process check")[0],
@@ -395,6 +423,7 @@ async fn an_authoriser_a_processor_and_a_fallback_have_their_spans_and_the_opera
             "{call:#}"
         );
     }
+
     assert_eq!(
         of(&spans, "shoal", "GET /items")[0]["attributes"]["coding"],
         "identity"

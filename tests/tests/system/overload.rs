@@ -54,6 +54,7 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
     ])
     .await;
     let crowd = crowd(a.main(), 40);
+
     let shown = until_overload(&b, |overload| {
         overload["limit"]["nodes"] == 2 && overload["limit"]["importance"] == "normal"
     })
@@ -71,6 +72,7 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
         (answer.status != 200).then_some(answer)
     })
     .await;
+
     refused.refuses(503, "E5039");
     assert!(
         ["1", "2", "3", "4"].contains(&refused.fields.get("retry-after").expect("a time")),
@@ -81,8 +83,10 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
         "{}",
         refused.text()
     );
+
     let answer = checkout(&b, "critical").await;
     assert_eq!(answer.status, 200, "{}", answer.text());
+
     let left = format!(";r={};", 999 - served);
     assert!(
         answer
@@ -91,6 +95,7 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
             .is_some_and(|field| field.contains(&left)),
         "a refusal uses up nothing: {answer:?}"
     );
+
     b.until_metric(
         r#"shoal_overload_refusals_total{service="shop",importance="background",mode="enforce"}"#,
         |count| count == 1.0,
@@ -117,6 +122,7 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
             .header("content-type", "application/grpc")
             .header("x-importance", "low")
     };
+
     eventually("a refused call", async || {
         connection
             .send(call().body(http2::nothing()).expect("a request"))
@@ -138,6 +144,7 @@ async fn a_node_refuses_the_least_important_for_load_that_came_through_another()
         told.contains("to service shop") && told.contains("The service was overloaded"),
         "{told}"
     );
+
     drop(crowd);
     let shown = until_overload(&b, |overload| overload["overloaded"] == false).await;
     assert!(
@@ -155,12 +162,14 @@ async fn without_the_line_operators_are_told_which_one_would_help() {
     let cluster = Cluster::new();
     let seat = cluster.founder("a", "eu").with(&shop(&origin, ""));
     let node = seat.start().await;
+
     // All that follows is the work of the actor after a restart. A drill is refused until it runs.
     let kill = json!({ "actor": "overload", "do": "kill" });
     eventually("the drill", async || {
         node.post("/v1/drills", kill.clone()).await.status == 202
     })
     .await;
+
     // Calm times: one caller, for seven seconds.
     let calm = crowd(node.main(), 1);
     node.until_metric(
@@ -180,6 +189,7 @@ async fn without_the_line_operators_are_told_which_one_would_help() {
             && shown["limit"].is_null(),
         "{shown:#}"
     );
+
     node.until_page("/v1/events", |page| page.to_string().contains(line))
         .await;
     assert_eq!(
@@ -188,6 +198,7 @@ async fn without_the_line_operators_are_told_which_one_would_help() {
         1.0
     );
     assert_eq!(checkout(&node, "background").await.status, 200);
+
     let listed = command(&node, &["upstreams"]).await;
     assert!(
         listed.contains("shop is overloaded") && listed.contains(line),

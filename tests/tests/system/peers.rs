@@ -19,6 +19,7 @@ async fn both(authority: &Authority, origin: &Origin) -> Gateway {
         "[listen.secure]\nbind = \"127.0.0.1:0\"\ntls = {}\n",
         files.toml()
     );
+
     let main = "[listen.main]\nbind = \"127.0.0.1:0\"\n";
     Gateway::start(&whole(
         &(main.to_string() + &secure + &in_front_of(&origin.url(), "max_body = \"unlimited\"")),
@@ -76,6 +77,7 @@ async fn curl_uploads_and_downloads_without_a_byte_lost() {
         .map(|at| (at * 131 + at / 257) as u8)
         .collect();
     std::fs::write(&up, &content).expect("a file");
+
     let secure = format!("https://{}/f", gateway.listener("secure"));
     let ca = authority.file().display().to_string();
     for protocol in ["--http1.1", "--http2"] {
@@ -103,6 +105,7 @@ async fn curl_reads_why_a_large_upload_is_refused() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("large");
     std::fs::write(&file, vec![b'x'; 2 << 20]).expect("a file");
+
     let data = format!("@{}", file.display());
     for expect in ["Expect:", "Expect: 100-continue"] {
         let url = format!("http://{}/", gateway.main());
@@ -120,6 +123,7 @@ async fn curl_reads_why_a_large_upload_is_refused() {
             "/dev/null",
             &url,
         ];
+
         let output = run("curl", &arguments).await;
         assert_eq!(
             String::from_utf8_lossy(&output.stdout),
@@ -142,6 +146,7 @@ async fn curl_sees_trailers() {
             })
         })
         .await;
+
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let url = format!("http://{}/", gateway.main());
     let output = run(
@@ -181,6 +186,7 @@ async fn h2load_meets_no_failure() {
             &[&["--connection-active-timeout=25s"], arguments].concat(),
         )
         .await;
+
         let text = printed(&output);
         assert!(
             text.contains(" 0 failed, 0 errored, 0 timeout"),
@@ -208,6 +214,7 @@ async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time()
         .iter()
         .map(|kind| format!("{kind}_temp_path {path}/{kind};\n"))
         .collect();
+
     let text = format!(
         "daemon off;\nmaster_process off;\npid {path}/pid;\nerror_log {path}/error.log;\n\
          events {{}}\n\
@@ -216,6 +223,7 @@ async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time()
     );
     let file = folder.path().join("nginx.conf");
     std::fs::write(&file, text).expect("a file");
+
     let nginx = start(
         "nginx",
         &["-p", &path.to_string(), "-c", &file.display().to_string()],
@@ -240,13 +248,16 @@ async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time()
                         .ask(request("POST /", &["content-length: 5"], "hello"))
                         .await
                 };
+
                 if (answer.status, answer.text().as_str()) != (200, "ok") {
                     failed.push(format!("{} {}", answer.status, answer.text()));
                 }
             }
+
             failed
         });
     }
+
     let failed = callers.join_all().await.concat();
     assert!(
         failed.is_empty(),
@@ -255,5 +266,6 @@ async fn no_request_fails_where_nginx_ends_its_http_2_connections_all_the_time()
         CALLERS * EACH,
         failed[0]
     );
+
     nginx.end().await;
 }

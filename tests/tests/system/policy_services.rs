@@ -19,11 +19,13 @@ async fn the_manuals_policy_decides_about_callers_with_a_token() {
         .replace("https://login.example.com", &issuer.url())
         // A busy machine may need longer than the default.
         .replace("protocol =", "timeout = \"10s\"\nprotocol =");
+
     let gateway = Gateway::start(&format!(
         "{written}[service.shop]\nendpoints = [\"{}\"]\n",
         origin.url()
     ))
     .await;
+
     for (line, role, status) in [
         ("GET /orders", "guest", 200),
         ("DELETE /orders/7", "guest", 403),
@@ -40,6 +42,7 @@ async fn the_manuals_policy_decides_about_callers_with_a_token() {
             "{line} as {role}"
         );
     }
+
     call(&gateway, "GET /orders", &[])
         .await
         .refuses(401, "E4010");
@@ -65,6 +68,7 @@ async fn only_a_result_of_opa_that_is_true_lets_a_caller_pass() {
             "body": "pay first",
         }
     "#;
+
     let opa = Opa::start(POLICY).await;
     let origin = Origin::ok().await;
     let text = |rule: &str| {
@@ -73,6 +77,7 @@ async fn only_a_result_of_opa_that_is_true_lets_a_caller_pass() {
             &format!("http://{}/v1/data/shop/{rule}", opa.address),
         ) + &in_front_of(&origin.url(), "")
     };
+
     let gateway = Gateway::start(&text("no")).await;
     for (rule, status) in [
         ("no", 403),
@@ -85,6 +90,7 @@ async fn only_a_result_of_opa_that_is_true_lets_a_caller_pass() {
         gateway.reload(&text(rule)).await.expect("it is good");
         assert_eq!(get(gateway.main(), "/").await.status, status, "{rule}");
     }
+
     assert_eq!(origin.count(), 0);
 
     gateway.reload(&text("told")).await.expect("it is good");
@@ -93,6 +99,7 @@ async fn only_a_result_of_opa_that_is_true_lets_a_caller_pass() {
         (refused.status, refused.text().as_str()),
         (402, "pay first")
     );
+
     let passed = call(
         &gateway,
         "GET /a?user=ann+lee",
@@ -103,6 +110,7 @@ async fn only_a_result_of_opa_that_is_true_lets_a_caller_pass() {
         (passed.status, passed.fields.get("x-checked")),
         (200, Some("yes"))
     );
+
     let heard = origin.request().fields;
     assert_eq!(
         (

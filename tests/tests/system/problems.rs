@@ -35,6 +35,7 @@ async fn status(node: &Node) -> (Option<i32>, String) {
         "",
     )
     .await;
+
     (
         output.status.code(),
         String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -61,6 +62,7 @@ fn troubled(authority: &Authority, origins: [&Origin; 4], calls: &H2Origin) -> S
         ("cut", format!("['{cut}']")),
         ("calls", format!("['h2c://{}']", calls.address)),
     ];
+
     let services = services.map(|(name, endpoints)| {
         format!(
             "[service.{name}]\nendpoints = {endpoints}\n[[route]]\nid = '{name}'\n\
@@ -70,6 +72,7 @@ fn troubled(authority: &Authority, origins: [&Origin; 4], calls: &H2Origin) -> S
     let expired = authority
         .issue_until("old", &["shop.test"], wall_time() + Duration::from_secs(15))
         .toml();
+
     format!(
         "{LISTENER}{}[listen.secure]\nbind = '127.0.0.1:0'\ntls = {expired}\n\
          [telemetry]\nrequests.slow = '300ms'\n\
@@ -96,6 +99,7 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
         })
     });
     let slow = slow.await;
+
     let cut = Origin::start(|exchange| {
         Box::pin(async move {
             exchange.hang_up();
@@ -104,6 +108,7 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
                 .await
         })
     });
+
     let cut = cut.await;
     let calls = H2Origin::start().await;
     let well = format!("{LISTENER}{HELLO}");
@@ -115,6 +120,7 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
         a.until_page(PAGE, |page| page["is_well"] == true).await["findings"],
         serde_json::json!([])
     );
+
     let serve = async |text: &str| {
         b.running()
             .apply(gateway::read(&seat.clone().with(text).text()).expect("it is valid"))
@@ -138,6 +144,7 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
         ("queue_unavailable", "jobs", "redis"),
         ("telemetry_lost", "spans", "refused"),
     ];
+
     let mut lacking = Vec::new();
     let mut page = Value::Null;
     let found = look_for(MINUTE, async || {
@@ -153,16 +160,19 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
                 .send(hyper::body::Frame::trailers(failure))
                 .expect("the body is open");
             drop(frames);
+
             let call = http2::request(http::Method::POST, "/calls/a")
                 .header("content-type", "application/grpc");
             H2Caller::connect(b.main())
                 .await
                 .send(call.body(body).expect("a request"))
                 .await;
+
             let mut caller = shoal_tests::Caller::connect(b.main()).await;
             caller.send(request("GET /cut", &[], "")).await;
             caller.end().await;
         }
+
         page = a.get(PAGE).await.json();
         let has = |text: &Value, part: &str| text.as_str().is_some_and(|text| text.contains(part));
         let is_named = |(kind, subject, cause): &(&str, &str, &str)| {
@@ -173,6 +183,7 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
                     && has(&it["cause"], cause)
             })
         };
+
         lacking = expected
             .iter()
             .filter(|incident| !is_named(incident))
@@ -181,6 +192,7 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
         lacking.is_empty().then_some(())
     });
     assert!(found.await.is_some(), "{lacking:?} in {page:#}");
+
     let (exit, said) = status(&a).await;
     assert!(
         exit == Some(1)
@@ -193,10 +205,12 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
             .await,
         1.0
     );
+
     let has_event = |page: &Value, what: &str| {
         items(page)
             .any(|event| event["what"] == what && event["about"] == "certificate_expired shop.test")
     };
+
     a.until_page("/v1/cluster/events?kind=problem", |page| {
         has_event(page, "began")
     })
@@ -208,6 +222,7 @@ async fn the_incidents_of_one_node_are_named_at_another_within_a_minute_and_end_
         (page["is_well"] == true).then_some(())
     });
     assert!(ended.await.is_some(), "{page:#}");
+
     a.until_page("/v1/cluster/events?kind=problem", |page| {
         has_event(page, "ended")
     })
@@ -231,6 +246,7 @@ async fn the_mistakes_of_callers_are_notes_that_name_the_setting() {
         ))
         .start()
         .await;
+
     for _ in 0..20 {
         get(node.main(), "/@acme%2fwidgets")
             .await
@@ -238,11 +254,13 @@ async fn the_mistakes_of_callers_are_notes_that_name_the_setting() {
         get(node.main(), "/").await;
         ask(node.main(), request("CONNECT shop.test:443", &[], "")).await;
     }
+
     node.until_metric(
         "shoal_setting_refusals_total{setting=\"encoded_slash\"}",
         |count| count == 20.0,
     )
     .await;
+
     let (exit, said) = status(&node).await;
     assert!(
         exit == Some(0)
@@ -268,14 +286,17 @@ async fn routes_without_metrics_of_their_own_are_a_note_until_max_series_is_rais
             "{LISTENER}{routes}[telemetry]\nmax_series = {series}\n"
         ))
     };
+
     let node = with_maximum(500).start().await;
     for number in 0..40 {
         assert_eq!(get(node.main(), &format!("/{number}")).await.status, 200);
     }
+
     node.until_page(PAGE, |page| {
         items(page).any(|item| item["kind"] == "series_merged")
     })
     .await;
+
     let (exit, said) = status(&node).await;
     assert!(
         exit == Some(0) && said.contains("raise `max_series`"),

@@ -51,6 +51,7 @@ fn envoy_configuration(
         let endpoints = json!([{ "lb_endpoints": [{ "endpoint": { "address": at(port) } }] }]);
         json!({ "name": name, "load_assignment": { "cluster_name": name, "endpoints": endpoints } })
     };
+
     let by_grpc = |mut cluster: Value| {
         cluster["typed_extension_protocol_options"] = json!({
             "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
@@ -58,13 +59,16 @@ fn envoy_configuration(
                 "explicit_http_config": { "http2_protocol_options": {} },
             },
         });
+
         cluster
     };
+
     let origin = cluster("origin", origin.port());
     let clusters = [
         if is_grpc { by_grpc(origin) } else { origin },
         by_grpc(cluster("processor", processor)),
     ];
+
     let manager = json!({
         "@type": kind("filters.network.http_connection_manager.v3.HttpConnectionManager"),
         "stat_prefix": "test",
@@ -97,10 +101,12 @@ fn envoy_configuration(
             },
         ],
     });
+
     let listener = json!({
         "address": at(address.port()),
         "filter_chains": [{ "filters": [{ "name": "http", "typed_config": manager }] }],
     });
+
     json!({ "static_resources": { "listeners": [listener], "clusters": clusters } })
 }
 
@@ -113,6 +119,7 @@ async fn outcome(gateway: SocketAddr, sent: &str, origin: &Origin) -> Value {
         body,
         ..
     } = ask(gateway, sent).await;
+
     let names = [
         "x-new",
         "x-old",
@@ -132,6 +139,7 @@ async fn outcome(gateway: SocketAddr, sent: &str, origin: &Origin) -> Value {
             names.map(|name| it.fields.all(name))
         ])
     });
+
     json!({
         "endpoint": heard,
         "caller": [status, String::from_utf8_lossy(&body), names.map(|name| fields.all(name))],
@@ -145,6 +153,7 @@ async fn processor_endpoint_and_caller_get_the_same_behind_shoal_as_behind_envoy
     let _envoy =
         peers::envoy(&envoy_configuration(envoy, port, origin.address, false).to_string()).await;
     until_listening("Envoy", envoy).await;
+
     let gateway = Gateway::start(&by_ext_proc(port, "timeout = \"1m\"", &origin)).await;
     let parts = [
         "request_headers",
@@ -155,6 +164,7 @@ async fn processor_endpoint_and_caller_get_the_same_behind_shoal_as_behind_envoy
     let at_parts = ["refuse", "end"]
         .into_iter()
         .flat_map(|verb| parts.map(|part| format!("{verb} {part}")));
+
     for case in [
         "plain",
         "heads",
@@ -195,6 +205,7 @@ async fn processor_endpoint_and_caller_get_the_same_behind_shoal_as_behind_envoy
             );
         }
     }
+
     let changed = ask(gateway.main(), post("/a", &["x-case: bodies"], "hello")).await;
     assert_eq!(changed.text(), "HELLO! and more");
 }
@@ -206,6 +217,7 @@ async fn a_call_of_grpc_gets_the_same_status_and_trailers_behind_shoal_as_behind
     let _envoy =
         peers::envoy(&envoy_configuration(envoy, port, origin.address, true).to_string()).await;
     until_listening("Envoy", envoy).await;
+
     let processor = format!(
         "[service.checker]\nendpoints = ['h2c://127.0.0.1:{port}']\n[processor.check]\n\
          service = 'checker'\nprotocol = 'ext_proc'\nresponse = 'body'\ntimeout = '1m'\n"
@@ -214,6 +226,7 @@ async fn a_call_of_grpc_gets_the_same_status_and_trailers_behind_shoal_as_behind
         &(processor + &in_front_of(&format!("h2c://{}", origin.address), "process = 'check'")),
     )
     .await;
+
     let call = async |address, case: &str| {
         let head = h2_request(http::Method::POST, "/a.B/C")
             .header("content-type", "application/grpc")
@@ -222,12 +235,14 @@ async fn a_call_of_grpc_gets_the_same_status_and_trailers_behind_shoal_as_behind
             .header("x-case", case)
             .body(full("\0\0\0\0\x0242"))
             .expect("a request");
+
         let reply = H2Caller::connect(address).await.send(sent).await;
         let names = ["grpc-status", "grpc-message", "x-why", "x-new"];
         let trailers = names
             .into_iter()
             .chain(["x-seen"])
             .map(|name| reply.trailers.get(name)?.to_str().ok());
+
         json!([
             reply.status.as_u16(),
             reply.text(),
@@ -235,6 +250,7 @@ async fn a_call_of_grpc_gets_the_same_status_and_trailers_behind_shoal_as_behind
             trailers.collect::<Vec<_>>()
         ])
     };
+
     for case in [
         "plain",
         "masked",
@@ -249,6 +265,7 @@ async fn a_call_of_grpc_gets_the_same_status_and_trailers_behind_shoal_as_behind
             "{case}"
         );
     }
+
     assert_eq!(
         call(gateway.main(), "exhausted").await[2],
         json!(["8", "100%25 spent", "quota", null])
@@ -264,6 +281,7 @@ async fn a_processor_gets_the_time_that_it_asks_for_only_up_to_timeout_max() {
         &origin,
     ))
     .await;
+
     let send = async || {
         ask(
             gateway.main(),
@@ -272,6 +290,7 @@ async fn a_processor_gets_the_time_that_it_asks_for_only_up_to_timeout_max() {
         .await
     };
     assert_eq!(send().await.text(), "hello");
+
     gateway
         .reload(&by_ext_proc(
             port,
@@ -294,6 +313,7 @@ async fn an_override_that_says_nothing_of_the_response_leaves_it_unseen_and_the_
         &origin,
         "",
     );
+
     let node = cluster.founder("a", "eu").with(&text).start().await;
     let send = async |case: &str| {
         ask(
@@ -302,6 +322,7 @@ async fn an_override_that_says_nothing_of_the_response_leaves_it_unseen_and_the_
         )
         .await
     };
+
     let unseen = send("request only").await;
     assert_eq!(
         (&*unseen.text(), unseen.fields.get("x-seen")),
@@ -311,8 +332,10 @@ async fn an_override_that_says_nothing_of_the_response_leaves_it_unseen_and_the_
         send("exhausted").await.fields.get("cache-control"),
         Some("max-age=5")
     );
+
     // The node keeps only requests that have failed.
     drop(origin);
+
     for (case, said) in [
         ("ignored", "check: its change of `:scheme` is ignored"),
         ("exhausted", "check: rule_7"),
@@ -336,6 +359,7 @@ async fn a_processor_that_hangs_dies_or_asks_for_a_head_that_no_caller_could_sen
         )
         .await
     };
+
     let wrong = [
         "line break",
         "identity",
@@ -349,6 +373,7 @@ async fn a_processor_that_hangs_dies_or_asks_for_a_head_that_no_caller_could_sen
         send(case).await.refuses(503, "E5309");
         assert_eq!(send("plain").await.text(), "hello", "after {case}");
     }
+
     assert_eq!(origin.count(), wrong.len());
     send("die response_body").await.refuses(502, "E5025");
     gateway
@@ -365,6 +390,7 @@ async fn a_processor_that_hangs_dies_or_asks_for_a_head_that_no_caller_could_sen
         ))
         .await
         .expect("it is valid");
+
     for case in wrong
         .into_iter()
         .chain(["die response_headers", "die response_body"])
@@ -399,21 +425,25 @@ impl Firewall {
     /// Starts it with these further rules after those of the example.
     async fn start(rules: &str) -> Self {
         const MODULE: &str = "/usr/lib/nginx/modules/ngx_http_modsecurity_module.so";
+
         if let Err(error) = std::fs::metadata(MODULE) {
             missing(MODULE, &error);
         }
+
         let address = unused_address();
         let folder = tempfile::tempdir().expect("a folder");
         let text = project_file("examples/firewall/nginx.conf")
             .replace("127.0.0.1:8090", &address.to_string())
             .replace("error_log stderr", "error_log nginx.log")
             .replace("rules/*.conf\n", &format!("rules/*.conf\n{rules}\n"));
+
         // Workers would outlive a master that is killed.
         std::fs::write(
             folder.path().join("nginx.conf"),
             text + "master_process off;\n",
         )
         .expect("a file");
+
         let nginx = peers::start(
             "nginx",
             &[
@@ -425,6 +455,7 @@ impl Firewall {
         )
         .await;
         until_listening("nginx", address).await;
+
         Self {
             address,
             _nginx: nginx,
@@ -464,11 +495,13 @@ fn post_json(document: &Value) -> String {
 #[tokio::test]
 async fn the_firewall_of_the_example_logs_the_matching_rule_and_is_tuned_as_its_page_says() {
     const HTML: &str = "<p>Hello <script>x</script></p>";
+
     let origin = Origin::ok().await;
     let firewall = Firewall::start("").await;
     let gateway = firewall.gateway(&origin, "mode = \"shadow\"").await;
     let answer = ask(gateway.main(), &post_json(&json!({ "text": HTML }))).await;
     assert_eq!(answer.status, 200);
+
     let id = answer.fields.get("x-request-id").expect("an id");
     until("the rule in the log", || {
         firewall.has_logged(&[
@@ -487,6 +520,7 @@ async fn the_firewall_of_the_example_logs_the_matching_rule_and_is_tuned_as_its_
         .expect("the page has an exemption");
     let tuned = Firewall::start(exemption).await;
     let gateway = tuned.gateway(&origin, "").await;
+
     for (document, status) in [
         (json!({ "text": HTML }), 200),
         (json!({ "title": HTML }), 403),
@@ -506,6 +540,7 @@ async fn the_firewall_of_the_example_passes_50_kb_of_harmless_json() {
     let origin = Origin::ok().await;
     let firewall = Firewall::start("").await;
     let gateway = firewall.gateway(&origin, "").await;
+
     // The rules run for each value, and take longer for these than a processor may by default.
     let readings: Vec<u32> = (10_000..18_400).collect();
     assert_eq!(
@@ -534,11 +569,13 @@ async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_dir
             "{{\"order\":{{\"note\":\"{}\"}}}}",
             word.replace("%2D", "\\u002d")
         );
+
         let chunks = format!(
             "3\r\nq=b\r\n{:x}\r\n{}\r\n0\r\n\r\n",
             word.len() - 1,
             &word[1..]
         );
+
         for sent in [
             request(&format!("GET /search?q={word}"), &[], ""),
             request(&format!("DELETE /orders/7?q={word}"), &[], ""),
@@ -558,6 +595,7 @@ async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_dir
             } else {
                 (403, 403, 0)
             };
+
             assert_eq!(
                 (directly, through, origin.count() - before),
                 expected,
@@ -565,6 +603,7 @@ async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_dir
             );
         }
     }
+
     // The Core Rule Set refuses this type, and then the example's ban takes over.
     let unknown = post("/orders", &["content-type: application/x-unknown"], "1");
     for _ in 0..10 {
@@ -576,6 +615,7 @@ async fn modsecurity_of_the_example_gives_the_same_verdicts_through_shoal_as_dir
             (403, 403)
         );
     }
+
     shoal_tests::wait::eventually("the ban", async || {
         get(gateway.main(), "/").await.status == 429
     })

@@ -26,6 +26,7 @@ async fn no_caller_gets_the_connection_of_another_even_if_the_pool_has_room_for_
         "tls = {{ ca = {:?}, server_name = \"shop.test\" }}",
         authority.file()
     );
+
     for (scheme, version, keys) in [
         ("http", "v1", ""),
         ("h2c", "v2", ""),
@@ -37,12 +38,14 @@ async fn no_caller_gets_the_connection_of_another_even_if_the_pool_has_room_for_
         } else {
             ("", "")
         };
+
         let origin = Origin::ok().await;
         let back = Gateway::start(
             &(listener(&format!("proxy_protocol = [\"127.0.0.0/8\"]\n{tls}"))
                 + &in_front_of(&origin.url(), "")),
         )
         .await;
+
         for size in [8, 1] {
             let keys = format!(
                 "proxy_protocol = \"{version}\"\npool.max_connections = {size}\n{keys}\n{trust}"
@@ -81,6 +84,7 @@ async fn no_caller_gets_the_connection_of_another_even_if_the_pool_has_room_for_
                     "{keys}"
                 );
             }
+
             if size == 8 {
                 assert_eq!(
                     back.connections(),
@@ -107,6 +111,7 @@ async fn a_probe_names_no_caller() {
             &keys,
         ))
         .await;
+
         let (mut stream, _) = within("a probe", endpoint.accept())
             .await
             .expect("a connection");
@@ -127,6 +132,7 @@ async fn nginx_learns_the_address_and_port_of_each_caller() {
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("{kind}_temp_path {path}/{kind};"))
         .concat();
+
     let server = format!(
         "server {{ listen {address} proxy_protocol; return 200 \"$proxy_protocol_addr \
          $proxy_protocol_port\"; }}"
@@ -136,6 +142,7 @@ async fn nginx_learns_the_address_and_port_of_each_caller() {
          access_log off; {temporary} {server} }}"
     );
     std::fs::write(&file, text).expect("a file");
+
     let _nginx = start(
         "nginx",
         &[
@@ -148,6 +155,7 @@ async fn nginx_learns_the_address_and_port_of_each_caller() {
         ],
     )
     .await;
+
     until_listening("nginx", address).await;
     for version in ["v1", "v2"] {
         let gateway = Gateway::start(&front(
@@ -159,6 +167,7 @@ async fn nginx_learns_the_address_and_port_of_each_caller() {
             Caller::connect(gateway.main()).await,
             Caller::connect(gateway.main()).await,
         ];
+
         for turn in 0..4 {
             let caller = &mut callers[turn % 2];
             assert_eq!(
@@ -166,6 +175,7 @@ async fn nginx_learns_the_address_and_port_of_each_caller() {
                 format!("127.0.0.1 {}", caller.local().port())
             );
         }
+
         assert_eq!(
             ask(
                 gateway.main(),

@@ -6,8 +6,10 @@ use shoal_tests::{manual::blocks, setups::readme::Reader};
 async fn the_tutorial_prints_what_it_shows() {
     let reader = Reader::new(204);
     let (printed, failed) = reader.paste(&blocks("tutorial.md", "sh").concat()).await;
+
     // The tutorial stops its service, and `status` then reports a problem.
     assert_eq!(failed, ["wait $SERVICE", "shoal status"], "{printed}");
+
     let mut rest = printed.as_str();
     for shown in blocks("tutorial.md", "text") {
         rest = rest
@@ -15,6 +17,7 @@ async fn the_tutorial_prints_what_it_shows() {
             .unwrap_or_else(|| panic!("no `{shown}` in {printed}"))
             .1;
     }
+
     assert!(
         rest.contains("\ntwo ") && !printed.contains("the shell has ended"),
         "{printed}"

@@ -41,6 +41,7 @@ async fn redis_with(address: SocketAddr, more: &[&str]) -> Peer {
     ];
     let peer = start("redis-server", &[&arguments, more].concat()).await;
     until_listening("Redis", address).await;
+
     peer
 }
 
@@ -72,6 +73,7 @@ async fn until_store(gateway: &Gateway, answers: bool) {
             .lines()
             .any(|found| found == line)
     };
+
     eventually(&line, async || says().await).await;
 }
 
@@ -88,6 +90,7 @@ async fn nodes_without_a_cluster_share_a_limit_to_the_token() {
     for node in &nodes {
         until_store(node, true).await;
     }
+
     let mut answers = Vec::new();
     for turn in 0..8 {
         let answer = get(nodes[turn % 2].main(), "/").await;
@@ -99,6 +102,7 @@ async fn nodes_without_a_cluster_share_a_limit_to_the_token() {
                 .and_then(|field| field.split(";t=").next().map(String::from)),
         ));
     }
+
     let expected = |status, left| (status, Some(format!("\"few\";r={left}")));
     let left = [4, 3, 2, 1, 0].map(|left| expected(200, left));
     assert_eq!(
@@ -121,6 +125,7 @@ async fn tell(store: SocketAddr, command: &str) -> String {
         .write_all(format!("{command}\r\n").as_bytes())
         .await
         .expect("it reads");
+
     let mut answer = [0; 4096];
     let length = stream.read(&mut answer).await.expect("it answers");
     String::from_utf8_lossy(&answer[..length]).into_owned()
@@ -149,6 +154,7 @@ async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_th
         let peer = redis_with(store, &arguments).await;
         peers.push((peer, bus));
     }
+
     // The second one has all keys, and the first knows that.
     assert!(
         tell(stores[1], "CLUSTER ADDSLOTSRANGE 0 16383")
@@ -163,6 +169,7 @@ async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_th
         .await
         .starts_with("+OK")
     );
+
     eventually("a cluster", async || {
         tell(stores[0], "GET x").await.starts_with("-MOVED")
     })
@@ -180,6 +187,7 @@ async fn a_redis_cluster_counts_wherever_it_is_asked_and_another_server_takes_th
             get(gateway.main(), "/").await;
         }
     }
+
     assert_eq!(origin.count(), 5);
 }
 
@@ -190,6 +198,7 @@ async fn a_redis_that_asks_for_a_certificate_counts_for_nodes_that_have_one() {
     let authority = Authority::new();
     let server = authority.issue("redis", &["127.0.0.1"]);
     let client = authority.issue("gateway", &["gateway"]);
+
     let [ca, cert, key] = [authority.file(), server.cert, server.key]
         .map(|file| file.to_str().expect("it is text").to_string());
     let port = store.port().to_string();
@@ -203,6 +212,7 @@ async fn a_redis_that_asks_for_a_certificate_counts_for_nodes_that_have_one() {
         "--tls-key-file",
         &key,
     ];
+
     // The later port counts: none without TLS.
     let _redis = redis_with(store, &[&["--port", "0"][..], &arguments].concat()).await;
 
@@ -216,10 +226,12 @@ async fn a_redis_that_asks_for_a_certificate_counts_for_nodes_that_have_one() {
         Gateway::start(&text.replace("[redis]", &format!("[redis]\ntls = true\nca = {ca:?}")))
             .await;
     until_store(&known, true).await;
+
     for _ in 0..8 {
         get(known.main(), "/").await;
     }
     assert_eq!(origin.count(), 5);
+
     // A node that the Redis refuses counts by itself.
     assert_eq!(get(stranger.main(), "/").await.status, 200);
     until_store(&stranger, false).await;
@@ -233,12 +245,14 @@ async fn a_store_that_comes_with_a_reload_is_shared_as_well() {
     let text = counting(&origin, store, "rate = \"5/h\"\nburst = 5", "1s");
     let late = Gateway::start(&format!("{}{ADMIN}", in_front_of(&origin.url(), ""))).await;
     late.reload(&text).await.expect("it is sound");
+
     for node in [&Gateway::start(&text).await, &late] {
         until_store(node, true).await;
         for _ in 0..3 {
             get(node.main(), "/").await;
         }
     }
+
     assert_eq!(origin.count(), 5);
 
     let alone = format!(
@@ -246,6 +260,7 @@ async fn a_store_that_comes_with_a_reload_is_shared_as_well() {
         in_front_of(&origin.url(), "limit = \"few\"")
     );
     late.reload(&alone).await.expect("it is sound");
+
     let question = format!("GET /metrics HTTP/1.1\r\nhost: {}\r\n\r\n", late.admin());
     let page = ask(late.admin(), question).await.text().to_string();
     let bases: Vec<&str> = page
@@ -254,6 +269,7 @@ async fn a_store_that_comes_with_a_reload_is_shared_as_well() {
             line.starts_with("shoal_ratelimit_decisions_total{policy=\"few\",result=\"allow\"")
         })
         .collect();
+
     assert_eq!(
         bases,
         ["shoal_ratelimit_decisions_total{policy=\"few\",result=\"allow\",basis=\"local_only\"} 2"]
@@ -275,12 +291,14 @@ async fn a_node_goes_on_from_what_the_store_said_last_when_it_falls_silent() {
         counted(&origin, store, limit, "1s").await,
         counted(&origin, store, limit, "1s").await,
     ];
+
     for node in &nodes {
         until_store(node, true).await;
         for _ in 0..3 {
             get(node.main(), "/").await;
         }
     }
+
     assert_eq!(origin.count(), 2);
     server.end().await;
     for node in &nodes {
@@ -302,12 +320,14 @@ async fn a_request_refused_by_the_node_takes_nothing_from_the_store() {
             "limit = [\"whole\", \"1/h burst 2 per client_ip\"]"
         )
     );
+
     let other = "[[route]]\nmatch = \"GET /other\"\nservice = \"up\"\nlimit = \"whole\"\n";
     let gateway = Gateway::start(&format!(
         "{text}{other}[redis]\naddress = \"{store}\"\nwait = \"1s\"\n"
     ))
     .await;
     until_store(&gateway, true).await;
+
     let main = gateway.main();
     let asked: Vec<_> = (0..40)
         .map(|_| tokio::spawn(async move { get(main, "/").await.status }))
@@ -316,6 +336,7 @@ async fn a_request_refused_by_the_node_takes_nothing_from_the_store() {
         status.await.expect("it is answered");
     }
     assert_eq!(origin.count(), 2);
+
     let answer = get(main, "/other").await;
     assert!(
         answer
@@ -348,11 +369,13 @@ async fn a_request_refused_by_the_store_takes_nothing_from_the_node() {
         "{}\n{limit}[redis]\naddress = \"{store}\"\nwait = \"1s\"\n",
         in_front_of(&origin.url(), "limit = [\"all\", \"few\"]")
     );
+
     let text = text
         + "[admin]\nbind = \"127.0.0.1:0\"\nmetrics = \"open\"\n[[route]]\nmatch = \"GET /other\"\n\
            service = \"up\"\nlimit = \"all\"\n";
     let gateway = Gateway::start(&text).await;
     until_store(&gateway, true).await;
+
     let mut answers = Vec::new();
     for path in ["/", "/", "/", "/", "/other", "/other", "/other"] {
         answers.push(get(gateway.main(), path).await.status);
@@ -373,9 +396,11 @@ async fn a_store_that_dies_hangs_or_babbles_costs_no_request_and_a_moment_at_mos
     for _ in 0..100 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
+
     until_store(&gateway, false).await;
     redis_server.signal("CONT").await;
     until_store(&gateway, true).await;
+
     // Five requests wait for the missing answer, and then none. The node's probes run the script,
     // too.
     let counts = tell(store, "INFO commandstats").await;
@@ -401,15 +426,18 @@ async fn a_store_that_dies_hangs_or_babbles_costs_no_request_and_a_moment_at_mos
             let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").await;
         }
     });
+
     for _ in 0..20 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
     }
+
     until_store(&gateway, false).await;
     babbling.abort();
     assert_eq!(
         babbling.await.err().map(|ended| ended.is_cancelled()),
         Some(true)
     );
+
     let _back = redis(store).await;
     until_store(&gateway, true).await;
 }
@@ -428,6 +456,7 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
     let bus = unused_address().port().to_string();
     let cert = text(&files.cert);
     let key = text(&files.key);
+
     // The plain port is for this test.
     let tls = [
         "--tls-port",
@@ -441,6 +470,7 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
         "--tls-ca-cert-file",
         &ca,
     ];
+
     let cluster = [
         "--cluster-enabled",
         "yes",
@@ -455,6 +485,7 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
             .await
             .starts_with("+OK")
     );
+
     eventually("a cluster", async || {
         tell(store, "CLUSTER INFO")
             .await
@@ -473,17 +504,20 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
             let Ok(mut stream) = acceptor.accept(stream).await else {
                 continue;
             };
+
             asked.send_modify(|times| *times += 1);
             while stream.read(&mut [0; 4096]).await.is_ok_and(|read| read > 0)
                 && stream.write_all(moved.as_bytes()).await.is_ok()
             {}
         }
     });
+
     let config = counting(&origin, address, "rate = \"5/h\"\nburst = 5", "1s");
     let config = config.replace(
         "address = \"127.0.0.1",
         &format!("tls = true\nca = {ca:?}\naddress = \"localhost"),
     );
+
     for (name, is_believed) in [
         ("localhost", true),
         ("127.0.0.1", true),
@@ -495,6 +529,7 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
             files.cert, files.key
         );
         assert!(tell(store, &order).await.starts_with("+OK"));
+
         let before = *times_asked.borrow();
         let gateway = Gateway::start(&config).await;
         if !is_believed {
@@ -505,6 +540,7 @@ async fn a_shard_that_is_named_by_its_address_needs_a_certificate_for_that_or_fo
             .await
             .expect("it listens");
         }
+
         until_store(&gateway, is_believed).await;
         assert_eq!(get(gateway.main(), "/").await.status, 200);
         assert!(tell(store, "KEYS {shoal}:few:*").await.starts_with("*1"));
@@ -532,11 +568,13 @@ async fn metadata_service() -> (Origin, String) {
         Box::pin(exchange.answer("200 OK", "", token))
     })
     .await;
+
     let keys = format!(
         "type = \"azure_managed_identity\", resource = \"https://redis.azure.com\", \
          endpoint = \"{}\"",
         service.url()
     );
+
     (service, format!("[redis]\ncredentials = {{ {keys} }}"))
 }
 
@@ -546,6 +584,7 @@ async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_o
     let store = unused_address();
     let (_tokens, credentials) = metadata_service().await;
     let _redis = redis(store).await;
+
     // The default user is for this test, and cannot count. The second token is refused.
     let user = format!(
         "ACL SETUSER 1-2 on >{} >{} ~{{shoal}}:* +@all",
@@ -555,12 +594,14 @@ async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_o
     for order in [&*user, "ACL SETUSER default -@scripting"] {
         assert!(tell(store, order).await.starts_with("+OK"));
     }
+
     let gateway = Gateway::start(
         &counting(&origin, store, "rate = \"5/h\"\nburst = 5", "1s")
             .replace("[redis]", &credentials),
     )
     .await;
     until_store(&gateway, true).await;
+
     let connection = async || {
         let list = tell(store, "CLIENT LIST").await;
         list.lines()
@@ -569,6 +610,7 @@ async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_o
             .expect("it is signed in")
             .to_string()
     };
+
     let first = connection().await;
     let has_sent = async |part: &str| {
         tell(store, "INFO commandstats")
@@ -576,6 +618,7 @@ async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_o
             .lines()
             .any(|line| line.starts_with("cmdstat_auth:") && line.contains(part))
     };
+
     eventually("the second token", async || {
         has_sent("failed_calls=1").await
     })
@@ -585,6 +628,7 @@ async fn a_node_signs_in_as_the_object_id_of_its_token_and_again_with_each_new_o
         tell(store, "KEYS {shoal}:few:*").await.starts_with("*1"),
         "a refused token leaves the connection in use"
     );
+
     eventually("the third token", async || has_sent(":calls=3,").await).await;
     has_sent("failed_calls=1").await;
     assert_eq!(connection().await, first);
@@ -596,6 +640,7 @@ async fn a_node_whose_token_is_refused_counts_by_itself_until_its_user_has_acces
     let store = unused_address();
     let (_tokens, credentials) = metadata_service().await;
     let _redis = redis(store).await;
+
     let text = counting(&origin, store, "rate = \"5/h\"\nburst = 5", "1s")
         .replace("[redis]", &format!("{credentials}\nuser = \"gateway\""));
     let gateway = Gateway::start(&text).await;
@@ -604,6 +649,7 @@ async fn a_node_whose_token_is_refused_counts_by_itself_until_its_user_has_acces
     })
     .await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
+
     until_store(&gateway, false).await;
     let passwords = [1, 2, 3]
         .map(|number| format!(">{}", entra_token(number)))
@@ -616,6 +662,7 @@ async fn a_node_whose_token_is_refused_counts_by_itself_until_its_user_has_acces
         .await
         .starts_with("+OK")
     );
+
     until_store(&gateway, true).await;
 }
 

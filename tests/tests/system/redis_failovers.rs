@@ -41,6 +41,7 @@ impl Server {
             "user gateway on >{TOKEN} {}",
             recipe("redis.md", rights).replace('\n', " ")
         );
+
         std::fs::write(
             &file,
             format!(
@@ -50,9 +51,11 @@ impl Server {
             ),
         )
         .expect("a file");
+
         let program = std::env::var("SHOAL_REDIS_SERVER").unwrap_or("redis-server".into());
         let process = start(&program, &[&[&*file], options].concat()).await;
         until_listening("Redis", address).await;
+
         Self {
             address,
             process,
@@ -98,6 +101,7 @@ impl Server {
         .await;
         until("its delivery", || origin.count() > before).await;
         self.until_says("XLEN {shoal}:queue:jobs", "0").await;
+
         for keys in ["KEYS *:few:*", "KEYS *cache*"] {
             let before = self.tell(keys).await.len();
             eventually(keys, async || {
@@ -107,10 +111,12 @@ impl Server {
                         .status,
                     200
                 );
+
                 self.tell(keys).await.len() > before
             })
             .await;
         }
+
         assert_eq!(self.tell("ACL LOG").await.trim(), "");
     }
 }
@@ -132,6 +138,7 @@ async fn gateway(redis: &str) -> (Cluster, Node, Origin) {
          [[route]]\nmatch = 'GET /pages/{{page}}'\nservice = 'up'\nlimit = 'few'\ncache = true\n",
         origin.url()
     );
+
     let cluster = Cluster::new();
     let node = cluster.founder("a", "eu").with(&text).start().await;
     (cluster, node, origin)
@@ -153,6 +160,7 @@ impl Writer {
                 let Some(confirmed) = confirmed.upgrade() else {
                     break;
                 };
+
                 if ask(
                     gateway,
                     request(
@@ -169,6 +177,7 @@ impl Writer {
                 }
             }
         });
+
         writer
     }
 
@@ -195,6 +204,7 @@ async fn limits_cache_and_queues_follow_a_planned_failover_of_sentinel() {
     let monitor = format!("sentinel monitor main 127.0.0.1 {} 2", first.address.port());
     let sentinel = async || Server::start(&monitor, "+sentinel|", &["--sentinel"]).await;
     let (other, leader) = (sentinel().await, sentinel().await);
+
     let login =
         "sentinel = 'main'\nsentinel_user = 'gateway'\nsentinel_password = { env = 'TOKEN' }";
     let (_cluster, gateway, origin) = gateway(&format!(
@@ -205,6 +215,7 @@ async fn limits_cache_and_queues_follow_a_planned_failover_of_sentinel() {
     ))
     .await;
     first.until_used(&gateway, &origin).await;
+
     let writer = Writer::start(gateway.main());
     writer.next_after(Instant::now()).await;
 
@@ -215,6 +226,7 @@ async fn limits_cache_and_queues_follow_a_planned_failover_of_sentinel() {
             &second.address.port().to_string(),
         )
         .await;
+
     let bound = Instant::now() + Duration::from_secs(2);
     writer.next_after(bound + Duration::from_secs(1)).await;
     let confirmed = writer.0.lock().unwrap().clone();
@@ -223,6 +235,7 @@ async fn limits_cache_and_queues_follow_a_planned_failover_of_sentinel() {
         .iter()
         .filter(|(body, _)| !stored.contains(body))
         .collect();
+
     println!(
         "SENTINEL FAILOVER has lost {} of {} confirmed messages",
         lost.len(),
@@ -252,6 +265,7 @@ async fn redis_cluster() -> Vec<Server> {
             "cluster-enabled yes\ncluster-node-timeout 3000\ncluster-replica-validity-factor 0";
         nodes.push(Server::with_data(&format!("{settings}\ncluster-port {bus}")).await);
     }
+
     for (at, slots) in [(0, "2 16383"), (2, "0 0"), (3, "1 1")] {
         nodes[at]
             .tell(&format!("CLUSTER ADDSLOTSRANGE {slots}"))
@@ -260,6 +274,7 @@ async fn redis_cluster() -> Vec<Server> {
             .tell(&format!("CLUSTER SET-CONFIG-EPOCH {}", at + 1))
             .await;
     }
+
     for node in &nodes[1..] {
         node.tell(&format!(
             "CLUSTER MEET 127.0.0.1 {} {}",
@@ -268,6 +283,7 @@ async fn redis_cluster() -> Vec<Server> {
         ))
         .await;
     }
+
     nodes[1]
         .until_says(
             &format!(
@@ -277,6 +293,7 @@ async fn redis_cluster() -> Vec<Server> {
             "OK",
         )
         .await;
+
     nodes[1]
         .until_says("INFO replication", "master_link_status:up")
         .await;
@@ -284,6 +301,7 @@ async fn redis_cluster() -> Vec<Server> {
         node.until_says("CLUSTER INFO", "cluster_state:ok").await;
         node.until_says("CLUSTER NODES", "slave").await;
     }
+
     nodes
 }
 

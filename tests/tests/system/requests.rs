@@ -20,11 +20,13 @@ async fn requests(node: &Node, arguments: &[&str]) -> (bool, String) {
         "",
     )
     .await;
+
     let text = if output.status.success() {
         output.stdout
     } else {
         output.stderr
     };
+
     (
         output.status.success(),
         String::from_utf8(text).expect("text"),
@@ -36,8 +38,10 @@ async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
     require_more_addresses();
     let good = Origin::ok().await;
     let mut bad = unused_address();
+
     // On 127.0.0.1, one of the five nodes may get the port that was free.
     bad.set_ip([127, 0, 0, 9].into());
+
     let rest = format!(
         "[service.stock]\nendpoints = [\"http://{bad}\"]\nretry = {{ max = 0 }}\n[[route]]\n\
          id = \"stock\"\nmatch = \"/stock/**\"\n\
@@ -46,6 +50,7 @@ async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
          service = \"shop\"\n",
         good.url()
     );
+
     let cluster = Cluster::new();
     let [a, b, c] = cluster.three();
     let seats = [
@@ -60,10 +65,12 @@ async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
 
     let failed = get(nodes[4].main(), "/stock/42?secret=7").await;
     assert_eq!(failed.status, 502, "{}", failed.text());
+
     let id = failed.json()["request_id"]
         .as_str()
         .expect("an error has the id")
         .to_string();
+
     for node in &nodes {
         let page = node
             .get(&format!("/v1/cluster/requests?id={id}"))
@@ -83,6 +90,7 @@ async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
 
     let (is_found, told) = requests(&nodes[0], &[&id]).await;
     assert!(is_found, "{told}");
+
     for part in [
         &format!("request {id}: GET "),
         "at e in region us",
@@ -93,9 +101,11 @@ async fn the_id_in_an_error_leads_to_the_whole_story_at_any_of_five_nodes() {
     ] {
         assert!(told.contains(part), "no `{part}` in:\n{told}");
     }
+
     assert!(!told.contains("secret"), "a query may have secrets: {told}");
     let (_, listed) = requests(&nodes[1], &["--status", "5xx", "--route", "stock"]).await;
     assert!(listed.contains(&id), "{listed}");
+
     let (found, refusal) = requests(&nodes[2], &["no-such-id"]).await;
     assert!(!found && refusal.contains("E6027"), "{refusal}");
 }

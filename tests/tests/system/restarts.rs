@@ -26,11 +26,13 @@ async fn processes(
     nodes[0]
         .run(release, &["cluster", "init", "--region", "us"])
         .await;
+
     let eu = nodes[0].run(release, &["cluster", "token"]).await;
     let us = nodes[0]
         .run(release, &["cluster", "token", "--region", "us"])
         .await;
     nodes[0].start(release, None).await;
+
     for node in &mut nodes[1..] {
         node.launch(
             release,
@@ -41,6 +43,7 @@ async fn processes(
             }),
         );
     }
+
     for node in &nodes {
         node.until_ready().await;
         until_page(node, "/v1/sees", |page| {
@@ -48,6 +51,7 @@ async fn processes(
         })
         .await;
     }
+
     nodes
 }
 
@@ -69,9 +73,11 @@ async fn served(nodes: &[ProcessNode], tenant: usize, requests: usize) -> usize 
         .await;
         assert!(matches!(answer.status, 200 | 429), "{}", answer.text());
         served += usize::from(answer.status == 200);
+
         // The pace of the caller: the bound does not cover what is asked for while messages travel.
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
+
     served
 }
 
@@ -91,8 +97,10 @@ async fn a_half_used_quota_is_not_overspent_right_after_one_two_or_all_of_five_p
         &rest,
     )
     .await;
+
     for restarted in [1, 2, 5] {
         assert_eq!(served(&nodes, restarted, 150).await, 150);
+
         futures_util::future::join_all(
             nodes
                 .iter_mut()
@@ -101,14 +109,17 @@ async fn a_half_used_quota_is_not_overspent_right_after_one_two_or_all_of_five_p
                 .map(ProcessNode::stop),
         )
         .await;
+
         nodes
             .iter_mut()
             .rev()
             .take(restarted)
             .for_each(|node| node.launch(&release, None));
+
         for node in &nodes {
             node.until_ready().await;
         }
+
         // How exact the quota is from here on depends on the speed of messages, and is for the
         // scenario `quotas` of the simulator.
         for node in &nodes {
@@ -127,12 +138,14 @@ async fn a_half_used_quota_is_not_overspent_right_after_one_two_or_all_of_five_p
                 node.name
             );
         }
+
         let mut more = served(&nodes, restarted, 150).await;
         look_for(PATIENCE, async || {
             more += served(&nodes, restarted, nodes.len()).await;
             (more >= 150).then_some(())
         })
         .await;
+
         let status = nodes[0]
             .order(
                 &format!("GET /ratelimit/status?limit=plan&key={restarted}"),
@@ -144,6 +157,7 @@ async fn a_half_used_quota_is_not_overspent_right_after_one_two_or_all_of_five_p
             more >= 150,
             "after {restarted} restarts, only {more} of the other 150 are admitted: {status}"
         );
+
         eventually("refusals by all nodes", async || {
             served(&nodes, restarted, nodes.len()).await == 0
         })
@@ -159,6 +173,7 @@ async fn a_node_says_that_it_was_paused_and_that_its_last_run_ended_uncleanly() 
     let [other, node] = &mut nodes[..] else {
         unreachable!("two were started")
     };
+
     let has = |page: &Value, what: &str| {
         page["items"]
             .as_array()
@@ -182,6 +197,7 @@ async fn a_node_says_that_it_was_paused_and_that_its_last_run_ended_uncleanly() 
         &node.order("GET /v1/events", "").await.json(),
         "ended_uncleanly"
     ));
+
     node.stop().await;
     node.start(&release, None).await;
     assert!(
@@ -191,6 +207,7 @@ async fn a_node_says_that_it_was_paused_and_that_its_last_run_ended_uncleanly() 
         ),
         "it has drained"
     );
+
     assert_eq!(
         node.logged()
             .matches("node: the last run of eu-2, which began at ")

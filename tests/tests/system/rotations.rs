@@ -51,12 +51,14 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         Some(&a.run(&current, &["cluster", "token"]).await),
     )
     .await;
+
     c.start(
         &current,
         Some(&a.run(&current, &["cluster", "token", "--signer"]).await),
     )
     .await;
     until_says(&b, "status", "3 nodes").await;
+
     let make = async |client| {
         a.order(
             "POST /apikeys?wait=cluster",
@@ -66,6 +68,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         .json()["key"]
             .take()
     };
+
     let [busy, idle] = [make("busy").await, make("idle").await]
         .map(|key| key.as_str().expect("a key").to_string());
     let (nodes, key) = ([a.main(), b.main()], busy.clone());
@@ -84,6 +87,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         "key,client\na-key-of-another-gateway,old\n",
     )
     .expect("a file");
+
     says(&a, "keys import keys.csv --source old", 0, "1 new").await;
     says(&a, "cluster rotate pepper --yes", 0, "--drop-credentials 3").await;
     says(&a, "keys import keys.csv --source old", 0, "").await;
@@ -115,6 +119,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
     })
     .await;
     copy.kill().await;
+
     // A restore signs a certificate for the new name with the stolen CA.
     let [backup, passphrase] =
         ["backup", "passphrase"].map(|name| folder.path().join(name).display().to_string());
@@ -124,6 +129,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         &["backup", "--to", &backup, "--passphrase-file", &passphrase],
     )
     .await;
+
     fs::remove_dir_all(copy.folder()).expect("its state");
     copy = ProcessNode::new(folder.path(), 204, "copy", ROUTES);
     copy.run(
@@ -131,6 +137,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         &["restore", &backup, "--passphrase-file", &passphrase],
     )
     .await;
+
     c.kill().await;
     copy.launch(&current, None);
     until("the refusal of the copy", || {
@@ -148,6 +155,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         "idle",
     )
     .await;
+
     says(
         &b,
         "cluster rotate pepper --yes --drop-credentials 2",
@@ -162,6 +170,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         "is complete",
     )
     .await;
+
     load.abort();
     assert!(
         load.await.is_err_and(|ended| ended.is_cancelled()),
@@ -180,6 +189,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
         [204, 401]
     );
     assert_eq!(status_of("a-key-of-another-gateway", a.main()).await, 204);
+
     says(
         &a,
         "keys revoke a-key-of-another-gateway --accept-missing",
@@ -188,6 +198,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
     )
     .await;
     assert_eq!(status_of("a-key-of-another-gateway", a.main()).await, 401);
+
     says(&a, "cluster rotate token --yes", 1, "b has not confirmed").await;
     says(&a, "cluster lock-out c", 7, "not confirmed by b").await;
 }
@@ -204,6 +215,7 @@ async fn beside_a_node_of_a_release_without_them_both_commands_refuse() {
         Some(&new.run(&current, &["cluster", "token"]).await),
     )
     .await;
+
     until_says(&new, "status", "2 nodes").await;
     for line in [
         "cluster rotate token --yes",
@@ -230,12 +242,14 @@ async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rota
         Some(&new.run(&current, &["cluster", "token"]).await),
     )
     .await;
+
     third
         .start(
             &previous,
             Some(&new.run(&current, &["cluster", "token"]).await),
         )
         .await;
+
     for node in [&new, &old] {
         until_says(node, "status", "3 nodes").await;
     }

@@ -41,6 +41,7 @@ impl SocketHolder {
             format!("{node}[listen.main]\nbind = \"{bind}\"\nserve = [\"health\"]\n{rest}"),
         )
         .expect("a file");
+
         let mut command = Command::new("sh");
         command
             .args([
@@ -51,6 +52,7 @@ impl SocketHolder {
             .arg(shoal_program())
             .args(["run", "-c"])
             .arg(file);
+
         let log = fs::File::create(self.folder.path().join("log")).expect("a file");
         command
             .stdin(OwnedFd::from(
@@ -58,6 +60,7 @@ impl SocketHolder {
             ))
             .stdout(Stdio::null())
             .stderr(log);
+
         command
             .kill_on_drop(true)
             .spawn()
@@ -84,6 +87,7 @@ async fn two_restarts_with_an_open_stream_refuse_no_caller() {
             if exchange.request.target != "/events" {
                 return exchange.answer("200 OK", "", "ok").await;
             }
+
             exchange
                 .say(
                     "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\
@@ -94,6 +98,7 @@ async fn two_restarts_with_an_open_stream_refuse_no_caller() {
         })
     })
     .await;
+
     let manager = SocketHolder::new();
     let start = || manager.start(manager.address, &in_front_of(&origin.url(), ""));
     let mut node = start();
@@ -132,6 +137,7 @@ async fn a_socket_that_fits_no_listener_ends_the_start_with_what_to_write() {
             .code(),
         Some(1)
     );
+
     let logged = manager.logged();
     assert!(
         logged.contains("E6003")
@@ -147,6 +153,7 @@ async fn the_log_of_a_process_has_a_hint_once() {
     for path in ["/a%2Fb", "/c%2Fd", "/a;b"] {
         get(manager.address, path).await.refuses(400, "E4001");
     }
+
     eventually("the last hint", async || {
         manager.logged().contains("`semicolon = \"keep\"`")
     })

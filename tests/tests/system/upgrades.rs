@@ -23,6 +23,7 @@ fn routes(endpoint: &str) -> String {
     let route = |path: &str, limit: &str| {
         format!("[[route]]\nmatch = \"{path}\"\nservice = \"up\"\n{limit}\n")
     };
+
     format!(
         "[auth.partner]\ntype = \"api_key\"\n[service.up]\nendpoints = [\"{endpoint}\"]\n\
          [limit.hourly]\nrate = \"{LIMIT}/h\"\nburst = {LIMIT}\nkey = \"client\"\n\
@@ -85,15 +86,18 @@ impl Balancer {
                     .ask(request("GET /free", &[&format!("x-api-key: {key}")], ""))
                     .await;
                 assert_eq!(answer.status, 200, "{address}: {}", answer.text());
+
                 sent += 1;
                 if answer.fields.get("connection") == Some("close")
                     || !self.ready().contains(&address)
                 {
                     break;
                 }
+
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
+
         sent
     }
 
@@ -107,6 +111,7 @@ impl Balancer {
                     "{address}: {}",
                     answer.text()
                 );
+
                 if answer.status == 200 {
                     self.admitted.fetch_add(1, Relaxed);
                     self.refused_in_a_row.store(0, Relaxed);
@@ -114,6 +119,7 @@ impl Balancer {
                     self.refused_in_a_row.fetch_add(1, Relaxed);
                 }
             }
+
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     }
@@ -128,6 +134,7 @@ async fn make(node: &ProcessNode, client: &str) -> (String, String) {
         )
         .await;
     assert_eq!(made.status, 201, "{}: {}", node.name, made.text());
+
     let made = made.json();
     let word = |name: &str| made[name].as_str().expect("a word").to_string();
     (word("id"), word("key"))
@@ -169,22 +176,26 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
         .map(|(number, name)| ProcessNode::new(folder.path(), number, name, &rest));
     nodes[0].run(&previous, &["cluster", "init"]).await;
     nodes[0].start(&previous, None).await;
+
     for joining in 1..3 {
         let token = nodes[0].run(&previous, &["cluster", "token"]).await;
         nodes[joining].start(&previous, Some(&token)).await;
     }
+
     let (_, key) = make(&nodes[0], "acme").await;
     let mut used = 0;
     for node in nodes.iter().cycle().take(9) {
         assert_eq!(call(node.main(), "/counted", &key).await.status, 200);
         used += 1;
     }
+
     until_counted(&nodes, used).await;
 
     let addresses = nodes
         .iter()
         .map(|node| (node.main(), AtomicBool::new(true)))
         .collect();
+
     let balancer = Arc::new(Balancer {
         nodes: addresses,
         is_over: AtomicBool::new(false),
@@ -196,12 +207,14 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     let sending: Vec<_> = (0..3)
         .map(|_| tokio::spawn(balancer.clone().send(key.clone())))
         .collect();
+
     // Twice by each node. A request that comes while the nodes compare what they have counted may
     // be refused early.
     until("a limit that is used up", || {
         balancer.refused_in_a_row.load(Relaxed) >= 6
     })
     .await;
+
     let first = balancer.admitted.load(Relaxed);
     assert!(
         (LIMIT * 8 / 10..=LIMIT * 12 / 10).contains(&first),
@@ -212,6 +225,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
         nodes[upgraded].stop().await;
         nodes[upgraded].start(&current, None).await;
         until_counted(&nodes, used).await;
+
         // Made by one release and revoked by the other, as long as there are two.
         for (by, other) in [
             (upgraded, (upgraded + 1) % 3),
@@ -225,10 +239,12 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
             assert_eq!(revoked.status, 200, "{}", revoked.text());
             until_answered(&nodes, &made, 401).await;
         }
+
         for node in &nodes {
             assert_eq!(call(node.main(), "/counted", &key).await.status, 200);
             used += 1;
         }
+
         until_counted(&nodes, used).await;
     }
 
@@ -236,6 +252,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     for sender in sending {
         assert!(sender.await.expect("no request fails") > 0);
     }
+
     insisting.await.expect("every answer is one of a limit");
     looking.await.expect("it only looks");
     let admitted = balancer.admitted.load(Relaxed);
@@ -244,6 +261,7 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
         "a limit of {LIMIT} has admitted {admitted}: a node that starts may admit some until it \
          hears the others"
     );
+
     call(nodes[0].main(), "/limited", &key)
         .await
         .refuses(429, "E4290");

@@ -30,6 +30,7 @@ async fn workers_share_a_pool_within_its_bound_and_each_caller_gets_its_own_answ
         h1.url(),
         h2.address
     );
+
     let mut node = ProcessNode::new(folder.path(), 241, "a", &text);
     node.run(&release, &["cluster", "init"]).await;
     node.start(&release, None).await;
@@ -49,6 +50,7 @@ async fn workers_share_a_pool_within_its_bound_and_each_caller_gets_its_own_answ
                 .ask(request(&format!("POST {path}"), &[&length], &body))
                 .await;
             assert_eq!((answer.status, answer.text()), (200, body.clone()));
+
             let reply = streams
                 .send(
                     http2::request(Method::POST, path)
@@ -59,6 +61,7 @@ async fn workers_share_a_pool_within_its_bound_and_each_caller_gets_its_own_answ
             assert_eq!(reply.text(), body);
         }
     };
+
     join_all((0..CALLERS).map(call)).await;
     assert_eq!(h1.count(), CALLERS * REQUESTS, "none was sent twice");
     assert!(h1.connections() <= 2, "{} connections", h1.connections());

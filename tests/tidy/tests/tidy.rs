@@ -316,6 +316,7 @@ fn each_crate_imports_only_what_its_row_allows() {
             }
         }
     }
+
     none(found, "the table of crates does not allow it");
 }
 
@@ -340,6 +341,7 @@ fn only_named_shells_wait() {
         {
             continue;
         }
+
         for (number, line) in numbered(&code(&file.text)) {
             let spoken = |word: &str| word == WORD_OF_THE_FILE && file.path.starts_with("config/");
             for word in words(line).filter(|word| WAITING.contains(word) && !spoken(word)) {
@@ -347,6 +349,7 @@ fn only_named_shells_wait() {
             }
         }
     }
+
     none(
         found,
         &format!(
@@ -369,11 +372,13 @@ fn a_long_file_is_on_the_list() {
             }
         }
     }
+
     found.extend(
         LONG.iter()
             .filter(|path| !long.contains(**path))
             .map(|path| format!("{path} is on the list and is not long")),
     );
+
     none(
         found,
         &format!(
@@ -392,12 +397,14 @@ fn nothing_has_an_empty_name() {
                 .filter(|part| EMPTY_NAMES.contains(part))
                 .map(|part| format!("{} is called `{part}`", file.path)),
         );
+
         for (number, line) in numbered(&code(&file.text)) {
             let mut before = "";
             for word in words(line) {
                 if before == "mod" && EMPTY_NAMES.contains(&word) {
                     found.push(format!("{}:{number} declares `mod {word}`", file.path));
                 }
+
                 let declares = ["struct", "enum", "trait", "type"].contains(&before);
                 if declares
                     && ["Manager", "Helper", "Util", "Utils"]
@@ -406,16 +413,19 @@ fn nothing_has_an_empty_name() {
                 {
                     found.push(format!("{}:{number} declares `{word}`", file.path));
                 }
+
                 before = word;
             }
         }
     }
+
     for row in CRATES {
         let package = package_of(row.folder);
         if EMPTY_NAMES.contains(&package.trim_start_matches("shoal-")) {
             found.push(format!("the package {package}"));
         }
     }
+
     none(found, "the name says nothing; say what the thing is");
 }
 
@@ -428,6 +438,7 @@ fn only_the_rejections_know_status_codes() {
                 .iter()
                 .any(|(allowed, _)| file.path.starts_with(allowed))
     };
+
     for file in rust().filter(|file| !may(file)) {
         for (number, line) in numbered(before_tests(&code(&file.text))) {
             if writes_a_status(line) {
@@ -435,6 +446,7 @@ fn only_the_rejections_know_status_codes() {
             }
         }
     }
+
     none(found, "a response of shoal's own is a variant of Rejection");
 }
 
@@ -452,6 +464,7 @@ fn every_planted_mistake_still_fits_the_source() {
             found.push(format!("{name}: {file} has `{correct}` {count} times"));
         }
     }
+
     none(
         found,
         "the correct code of an entry in simulations/mistakes.toml has to stand once in its file; \
@@ -475,6 +488,7 @@ fn a_lifted_lint_says_why() {
             }
         }
     }
+
     none(found, "write #[expect(…, reason = \"…\")]");
 }
 
@@ -506,6 +520,7 @@ fn no_path_of_a_machine_is_written_down() {
             );
         }
     }
+
     none(found, "the repository works in any folder");
 }
 
@@ -518,6 +533,7 @@ fn comments_and_literals_are_not_code() {
             "{text}"
         )
     };
+
     check("a // b", "a");
     check("a /* b /* c */ d */ e", "a e");
     check(r#"f("http://x // y", g)"#, r#"f("", g)"#);
@@ -585,6 +601,7 @@ fn tree() -> BTreeSet<String> {
         ])
         .current_dir(root())
         .output();
+
     let mut paths = BTreeSet::new();
     match git {
         Ok(listed) if listed.status.success() && !listed.stdout.is_empty() => {
@@ -598,11 +615,13 @@ fn tree() -> BTreeSet<String> {
         }
         _ => walk(root(), &mut paths),
     }
+
     assert!(
         paths.contains("Cargo.toml"),
         "{} is not a shoal workspace",
         root().display()
     );
+
     paths
 }
 
@@ -615,6 +634,7 @@ fn walk(folder: &Path, paths: &mut BTreeSet<String>) {
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
+
         if entry.is_dir() {
             if name != ".git" && name != "target" {
                 walk(&entry, paths);
@@ -673,6 +693,7 @@ fn package_of(folder: &str) -> String {
 /// package behind it.
 fn imports(folder: &str) -> BTreeMap<String, String> {
     const KINDS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
+
     let manifest = manifest(&format!("{folder}/Cargo.toml"));
     let workspace = self::manifest("Cargo.toml");
     let targets = manifest
@@ -682,6 +703,7 @@ fn imports(folder: &str) -> BTreeMap<String, String> {
         .into_iter()
         .flat_map(|targets| targets.values().filter_map(|target| target.as_table()))
         .chain([&manifest]);
+
     let mut imports = BTreeMap::new();
     for table in tables {
         for (name, asked) in KINDS
@@ -695,6 +717,7 @@ fn imports(folder: &str) -> BTreeMap<String, String> {
             } else {
                 asked
             };
+
             let package = source
                 .get("package")
                 .and_then(|package| package.as_str())
@@ -702,6 +725,7 @@ fn imports(folder: &str) -> BTreeMap<String, String> {
             imports.insert(name.clone(), package.to_string());
         }
     }
+
     imports
 }
 
@@ -730,9 +754,11 @@ fn code(text: &str) -> String {
             rest = &rest[first.len_utf8()..];
             continue;
         };
+
         code.extend(rest[..length].chars().filter(|c| *c == '\n'));
         rest = &rest[length..];
     }
+
     code
 }
 
@@ -753,6 +779,7 @@ fn block_comment(text: &str) -> usize {
             at += text[at..].chars().next().map_or(1, char::len_utf8);
         }
     }
+
     text.len()
 }
 
@@ -764,6 +791,7 @@ fn raw_string(text: &str) -> Option<usize> {
         .count();
     let inside = 2 + hashes;
     text[1 + hashes..].starts_with('"').then_some(())?;
+
     let end = format!("\"{}", "#".repeat(hashes));
     Some(
         text[inside..]
@@ -783,6 +811,7 @@ fn quoted(text: &str, quote: char) -> usize {
             _ => {}
         }
     }
+
     text.len()
 }
 
@@ -809,6 +838,7 @@ fn writes_a_status(line: &str) -> bool {
         let after = after.strip_prefix("from_u16(").unwrap_or(after);
         !compares && after.starts_with(|c: char| c.is_ascii_uppercase() || c.is_ascii_digit())
     });
+
     named
         || line
             .split(".status(")
@@ -823,6 +853,7 @@ fn attributes(code: &str) -> impl Iterator<Item = (usize, &str)> {
             .strip_prefix('!')
             .unwrap_or(&code[at + 1..])
             .strip_prefix('[')?;
+
         let mut depth = 1;
         let end = after.find(|c| {
             depth += i32::from(c == '[') - i32::from(c == ']');

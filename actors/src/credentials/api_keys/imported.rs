@@ -100,6 +100,7 @@ impl ApiKeyRegistry {
         );
         if old.is_some() || new.is_some() {
             let mut aliases = self.aliases.write().unwrap_or_else(PoisonError::into_inner);
+
             // Requests may still see the key as it was, so an alias goes only with its key.
             if let (Some(old), None) = (old, after) {
                 aliases.remove(&old);
@@ -119,6 +120,7 @@ impl ApiKeyRegistry {
                 .get(&imported.id)
                 .unwrap_or(&imported.id);
         }
+
         Some(imported)
     }
 
@@ -131,6 +133,7 @@ impl ApiKeyRegistry {
             .iter()
             .filter_map(|pepper| self.imported_with(pepper, sha256))
             .collect();
+
         // A key that can move keeps its id, so that an operator's commands still reach it.
         let held = all
             .iter()
@@ -139,6 +142,7 @@ impl ApiKeyRegistry {
         if let Some(held) = held.filter(|key| !key.ended && self.moves_imported.load(Relaxed)) {
             all[0].id = held.id;
         }
+
         all
     }
 
@@ -157,11 +161,13 @@ impl ApiKeyRegistry {
         if !self.has_imported.load(Relaxed) {
             return None;
         }
+
         // Very short and very long keys have no short hash, and are verified each time.
         let short = self.short.get().and_then(|short| short.hash_of(shown));
         if let Some(key) = short.and_then(|short| self.recognise_imported(shown, short)) {
             return Some(key);
         }
+
         let sha256 = digest::digest(&digest::SHA256, shown);
         let peppers = self.peppers.load();
         let with_pepper = |pepper: &Pepper| {
@@ -173,6 +179,7 @@ impl ApiKeyRegistry {
                 .is_ok()
                 .then_some(key)
         };
+
         // The active pepper is tried again at the end, because the key may move to it meanwhile.
         let mut found = peppers
             .iter()
@@ -186,17 +193,20 @@ impl ApiKeyRegistry {
                 .find(|key| key.check_valid_at(now).is_ok())
                 .unwrap_or(first)
         };
+
         self.note_move(&key, &signed_text(sha256.as_ref()));
         if let Some(short) = short {
             if !self.remember_proof(&key, short) {
                 return None;
             }
+
             if let Some(pepper) = peppers.first() {
                 self.shortcuts
                     .get_or_init(|| KeyShortcuts::new(&pepper.key))
                     .add(shown, shard_and_tag(key.id.bytes()));
             }
         }
+
         Some(key)
     }
 
@@ -267,6 +277,7 @@ impl KeyShortcuts {
         let Some(hash) = self.hash.hash_of(text) else {
             return;
         };
+
         let line = self.line(hash);
         let is_ours = |place: &&AtomicU64| {
             matches!(
@@ -274,6 +285,7 @@ impl KeyShortcuts {
                 known if known == 0 || known >> CHECK_SHIFT == hash >> CHECK_SHIFT
             )
         };
+
         let place = line
             .iter()
             .find(is_ours)

@@ -95,6 +95,7 @@ impl ApiKeyRegistry {
                 is_old: keyring.old_ids(KeyPurpose::Pepper).any(|old| old == id),
             })
         };
+
         let mut peppers: Vec<Pepper> = std::iter::once(used)
             .chain(others)
             .filter_map(pepper)
@@ -104,9 +105,11 @@ impl ApiKeyRegistry {
             key: hmac::Key::new(hmac::HMAC_SHA256, key.bits()),
             is_old: true,
         }));
+
         if let Some(pepper) = peppers.first() {
             self.short.get_or_init(|| ShortHash::new(&pepper.key));
         }
+
         self.moves_imported
             .store(keyring.changed_at(KeyPurpose::Pepper).is_some(), Relaxed);
         self.peppers.store(Arc::new(peppers));

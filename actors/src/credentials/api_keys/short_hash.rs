@@ -27,6 +27,7 @@ impl ShortHash {
                 .take(size_of::<u128>())
                 .fold(0, |number, byte| number << 8 | u128::from(*byte))
         };
+
         Self {
             sum: number("sum"),
             length: number("length"),
@@ -41,6 +42,7 @@ impl ShortHash {
         if text.len() > LENGTH_MAX {
             return None;
         }
+
         // The last 8 bytes are hashed as one more word. They overlap with the word before, so no
         // byte is left out.
         let last = text.last_chunk()?;
@@ -95,11 +97,13 @@ mod tests {
             let ours = short(1);
             let hash = ours.hash_of(&text);
             prop_assert_ne!(hash, short(2).hash_of(&text));
+
             for bit in 0..8 * text.len() {
                 let mut other = text.clone();
                 other[bit / 8] ^= 1 << (bit % 8);
                 prop_assert_ne!(hash, ours.hash_of(&other), "bit {}", bit);
             }
+
             prop_assert_ne!(hash, ours.hash_of(&[&text[..], &[more]].concat()));
         }
     }

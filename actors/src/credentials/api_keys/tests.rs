@@ -64,6 +64,7 @@ impl ApiKeyFixture {
                 false,
             );
         }
+
         self.make_alone(number, client, terms)
     }
 
@@ -72,6 +73,7 @@ impl ApiKeyFixture {
             .keys
             .generate("live", ApiKeyId::new(number.into()), &[number; 32])
             .expect("there is a pepper");
+
         let proof = made.to_proof(
             client.into(),
             client_record_id(client, 0),
@@ -83,6 +85,7 @@ impl ApiKeyFixture {
             (API_KEY_TERMS_GROUP, record_content::to_json(terms)),
         ];
         self.write(made.id.record_id(), RecordKind::API_KEY, groups, false);
+
         made.secret
     }
 
@@ -97,11 +100,13 @@ impl ApiKeyFixture {
                 false,
             );
         }
+
         let sha256 = digest::digest(&digest::SHA256, text.as_bytes());
         let imported = self
             .keys
             .imported_key(sha256.as_ref().try_into().expect("32 bytes"))
             .swap_remove(0);
+
         let proof = imported.to_proof(
             "kong".into(),
             client.into(),
@@ -113,6 +118,7 @@ impl ApiKeyFixture {
             (API_KEY_TERMS_GROUP, record_content::to_json(terms)),
         ];
         self.write(imported.id.record_id(), RecordKind::API_KEY, groups, false);
+
         imported.id
     }
 
@@ -144,10 +150,12 @@ fn keys_of_a_deleted_client_stay_revoked_forever() {
     };
     node.client(profile.clone(), false);
     assert_eq!(node.authenticate(&secret, 0), Ok("acme".into()));
+
     node.client(profile, true);
     for days in [31, 401, 4_000] {
         let later = days * 24 * 60 * 60;
         node.replica.remove_expired(wall(later), true);
+
         // As after a restart.
         node.keys = ApiKeyRegistry::default();
         node.keys.set_peppers(&keyring(2));
@@ -176,12 +184,14 @@ fn a_valid_key_identifies_its_client() {
         (Ok("acme".into()), Ok("other".into()))
     );
     assert_eq!(node.authenticate(&acme, 60), Err(KeyRefusal::Expired));
+
     let id = ApiKeyId::new(1);
     assert_eq!(
         node.keys.get(id).and_then(|key| key.last_used()),
         Some(wall(0) - Duration::from_secs(20)),
         "to the minute"
     );
+
     // A well-formed key with the right id and another secret.
     let forged = node
         .keys
@@ -200,6 +210,7 @@ fn a_recognised_key_still_has_to_be_complete() {
         Ok("acme".into()),
         "and is recognised from now on"
     );
+
     let right = key.reveal();
     for wrong in [
         right.replace("live", "test"),
@@ -214,6 +225,7 @@ fn a_recognised_key_still_has_to_be_complete() {
             "{wrong}"
         );
     }
+
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
 }
 
@@ -228,6 +240,7 @@ fn only_the_complete_key_is_told_that_it_was_revoked() {
         true,
     );
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Revoked));
+
     let forged = node
         .keys
         .generate("live", ApiKeyId::new(1), &[9; 32])
@@ -246,8 +259,10 @@ fn changes_of_a_client_apply_to_its_keys() {
         disabled,
         ..ClientProfile::default()
     };
+
     node.client(profile(true), false);
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Disabled));
+
     node.client(profile(false), false);
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
     assert_eq!(
@@ -257,6 +272,7 @@ fn changes_of_a_client_apply_to_its_keys() {
             .as_deref(),
         Some("gold")
     );
+
     node.client(profile(false), true);
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Revoked));
 }
@@ -271,6 +287,7 @@ fn a_key_is_refused_until_the_record_of_its_client_arrives() {
         "its client may have been revoked"
     );
     assert!(node.keys.is_client_missing(client_record_id("acme", 0)));
+
     node.client(
         ClientProfile {
             name: "acme".into(),
@@ -278,6 +295,7 @@ fn a_key_is_refused_until_the_record_of_its_client_arrives() {
         },
         false,
     );
+
     assert_eq!(
         (
             node.authenticate(&key, 1),
@@ -296,6 +314,7 @@ fn a_new_client_of_the_same_name_does_not_inherit_keys() {
         ..ClientProfile::default()
     };
     node.client(profile.clone(), true);
+
     node.write(
         client_record_id("acme", 1),
         RecordKind::CLIENT,
@@ -319,6 +338,7 @@ fn a_key_is_valid_as_long_as_its_own_pepper_is_held() {
     node.keys.set_peppers(&rotated);
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
     assert_eq!(node.keys.count_unverifiable(wall(1)), 0);
+
     node.keys.set_peppers(&keyring(7));
     assert_eq!(
         (
@@ -327,6 +347,7 @@ fn a_key_is_valid_as_long_as_its_own_pepper_is_held() {
         ),
         (Err(KeyRefusal::Unknown), 1)
     );
+
     node.write(
         ApiKeyId::new(1).record_id(),
         RecordKind::API_KEY,
@@ -350,6 +371,7 @@ fn a_key_allows_what_its_terms_say() {
         ..ApiKeyTerms::default()
     };
     node.make(1, "acme", &terms);
+
     let key = node.keys.get(ApiKeyId::new(1)).expect("it was made");
     let check = |from: &str, method: http::Method, scopes: &[&str]| {
         let scopes = RequiredValues {
@@ -364,6 +386,7 @@ fn a_key_allows_what_its_terms_say() {
         key.check_access(from.parse().expect("an address"), &method)
             .and_then(|()| key.identity().check_access(&rules))
     };
+
     assert_eq!(check("10.1.2.3", http::Method::GET, &["read"]), Ok(()));
     assert_eq!(
         check("10.1.2.3", http::Method::GET, &["read", "admin"]),
@@ -397,6 +420,7 @@ fn an_imported_key_is_any_text_and_identifies_its_client() {
         "shl_live_7KqXw2TnB4sP_of_another_cluster",
         &long,
     ];
+
     for (number, text) in texts.iter().enumerate() {
         assert_eq!(
             node.authenticate(&Secret::new(*text), 1),
@@ -405,6 +429,7 @@ fn an_imported_key_is_any_text_and_identifies_its_client() {
         );
         node.import(text, &format!("client-{number}"), &ApiKeyTerms::default());
     }
+
     // The second time, the key is recognised.
     for (number, text) in texts.iter().enumerate().chain(texts.iter().enumerate()) {
         assert_eq!(
@@ -433,6 +458,7 @@ fn a_recognised_imported_key_is_refused_as_soon_as_it_is_disabled_or_revoked() {
     );
     let id = node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
+
     node.import(
         key.reveal(),
         "acme",
@@ -442,6 +468,7 @@ fn a_recognised_imported_key_is_refused_as_soon_as_it_is_disabled_or_revoked() {
         },
     );
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Disabled));
+
     node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
     node.write(id.record_id(), RecordKind::API_KEY, Vec::new(), true);
@@ -455,6 +482,7 @@ fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
         Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"),
     );
     node.import(key.reveal(), "acme", &ApiKeyTerms::default());
+
     let mut rotated = keyring(2);
     let next = rotated
         .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
@@ -464,6 +492,7 @@ fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
         .expect("it is held");
     node.keys.set_peppers(&rotated);
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
+
     // The next import makes a record with the new pepper and ends the old one. Nodes that still use
     // the old pepper accept the key, too.
     let new = node.import(key.reveal(), "acme", &ApiKeyTerms::default());
@@ -476,6 +505,7 @@ fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
             ..ApiKeyTerms::default()
         },
     );
+
     node.keys.set_peppers(&{
         let mut added = keyring(2);
         added
@@ -483,6 +513,7 @@ fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
             .expect("there is room");
         added
     });
+
     assert_eq!(
         node.keys
             .authenticate(key.reveal().as_bytes(), wall(1))
@@ -490,6 +521,7 @@ fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
             .ok(),
         Some(new)
     );
+
     node.keys.set_peppers(&keyring(7));
     assert_eq!(
         node.authenticate(&key, 1),

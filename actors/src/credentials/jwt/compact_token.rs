@@ -40,17 +40,20 @@ impl<'t> CompactToken<'t> {
                 "it has more than three parts; encrypted tokens are not accepted",
             ));
         }
+
         let header = object(header, "its header is not a valid JSON object")?;
         for (name, why) in NOT_SUPPORTED {
             if header.contains_key(name) {
                 return Err(TokenRefusal::Malformed(why));
             }
         }
+
         let algorithm = match header.get("alg") {
             Some(Value::String(name)) => algorithm(name)
                 .ok_or_else(|| TokenRefusal::Algorithm(name.chars().take(32).collect()))?,
             _ => return Err(TokenRefusal::Malformed("it names no algorithm")),
         };
+
         let key_id = match header.get("kid") {
             None | Some(Value::Null) => None,
             Some(Value::String(id)) if id.len() <= KEY_ID_MAX => Some(id.clone()),
@@ -60,11 +63,13 @@ impl<'t> CompactToken<'t> {
                 ));
             }
         };
+
         // Checked here, too, because the signature is not part of what is signed: a second spelling
         // of it would be a second token.
         if signature.is_empty() || BASE64.decode(signature).is_err() {
             return Err(TokenRefusal::Malformed("its signature is not in base64url"));
         }
+
         // Some issuers write `zip` or `cty` into plain tokens, so they only explain a payload that
         // cannot be read.
         let why = match header.get("cty").and_then(Value::as_str) {
@@ -72,6 +77,7 @@ impl<'t> CompactToken<'t> {
             Some(kind) if kind.eq_ignore_ascii_case("jwt") => "it contains another token",
             _ => "its payload is not a valid JSON object",
         };
+
         let claims = Claims::new(object(payload, why)?);
         Ok(Self {
             algorithm,

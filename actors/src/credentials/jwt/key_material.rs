@@ -48,6 +48,7 @@ pub(super) fn read(jwk: &Value) -> Result<DecodingKey, KeyFault> {
             .and_then(decode_base64)
             .ok_or(KeyFault::Unreadable(name))
     };
+
     let number = |name| {
         bytes(name).map(|bytes| {
             bytes
@@ -56,6 +57,7 @@ pub(super) fn read(jwk: &Value) -> Result<DecodingKey, KeyFault> {
                 .collect::<Vec<u8>>()
         })
     };
+
     let coordinate = |name, length: usize| {
         let number = number(name)?;
         let zeros = length
@@ -63,10 +65,12 @@ pub(super) fn read(jwk: &Value) -> Result<DecodingKey, KeyFault> {
             .ok_or(KeyFault::Unreadable(name))?;
         Ok(URL_SAFE_NO_PAD.encode([vec![0; zeros], number].concat()))
     };
+
     let point = |length| {
         DecodingKey::from_ec_components(&coordinate("x", length)?, &coordinate("y", length)?)
             .map_err(|_| KeyFault::Unreadable("x"))
     };
+
     match (
         jwk["kty"].as_str().ok_or(KeyFault::Unreadable("kty"))?,
         jwk["crv"].as_str().unwrap_or_default(),
@@ -79,6 +83,7 @@ pub(super) fn read(jwk: &Value) -> Result<DecodingKey, KeyFault> {
                         .first()
                         .map_or(0, |first| first.leading_zeros() as usize),
             )?;
+
             Ok(DecodingKey::from_rsa_raw_components(
                 &modulus,
                 &number("e")?,
@@ -99,6 +104,7 @@ pub(super) fn check_der(key: &DecodingKey) -> Result<(), KeyFault> {
     if key.family() != AlgorithmFamily::Rsa {
         return Ok(());
     }
+
     let der = key.try_get_as_bytes().ok();
     let bits =
         der.and_then(|der| aws_lc_rs::signature::RsaParameters::public_modulus_len(der).ok());
@@ -133,6 +139,7 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
             }
         })
         .collect();
+
     URL_SAFE_NO_PAD.decode(digits).ok()
 }
 

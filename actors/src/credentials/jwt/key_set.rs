@@ -43,6 +43,7 @@ impl KeySet {
             .and_then(Value::as_array)
             .ok_or("it has no list `keys`")?;
         let mut set = Self::default();
+
         // Unused keys are bounded, too.
         for (index, entry) in entries.iter().take(2 * KEYS_MAX).enumerate() {
             match if index < KEYS_MAX {
@@ -57,6 +58,7 @@ impl KeySet {
                 }),
             }
         }
+
         // A key of the wrong size costs its own tokens, and not the whole configuration.
         if set.keys.is_empty()
             && !set
@@ -71,6 +73,7 @@ impl KeySet {
                 .unwrap_or_default();
             return Err(format!("it has no key that verifies signatures{first}"));
         }
+
         Ok(set)
     }
 
@@ -177,12 +180,14 @@ impl VerifyingKey {
         if let Some(purpose) = text("use").filter(|purpose| !purpose.eq_ignore_ascii_case("sig")) {
             return Err(KeyFault::other("use", purpose));
         }
+
         if entry["key_ops"]
             .as_array()
             .is_some_and(|ops| !ops.iter().any(|op| op == "verify"))
         {
             return Err(KeyFault::NoVerifying);
         }
+
         let only = text("alg")
             .map(|name| algorithm(name).ok_or_else(|| KeyFault::other("alg", name)))
             .transpose()?;

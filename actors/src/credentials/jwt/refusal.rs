@@ -149,5 +149,6 @@ fn duration_text(seconds: u64) -> String {
         7_200..172_800 => (seconds / 3_600, "hour"),
         _ => (seconds / 86_400, "day"),
     };
+
     format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
 }

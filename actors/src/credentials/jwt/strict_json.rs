@@ -96,6 +96,7 @@ impl<'de> Visitor<'de> for Strict {
                 return Err(A::Error::custom("a member is there twice"));
             }
         }
+
         Ok(Value::Object(members))
     }
 }
@@ -112,6 +113,7 @@ mod tests {
                 .len(),
             1
         );
+
         for text in [
             r#"{"a":1,"a":2}"#,
             r#"{"a":{"b":1,"b":1}}"#,
@@ -124,6 +126,7 @@ mod tests {
         ] {
             assert_eq!(parse_object(text.as_bytes()), None, "{text}");
         }
+
         let nested = |depth| format!("{{\"a\":{}1{}}}", "[".repeat(depth), "]".repeat(depth));
         assert!(
             parse_object(nested(15).as_bytes()).is_some()

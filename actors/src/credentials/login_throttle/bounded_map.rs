@@ -43,6 +43,7 @@ impl<V> BoundedMap<V> {
         if self.groups.is_empty() {
             self.groups.resize_with(self.count, Vec::new);
         }
+
         let group = self.group(key);
         let group = &mut self.groups[group];
         let at = match group.iter().position(|(other, _)| *other == key) {
@@ -59,6 +60,7 @@ impl<V> BoundedMap<V> {
                 least
             }
         };
+
         &mut group[at].1
     }
 

@@ -55,6 +55,7 @@ impl KnownNetworks {
             },
         );
         name.last = now;
+
         if let Some(known) = name
             .networks
             .iter_mut()
@@ -63,11 +64,13 @@ impl KnownNetworks {
             known.last = now;
             return;
         }
+
         if name.networks.len() >= NETWORKS_MAX
             && let Some(oldest) = (0..NETWORKS_MAX).min_by_key(|at| name.networks[*at].last)
         {
             name.networks.swap_remove(oldest);
         }
+
         name.networks.push(SignIn {
             caller: key.caller,
             last: now,

@@ -33,6 +33,7 @@ fn attacked(name: &str, now: Instant) -> LoginThrottle {
 fn after_five_wrong_secrets_an_address_waits_longer_each_time() {
     let (throttle, mut now, from) = (LoginThrottle::default(), Instant::now(), ip("192.0.2.1"));
     assert!((0..5).all(|_| guess(&throttle, "ann", from, now)));
+
     for seconds in [10, 20, 40, 80, 160, 320, 640, 900, 900] {
         let wait = Duration::from_secs(seconds);
         assert_eq!(throttle.check("ann", from, now), Err(wait));
@@ -41,12 +42,14 @@ fn after_five_wrong_secrets_an_address_waits_longer_each_time() {
             Err(wait / 2),
             "asking makes it no longer"
         );
+
         now += wait;
         assert!(
             guess(&throttle, "ann", from, now),
             "after {seconds} seconds"
         );
     }
+
     assert!(
         (0..5).all(|_| guess(&throttle, "ann", from, now + HOUR)),
         "an hour without a wrong secret and all are forgotten"
@@ -67,6 +70,7 @@ fn other_names_and_addresses_do_not_wait() {
         for _ in 0..5 {
             throttle.record_failure("ann", ip(attacker), now);
         }
+
         assert_eq!(
             throttle.check("ann", ip(other), now).is_err(),
             is_same,
@@ -81,13 +85,16 @@ fn a_sign_in_forgives_wrong_secrets_once_an_hour() {
     let (throttle, now, from) = (LoginThrottle::default(), Instant::now(), ip("192.0.2.1"));
     let typing_errors = |count: u32, now| (0..count).all(|_| guess(&throttle, "ann", from, now));
     assert!(typing_errors(4, now));
+
     throttle.record_success("ann", from, now);
     assert!(typing_errors(4, now), "they count anew");
+
     throttle.record_success("ann", from, now);
     assert!(
         typing_errors(1, now) && !typing_errors(1, now),
         "somebody else at this address may be guessing between the sign-ins"
     );
+
     throttle.record_success("ann", from, now + HOUR);
     assert!(typing_errors(5, now + HOUR));
 }
@@ -104,6 +111,7 @@ fn a_botnet_has_few_tries_an_hour_and_the_owner_is_not_locked_out() {
             .count();
         assert_eq!(throttle.check("ann", home, now), Ok(()));
     }
+
     assert!((100..150).contains(&tries), "{tries} tries in ten hours");
 }
 
@@ -115,6 +123,7 @@ fn the_owner_at_a_new_address_comes_before_all_who_have_guessed_wrong() {
     let mut waits = 0;
     while let Err(wait) = throttle.check("ann", hotel, now) {
         assert!(wait <= turns::ROUND);
+
         for second in 1..=wait.as_secs() {
             assert!((0..FREE_TRIES_OF_NAME).all(|number| !guess(
                 &throttle,
@@ -123,14 +132,17 @@ fn the_owner_at_a_new_address_comes_before_all_who_have_guessed_wrong() {
                 now + Duration::from_secs(second)
             )));
         }
+
         now += wait;
         waits += 1;
     }
+
     assert_eq!(waits, 1);
     assert!(
         (0..100).all(|_| throttle.check("ann", hotel, now).is_ok()),
         "requests with the right secret pass together"
     );
+
     throttle.record_success("ann", hotel, now);
     assert_eq!(
         throttle.check("ann", hotel, now + HOUR / 2),
@@ -146,6 +158,7 @@ fn asking_often_wins_no_turn() {
     for _ in 0..200 {
         let throttle = attacked("ann", start);
         assert!((0..100).all(|_| throttle.check("ann", bot(1000), start).is_err()));
+
         let wait = throttle
             .check("ann", polite, start)
             .expect_err("it is nobody's turn yet");
@@ -154,8 +167,10 @@ fn asking_often_wins_no_turn() {
             throttle.check("ann", polite, start + wait).is_ok(),
             is_others
         );
+
         turns += u32::from(!is_others);
     }
+
     assert!((50..150).contains(&turns), "{turns} of 200");
 }
 
@@ -169,9 +184,11 @@ fn invented_names_neither_fill_the_memory_nor_free_an_attacker() {
     for _ in 0..6 {
         throttle.record_failure("ann", from, now);
     }
+
     for number in 0..10_000 {
         throttle.record_failure(&format!("invented{number}"), from, now);
     }
+
     let size = |throttle: &LoginThrottle| {
         let state = throttle.lock();
         (state.callers.len(), state.names.len())
@@ -181,11 +198,13 @@ fn invented_names_neither_fill_the_memory_nor_free_an_attacker() {
         throttle.check("ann", from, now),
         Err(Duration::from_secs(20))
     );
+
     for number in 0..1000 {
         for _ in 0..9 {
             throttle.record_failure(&format!("costly{number}"), from, now);
         }
     }
+
     assert!(
         guess(&throttle, "ann", from, now),
         "flushed with nine tries for each entry"
@@ -200,11 +219,13 @@ fn known_addresses_have_a_fixed_size_too() {
     for number in 0..1000 {
         throttle.record_success("service", bot(number), now);
     }
+
     assert_eq!(
         throttle.lock().known.len(),
         1 + 50,
         "a name with many addresses displaces its own"
     );
+
     for number in 0..20_000 {
         throttle.record_success(&format!("user{number}"), bot(0), now + HOUR);
     }
@@ -215,6 +236,7 @@ fn known_addresses_have_a_fixed_size_too() {
 fn once_all_is_forgotten_no_lock_is_taken() {
     let (throttle, now, from) = (LoginThrottle::default(), Instant::now(), ip("192.0.2.1"));
     throttle.record_failure("ann", from, now);
+
     assert_eq!(
         (
             throttle.check("ann", from, now),

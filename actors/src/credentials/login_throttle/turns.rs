@@ -59,24 +59,29 @@ impl Turns {
             } else {
                 None
             };
+
             self.round_ends = if winner.is_some() {
                 self.round_ends + ROUND
             } else {
                 now + ROUND
             };
+
             // If no caller had to wait in the last round, the first one of this round has its turn
             // at once.
             self.turn = Some(winner.map_or(caller, |lot| lot.caller));
         }
+
         if self.turn == Some(caller) {
             return Ok(());
         }
+
         let lot = Lot {
             wrong,
             number: hasher.hash_one((caller, self.round_ends)),
             caller,
         };
         self.next = Some(self.next.map_or(lot, |best| best.min(lot)));
+
         Err(self.round_ends.saturating_duration_since(now))
     }
 

@@ -55,6 +55,7 @@ impl<T: Default> WrongSecrets<T> {
                 entry.count
             }
         };
+
         let start_max = self.start_max;
         let entry = self.entries.get_or_insert(
             key,
@@ -64,6 +65,7 @@ impl<T: Default> WrongSecrets<T> {
         if is_forgotten(entry.last, now) {
             *entry = WrongCount::new(0, now);
         }
+
         entry.count = entry.count.saturating_add(1);
         entry.last = entry.last.max(now);
         entry

@@ -64,6 +64,7 @@ impl KeptClaims {
                 origins,
             };
         }
+
         let mut shortened = Vec::new();
         claims.retain(|name, value| {
             ALWAYS.contains(&name.as_str()) || reduce(name, value, wanted, &mut shortened)
@@ -74,6 +75,7 @@ impl KeptClaims {
         {
             names.retain(|name| claims.contains_key(name));
         }
+
         let note = |it: &ClaimUse<'_>| {
             hash(if shortened.iter().any(|name| name == it.name) {
                 *it
@@ -81,6 +83,7 @@ impl KeptClaims {
                 ClaimUse::whole(it.name)
             })
         };
+
         Self {
             claims,
             known: sorted(wanted.iter().map(note)),
@@ -96,6 +99,7 @@ impl KeptClaims {
             ClaimPart::IdToken(claims) => (claims, self.origins.as_ref().map(|it| &it.user_info)),
             ClaimPart::UserInfo(claims) => (claims, self.origins.as_ref().map(|it| &it.id_token)),
         };
+
         let mut new = Self::of(fresh, None, wanted);
         let is_fresh = |it: &ClaimUse<'_>| new.claims.keys().any(|name| is_about(it, name));
         let known = sorted(wanted.iter().filter_map(|it| {
@@ -105,13 +109,16 @@ impl KeptClaims {
                 self.note_of(*it)
             }
         }));
+
         let mut staying = self.claims.clone();
         staying.retain(|name, _| {
             !new.claims.contains_key(name)
                 && of_other_source.is_none_or(|names| names.contains(name))
         });
+
         let has_staying = !staying.is_empty();
         new.claims.append(&mut staying);
+
         (
             Self {
                 claims: new.claims,
@@ -156,6 +163,7 @@ fn reduce(
     if uses.is_empty() {
         return false;
     }
+
     let is_only_compared = uses.iter().all(|it| it.name == path && it.value.is_some());
     let is_shortened =
         is_only_compared && value.to_string().len() > WHOLE_MAX + NOTE_SIZE * uses.len();
@@ -178,10 +186,12 @@ fn reduce(
                         .map_or_else(|| entry.to_string(), String::from),
                 )
             });
+
             shortened.push(path.into());
         }
         _ => {}
     }
+
     true
 }
 
@@ -207,5 +217,6 @@ fn hash(ClaimUse { name, value }: ClaimUse<'_>) -> u32 {
     ] {
         hasher.update(part.as_bytes());
     }
+
     hasher.finalize()
 }

@@ -76,6 +76,7 @@ impl Browser {
                     .bytes()
                     .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
         })?;
+
         Some(Self {
             id: id.into(),
             logins: parts.next()?.parse().ok()?,
@@ -104,6 +105,7 @@ impl Browser {
         } else {
             0
         };
+
         Self {
             id: self.id.clone(),
             logins: before.saturating_add(1),
@@ -136,6 +138,7 @@ impl PendingLogin {
             .into_iter()
             .find(|to| to.len() <= RETURN_MAX)
             .unwrap_or("/");
+
         Self {
             to: to.into(),
             verifier,
@@ -174,6 +177,7 @@ impl PendingLogin {
             constant_time::verify_slices_are_equal(browser.id.as_bytes(), self.browser.as_bytes())
                 .is_ok()
         };
+
         if session.is_some() && session != self.replaces {
             CallbackStep::Return
         } else if now.saturating_sub(self.began) > PENDING_MAX {

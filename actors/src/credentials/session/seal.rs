@@ -41,6 +41,7 @@ impl<'a> SessionSeal<'a> {
             .concat()
             .try_into()
             .ok()?;
+
         let mut sealed = serde_json::to_vec(content).ok()?;
         self.key(pepper)?
             .seal_in_place_append_tag(
@@ -49,6 +50,7 @@ impl<'a> SessionSeal<'a> {
                 &mut sealed,
             )
             .ok()?;
+
         Some(BASE64URL.encode([&head[..], &sealed].concat()))
     }
 

@@ -23,6 +23,7 @@ fn policy(forward: bool) -> LoginPolicy {
         },
         ca: None,
     };
+
     LoginPolicy {
         issuer: "https://id.test".into(),
         client: config::ClientRegistration {
@@ -51,6 +52,7 @@ fn session(policy: &LoginPolicy, can_refresh: bool, wanted: &[ClaimUse<'_>]) -> 
         "groups": groups,
         "realm": { "roles": ["a"] },
     });
+
     let refresh_token = can_refresh.then(|| "refresh".into());
     let grant = Grant {
         claims: claims.as_object().cloned(),
@@ -60,6 +62,7 @@ fn session(policy: &LoginPolicy, can_refresh: bool, wanted: &[ClaimUse<'_>]) -> 
         lifetime: 100,
         ..Grant::default()
     };
+
     Session::begin(
         7,
         grant,
@@ -94,6 +97,7 @@ fn a_session_holds_only_what_is_read_and_knows_what_it_has_left_out() {
         json!({ "sub": "ann", "groups": ["group-7"], "realm": { "roles": ["a"] } })
     );
     assert_eq!(session.access, None);
+
     let standing = |needed| session.standing((&policy, None), iter::once(needed), NOW);
     for known in [
         group("group-7"),
@@ -106,6 +110,7 @@ fn a_session_holds_only_what_is_read_and_knows_what_it_has_left_out() {
     ] {
         assert_eq!(standing(known), Standing::Good, "{known:?}");
     }
+
     for unknown in [
         group("group-8"),
         ClaimUse::whole("groups"),
@@ -128,10 +133,12 @@ fn a_long_list_within_an_object_is_as_short_as_one_at_the_top() {
         "access": { "shop": { "roles": roles }, "blog": { "roles": roles } },
         "named": named,
     });
+
     let role = |name, value| ClaimUse {
         name,
         value: Some(value),
     };
+
     let kept = KeptClaims::of(
         members(claims),
         None,
@@ -141,6 +148,7 @@ fn a_long_list_within_an_object_is_as_short_as_one_at_the_top() {
         json!(kept.claims),
         json!({ "access": { "shop": { "roles": ["role-7"] } }, "named": { "role-8": {} } })
     );
+
     for unknown in [
         role("access.shop.roles", "role-9"),
         role("access.blog.roles", "role-7"),
@@ -164,6 +172,7 @@ fn a_refresh_with_one_source_renews_all_but_what_only_the_other_had() {
         lifetime: 100,
         ..Grant::default()
     };
+
     let first = Grant {
         claims: Some(members(
             json!({ "sub": "ann", "roles": ["admin"], "domain": "shop.test", "name": "Ann" }),
@@ -181,6 +190,7 @@ fn a_refresh_with_one_source_renews_all_but_what_only_the_other_had() {
         &wanted,
         &IssuedTokens::default(),
     );
+
     let new = ClaimUse::whole("blocked");
     let wanted = [&wanted[..], &[new]].concat();
 
@@ -193,6 +203,7 @@ fn a_refresh_with_one_source_renews_all_but_what_only_the_other_had() {
         &policy,
         &wanted,
     );
+
     assert_eq!(
         json!(session.kept.claims),
         json!({ "sub": "ann", "domain": "shop.test" })
@@ -215,10 +226,12 @@ fn a_refresh_with_one_source_renews_all_but_what_only_the_other_had() {
             &wanted,
         );
     }
+
     assert_eq!(
         json!(session.kept.claims),
         json!({ "sub": "ann", "name": "Ann" })
     );
+
     let standings = [159, 160, 180].map(|age| {
         session.standing(
             (&policy, Some(Duration::from_secs(60))),
@@ -249,8 +262,10 @@ fn the_cookie_of_0_3_0_is_a_session_and_keeps_the_claims_that_a_refresh_does_not
         "access": null,
         "kept": { "claims": { "sub": "ann", "hd": "shop.test", "roles": ["a"] }, "known": [] },
     });
+
     let mut session: Session = serde_json::from_value(cookie.clone()).expect("a session");
     assert_eq!(json!(session), cookie);
+
     let part = Some(ClaimPart::UserInfo(members(
         json!({ "sub": "ann", "roles": ["b"] }),
     )));
@@ -262,6 +277,7 @@ fn the_cookie_of_0_3_0_is_a_session_and_keeps_the_claims_that_a_refresh_does_not
         &policy(false),
         &["hd", "roles"].map(ClaimUse::whole),
     );
+
     assert_eq!(
         json!(session.kept.claims),
         json!({ "sub": "ann", "hd": "shop.test", "roles": ["b"] })
@@ -271,6 +287,7 @@ fn the_cookie_of_0_3_0_is_a_session_and_keeps_the_claims_that_a_refresh_does_not
 #[test]
 fn a_session_is_due_before_its_token_ends_and_over_when_its_time_is() {
     use Standing::{Due, Good, NeedsRefresh};
+
     let over = Standing::Over(SessionFault::Expired);
     let minute = Some(Duration::from_secs(60));
     for (forward, can_refresh, stale_ok, expected) in [
@@ -299,6 +316,7 @@ fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another
     let policy = policy(false);
     let mut keyring = Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32])));
     keys.set_peppers(&keyring);
+
     let seal =
         |purpose, provider, host| SessionSeal::new(&keys, purpose, (provider, &policy), host);
     let own = seal("session", "staff", "shop.test");
@@ -308,6 +326,7 @@ fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another
             .map(|(_, is_current)| is_current)
     };
     assert_eq!(open(&own, &sealed), Some(true));
+
     for other in [
         seal("state", "staff", "shop.test"),
         seal("session", "guests", "shop.test"),
@@ -315,6 +334,7 @@ fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another
     ] {
         assert_eq!(open(&other, &sealed), None);
     }
+
     assert!((0..sealed.len()).all(|length| open(&own, &sealed[..length]).is_none()));
 
     let old = keyring.active_key_id(KeyPurpose::Pepper);
@@ -324,6 +344,7 @@ fn a_seal_opens_only_for_its_host_and_purpose_and_outlasts_the_change_to_another
         .expect("it is held");
     keys.set_peppers(&keyring);
     assert_eq!(open(&own, &sealed), Some(false));
+
     keyring
         .remove(KeyPurpose::Pepper, old)
         .expect("it is not in use");
@@ -346,6 +367,7 @@ fn a_code_is_exchanged_only_for_the_browser_that_has_begun_and_only_once() {
         CallbackStep::Exchange
     );
     assert_eq!(pending.at_callback(own, Some(2), NOW), CallbackStep::Return);
+
     for (browsers, age) in [(other, 0), (&[], 0), (own, 3_601)] {
         assert!(matches!(
             pending.at_callback(browsers, None, NOW + age),
@@ -361,6 +383,7 @@ fn three_logins_in_quick_succession_are_a_loop() {
             browser.after_login(NOW + login * pause)
         })
     };
+
     let quick = Browser::parse(after(1).to_string().as_bytes()).expect("its own cookie");
     assert!(
         quick.is_in_loop(NOW + 3) && !quick.is_in_loop(NOW + 60) && !after(11).is_in_loop(NOW + 22)

@@ -140,6 +140,7 @@ impl SigningKey {
                 .signer
                 .set(Arc::new(Signer(KeyPair::from_pkcs8(&private).ok()?)));
         }
+
         self.signer.get()
     }
 }
@@ -155,6 +156,7 @@ impl Signer {
                 &mut signature,
             )
             .ok()?;
+
         Some(signature)
     }
 }
@@ -170,6 +172,7 @@ pub(crate) fn choose_key(
         keys.iter()
             .filter(|key| key.age(wall) < VERIFIES_FOR - DAY && can_use(key))
     };
+
     usable()
         .find(|key| key.age(wall) >= PUBLISHED_FOR)
         .or_else(|| usable().next_back())

@@ -40,11 +40,13 @@ impl TokenLifetime {
                 seconds_ago: now - self.expires,
             });
         }
+
         if self.not_before > now.saturating_add(leeway) {
             return Err(TokenRefusal::NotYetValid {
                 in_seconds: self.not_before - now,
             });
         }
+
         Ok(())
     }
 }
@@ -85,6 +87,7 @@ pub(super) fn meant_for_another(policy: &TokenPolicy, claims: &Claims) -> Option
         .get("aud")
         .and_then(Value::as_str)
         .is_some_and(|audience| GRAPH.contains(&audience.trim_end_matches('/')));
+
     match check_issuer(policy, None, claims) {
         // Graph's tokens are always of version 1, whose issuer a provider of type `jwt` may not
         // name.
@@ -109,6 +112,7 @@ pub(super) fn check_issuer(
         }
         TokenIssuer::Entra(entra) => check_entra(entra, key, claims)?,
     }
+
     Ok(())
 }
 
@@ -126,12 +130,14 @@ fn check_entra(
     if issuer != v1 && issuer != v2 {
         return Err(TokenRefusal::Issuer(shown(issuer)));
     }
+
     // Keys of one cloud or of personal accounts must not sign for others.
     if let Some(only) = key.and_then(|key| key.issuer.as_ref())
         && only.replace("{tenantid}", &tenant) != v2
     {
         return Err(TokenRefusal::Issuer(shown(issuer)));
     }
+
     if policy.accepts(&tenant) {
         Ok(())
     } else {
@@ -143,18 +149,21 @@ pub(super) fn check_audience(policy: &TokenPolicy, claims: &Claims) -> Result<()
     if policy.audiences.is_empty() {
         return Ok(());
     }
+
     let name = policy.claims.audience.as_deref().unwrap_or("aud");
     let named = match claims.get(name) {
         Some(Value::String(audience)) => vec![audience.as_str()],
         Some(Value::Array(audiences)) => audiences.iter().filter_map(Value::as_str).collect(),
         _ => return Err(TokenRefusal::NoAudience(name.to_string())),
     };
+
     let is_entra = matches!(policy.issuer, TokenIssuer::Entra(_));
     let accepts = |named: &str| {
         policy.audiences.iter().any(|audience| {
             **audience == *named || is_entra && is_same_application(audience, named)
         })
     };
+
     if named.iter().any(|named| accepts(named)) {
         Ok(())
     } else {
@@ -171,6 +180,7 @@ fn is_same_application(one: &str, other: &str) -> bool {
             .unwrap_or(audience)
             .to_ascii_lowercase()
     };
+
     id(one) == id(other) && id(one).len() == 36 && !id(one).contains('/')
 }
 

@@ -25,6 +25,7 @@ pub fn check_before_asking(policy: &TokenPolicy, token: &[u8]) -> Result<(), Tok
             "it has not the form of an access token",
         ));
     }
+
     unverified_claims(token).map_or(Ok(()), |claims| check_issuer(policy, None, &claims))
 }
 
@@ -60,6 +61,7 @@ pub fn identify(
     if claims.get("iss").is_some() {
         check_issuer(policy, None, &claims)?;
     }
+
     check_kind(policy, &claims)?;
     check_audience(policy, &claims)?;
     TokenLifetime::of(&claims, true)?.check(unix_seconds(wall), policy.leeway.as_secs())?;
@@ -74,17 +76,20 @@ fn check_kind(policy: &TokenPolicy, claims: &Claims) -> Result<(), TokenRefusal>
         .filter_map(|name| claims.text(name))
         .map(|kind| kind.to_ascii_lowercase())
         .collect();
+
     let is_access = |kind: &String| {
         ["bearer", "access", "jwt"]
             .iter()
             .any(|word| kind.contains(word))
     };
+
     let checks_aud = !policy.audiences.is_empty()
         && policy
             .claims
             .audience
             .as_deref()
             .is_none_or(|name| name == "aud");
+
     if claims.get("cnf").is_some() {
         Err(TokenRefusal::NotBearer(
             "it is bound to a key or a certificate (`cnf`), which shoal does not check",

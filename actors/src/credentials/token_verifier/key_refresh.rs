@@ -91,6 +91,7 @@ impl KeyRefresh {
         {
             return UnknownKey::NotFound;
         }
+
         self.is_wanted = true;
         UnknownKey::Wait
     }
@@ -126,6 +127,7 @@ impl KeyRefresh {
         self.next = now + lifetime.mul_f64(0.8);
         self.not_found
             .retain(|_, since| now.saturating_duration_since(*since) < NOT_FOUND);
+
         for id in missing {
             if self.not_found.len() >= NOT_FOUND_MAX
                 && let Some(oldest) = self
@@ -136,6 +138,7 @@ impl KeyRefresh {
             {
                 self.not_found.remove(&oldest);
             }
+
             self.not_found.insert(id, now);
         }
     }
@@ -174,9 +177,11 @@ mod tests {
         let begin = Instant::now();
         let mut refresh = KeyRefresh::new(begin);
         assert_eq!(refresh.due(), begin);
+
         refresh.started(begin);
         refresh.succeeded(Some(Duration::from_secs(10 * 60)), [], begin);
         assert_eq!(refresh.due(), begin + Duration::from_secs(8 * 60));
+
         refresh.succeeded(Some(SECOND), [], begin);
         assert_eq!(
             refresh.due(),
@@ -194,6 +199,7 @@ mod tests {
         assert_eq!(refresh.unknown_key("b", begin), UnknownKey::Wait);
         assert_eq!(refresh.unknown_key("c", begin), UnknownKey::Wait);
         assert_eq!(refresh.due(), begin + SECOND);
+
         refresh.started(begin + SECOND);
         refresh.succeeded(None, ["c".to_string()], begin + SECOND);
         assert!(refresh.due() > begin + Duration::from_secs(10 * 60));
@@ -213,12 +219,14 @@ mod tests {
         let mut refresh = KeyRefresh::new(begin);
         refresh.started(begin);
         refresh.succeeded(None, [], begin);
+
         let mut waits = Vec::new();
         for _ in 0..8 {
             refresh.started(begin);
             refresh.failed(begin);
             waits.push((refresh.due() - begin).as_secs());
         }
+
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
         assert!(
             !refresh.is_stale(begin + STALE_MAX) && refresh.is_stale(begin + STALE_MAX + SECOND)

@@ -57,13 +57,16 @@ fn payload(changes: &Value) -> String {
         "sub": "ann",
         "scope": "read write",
     });
+
     for (name, value) in changes.as_object().expect("an object") {
         claims[name] = value.clone();
     }
+
     claims
         .as_object_mut()
         .expect("an object")
         .retain(|_, value| !value.is_null());
+
     claims.to_string()
 }
 
@@ -86,6 +89,7 @@ fn a_good_token_names_its_caller() {
             .collect::<Vec<_>>(),
         ["read", "write"]
     );
+
     let again = verifier
         .verify(token.as_bytes(), wall(NOW))
         .expect("a good token");
@@ -112,6 +116,7 @@ fn new_keys_forget_the_tokens_of_the_old_ones() {
     let verifier = verifier();
     let token = sign(HEADER, &payload(&json!({})));
     assert!(verifier.verify(token.as_bytes(), wall(NOW)).is_ok());
+
     verifier.set_keys(
         b"other",
         KeySet::from_secret(&Secret::new("another secret")).expect("a key"),
@@ -120,6 +125,7 @@ fn new_keys_forget_the_tokens_of_the_old_ones() {
         verifier.verify(token.as_bytes(), wall(NOW)).err(),
         Some(TokenRefusal::Signature)
     );
+
     verifier.clear_keys();
     assert_eq!(
         verifier.verify(token.as_bytes(), wall(NOW)).err(),
@@ -137,6 +143,7 @@ fn claims_that_do_not_fit_are_named() {
             .expect_err("a token that is refused");
         assert_eq!(refusal.as_str(), expected, "{changes}");
     };
+
     check(json!({ "exp": null }), "claim_missing");
     check(json!({ "exp": "soon" }), "malformed");
     check(json!({ "exp": NOW - 61 }), "expired");
@@ -155,6 +162,7 @@ fn what_could_mean_something_else_is_refused() {
             .expect_err(token);
         assert_eq!(refusal.as_str(), expected, "{token}");
     };
+
     let good = payload(&json!({}));
     for header in [
         r#"{"alg":"HS256","crit":["exp"]}"#,
@@ -166,6 +174,7 @@ fn what_could_mean_something_else_is_refused() {
     ] {
         check(&sign(header, &good), "malformed");
     }
+
     check(&sign(r#"{"alg":"none"}"#, &good), "algorithm");
     check(&sign(r#"{"alg":"hs256"}"#, &good), "algorithm");
     check(&sign(r#"{"alg":"RS256"}"#, &good), "algorithm");
@@ -173,6 +182,7 @@ fn what_could_mean_something_else_is_refused() {
         &sign(HEADER, &good.replace('{', r#"{"sub":"bob","#)),
         "malformed",
     );
+
     let token = sign(HEADER, &good);
     check(
         &format!("{}.", token.rsplit_once('.').expect("three parts").0),
@@ -181,6 +191,7 @@ fn what_could_mean_something_else_is_refused() {
     check(&format!("{token}="), "malformed");
     check(&format!("{token}.x"), "malformed");
     check(&token.replace('.', " "), "malformed");
+
     // The last character of 32 bytes in base64url has two bits that say nothing.
     let last = token.chars().last().expect("a character");
     let next = char::from(last as u8 + 1);
@@ -217,16 +228,19 @@ fn a_key_set_has_only_what_verifies_signatures() {
             { "kty": "new", "kid": "d" },
         ],
     });
+
     let set = KeySet::parse(set.to_string().as_bytes()).expect("a key set");
     assert_eq!((set.keys().len(), set.unused().len()), (1, 3));
     assert!(set.knows("a") && !set.knows("b"));
     assert_eq!(set.candidates(Some("a"), TokenAlgorithm::Es256).count(), 1);
+
     // The key is for another algorithm.
     assert_eq!(
         set.candidates(Some("a"), TokenAlgorithm::Es384).count()
             + set.candidates(Some("a"), TokenAlgorithm::Rs256).count(),
         0
     );
+
     for text in ["<html>", "{}", r#"{"keys":[]}"#] {
         assert!(KeySet::parse(text.as_bytes()).is_err(), "{text}");
     }
@@ -264,11 +278,13 @@ fn a_token_for_another_service_is_not_blamed_on_its_signature() {
         b"other",
         KeySet::from_secret(&Secret::new("another secret")).expect("a key"),
     );
+
     let refusal = |changes: Value| {
         verifier
             .verify(sign(HEADER, &payload(&changes)).as_bytes(), wall(NOW))
             .expect_err("it is not signed")
     };
+
     assert_eq!(
         refusal(json!({ "aud": "00000003-0000-0000-c000-000000000000" })),
         TokenRefusal::ForGraph
@@ -287,6 +303,7 @@ fn a_token_for_another_service_is_not_blamed_on_its_signature() {
 #[test]
 fn a_secret_of_bytes_is_read_from_any_base64() {
     use base64::{Engine, engine::general_purpose::*};
+
     let secret = [0xfb_u8; 64];
     let signed = format!("{}.{}", encode(HEADER), encode(&payload(&json!({}))));
     let signature = jsonwebtoken::crypto::sign(
@@ -294,6 +311,7 @@ fn a_secret_of_bytes_is_read_from_any_base64() {
         &EncodingKey::from_secret(&secret).expect("a key"),
         Algorithm::HS256,
     );
+
     let token = format!("{signed}.{}", signature.expect("a signature"));
     let plain = STANDARD.encode(secret);
     for text in [
@@ -311,6 +329,7 @@ fn a_secret_of_bytes_is_read_from_any_base64() {
             "{text}"
         );
     }
+
     assert!(KeySet::from_base64_secret(&Secret::new("not base64!")).is_err());
 }
 
@@ -321,6 +340,7 @@ fn every_spelling_of_a_modulus_is_the_same_key() {
         signature::{KeyPair as _, RSA_PKCS1_SHA256},
     };
     use base64::{Engine, engine::general_purpose::*};
+
     let pair = KeyPair::generate(KeySize::Rsa2048).expect("a key");
     let mut signature = [0; 256];
     pair.sign(
@@ -330,6 +350,7 @@ fn every_spelling_of_a_modulus_is_the_same_key() {
         &mut signature,
     )
     .expect("a signature");
+
     let modulus = pair
         .public_key()
         .modulus()
@@ -364,6 +385,7 @@ fn a_key_that_is_not_used_says_why() {
         { "kty": "RSA", "kid": "bare", "x5c": ["eA"] },
     ] });
     let set = KeySet::parse(set.to_string().as_bytes()).expect("a key set");
+
     for (id, why) in [
         ("small", "it has 1024 bits"),
         ("enc", "its `use` is `enc`"),
@@ -373,5 +395,6 @@ fn a_key_that_is_not_used_says_why() {
         let said = set.unused_key(Some(id)).expect(id).to_string();
         assert!(said.contains(id) && said.contains(why), "{said}");
     }
+
     assert_eq!(set.unused_key(Some("unknown")), None);
 }

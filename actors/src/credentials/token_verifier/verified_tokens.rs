@@ -105,6 +105,7 @@ impl VerifiedTokens {
             lifetime,
             identity,
         });
+
         self.change(shard, |tokens| {
             tokens.retain(|(known, verified)| {
                 verified.lifetime.expires > now && !(*known == tag && verified.text.is(token))
@@ -114,6 +115,7 @@ impl VerifiedTokens {
             }
             tokens.push((tag, verified.clone()));
         });
+
         for _ in 0..SHARDS {
             if self.weight.load(Relaxed) <= WEIGHT_MAX {
                 break;
@@ -170,16 +172,19 @@ mod tests {
             b"the same signature at the end".to_vec(),
         ]
         .concat();
+
         let other = [
             vec![b'b'; TEXT_MAX + 1],
             b"the same signature at the end".to_vec(),
         ]
         .concat();
+
         for token in [&b"short.token.of-some-signature"[..], &long] {
             assert!(tokens.get(token).is_none());
             tokens.insert(token, lifetime(9), identity(Claims::default()), 0);
             assert!(tokens.get(token).is_some());
         }
+
         assert!(
             tokens.get(&other).is_none() && tokens.get(b"other.token.of-some-signature").is_none()
         );
@@ -201,6 +206,7 @@ mod tests {
             .concat();
             tokens.insert(&token, lifetime(u64::MAX), identity.clone(), 0);
         }
+
         assert!(tokens.weight.load(Relaxed) <= WEIGHT_MAX);
         let counted: usize = tokens.shards.iter().map(|shard| weight(&shard)).sum();
         assert_eq!(tokens.weight.load(Relaxed), counted);

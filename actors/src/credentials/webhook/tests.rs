@@ -30,6 +30,7 @@ fn check(sender: WebhookSender, lines: &str, now: u64, expected: &str) {
         Stripe => (format!("whsec_{SECRET}"), r#"{"test": 2432232314}"#),
         Standard | Slack | Shopify => (SECRET.to_string(), r#"{"test": 2432232314}"#),
     };
+
     let secrets = vec![Secret::new("b3RoZXI"), Secret::new(secret)];
     let policy = WebhookPolicy {
         sender,
@@ -38,6 +39,7 @@ fn check(sender: WebhookSender, lines: &str, now: u64, expected: &str) {
         tolerance: Duration::from_secs(300),
     };
     let verifier = WebhookVerifier::new("hook", sender.header(), &policy);
+
     let fields = lines
         .lines()
         .map(|line| line.split_once(": ").expect("a header"));
@@ -49,6 +51,7 @@ fn check(sender: WebhookSender, lines: &str, now: u64, expected: &str) {
             )
         })
         .collect();
+
     let result = |body: &str| {
         let head = verifier.read_head(&headers, UNIX_EPOCH + Duration::from_secs(now));
         head.and_then(|head| verifier.verify(&head, body.as_bytes()))
@@ -101,6 +104,7 @@ fn slack_signs_the_time_with_the_body_and_shopify_the_body_alone() {
         TIME,
         "malformed",
     );
+
     for (value, expected) in [
         (BY_SHOPIFY, "granted"),
         (BY_STANDARD, "wrong_signature"),

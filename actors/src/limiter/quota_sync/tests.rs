@@ -55,6 +55,7 @@ fn quota(count: u64) -> Limit {
         count,
         per: quota.window.max_duration(),
     };
+
     Limit {
         quota: Some(quota),
         time_zone: TimeZone::UTC,
@@ -84,11 +85,13 @@ impl Scene {
             wire: VecDeque::new(),
             messages_sent: 0,
         };
+
         for at in 0..nodes {
             let node = scene.node(at, nodes, 1);
             scene.key = node.policy.key_hasher().value(b"acme").finish();
             scene.nodes.push(node);
         }
+
         scene
     }
 
@@ -100,11 +103,13 @@ impl Scene {
         }));
         let policy = limiter.policy(&quota(self.quota));
         limiter.open_quota_windows(self.wall(), self.now);
+
         let shard = policy
             .key_hasher()
             .value(b"acme")
             .finish()
             .upper_bits(SHARD_BITS);
+
         let names: Vec<String> = (0..nodes).map(name).collect();
         let members: Vec<(&str, &str)> = names
             .iter()
@@ -112,6 +117,7 @@ impl Scene {
             .map(|(at, name)| (self.region(at), &**name))
             .collect();
         let view = ClusterView::of(&name(at), &members);
+
         let shard_sync = ShardSync::new(
             &limiter,
             shard,
@@ -119,6 +125,7 @@ impl Scene {
             incarnation,
             self.now,
         );
+
         Node {
             limiter,
             started_at: self.now,
@@ -198,6 +205,7 @@ impl Scene {
                     up,
                     ..
                 } = &mut self.nodes[to];
+
                 if *up {
                     shard_sync.receive(
                         limiter,
@@ -209,6 +217,7 @@ impl Scene {
                     );
                 }
             }
+
             for at in 0..self.nodes.len() {
                 let Node {
                     limiter,
@@ -221,6 +230,7 @@ impl Scene {
                 if !*up || shard_sync.due(limiter).is_none_or(|due| due > self.now) {
                     continue;
                 }
+
                 let messages: OutgoingMessages =
                     shard_sync.collect_messages(limiter, || 0.5, |_| true, self.now);
                 for (to, message) in messages {
@@ -228,6 +238,7 @@ impl Scene {
                         .find(|at| *to == *name(*at))
                         .expect("there are no other nodes");
                     self.messages_sent += 1;
+
                     if !is_lost(self.messages_sent) {
                         self.wire.push_back((
                             self.now + Duration::from_millis(10),
@@ -299,12 +310,14 @@ fn a_quota_that_is_removed_and_comes_back_keeps_its_counts_unless_its_window_cha
     let wall = SystemTime::UNIX_EPOCH + NOON;
     let daily = limiter.policy(&quota(10));
     limiter.open_quota_windows(wall, now);
+
     let take = LimitCheck {
         policy: &daily,
         key: daily.key_hasher().value(b"acme").finish(),
         cost: 4,
     };
     assert!(limiter.admit(&[take], now).is_granted());
+
     // A revision that is prepared and then rejected.
     let weekly = config::Quota {
         count: 10,
@@ -314,17 +327,20 @@ fn a_quota_that_is_removed_and_comes_back_keeps_its_counts_unless_its_window_cha
         quota: Some(weekly),
         ..quota(10)
     });
+
     let later = now + Duration::from_micros(900);
     limiter.open_quota_windows(wall + Duration::from_micros(900), later);
     assert_eq!(
         [left(&limiter, &daily, later), left(&limiter, &other, later)],
         [6, 10]
     );
+
     drop((daily, other));
     let later = now + Duration::from_secs(60);
     let back = limiter.policy(&quota(12));
     limiter.open_quota_windows(wall + Duration::from_secs(60), later);
     assert_eq!(left(&limiter, &back, later), 8);
+
     drop(back);
     let month = Duration::from_secs(31 * 86_400);
     limiter.open_quota_windows(wall + month, now + month);
@@ -346,6 +362,7 @@ fn a_quota_by_the_minute_is_refilled_with_each_minute_and_its_clock_keeps_up_wit
         key: policy.key_hasher().value(b"acme").finish(),
         cost: 6,
     };
+
     let mut clocks = Vec::new();
     for passed in (0..3 * 1_440).map(|minutes| Duration::from_secs(60 * minutes + 1)) {
         assert_eq!(
@@ -356,8 +373,10 @@ fn a_quota_by_the_minute_is_refilled_with_each_minute_and_its_clock_keeps_up_wit
             [(); 2].map(|()| limiter.admit(&[take], now + passed).is_granted()),
             [true, false]
         );
+
         clocks.push(policy.state().current_window.load().frozen_tick);
     }
+
     assert!(clocks.windows(2).all(|pair| pair[1] - pair[0] == crate::limiter::bucket::ticks(Duration::from_secs(60))));
 }
 
@@ -366,6 +385,7 @@ fn a_quota_is_never_decided_for_another_node() {
     let (limiter, now) = alone();
     let policy = limiter.policy(&quota(10));
     limiter.open_quota_windows(SystemTime::UNIX_EPOCH + NOON, now);
+
     let limit_key = limiter.limit_key(&policy, policy.key_hasher().value(b"acme").finish());
     assert!(
         limiter
@@ -383,6 +403,7 @@ fn a_clock_set_back_by_less_than_an_hour_reopens_no_window() {
     let at = |wall: SystemTime, run_for: u64| {
         let now = now + Duration::from_secs(run_for);
         limiter.open_quota_windows(wall, now);
+
         let take = LimitCheck {
             policy: &policy,
             key: policy.key_hasher().value(b"acme").finish(),
@@ -402,6 +423,7 @@ fn a_clock_set_back_by_less_than_an_hour_reopens_no_window() {
                 .map(|verdict| verdict.reset().as_secs()),
         )
     };
+
     assert_eq!(at(midnight + Duration::from_secs(10), 0), (9, Some(86_390)));
     assert_eq!(at(midnight - Duration::from_secs(50), 1), (8, Some(86_450)));
     assert_eq!(
@@ -428,14 +450,17 @@ fn rolling_restarts_change_no_count() {
         for at in 0..4 {
             assert_eq!(scene.send_requests(at, 10), 10);
         }
+
         scene.run_for(12_000, nothing);
         let mut disks = vec![Vec::new(); 4];
         for round in 0..8 {
             let at = round % 4;
+
             // Only shards that have changed are saved again.
             for (_, rows) in scene.nodes[at].limiter.take_unsaved_rows(0, usize::MAX) {
                 disks[at] = rows;
             }
+
             scene.stop_nodes(&[at]);
             scene.run_for(300, nothing);
             let incarnation = scene.nodes[at].incarnation + 1;
@@ -445,6 +470,7 @@ fn rolling_restarts_change_no_count() {
                     .limiter
                     .restore_quotas(&name(at), &disks[at], scene.now);
             }
+
             scene.stop_nodes(&[]);
             for Node { view, .. } in &mut scene.nodes {
                 view.members
@@ -452,9 +478,12 @@ fn rolling_restarts_change_no_count() {
                     .expect("it is a member")
                     .generation = incarnation;
             }
+
             scene.run_for(300, nothing);
         }
+
         scene.run_for(25_000, nothing);
+
         // The first request of a node that has lost its counts may be taken for one that others
         // already know.
         let most = if saved { 956 } else { 960 };
@@ -463,6 +492,7 @@ fn rolling_restarts_change_no_count() {
             (956..=most).contains(&left_on_each_node[3]),
             "{left_on_each_node:?}, {regions:?}, written: {saved}"
         );
+
         scene.run_for(25_000, nothing);
         let messages_sent = scene.messages_sent;
         scene.run_for(60_000, nothing);
@@ -485,11 +515,13 @@ fn quotas_with_node_scope_are_not_added_up() {
         });
         node.limiter
             .open_quota_windows(SystemTime::UNIX_EPOCH + NOON, node.started_at);
+
         let key = (0_u32..)
             .map(|value| policy.key_hasher().value(&value.to_le_bytes()).finish())
             .find(|key| key.upper_bits(SHARD_BITS) == shard);
         (policy, key.expect("there are many values"))
     };
+
     let send_requests = |node: &Node, cost| {
         let (policy, key) = own(node);
         node.limiter
@@ -506,6 +538,7 @@ fn quotas_with_node_scope_are_not_added_up() {
             .expect("there is one")
             .remaining()
     };
+
     assert_eq!(
         [
             send_requests(&scene.nodes[0], 6),
@@ -513,6 +546,7 @@ fn quotas_with_node_scope_are_not_added_up() {
         ],
         [4, 4]
     );
+
     scene.stop_nodes(&[2]);
     scene.run_for(15_000, nothing);
     assert_eq!(
@@ -531,6 +565,7 @@ fn a_node_that_takes_over_an_account_includes_its_own_usage() {
         for at in 0..3 {
             assert_eq!(scene.send_requests(at, 10 + at as u64), 10 + at as u64);
         }
+
         scene.run_for(12_000, nothing);
         for stopped in 0..3 {
             scene.stop_nodes(&[stopped]);
@@ -570,8 +605,10 @@ fn all_nodes_learn_what_is_left_and_an_idle_key_causes_no_messages() {
         (0..4).map(|at| scene.send_requests(at, 100)).sum::<u64>(),
         400
     );
+
     scene.run_for(12_000, nothing);
     assert_eq!(scene.left_on_each_node(), [599, 598, 597, 596]);
+
     scene.run_for(12_000, nothing);
     let messages_sent = scene.messages_sent;
     scene.run_for(60_000, nothing);
@@ -585,11 +622,13 @@ fn usage_of_a_stopped_node_is_not_forgotten() {
         (0..6).map(|at| scene.send_requests(at, 100)).sum::<u64>(),
         600
     );
+
     // Stops one node after the other, until only nodes remain that had no requests since.
     for stopped in 1..5 {
         scene.run_for(5_000, nothing);
         scene.stop_nodes(&(0..stopped).collect::<Vec<_>>());
     }
+
     scene.run_for(5_000, nothing);
     scene.send_requests(5, 1);
     scene.run_for(1_000, nothing);
@@ -602,6 +641,7 @@ fn usage_on_both_sides_of_a_partition_is_added_up_afterwards() {
     for at in 0..4 {
         scene.send_requests(at, 50);
     }
+
     scene.run_for(12_000, nothing);
     let partition = |scene: &mut Scene, cut: bool| {
         for at in 0..4 {
@@ -615,22 +655,26 @@ fn usage_on_both_sides_of_a_partition_is_added_up_afterwards() {
                     MemberLiveness::Alive
                 };
             }
+
             for (name, region) in &mut view.regions {
                 region.reachable = !cut || **name == *["eu", "us"][at % 2];
             }
         }
     };
+
     partition(&mut scene, true);
     scene.wire.clear();
     for at in 0..4 {
         scene.send_requests(at, 100);
     }
+
     scene.run_for(3_000, nothing);
     assert_eq!(
         [scene.left(0), scene.left(1)],
         [600; 2],
         "each side knows its own usage"
     );
+
     partition(&mut scene, false);
     scene.run_for(12_000, nothing);
     assert_eq!(scene.left_on_each_node(), [399, 398, 397, 396]);
@@ -642,6 +686,7 @@ fn a_restarted_node_continues_from_its_saved_counts_or_from_those_of_others() {
         let mut scene = Scene::new(3, 100);
         assert_eq!(scene.send_requests(1, 60), 60);
         scene.run_for(2_000, nothing);
+
         let rows: Vec<_> = scene.nodes[1]
             .limiter
             .take_unsaved_rows(0, usize::MAX)
@@ -656,6 +701,7 @@ fn a_restarted_node_continues_from_its_saved_counts_or_from_those_of_others() {
                     .is_empty(),
             "counts that were saved are not saved again"
         );
+
         scene.nodes[1] = scene.node(1, 3, scene.nodes[1].incarnation + 1);
         for Node { view, .. } in &mut scene.nodes {
             view.version += 1;
@@ -664,12 +710,14 @@ fn a_restarted_node_continues_from_its_saved_counts_or_from_those_of_others() {
                 .expect("it is a member")
                 .generation += 1;
         }
+
         if saved {
             scene.nodes[1]
                 .limiter
                 .restore_quotas(&name(1), &rows, scene.now);
             assert_eq!(scene.left(1), 40);
         }
+
         scene.send_requests(1, 1);
         scene.run_for(2_000, nothing);
         assert!(
@@ -678,6 +726,7 @@ fn a_restarted_node_continues_from_its_saved_counts_or_from_those_of_others() {
             scene.left(1)
         );
         assert!(scene.send_requests(2, 100) <= 100);
+
         scene.run_for(2_000, nothing);
         assert_eq!(scene.send_requests(2, 1) + scene.send_requests(0, 1), 0);
     }
@@ -689,13 +738,16 @@ fn a_restarted_node_continues_from_its_saved_counts_or_from_those_of_others() {
 fn a_node_that_has_drained_counts_on_with_the_usage_of_members_that_are_down() {
     let mut scene = Scene::within(&["eu"], 3, 100);
     assert_eq!([0, 1, 2].map(|at| scene.send_requests(at, 10)), [10; 3]);
+
     scene.run_for(12_000, nothing);
     for node in &mut scene.nodes {
         node.view.version += 1;
         Arc::make_mut(&mut node.view.members.get_mut("n0").expect("a member").info).state =
             MemberState::Draining;
     }
+
     scene.run_for(5_000, nothing);
+
     // Only the disk of the drained node is left.
     let rows: Vec<_> = scene.nodes[0]
         .limiter
@@ -703,15 +755,18 @@ fn a_node_that_has_drained_counts_on_with_the_usage_of_members_that_are_down() {
         .into_iter()
         .flat_map(|(_, rows)| rows)
         .collect();
+
     for at in [0, 1] {
         scene.nodes[at] = scene.node(at, 3, 2);
     }
+
     scene.nodes[0]
         .limiter
         .restore_quotas(&name(0), &rows, scene.now);
     scene.stop_nodes(&[2]);
     scene.run_for(1_000, nothing);
     assert_eq!(scene.send_requests(1, 1), 1);
+
     scene.run_for(12_000, nothing);
     assert_eq!([scene.left(0), scene.left(1)], [69, 69]);
 }
@@ -720,10 +775,12 @@ fn a_node_that_has_drained_counts_on_with_the_usage_of_members_that_are_down() {
 fn a_node_without_the_account_saves_what_others_have_used() {
     let mut scene = Scene::within(&["eu"], 8, 100);
     assert_eq!(scene.send_requests(0, 60), 60);
+
     scene.run_for(12_000, nothing);
     for at in 0..8 {
         assert_eq!(scene.send_requests(at, 1), 1);
     }
+
     scene.run_for(12_000, nothing);
     for at in 0..8 {
         let rows: Vec<_> = scene.nodes[at]
@@ -733,10 +790,12 @@ fn a_node_without_the_account_saves_what_others_have_used() {
             .flat_map(|(_, rows)| rows)
             .collect();
         let again = scene.node(at, 8, 2);
+
         // Rows that are restored twice count once.
         for _ in 0..2 {
             again.limiter.restore_quotas(&name(at), &rows, scene.now);
         }
+
         let before = scene.left(at);
         scene.nodes[at] = again;
         assert_eq!(scene.left(at), before, "n{at}");
@@ -766,6 +825,7 @@ fn rows_saved_by_version_0_1_0_can_be_restored() {
         ]
         .concat()
     };
+
     // The node's own usage is saved under the member 0, and also under the node's own id as it was
     // reported to others.
     let [n0, n1] = [0, 1].map(|at| cluster::limits::placement::member_id(&name(at)));
@@ -781,6 +841,7 @@ fn a_node_without_saved_counts_gets_them_from_its_peers() {
     for at in 0..8 {
         assert_eq!(scene.send_requests(at, 5), 5);
     }
+
     scene.run_for(12_000, nothing);
     let shard = scene.key.upper_bits(SHARD_BITS);
     let restarted = scene.node(3, 8, 2);
@@ -797,6 +858,7 @@ fn a_node_without_saved_counts_gets_them_from_its_peers() {
             scene.now,
         );
     }
+
     scene.nodes[3] = restarted;
     assert_eq!(scene.left(3), 60);
 }
@@ -805,11 +867,13 @@ fn a_node_without_saved_counts_gets_them_from_its_peers() {
 fn a_new_node_passes_on_the_counts_that_it_has_fetched() {
     let mut scene = Scene::within(&["eu"], 2, 100);
     assert_eq!(scene.send_requests(0, 40), 40);
+
     scene.run_for(12_000, nothing);
     for (new, peer) in [(0, 1), (1, 0), (0, 1)] {
         let node = scene.node(new, 2, 2);
         let mut owners = KeyOwners::new(name(new).into(), "eu".into());
         owners.apply_view(&node.view, scene.now);
+
         let rows = scene.nodes[peer]
             .limiter
             .quota_rows_for_peer(&name(peer), scene.key.upper_bits(SHARD_BITS));
@@ -825,6 +889,7 @@ fn a_quota_is_refilled_at_midnight_and_by_a_reset() {
     let mut scene = Scene::new(3, 10);
     assert_eq!(scene.send_requests(0, 20), 10);
     scene.run_for(1_000, nothing);
+
     let refused = scene.nodes[1].limiter.admit(
         &[LimitCheck {
             policy: &scene.nodes[1].policy,
@@ -833,6 +898,7 @@ fn a_quota_is_refilled_at_midnight_and_by_a_reset() {
         }],
         scene.now,
     );
+
     let wait = refused
         .retry_after()
         .expect("the quota is refilled at midnight");
@@ -852,6 +918,7 @@ fn a_quota_is_refilled_at_midnight_and_by_a_reset() {
         limit: limit_key.limit,
         number: 0,
     };
+
     let messages_sent = cluster::limits::ItemBody::KeyReset(cluster::limits::KeyReset {
         stamp: window_start.0,
     });
@@ -862,12 +929,15 @@ fn a_quota_is_refilled_at_midnight_and_by_a_reset() {
         }],
         ..LimitMessage::default()
     };
+
     for to in 0..3 {
         scene.wire.push_back((scene.now, 1, to, message.clone()));
     }
+
     scene.run_for(1_000, nothing);
     assert_eq!((0..3).map(|at| scene.left(at)).collect::<Vec<_>>(), [10; 3]);
     assert_eq!(scene.send_requests(2, 20), 10);
+
     scene.run_for(1_000, nothing);
     assert_eq!(scene.send_requests(0, 1), 0);
 
@@ -879,6 +949,7 @@ fn a_quota_is_refilled_at_midnight_and_by_a_reset() {
         );
         assert!(next <= Duration::from_secs(3_600));
     }
+
     assert_eq!(scene.send_requests(0, 20), 10);
     scene.run_for(1_000, nothing);
     assert_eq!(scene.send_requests(1, 20), 0);
@@ -900,6 +971,7 @@ proptest! {
                 lost.get(number).copied().unwrap_or_default()
             });
         }
+
         scene.run_for(60_000, nothing);
         prop_assert_eq!(
             scene.left_on_each_node(),

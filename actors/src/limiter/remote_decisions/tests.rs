@@ -33,6 +33,7 @@ fn limited(now: Instant) -> (Limiter, Arc<LimitPolicy>) {
         epoch: now,
     });
     limiter.set_cluster_seed([7; 16]);
+
     let rate = Rate {
         count: 2,
         per: Duration::from_secs(3_600),
@@ -42,6 +43,7 @@ fn limited(now: Instant) -> (Limiter, Arc<LimitPolicy>) {
         strict: Some(REGION),
         ..Limit::new("logins".into(), rate, 2)
     });
+
     (limiter, policy)
 }
 
@@ -54,23 +56,27 @@ impl Scene {
             ClusterView::of("e1", &MEMBERS),
             RemoteDecisions::new("e1".into(), "eu".into()),
         );
+
         let limit_key = |value: u64| {
             owner.limit_key(
                 &policy,
                 policy.key_hasher().value(&value.to_le_bytes()).finish(),
             )
         };
+
         let elsewhere = |limit_key: &LimitKey| {
             !matches!(
                 decisions.ask(&view, *limit_key, ONE, REGION, drop, now),
                 DecidedBy::ThisNode
             )
         };
+
         let limit_key = (0..)
             .map(limit_key)
             .find(elsewhere)
             .expect("half of all keys");
         decisions.open().waiting.clear();
+
         Self {
             now,
             view,
@@ -136,6 +142,7 @@ fn the_owner_grants_exactly_the_limit() {
         scene.receive("e2", scene.reply_to(item));
         answer.try_recv().expect("the owner has replied").granted
     };
+
     assert_eq!(
         (0..4).map(granted).collect::<Vec<_>>(),
         [true, true, false, false]
@@ -161,6 +168,7 @@ fn a_new_owner_continues_from_the_last_owners_decision() {
             ItemBody::DecisionReply(DecisionReply { granted: true, .. })
         )
     };
+
     // Two an hour: both were taken half an hour ago.
     assert!(decisions(Duration::from_secs(1_800)));
     assert!(!decisions(Duration::ZERO));
@@ -188,8 +196,10 @@ fn repeated_requests_do_not_prolong_the_wait() {
             said => panic!("{said:?}"),
         }
     };
+
     decide(0);
     let time_to_full = decide(0);
+
     // Each reply takes a little longer than the request before.
     let last = (0..100).fold(time_to_full, |time_to_full, _| decide(time_to_full + 4_000));
     assert_eq!(last, time_to_full);
@@ -203,6 +213,7 @@ fn an_owner_without_the_limit_says_so() {
         seed: [1; 16],
         epoch: scene.now,
     });
+
     let (item, answer) = scene.ask().expect("the owner is asked");
     scene.receive("e2", scene.reply_to(item));
     assert!(!answer.try_recv().expect("the owner has replied").has_limit);
@@ -215,6 +226,7 @@ fn only_the_owners_reply_counts() {
     let reply = scene.reply_to(item);
     scene.receive("u1", reply);
     assert!(answer.try_recv().is_err());
+
     scene.receive("e2", reply);
     scene.receive("e2", reply);
     assert!(answer.try_recv().is_ok());
@@ -227,10 +239,12 @@ fn a_member_that_does_not_answer_is_asked_once_a_second() {
         let (item, _) = scene.ask().expect("it may answer");
         scene.decisions.give_up(&item, scene.now);
     }
+
     assert!(scene.ask().is_none());
     scene.now += RETRY_AFTER;
     let (item, _answer) = scene.ask().expect("it may have come back");
     assert!(scene.ask().is_none(), "one request is enough to find out");
+
     scene.receive("e2", scene.reply_to(item));
     assert!(scene.ask().is_some() && scene.ask().is_some());
 }
@@ -268,12 +282,14 @@ fn one_member_decides_for_a_region_or_for_all() {
             }
             DecidedBy::ThisNode | DecidedBy::Unavailable => me.to_string(),
         };
+
         decisions
             .iter()
             .zip(&MEMBERS)
             .map(asked)
             .collect::<Vec<_>>()
     };
+
     for key in 0..50 {
         let [of_all, of_regions] =
             [StrictScope::Cluster, StrictScope::Region].map(|within| asked(within, key));
@@ -295,6 +311,7 @@ fn requests_that_no_longer_wait_are_removed() {
         drop(scene.ask().expect("requests that no longer wait make room"));
         scene.now += Duration::from_micros(10);
     }
+
     assert!(scene.decisions.open().waiting.len() <= WAITING_MAX);
     scene.now += Duration::from_secs(1);
     let held: Vec<_> = std::iter::from_fn(|| scene.ask())

@@ -80,6 +80,7 @@ impl ReportedKey {
         if now >= self.granted_at + GRANT_KEPT_FOR {
             self.apply(SlotGrant::default(), now);
         }
+
         let (sample, refused) = (self.counter.sample(), self.counter.take_refused());
         let before = std::mem::replace(&mut self.sample, sample);
         let SlotSample { limit, held, .. } = sample;
@@ -88,6 +89,7 @@ impl ReportedKey {
             (self.windows, self.window_ends) =
                 ([WindowCounts::default(), self.windows[0]], now + WINDOW);
         }
+
         let [current, previous] = &mut self.windows;
         current.wanted_max = current
             .wanted_max
@@ -95,6 +97,7 @@ impl ReportedKey {
         current.ended = current
             .ended
             .saturating_add(before.held.wrapping_add(admitted).wrapping_sub(held));
+
         // As many requests as have ended lately may end before other nodes learn of them.
         let lasting = held.saturating_sub(current.ended.saturating_add(previous.ended));
         let wanted = current.wanted_max.max(previous.wanted_max);
@@ -112,6 +115,7 @@ impl ReportedKey {
             || self.reported.wanted > 0
             || self.grant.is_divided
             || self.reported.grant.is_divided;
+
         // Half of the interval, because idle keys are looked at only once in each.
         let is_repeated = self
             .reported_at

@@ -67,6 +67,7 @@ impl TestNode {
                 .map(|name| ("eu", name.as_str()))
                 .collect::<Vec<_>>(),
         );
+
         let limiter = Limiter::new(LimiterOptions {
             capacity: 1,
             seed: [0; 16],
@@ -74,6 +75,7 @@ impl TestNode {
         });
         let policy = limiter.policy(&limit(slots));
         let sync = SlotSync::new(&limiter, &view.me, remembered, now);
+
         Self {
             name: view.me.clone(),
             limiter,
@@ -154,6 +156,7 @@ impl TestCluster {
                     .iter()
                     .find(|node| node.name == from)
                     .map(|node| node.side);
+
                 if self.below(self.loss) != 1
                     && let Some(node) = self
                         .nodes
@@ -163,6 +166,7 @@ impl TestCluster {
                     node.sync.receive(&node.limiter, &from, items, now);
                 }
             }
+
             for (_, node) in (0..)
                 .zip(&mut self.nodes)
                 .filter(|(number, _)| (self.ms + number * 3 * STEP_MS).is_multiple_of(20))
@@ -202,6 +206,7 @@ impl TestCluster {
                     self.callers[caller] = (self.ms + lasts, slot);
                 }
             }
+
             let held = self
                 .callers
                 .iter()
@@ -213,6 +218,7 @@ impl TestCluster {
             );
             self.pass(STEP_MS);
         }
+
         measured
     }
 }
@@ -269,6 +275,7 @@ fn lost_frames_do_not_raise_the_bound() {
     let mut cluster = TestCluster::new(5, 10, 10);
     cluster.call(40, 0..5, 50, 1_000);
     cluster.loss = 5;
+
     for nodes in [0..5, 1..2, 3..5, 0..5] {
         check(
             &cluster.call(40, nodes.clone(), 50, 2_000),
@@ -316,6 +323,7 @@ fn the_bound_holds_while_the_owner_dies_or_restarts() {
         cluster.call(40, 0..5, 50, 1_000);
         let owner = cluster.owner();
         cluster.nodes.swap(owner, 4);
+
         let dead = cluster.nodes.pop().expect("there are five");
         check(
             &cluster.call(40, 0..4, 50, down_ms),
@@ -323,6 +331,7 @@ fn the_bound_holds_while_the_owner_dies_or_restarts() {
             6.0..11.0,
             "while it is dead",
         );
+
         let number = dead.name[1..].parse().expect("a name ends with a number");
         cluster
             .nodes
@@ -346,6 +355,7 @@ fn a_restarted_owner_that_hears_its_peers_one_after_the_other_takes_only_its_par
     cluster
         .nodes
         .push(TestNode::new(owner, 5, 10, 4, cluster.now()));
+
     let whole = cluster.nodes[4].view.clone();
     let late = cluster.nodes[0].name.clone();
     cluster.nodes[4].view.members.remove(&late);
@@ -355,10 +365,12 @@ fn a_restarted_owner_that_hears_its_peers_one_after_the_other_takes_only_its_par
         8.0..13.0,
         "before it knows of all",
     );
+
     cluster.nodes[4].view = ClusterView {
         version: 2,
         ..whole
     };
+
     check(
         &cluster.call(40, 0..5, 50, 2_000),
         15,
@@ -373,6 +385,7 @@ fn a_node_that_restarts_beside_a_dead_member_takes_only_its_part_of_a_full_limit
         let mut cluster = TestCluster::new(3, 6, 2);
         cluster.nodes.pop();
         cluster.nodes.remove(restarted);
+
         let mut held = cluster.nodes[0].take_all();
         cluster.pass(down_ms);
         cluster
@@ -382,6 +395,7 @@ fn a_node_that_restarts_beside_a_dead_member_takes_only_its_part_of_a_full_limit
             held.extend(cluster.nodes[1].take_all());
             cluster.pass(40);
         }
+
         assert_eq!(held.len(), 8, "{restarted} after {down_ms} ms");
     }
 }
@@ -396,6 +410,7 @@ fn places_held_at_one_node_are_missing_at_the_others_until_it_dies() {
             (held.len(), cluster.nodes[(holder + 1) % 3].take_all().len()),
             (10, 1)
         );
+
         cluster.nodes.remove(holder);
         cluster.pass(7_000);
         assert_eq!(cluster.nodes[0].take_all().len(), 10);
@@ -407,6 +422,7 @@ fn each_side_of_a_cut_goes_on_with_the_limit() {
     let mut cluster = TestCluster::new(5, 10, 2);
     cluster.call(60, 0..5, 50, 1_000);
     cluster.nodes[0].side = 1;
+
     check(
         &cluster.call(60, 0..5, 50, 5_000),
         23,
@@ -416,6 +432,7 @@ fn each_side_of_a_cut_goes_on_with_the_limit() {
     check(&cluster.call(60, 0..5, 50, 2_000), 23, 16.0..21.0, "apart");
     cluster.nodes[0].side = 0;
     cluster.call(60, 0..5, 50, 2_000);
+
     check(
         &cluster.call(60, 0..5, 50, 2_000),
         14,
@@ -446,6 +463,7 @@ fn places_are_kept_when_the_limit_changes() {
     held.extend(node.take_all());
     node.policy = node.limiter.policy(&limit(2));
     assert_eq!((held.len(), node.take_all().len()), (5, 0));
+
     held.truncate(1);
     assert_eq!(node.take_all().len(), 1);
 }
@@ -465,6 +483,7 @@ fn invented_keys_leave_nothing_behind() {
         drop(held);
         cluster.pass(460);
     }
+
     cluster.pass(4_000);
     assert!(cluster.nodes[0].limiter.slots.counter_count() <= COUNTERS_KEPT_MAX);
     assert!(
@@ -481,6 +500,7 @@ const COUNTERS_KEPT_MAX: usize = 2 * 64 * 64;
 #[test]
 fn threads_never_hold_more_places_than_there_are() {
     use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+
     let node = TestNode::new(0, 1, 2, 0, Instant::now());
     let held = AtomicU32::new(0);
     let work = || {
@@ -489,10 +509,12 @@ fn threads_never_hold_more_places_than_there_are() {
             held.fetch_sub(1, SeqCst);
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(work);
         }
     });
+
     assert_eq!(node.take_all().len(), 2);
 }

@@ -57,6 +57,7 @@ impl SlotLayout {
         } else {
             2
         };
+
         Self {
             slots,
             slot_bits: u64::BITS / slots,
@@ -139,20 +140,24 @@ impl CellIndex {
         let tag = layout.tag(hash);
         let words = self.words();
         let mut at = home(words.len(), hash);
+
         for _ in 0..words.len() {
             let word = words[at].load(Acquire);
             for (_, slot) in layout.slots_of(word) {
                 if slot == 0 {
                     return None;
                 }
+
                 if slot >> layout.id_bits == tag
                     && let Some(found) = visit(layout.id(slot))
                 {
                     return Some(found);
                 }
             }
+
             at = if at + 1 == words.len() { 0 } else { at + 1 };
         }
+
         None
     }
 
@@ -171,6 +176,7 @@ impl CellIndex {
             self.insert_slot(words, hash, id);
             return;
         }
+
         self.levels[level as usize + 1].get_or_init(|| {
             let words = self.words_of(level + 1);
             for (hash, id) in all() {
@@ -178,6 +184,7 @@ impl CellIndex {
             }
             words
         });
+
         self.current.store(level + 1, Release);
     }
 
@@ -194,6 +201,7 @@ impl CellIndex {
                     .map(|(slot_at, _)| (at, slot_at))
             })
             .expect("a cell that belongs to a key is in the index");
+
         loop {
             let word = words[hole].load(Relaxed);
             let Some((from, from_at, moved)) = self.find_displaced(words, hole, &hash_of) else {
@@ -218,20 +226,24 @@ impl CellIndex {
         if !full(words[hole].load(Relaxed)) {
             return None;
         }
+
         for ahead in 1..words.len() {
             let at = (hole + ahead) % words.len();
             let word = words[at].load(Relaxed);
             for (slot_at, slot) in self.layout.slots_of(word).filter(|(_, slot)| *slot != 0) {
                 let home = home(words.len(), hash_of(self.layout.id(slot)));
+
                 // The distance from its home tells whether the slot was pushed past the hole.
                 if (at + words.len() - home) % words.len() >= ahead {
                     return Some((at, slot_at, slot));
                 }
             }
+
             if !full(word) {
                 return None;
             }
         }
+
         None
     }
 
@@ -265,6 +277,7 @@ impl CellIndex {
             })
             .expect("an eighth of the slots is empty");
         let word = words[at].load(Relaxed);
+
         // Release: a thread that reads the slot sees the cell as it was assigned.
         words[at].store(
             self.layout.set(word, slot_at, self.layout.slot(hash, id)),
@@ -328,6 +341,7 @@ mod tests {
                 }
                 _ => {}
             }
+
             for value in 0..40 {
                 let found = index.find(hash(value), |id| {
                     (cells[id as usize] == hash(value)).then_some(id)
@@ -335,6 +349,7 @@ mod tests {
                 prop_assert_eq!(found, expected.get(&hash(value)).copied());
             }
         }
+
         Ok(())
     }
 

@@ -26,6 +26,7 @@ fn locate(id: u32) -> (usize, usize, usize) {
     } else {
         id.ilog2() - STEPS_BITS
     };
+
     let doublings = bits - FIRST_BITS;
     let segment = (doublings << STEPS_BITS) + (id >> bits);
     (
@@ -84,6 +85,7 @@ mod tests {
                 len <= 16 || len as u32 <= id / 8 + 1,
                 "cell {id} is in a segment of {len}"
             );
+
             next = if offset + 1 == len {
                 (segment + 1, 0)
             } else {

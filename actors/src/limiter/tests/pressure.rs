@@ -30,19 +30,23 @@ fn no_key_costs_more_than_a_hundred_bytes() {
             fixture.limiter.admit(&[take], fixture.epoch).is_granted(),
             "each key has its own bucket"
         );
+
         if name == at_least {
             let memory = fixture.limiter.memory();
             assert_eq!(memory.keys as u64, name);
             let bytes = memory.bytes as f64 / name as f64;
             assert!(bytes < 100.0, "{bytes:.1} bytes for each of {name} keys");
+
             worst = if bytes > worst.0 {
                 (bytes, name)
             } else {
                 worst
             };
+
             at_least += at_least / 100;
         }
     }
+
     assert!(worst.0 > 64.0);
     assert_eq!(policy.counts().overflowed, 0);
 }
@@ -59,6 +63,7 @@ fn idle_cells_are_used_again_before_the_table_grows() {
             round * 2_000,
         );
     }
+
     let memory = fixture.limiter.memory();
     assert!(memory.cells < 3_000, "{memory:?}");
 }
@@ -71,6 +76,7 @@ fn new_keys_share_cells_when_the_table_is_full() {
         fixture.policy("new", "1/h", 2),
     );
     fill(&fixture, &old, 0..10_000, 0);
+
     let before = fixture.limiter.memory();
     assert!(before.keys >= 1_000, "{before:?}");
     assert_eq!(fixture.limiter.memory().keys, before.keys);
@@ -80,9 +86,11 @@ fn new_keys_share_cells_when_the_table_is_full() {
         (2_000..=2_048).contains(&granted),
         "1,024 shared buckets of two granted {granted}"
     );
+
     let counts = new.counts();
     assert_eq!((counts.granted, counts.overflowed), (granted, 100_000));
     assert_eq!(counts.refused, 100_000 - granted);
+
     let after = fixture.limiter.memory();
     assert_eq!((after.keys, after.cells), (before.keys, before.cells));
     assert_eq!(after.bytes - before.bytes, 1_024 * 64);
@@ -105,14 +113,17 @@ fn a_key_that_leaves_a_shared_bucket_keeps_its_debt() {
         fixture.policy("per-client", "1/h", 3),
     );
     fill(&fixture, &filler, 0..10_000, 0);
+
     let one = take(&policy, "one", 3);
     let first = fixture.limiter.admit(&[one], fixture.at(1));
     assert!(first.is_granted() && first.verdicts().all(LimitVerdict::is_overflowed));
+
     // A minute later there are free cells again, but the token of the hour is not back yet.
     let later = fixture
         .limiter
         .admit(&[take(&policy, "one", 1)], fixture.at(61_000));
     assert!(!later.is_granted() && !later.verdicts().any(LimitVerdict::is_overflowed));
+
     let much_later = fixture
         .limiter
         .admit(&[one], fixture.at(3 * 3_600_000 + 1_000));
@@ -132,9 +143,11 @@ fn a_request_with_an_older_time_finds_the_debt_of_a_reclaimed_cell() {
             .admit(&[take(&policy, "one", 3)], fixture.at(0))
             .is_granted()
     );
+
     // At 300 ms the bucket is full again, and its cell goes to another key.
     fill(&fixture, &filler, 0..10_000, 300);
     assert_eq!(fixture.limiter.usage(&policy, key(&policy, "one")), None);
+
     // A request with a time 50 ms earlier is refused three tokens, because the third was not there
     // yet.
     assert!(
@@ -160,6 +173,7 @@ fn a_sweep_frees_only_idle_cells() {
     );
     fill(&fixture, &slow, 0..5_000, 0);
     fill(&fixture, &fast, 0..20_000, 0);
+
     let cells = fixture.limiter.memory().cells;
     let sweep = |at| {
         let mut freed = 0;
@@ -177,8 +191,10 @@ fn a_sweep_frees_only_idle_cells() {
                 }
             }
         }
+
         freed
     };
+
     assert_eq!(sweep(1_099), 0, "a bucket has to be full for a second");
     assert_eq!(sweep(1_100), 20_000);
     assert_eq!(sweep(1_100), 0);
@@ -223,6 +239,7 @@ proptest! {
         );
         let mut granted: BTreeMap<u8, Vec<(u64, u64)>> = BTreeMap::new();
         let (mut at, mut invented) = (0, 0);
+
         for (step, client, cost, lag, flood, quick) in steps {
             at += step;
             fill(
@@ -232,6 +249,7 @@ proptest! {
                 at,
             );
             invented += flood;
+
             let now = at.saturating_sub(lag / 10);
             let take = LimitCheck {
                 policy: &watched,
@@ -242,6 +260,7 @@ proptest! {
                 granted.entry(client).or_default().push((now, cost));
             }
         }
+
         for grants in granted.values() {
             for &(from, _) in grants {
                 for &(to, _) in grants.iter().filter(|(to, _)| *to >= from) {
@@ -296,7 +315,9 @@ fn hammer(work: impl Fn(u64) + Sync) {
 #[test]
 fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
     const KEYS: usize = 24;
+
     let fixture = Fixture::new(64);
+
     // One token every 200 µs, so that cells are full and reclaimed all the time.
     let (watched, shared) = (
         fixture.policy("watched", "5000/s", 4),
@@ -306,6 +327,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
     let keys: Vec<KeyHash> = (0..KEYS)
         .map(|client| key(&watched, [client as u8]))
         .collect();
+
     let granted: Vec<AtomicU64> = (0..KEYS).map(|_| AtomicU64::new(0)).collect();
     let granted_shared = AtomicU64::new(0);
     let clock = SharedClock(AtomicU64::new(0));
@@ -321,6 +343,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
                 key: keys[client],
                 cost: 1 + (chance >> 40) % 2,
             };
+
             let all = LimitCheck {
                 policy: &shared,
                 key: key(&shared, []),
@@ -332,10 +355,12 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
             } else {
                 fixture.limiter.admit(&[one], now)
             };
+
             if decision.is_granted() {
                 granted[client].fetch_add(one.cost, Relaxed);
                 granted_shared.fetch_add(u64::from(both), Relaxed);
             }
+
             fixture.limiter.admit(
                 &[LimitCheck {
                     policy: &invented,
@@ -344,6 +369,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
                 }],
                 now,
             );
+
             if round % 64 == 0
                 && fixture
                     .limiter
@@ -355,6 +381,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
             }
         }
     });
+
     let elapsed = clock.elapsed();
     for (client, granted) in granted.iter().enumerate() {
         let granted = granted.load(Relaxed);
@@ -364,6 +391,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
         );
         assert!(granted > 0, "key {client} was never granted anything");
     }
+
     let granted = granted_shared.load(Relaxed);
     assert!(
         granted * 50 <= elapsed + 40 * 50,
@@ -375,6 +403,7 @@ fn concurrent_requests_never_grant_a_key_more_than_its_limit() {
 #[test]
 fn tokens_of_a_request_that_lost_a_race_are_given_back() {
     let fixture = Fixture::new(1_000);
+
     // All requests need the scarce limit, and take from the plentiful one first.
     let (plentiful, scarce) = (
         fixture.policy("plentiful", "10000/s", 100),
@@ -393,6 +422,7 @@ fn tokens_of_a_request_that_lost_a_race_are_given_back() {
             );
         }
     });
+
     let granted = granted.load(Relaxed);
     let elapsed = clock.elapsed() - 1_000_000;
     assert!(
@@ -404,6 +434,7 @@ fn tokens_of_a_request_that_lost_a_race_are_given_back() {
         "{granted} in {elapsed} µs"
     );
     assert_eq!(plentiful.counts().granted, granted);
+
     // The first limit has been charged for admitted requests only.
     let end = fixture.epoch + Duration::from_micros(clock.elapsed() + 1_000);
     let left = fixture.limiter.peek(&[takes[0]], end);

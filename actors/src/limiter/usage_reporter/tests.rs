@@ -41,6 +41,7 @@ impl Scene {
             seed: [1; 16],
             epoch: now,
         });
+
         let policy = limiter.policy(&Limit {
             scope: LimitScope::Cluster,
             ..Limit::new("a".into(), per_second(100), 50)
@@ -49,6 +50,7 @@ impl Scene {
         limiter
             .counting_nodes
             .store(4, std::sync::atomic::Ordering::Relaxed);
+
         let reporter = UsageReporter::new(&limiter, key.upper_bits(6));
         Self {
             now,
@@ -128,6 +130,7 @@ fn the_first_request_for_a_key_is_reported_at_once_and_an_idle_key_never() {
     let mut scene = Scene::new();
     assert_eq!(scene.run_for(0), []);
     assert_eq!(scene.send_requests(3), 3);
+
     let first = scene.run_for(0);
     assert_eq!(
         first
@@ -136,6 +139,7 @@ fn the_first_request_for_a_key_is_reported_at_once_and_an_idle_key_never() {
             .collect::<Vec<_>>(),
         [(3, 0, 47.0)]
     );
+
     scene.receive_grant(level(47.0, 3));
     let told: Vec<UsageReport> = (0..800).flat_map(|_| scene.run_for(10)).collect();
     assert!(
@@ -159,6 +163,7 @@ fn a_caller_that_stays_over_a_small_limit_is_reported_only_while_its_requests_co
     });
     scene.key = scene.policy.key_hasher().finish();
     scene.reporter = UsageReporter::new(&scene.limiter, scene.key.upper_bits(6));
+
     let mut reports_after_request = |millis: u64| {
         scene.send_requests(1);
         let step = |_| {
@@ -168,8 +173,10 @@ fn a_caller_that_stays_over_a_small_limit_is_reported_only_while_its_requests_co
                 .map(|report| scene.receive_grant(level(0.0, report.admitted)))
                 .count()
         };
+
         (0..millis / 10).map(step).sum::<usize>()
     };
+
     assert!(
         reports_after_request(10_000) > 0,
         "the token that was used is reported"
@@ -184,11 +191,14 @@ fn a_caller_that_stays_over_a_small_limit_is_reported_only_while_its_requests_co
 #[test]
 fn a_small_part_of_a_limit_is_not_reported() {
     let mut scene = Scene::calm();
+
     // An eighth of the burst at once, and then an eighth of the rate.
     assert_eq!((scene.send_requests(6), scene.run_for(0)), (6, vec![]));
+
     for _ in 0..100 {
         assert_eq!((scene.run_for(100), scene.send_requests(1)), (vec![], 1));
     }
+
     scene.send_requests(6);
     assert_eq!(
         scene
@@ -222,9 +232,11 @@ fn a_bucket_is_lowered_to_the_owners_level_and_never_raised() {
     scene.send_requests(1);
     scene.run_for(0);
     assert_eq!(scene.send_requests(2), 2);
+
     // The owner knows of one of the three tokens.
     scene.receive_grant(level(10.0, 1));
     assert_eq!(scene.send_requests(50), 8);
+
     scene.receive_grant(level(50.0, 11));
     assert_eq!(scene.send_requests(50), 0);
 }
@@ -235,6 +247,7 @@ fn a_lease_limits_a_node_to_its_rate() {
     scene.send_requests(1);
     scene.run_for(0);
     scene.receive_grant(lease(20.0, 0.0, 1));
+
     let granted: u32 = (0..200)
         .map(|_| {
             scene.run_for(10);
@@ -253,6 +266,7 @@ fn a_low_level_counts_also_if_it_arrives_after_the_last_report() {
     for _ in 0..100 {
         scene.run_for(100);
     }
+
     assert_eq!(scene.reporter.watched_keys(), 0);
     scene.receive_grant(level(0.0, 1));
     assert_eq!(scene.send_requests(1), 0);
@@ -264,6 +278,7 @@ fn an_older_grant_is_ignored() {
     scene.send_requests(1);
     scene.run_for(0);
     scene.receive_grant(lease(0.0, 0.0, 1));
+
     let early = ItemStamp {
         sender: 1,
         incarnation: 1,
@@ -277,8 +292,10 @@ fn an_older_grant_is_ignored() {
         0.0,
         scene.now,
     );
+
     scene.run_for(100);
     assert_eq!(scene.send_requests(10), 0);
+
     // The stamps of different owners cannot be compared.
     scene.reporter.apply_grant(
         &scene.limiter,
@@ -302,15 +319,19 @@ fn a_node_whose_owner_stops_answering_keeps_to_its_last_lease() {
             })
             .sum()
     };
+
     scene.send_requests(1);
     scene.run_for(0);
     scene.receive_grant(level(49.0, 1));
     scene.run_for(1_100);
+
     // The last grant contained a lease of 20 a second.
     let granted = play(&mut scene);
     assert!((38..=43).contains(&granted), "{granted} in two seconds");
+
     scene.receive_grant(lease(10.0, 0.5, 1 + granted));
     assert_eq!(scene.send_requests(20), 10, "by request");
+
     scene.run_for(1_100);
     let granted = play(&mut scene);
     assert!(
@@ -323,12 +344,14 @@ fn a_node_whose_owner_stops_answering_keeps_to_its_last_lease() {
 fn a_node_whose_owner_never_answered_uses_its_share_of_the_limit() {
     let mut scene = Scene::new();
     scene.send_requests(50);
+
     let granted: u32 = (0..300)
         .map(|_| {
             scene.run_for(10);
             scene.send_requests(2)
         })
         .sum();
+
     // One second at the whole rate until the owner counts as silent, then two at a quarter of it.
     assert!((145..=155).contains(&granted), "{granted} in three seconds");
 }
@@ -343,6 +366,7 @@ fn a_lease_that_ends_leaves_no_more_than_the_owners_level() {
         scene.run_for(10);
     }
     assert_eq!(scene.reporter.due(), None);
+
     // The level was zero ten seconds ago. It is not known what other nodes have taken since.
     assert_eq!(scene.send_requests(60), 50);
 
@@ -359,6 +383,7 @@ fn a_lease_that_ends_leaves_no_more_than_the_owners_level() {
         .get_mut(&scene.key)
         .expect("it is watched")
         .demand = DemandEstimate::new();
+
     let told = scene.reporter.keys[&scene.key]
         .last_report
         .map(|(at, report)| {
@@ -370,6 +395,7 @@ fn a_lease_that_ends_leaves_no_more_than_the_owners_level() {
                 },
             )
         });
+
     scene
         .reporter
         .keys
@@ -378,6 +404,7 @@ fn a_lease_that_ends_leaves_no_more_than_the_owners_level() {
         .last_report = told;
     scene.run_for(600);
     assert_eq!(scene.reporter.due(), None);
+
     // Forty tokens were owed, and sixty have been regained since.
     let granted = scene.send_requests(60);
     assert!((19..=21).contains(&granted), "{granted}");
@@ -401,18 +428,21 @@ fn a_request_under_several_limits_earns_lease_tokens_too() {
             cost: 1,
         },
     ];
+
     let send_requests = |scene: &Scene| {
         (0..40)
             .filter(|_| scene.limiter.admit(&takes, scene.now).is_granted())
             .count()
     };
     assert_eq!(send_requests(&scene), 40);
+
     scene.reporter.collect_reports(
         &scene.limiter,
         scene.limiter.report_queues.drain(scene.key.upper_bits(6)),
         0.25,
         scene.now,
     );
+
     let stamp = ItemStamp {
         sender: 1,
         incarnation: 1,
@@ -426,6 +456,7 @@ fn a_request_under_several_limits_earns_lease_tokens_too() {
         0.0,
         scene.now,
     );
+
     scene.now += Duration::from_secs(1);
     let granted = send_requests(&scene);
     assert!(
@@ -443,6 +474,7 @@ fn a_limit_that_comes_back_has_its_new_terms() {
             ..Limit::new("back".into(), per_second(count), count)
         })
     };
+
     let id = |policy: &LimitPolicy| scene.limiter.limit_key(policy, scene.key).limit;
     let before = id(&limited(2));
     let policy = limited(40);
@@ -464,11 +496,13 @@ fn a_lease_survives_a_sweep() {
     scene.receive_grant(lease(0.1, 0.0, 1));
     for _ in 0..40 {
         scene.run_for(100);
+
         // Refused, so the node's own bucket stays full.
         scene.send_requests(1);
         scene.limiter.sweep(scene.key.upper_bits(6), scene.now);
         scene.receive_grant(lease(0.1, 0.0, 1));
     }
+
     assert_eq!(scene.send_requests(10), 0);
 }
 
@@ -481,12 +515,14 @@ fn a_key_is_orphaned_for_ten_seconds_if_its_owner_falls_silent_at_the_beginning(
             !scene.run_for(100).is_empty()
         });
         assert!(is_reported);
+
         for step in 0..110 {
             scene.send_requests(5);
             scene.run_for(100);
             if step < answered_steps {
                 scene.receive_grant(level(45.0, 5 * step + 5));
             }
+
             if [1, 20, 95, 105].contains(&step) {
                 let expected = is_early && (20..=95).contains(&step);
                 assert_eq!(

@@ -68,6 +68,7 @@ impl Request {
         } else {
             Importance::Normal
         };
+
         Self {
             importance,
             caller: random.below(1_000),
@@ -152,6 +153,7 @@ impl Model {
         let mut nodes: Vec<_> = (0..self.nodes)
             .map(|number| self.node(number, &mut random))
             .collect();
+
         let mut free_at: BinaryHeap<_> = (0..self.places).map(|_| Reverse(0u64)).collect();
         let mut answers = BinaryHeap::<Reverse<(u64, usize, usize)>>::new();
         let mut messages = VecDeque::<(usize, usize, LoadMessage)>::new();
@@ -159,6 +161,7 @@ impl Model {
         let mut next_arrival = 0.0;
         let mut delivering = 0;
         let mut next_delivery = 0.0;
+
         for milli in 0..(self.seconds * 1e3) as u64 {
             let at = milli as f64 / 1e3;
             let now = start + Duration::from_millis(milli);
@@ -174,6 +177,7 @@ impl Model {
                 let ModelNode { load, routes, .. } = &nodes[node];
                 load.end();
                 delivering -= usize::from(request.caller >= DELIVERIES);
+
                 match latency.unwrap_or_default() {
                     latency if latency > self.deadline => load.fail(
                         &routes[request.route],
@@ -183,6 +187,7 @@ impl Model {
                         .record(Duration::from_secs_f64(latency), request.is_error),
                 }
             }
+
             while next_arrival <= at || delivering < (self.backlog)(at).0 && next_delivery <= at {
                 let (request, chosen) = if next_arrival <= at {
                     next_arrival -= random.share().ln() / (self.rate)(at);
@@ -203,6 +208,7 @@ impl Model {
                         0,
                     )
                 };
+
                 let node = (chosen..)
                     .map(|node| node % self.nodes)
                     .find(|node| (self.side)(*node, at).is_some())
@@ -216,6 +222,7 @@ impl Model {
                     && self
                         .policy
                         .is_some_and(|policy| policy.mode == LimitMode::Enforce);
+
                 if request.caller >= DELIVERIES {
                     (delivering, next_delivery) = if is_refused {
                         (delivering, at + 0.05)
@@ -223,12 +230,14 @@ impl Model {
                         (delivering + 1, at)
                     };
                 }
+
                 let latency = (!is_refused).then(|| {
                     let begins = if request.is_queued {
                         free_at.pop().expect("a place").0.max(milli * 1_000)
                     } else {
                         milli * 1_000
                     };
+
                     let ends = begins + (request.work * 1e6) as u64;
                     free_at.extend(request.is_queued.then_some(Reverse(ends)));
                     answers.push(Reverse((
@@ -239,18 +248,21 @@ impl Model {
                     load.begin();
                     ends as f64 / 1e6 - at
                 });
+
                 outcomes.push(Outcome {
                     at,
                     request,
                     latency,
                 });
             }
+
             for (from, to, message) in std::mem::take(&mut messages) {
                 if (self.side)(from, at) == (self.side)(to, at) {
                     let from = nodes[from].name.clone();
                     nodes[to].region.receive(&from, message, now);
                 }
             }
+
             for node in 0..self.nodes {
                 if milli % TICK.as_millis() as u64 == nodes[node].phase
                     && (self.side)(node, at).is_some()
@@ -265,6 +277,7 @@ impl Model {
                         decider: (heard[0] != node).then(|| nodes[heard[0]].name.clone()),
                         count: heard.len() as u32,
                     };
+
                     match nodes[node].region.tick(
                         &members,
                         now,
@@ -279,6 +292,7 @@ impl Model {
                 }
             }
         }
+
         Run {
             outcomes,
             status: nodes[self.nodes - 1].load.status(),

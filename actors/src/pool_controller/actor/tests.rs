@@ -134,6 +134,7 @@ fn old_connections_are_replaced_at_once() {
         epoch,
     );
     assert_eq!(fixture.observe_at(epoch, 8), ["reap"]);
+
     fixture.connections.script().old = 2;
     assert_eq!(
         fixture.observe_at(epoch + OBSERVE_INTERVAL, 8),
@@ -183,6 +184,7 @@ fn the_drain_time_of_a_removed_endpoint_survives_a_restart() {
             .observe_at(retired_at + OBSERVE_INTERVAL, 8)
             .contains(&"reap")
     );
+
     // The drain time does not start again when the actor is restarted.
     let connections = fixture.connections;
     let mut next = PoolActorFixture {
@@ -198,12 +200,14 @@ fn the_drain_time_of_a_removed_endpoint_survives_a_restart() {
         next.observe_at(retired_at + 30 * OBSERVE_INTERVAL, 8)
             .contains(&"close all")
     );
+
     next.connections.script().seen.open = 0;
     assert_eq!(
         next.observe_at(retired_at + 31 * OBSERVE_INTERVAL, 8),
         ["gone"]
     );
     assert_eq!(next.actor.deadline(), None);
+
     next.connections.script().retired_at = None;
     next.observe_at(retired_at + 32 * OBSERVE_INTERVAL, 8);
     assert_eq!(next.actor.inspect(retired_at)["phase"], "serving");
@@ -217,6 +221,7 @@ fn dead_connections_are_not_counted_again_after_a_restart() {
         lost: 100,
         ..PoolObservation::default()
     };
+
     let epoch = epoch();
     let mut fixture = PoolActorFixture::new(
         PoolScript {

@@ -68,6 +68,7 @@ impl ActorLogic for BackgroundTaskActor {
                 json!(now.saturating_duration_since(self.since).as_millis() as u64),
             );
         }
+
         state
     }
 }

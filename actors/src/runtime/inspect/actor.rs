@@ -12,11 +12,13 @@ pub async fn inspect_actor(slot: &ActorSlot) -> ActorInspection {
     if !slot.record().is_waking && !slot.is_occupied() {
         return ActorInspection::Stale(slot.last_response());
     }
+
     let responses = slot.request_inspection();
     let response = poll_fn(|cx| match slot.response_after(responses, cx.waker()) {
         Some(state) => Poll::Ready(state),
         None => Poll::Pending,
     });
+
     match tokio::time::timeout(INSPECTION_TIMEOUT, response).await {
         Ok(state) => ActorInspection::Fresh(state),
         Err(_) => ActorInspection::Stale(slot.last_response()),

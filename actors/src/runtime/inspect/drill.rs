@@ -50,6 +50,7 @@ impl DrillState {
             Drill::Stall { until } => ordered.stall = Some(until),
             Drill::Release => ordered.stall = None,
         }
+
         let stalled = ordered.stalled.take();
         drop(ordered);
         if let Some(stalled) = stalled {
@@ -77,6 +78,7 @@ impl DrillState {
         if ordered.kill || ordered.stall.is_some_and(is_over) {
             ordered.stall = None;
         }
+
         ordered.stall.map(|until| ActiveStall {
             until,
             order: ordered.orders,
@@ -112,17 +114,21 @@ mod tests {
         let drills = DrillState::default();
         let until = |now| drills.current_stall(now).map(|stall| stall.until);
         assert_eq!(until(now), None);
+
         drills.order(Drill::Stall { until: Some(later) });
         assert_eq!(until(now), Some(Some(later)));
         assert_eq!(until(later), None);
+
         drills.order(Drill::Stall { until: None });
         assert_eq!(until(later), Some(None));
         drills.order(Drill::Release);
         assert_eq!(until(later), None);
+
         drills.order(Drill::Stall { until: None });
         drills.order(Drill::Kill);
         assert_eq!(until(now), None);
         assert!(drills.is_kill_ordered());
+
         drills.clear();
         assert!(!drills.is_kill_ordered());
     }
@@ -134,6 +140,7 @@ mod tests {
         drills.order(Drill::Stall { until: None });
         let stall = drills.current_stall(now).expect("a stall was ordered");
         assert!(!drills.has_changed(stall, Waker::noop()));
+
         drills.order(Drill::Release);
         assert!(drills.has_changed(stall, Waker::noop()));
     }

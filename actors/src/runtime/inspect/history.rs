@@ -100,6 +100,7 @@ impl ActorHistory {
         if self.incarnations.len() == INCARNATIONS_MAX {
             self.incarnations.pop_front();
         }
+
         // Most actors have only one.
         self.incarnations.reserve_exact(1);
         self.incarnations.push_back(ActorIncarnation {
@@ -153,6 +154,7 @@ mod tests {
             history.begin(incarnation, now);
             assert!(history.end(incarnation, ExitReason::Stopped, now));
         }
+
         let kept: Vec<u64> = history
             .incarnations()
             .map(|last_incarnation| last_incarnation.number)
@@ -184,6 +186,7 @@ mod tests {
             unreachable!()
         };
         assert_eq!(text.chars().count(), TEXT_MAX / 2);
+
         let ExitReason::Panicked { text, .. } =
             ExitReason::panicked(&format!("x{}", "ä".repeat(1000)), "start")
         else {

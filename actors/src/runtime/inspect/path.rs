@@ -24,6 +24,7 @@ impl ActorPath {
         if segment.is_empty() {
             path.push('%');
         }
+
         for c in segment.chars() {
             if c == '/' || c == '%' || c.is_whitespace() || c.is_control() {
                 let mut bytes = [0; 4];
@@ -34,6 +35,7 @@ impl ActorPath {
                 path.push(c);
             }
         }
+
         Self(path.into())
     }
 
@@ -113,6 +115,7 @@ mod tests {
             root.clone(),
         ];
         ids.sort();
+
         assert_eq!(
             ids.map(|id| id.to_string()),
             [

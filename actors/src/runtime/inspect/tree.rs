@@ -57,6 +57,7 @@ impl ActorTree {
             .present
             .get(id)
             .map(|slot| TreeEntry::Present(Arc::clone(slot)));
+
         present.or_else(|| {
             slots
                 .removed
@@ -93,6 +94,7 @@ impl ActorTree {
                 at.and_then(|at| slots.removed.remove(at))
             }
         };
+
         if let Some(before) = before.filter(|before| !Arc::ptr_eq(before, slot)) {
             slot.inherit_history(&before);
         }
@@ -109,11 +111,13 @@ impl ActorTree {
         {
             return;
         }
+
         let subtree: Vec<_> = present
             .range(slot.id().clone()..)
             .map(|(id, _)| id.clone())
             .take_while(|id| slot.id().covers(id))
             .collect();
+
         let is_remembered = !slot.record().is_going_to_rest;
         for id in &subtree {
             let entry = present.remove(id);
@@ -121,6 +125,7 @@ impl ActorTree {
                 removed.extend(entry);
             }
         }
+
         removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
     }
 
@@ -167,6 +172,7 @@ mod tests {
         ] {
             tree.insert(&Arc::new(ActorSlot::new(id, "pool")));
         }
+
         tree.insert(&shop);
         tree.remove(&shop);
         assert_eq!(ids(&tree), ["root", "root/a", "root/shop-2"]);
@@ -184,6 +190,7 @@ mod tests {
         let id = ActorPath::root().child("shop");
         let first = Arc::new(ActorSlot::new(id.clone(), "service"));
         tree.insert(&first);
+
         let (incarnation, _) = first.begin_incarnation(now).expect("the slot is free");
         first.end_incarnation(
             incarnation,
@@ -220,6 +227,7 @@ mod tests {
             tree.insert(&slot);
             tree.remove(&slot);
         }
+
         assert!(tree.find(&ActorPath::root().child("9")).is_none());
         assert!(tree.find(&ActorPath::root().child("10")).is_some());
     }

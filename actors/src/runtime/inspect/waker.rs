@@ -31,6 +31,7 @@ impl ActorWaker {
             return;
         };
         state.is_woken = true;
+
         // Released first, because the callback may take other locks.
         drop(state);
         callback();
@@ -69,12 +70,14 @@ mod tests {
         let calls = Arc::new(AtomicU32::new(0));
         let check = |expected: u32| assert_eq!(calls.load(Relaxed), expected);
         waker.wake();
+
         let counted = Arc::clone(&calls);
         waker.connect(Arc::new(move || {
             counted.fetch_add(1, Relaxed);
         }));
         waker.wake();
         waker.wake();
+
         check(1);
         waker.acknowledge();
         waker.wake();

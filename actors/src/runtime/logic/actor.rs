@@ -129,11 +129,13 @@ impl<O: HostedActor> ActorRunner<O> {
             Ok(Some(exit)) => exit,
             Err(panic) => ExitReason::panicked(panic_text(&*panic), self.slot.current_activity()),
         };
+
         incarnation.hosted.clean_up().await;
         incarnation.timer.abort_all();
         let failed = exit.is_failure().then(|| exit.to_string());
         self.slot
             .end_incarnation(incarnation.number, exit, self.environment.world.now());
+
         match failed {
             Some(reason) => Err(reason.into()),
             None => {
@@ -153,16 +155,20 @@ impl<O: HostedActor> ActorRunner<O> {
                 .hosted
                 .child_ended(&child, self.environment.world.now());
         }
+
         for _ in 0..STEPS_MAX {
             if self.wait_for_stall().await {
                 continue;
             }
+
             if self.slot.is_kill_ordered() {
                 self.slot
                     .set_busy_without_message("kill", self.environment.world.now());
+
                 // Ends the actor like a panic, but without the output of the panic hook.
                 std::panic::resume_unwind(Box::new("killed by a drill"));
             }
+
             let now = self.environment.world.now();
             if self.slot.is_inspection_requested() {
                 self.slot.set_busy_without_message("inspect", now);
@@ -170,10 +176,12 @@ impl<O: HostedActor> ActorRunner<O> {
                     .publish_inspection(incarnation.hosted.inspect(now), now);
                 self.slot.set_idle();
             }
+
             if self.slot.is_stop_requested() && !incarnation.is_stopping {
                 incarnation.is_stopping = true;
                 incarnation.hosted.begin_stop(now);
             }
+
             match incarnation.hosted.step(now).await {
                 StepResult::Worked => {}
                 StepResult::Idle => {
@@ -183,6 +191,7 @@ impl<O: HostedActor> ActorRunner<O> {
                 StepResult::Ended(exit) => return Some(exit),
             }
         }
+
         self.slot.waker.wake();
         None
     }
@@ -199,10 +208,12 @@ impl<O: HostedActor> ActorRunner<O> {
                 }
                 return was_stalled;
             };
+
             if !was_stalled {
                 self.slot.set_busy_without_message("stall", now);
                 was_stalled = true;
             }
+
             let other_orders = poll_fn(|cx| {
                 if self.slot.has_drill_changed(stall, cx.waker()) {
                     Poll::Ready(())
@@ -210,6 +221,7 @@ impl<O: HostedActor> ActorRunner<O> {
                     Poll::Pending
                 }
             });
+
             match stall.until {
                 // In both cases the loop checks what has changed.
                 Some(until) => drop(
@@ -227,6 +239,7 @@ impl<O: HostedActor> ActorRunner<O> {
         let Some(deadline) = incarnation.hosted.deadline() else {
             return;
         };
+
         let deadline = deadline.max(now + EXPIRED_DEADLINE_DELAY);
         if incarnation
             .timer_set_for
@@ -234,6 +247,7 @@ impl<O: HostedActor> ActorRunner<O> {
         {
             return;
         }
+
         incarnation.timer.abort_all();
         while incarnation.timer.try_join_next().is_some() {}
         incarnation.timer_set_for = Some(deadline);
@@ -265,6 +279,7 @@ impl<O: HostedActor> Actor for ActorRunner<O> {
                 .tree
                 .count_restart(self.slot.kind(), previous_exit.name());
         }
+
         let cell = myself.get_cell();
         let hosted = match std::panic::catch_unwind(AssertUnwindSafe(|| (self.make)(cell, now))) {
             Ok(hosted) => hosted,
@@ -275,12 +290,14 @@ impl<O: HostedActor> Actor for ActorRunner<O> {
                 return Err(reason.into());
             }
         };
+
         self.slot.set_idle();
         self.slot.waker.connect(Arc::new(move || {
             // Fails if the actor has ended and need not be woken.
             let _ = myself.send_message(WakeMessage);
         }));
         self.slot.waker.wake();
+
         let slot = Arc::clone(&self.slot);
         let world = Arc::clone(&self.environment.world);
         Ok(RunningActor {
@@ -358,6 +375,7 @@ impl<B: ActorLogic> MailboxActor<B> {
             slot: Arc::clone(mailbox.slot()),
             arrived: Mutex::default(),
         });
+
         let random_u64 = || world.random_u64();
         let mut context = ActorContext::new(now, &random_u64, B::TASKS_MAX);
         let logic = make(&mut context);
@@ -398,6 +416,7 @@ impl<B: ActorLogic> MailboxActor<B> {
         let random_u64 = || world.random_u64();
         let mut context = ActorContext::new(now, &random_u64, B::TASKS_MAX - self.tasks);
         call(&mut self.logic, &mut context);
+
         let ended = context
             .failure()
             .map(ExitReason::failure)
@@ -405,6 +424,7 @@ impl<B: ActorLogic> MailboxActor<B> {
         let tasks = context.take_tasks();
         self.start_tasks(tasks);
         self.mailbox.slot().set_idle();
+
         ended.map_or(StepResult::Worked, StepResult::Ended)
     }
 
@@ -445,6 +465,7 @@ impl<B: ActorLogic> HostedActor for MailboxActor<B> {
             self.logic.stop(now);
             return StepResult::Ended(ExitReason::Stopped);
         }
+
         let result = lock(&self.results.arrived).pop_front();
         if let Some(result) = result {
             self.tasks -= 1;
@@ -456,13 +477,16 @@ impl<B: ActorLogic> HostedActor for MailboxActor<B> {
                 }
             };
         }
+
         if self.is_due(now) {
             self.expired = Some(now);
             return self.run("deadline", now, |logic, context| logic.expire(context));
         }
+
         let Some(message) = self.mailbox.take() else {
             return StepResult::Idle;
         };
+
         self.handle(message, now)
     }
 

@@ -32,6 +32,7 @@ fn check(
     let queue = mailbox.open_queue(overflow);
     let answers: Vec<_> = (1..=5).map(|number| queue.send(Number(number))).collect();
     assert_eq!(answers.last(), Some(&last), "{overflow:?}");
+
     let status = mailbox.slot().status();
     assert_eq!(
         [
@@ -56,6 +57,7 @@ fn a_full_mailbox_does_what_its_policy_says() {
         &[1, 2, 3],
         [3, 2, 0, 0],
     );
+
     check(
         OverflowPolicy::DropOldest { bound: 3 },
         Ok(SendOutcome::Dropped),
@@ -68,6 +70,7 @@ fn a_full_mailbox_does_what_its_policy_says() {
         &[5],
         [1, 0, 0, 4],
     );
+
     check(
         OverflowPolicy::Refuse { bound: 8 },
         Ok(SendOutcome::Queued),
@@ -89,12 +92,14 @@ fn a_state_that_keeps_changing_keeps_its_place() {
         mailbox.open_queue(OverflowPolicy::Refuse { bound: 4 }),
         mailbox.open_queue(OverflowPolicy::KeepLatest),
     );
+
     for number in 0..3 {
         state
             .send(Number(100 + number))
             .expect("a state is always taken");
         orders.send(Number(number)).expect("there is room");
     }
+
     assert_eq!(drain(&mailbox), [102, 0, 1, 2]);
 }
 
@@ -103,6 +108,7 @@ fn the_mailbox_of_a_removed_actor_refuses_messages() {
     let mailbox = mailbox();
     let queue = mailbox.open_queue(OverflowPolicy::KeepLatest);
     queue.send(Number(1)).expect("a state is always taken");
+
     mailbox.close();
     assert_eq!(
         queue.send(Number(2)),
@@ -132,6 +138,7 @@ proptest! {
         ];
         let senders = policies.map(|overflow| mailbox.open_queue(overflow));
         let (mut number, mut taken, mut refused) = (0, Vec::new(), 0);
+
         for (queue, count) in steps {
             for _ in 0..count {
                 match senders.get(queue) {
@@ -141,10 +148,12 @@ proptest! {
                     }
                     None => taken.extend(mailbox.take().map(|number| number.0)),
                 }
+
                 let status = mailbox.slot().status();
                 prop_assert!(status.depth <= 6 && status.bound == 6);
             }
         }
+
         taken.extend(drain(&mailbox));
         let status = mailbox.slot().status();
         prop_assert_eq!(status.refused, refused);
@@ -165,6 +174,7 @@ proptest! {
             for number in 0..sent {
                 let _ = queue.send(Number(number));
             }
+
             let taken = drain(&mailbox);
             prop_assert!(taken.windows(2).all(|pair| pair[0] + 1 == pair[1]));
             prop_assert_eq!(taken.len(), bound.min(sent as usize));

@@ -36,6 +36,7 @@ impl RootWatchdog {
         let (stop, stopping) = watch::channel(false);
         let child = Child::supervisor(root);
         environment.tree.insert(child.slot());
+
         let mut supervisor = Supervisor::new(SupervisorPolicy {
             stop_within: child.spec().stop_within,
             down_min: DOWN_MIN,
@@ -45,6 +46,7 @@ impl RootWatchdog {
         supervisor
             .add(child.spec(), environment.world.now())
             .expect("a new supervisor has room for its first child");
+
         let task = tokio::spawn(
             WatchdogTask {
                 supervisor,
@@ -55,6 +57,7 @@ impl RootWatchdog {
             }
             .run(),
         );
+
         Self { stop, task }
     }
 
@@ -62,6 +65,7 @@ impl RootWatchdog {
     /// allows. Actors that do not stop by then are abandoned.
     pub async fn stop(mut self) {
         self.stop.send_replace(true);
+
         // Fails only if the task panicked, and then there is nothing left to stop.
         let _ = (&mut self.task).await;
     }
@@ -108,6 +112,7 @@ impl WatchdogTask {
             if self.apply_effects().await.is_some() {
                 return;
             }
+
             let event = self.next(is_stopping).await;
             let now = self.environment.world.now();
             match event {
@@ -118,6 +123,7 @@ impl WatchdogTask {
                         .slot()
                         .force_end(now)
                         .is_none_or(|exit| exit.is_failure());
+
                     self.supervisor.exited(
                         self.child.id(),
                         failed,
@@ -140,6 +146,7 @@ impl WatchdogTask {
             if effects.is_empty() {
                 return None;
             }
+
             for effect in effects {
                 match effect {
                     SupervisorEffect::Start(_) => self.start_root().await,
@@ -168,6 +175,7 @@ impl WatchdogTask {
                 .supervisor
                 .start_postponed(self.child.id(), chance, now);
         }
+
         match self.child.spawn(&self.environment, None).await {
             Ok((cell, ended)) => {
                 self.alive = Some(RunningRoot {
@@ -189,6 +197,7 @@ impl WatchdogTask {
             .supervisor
             .deadline()
             .map(|deadline| self.until(deadline));
+
         let Self {
             alive, stopping, ..
         } = self;
@@ -199,6 +208,7 @@ impl WatchdogTask {
                 None => pending().await,
             }
         };
+
         let stop = async {
             match is_stopping {
                 // Fails only if the watchdog was dropped, which also aborts this task.
@@ -206,12 +216,14 @@ impl WatchdogTask {
                 true => pending().await,
             }
         };
+
         let sleep = async {
             match deadline {
                 Some(wait) => tokio::time::sleep(wait).await,
                 None => pending().await,
             }
         };
+
         tokio::select! {
             biased;
             () = ended => WatchdogEvent::Ended,

@@ -128,6 +128,7 @@ impl<B: ActorLogic> ChildSpawner for ActorSpawner<B> {
         );
         let hosted =
             move |_, now| MailboxActor::new(Arc::clone(&mailbox), Arc::clone(&world), now, &*make);
+
         Box::pin(
             ActorRunner::new(
                 Arc::clone(self.mailbox.slot()),
@@ -206,6 +207,7 @@ impl SupervisorActor {
             return;
         };
         self.applied_changes = Some(changes);
+
         let numbers: HashMap<&ActorPath, u64> = list
             .iter()
             .map(|listed| (listed.child.id(), listed.number))
@@ -216,20 +218,24 @@ impl SupervisorActor {
             .filter(|(id, known)| numbers.get(id) != Some(&known.number))
             .map(|(id, _)| id.clone())
             .collect();
+
         for id in unwanted {
             let Some(listed) = self.known.remove(&id) else {
                 continue;
             };
+
             match self.supervisor.remove(&id, now) {
                 ChildRemoval::Stopping => drop(self.leaving.insert(id, listed)),
                 ChildRemoval::Done | ChildRemoval::Unknown => self.forget(&listed),
             }
         }
+
         for listed in list {
             let id = listed.child.id().clone();
             if self.known.contains_key(&id) {
                 continue;
             }
+
             // Fails while the supervisor stops. The children in the list then start with its next
             // incarnation.
             if self.supervisor.add(listed.child.spec(), now).is_ok() {
@@ -254,6 +260,7 @@ impl SupervisorActor {
             if effects.is_empty() {
                 return None;
             }
+
             for effect in effects {
                 match effect {
                     SupervisorEffect::Start(id) => self.start(id).await,
@@ -289,9 +296,11 @@ impl SupervisorActor {
             // forgotten.
             return self.supervisor.exited(&id, false, chance, now);
         };
+
         if child.slot().is_occupied() {
             return self.supervisor.start_postponed(&id, chance, now);
         }
+
         match child
             .spawn(&self.environment, Some(self.myself.clone()))
             .await
@@ -309,6 +318,7 @@ impl SupervisorActor {
                 self.supervisor.exited(&id, true, chance, now);
             }
         }
+
         // Children start on the threads that serve requests. Let requests run in between, because
         // there may be a thousand children.
         tokio::task::yield_now().await;
@@ -338,8 +348,10 @@ impl HostedActor for SupervisorActor {
         {
             self.supervisor.expire(now);
         }
+
         let left = self.perform().await;
         self.handle.slot().set_idle();
+
         match left {
             Some(SupervisorOutcome::Stopped { .. }) => StepResult::Ended(ExitReason::Stopped),
             Some(SupervisorOutcome::Escalated(reason)) => {
@@ -356,6 +368,7 @@ impl HostedActor for SupervisorActor {
         let Some((_, slot)) = self.running.remove(&id) else {
             return;
         };
+
         // An actor that was killed has not recorded its end itself.
         let failed = slot.force_end(now).is_none_or(|exit| exit.is_failure());
         self.supervisor
@@ -373,6 +386,7 @@ impl HostedActor for SupervisorActor {
             window,
             ..
         } = self.handle.policy();
+
         let children: Vec<Value> = self
             .supervisor
             .children()
@@ -382,6 +396,7 @@ impl HostedActor for SupervisorActor {
                 json!({ "id": id.as_str(), "state": state.as_str(), "again_in_ms": again_in_ms })
             })
             .collect();
+
         json!({
             "strategy": strategy.as_str(),
             "restarts_max": restarts_max,
@@ -399,12 +414,14 @@ impl HostedActor for SupervisorActor {
             slot.set_kill_reason(SUPERVISOR_ENDED);
             cell.kill();
         }
+
         let ended = async {
             for (cell, _) in self.running.values() {
                 // Cannot fail without a timeout.
                 let _ = cell.wait(None).await;
             }
         };
+
         // A child cannot be interrupted in the middle of a message. Its slot is checked again
         // before the child is restarted.
         let _ = tokio::time::timeout(CLEAN_UP_TIMEOUT, ended).await;

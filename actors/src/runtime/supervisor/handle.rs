@@ -83,6 +83,7 @@ impl SupervisorHandle {
             if !self.id().covers(child.id()) || child.id().depth() != self.id().depth() + 1 {
                 return Err(AddChildError::Misplaced);
             }
+
             if list
                 .children
                 .iter()
@@ -90,15 +91,18 @@ impl SupervisorHandle {
             {
                 return Err(AddChildError::Exists);
             }
+
             if list.children.len() >= self.policy.children_max {
                 return Err(AddChildError::Full {
                     max: self.policy.children_max,
                 });
             }
+
             list.changes += 1;
             let number = list.changes;
             list.children.push(ListedChild { number, child });
         }
+
         self.slot.waker.wake();
         Ok(())
     }
@@ -141,6 +145,7 @@ impl SupervisorHandle {
             list.changes += 1;
             std::mem::take(&mut list.children)
         };
+
         for listed in &children {
             listed.child.close();
         }

@@ -58,6 +58,7 @@ impl SupervisorSimulation {
             strategy,
             ..SupervisorPolicy::default()
         });
+
         for child in children.split(' ') {
             simulation.add(child, Permanent);
         }
@@ -77,6 +78,7 @@ impl SupervisorSimulation {
             if effects.is_empty() {
                 return;
             }
+
             for effect in effects {
                 self.perform_one(effect);
             }
@@ -87,6 +89,7 @@ impl SupervisorSimulation {
         match effect {
             SupervisorEffect::Start(id) => {
                 assert!(!self.alive.contains(&id), "{id} runs already");
+
                 if self.failing_to_start.contains(&id) {
                     self.log.push(format!("+{}!", name(&id)));
                     self.supervisor.exited(&id, true, 0, self.now);
@@ -147,6 +150,7 @@ impl SupervisorSimulation {
             self.supervisor.expire(self.now);
             self.perform();
         }
+
         self.now = until;
     }
 
@@ -180,6 +184,7 @@ impl SupervisorSimulation {
                 millis.expect("anything else is a span in milliseconds"),
             ));
         }
+
         self.perform();
     }
 
@@ -196,6 +201,7 @@ fn check(strategy: RestartStrategy, children: &str, actions: &str, expected: &st
     for action in actions.split(' ') {
         simulation.run_action(action);
     }
+
     assert_eq!(
         simulation.log.join(" "),
         expected,
@@ -254,6 +260,7 @@ fn a_child_is_restarted_according_to_its_policy() {
             failed,
             "{restart:?} after a failure"
         );
+
         let mut simulation = SupervisorSimulation::new(SupervisorPolicy::default());
         simulation.add("x", restart);
         simulation.log.clear();
@@ -274,6 +281,7 @@ fn a_child_that_keeps_failing_is_put_down() {
     simulation.failing_to_start.insert(id("a"));
     let start = simulation.now;
     simulation.run_action("a!");
+
     let mut waits = Vec::new();
     let mut at = start;
     while simulation.state("a") == ActorState::BackingOff {
@@ -285,6 +293,7 @@ fn a_child_that_keeps_failing_is_put_down() {
         at = until;
         simulation.wait(until - simulation.now);
     }
+
     assert_eq!(waits, [10; 5], "chance 0 gives the shortest wait");
     assert_eq!(simulation.state("a"), ActorState::Down);
     assert_eq!(
@@ -300,10 +309,12 @@ fn a_child_that_keeps_failing_is_put_down() {
     // It fails again when it is restarted, and is down at once.
     simulation.run_action("30000ms");
     assert_eq!(simulation.state("a"), ActorState::Down);
+
     // Once it has run for a whole window, earlier failures are forgotten.
     simulation.failing_to_start.clear();
     simulation.run_action("60000ms");
     assert_eq!(simulation.state("a"), ActorState::Running);
+
     simulation.run_action("a!");
     assert_eq!(simulation.state("a"), ActorState::BackingOff);
 }
@@ -323,11 +334,13 @@ fn chance_spreads_the_waits_over_the_whole_span() {
             .add(spec("a", Permanent), now)
             .expect("there is room");
         supervisor.started(&id("a"), now);
+
         for _ in 1..failures {
             supervisor.exited(&id("a"), true, 0, now);
             supervisor.expire(now + Duration::from_secs(1));
             supervisor.started(&id("a"), now);
         }
+
         supervisor.exited(&id("a"), true, chance, now);
         let wait = supervisor.deadline().expect("it is to be started again") - now;
         assert_eq!(
@@ -356,6 +369,7 @@ fn check_escalation(children: usize, failing: usize, gives_up: bool) {
     for name in names[..failing].iter() {
         simulation.run_action(&format!("{name}!"));
     }
+
     simulation.run_action("1000ms");
     assert_eq!(
         simulation.log.last().is_some_and(|last| last == "gave up"),
@@ -396,6 +410,7 @@ fn stopping_takes_a_bounded_time_whatever_the_children_do() {
         "##b leave 6000ms",
         "-b xb xa left without b",
     );
+
     check(
         OneForOne,
         "a b c d e f g",
@@ -418,6 +433,7 @@ fn a_replacement_starts_after_the_old_child_has_ended() {
     check(OneForOne, "a b", "#a -a +a 500ms a. 100ms", "-a ~a +a");
     check(OneForOne, "a b", "#a -a +a -a a. 100ms", "-a ~a");
     check(OneForOne, "a b", "#a -a +a -a +a 1000ms", "-a xa ~a +a");
+
     let mut simulation = SupervisorSimulation::with(OneForOne, "a");
     assert_eq!(
         simulation
@@ -425,6 +441,7 @@ fn a_replacement_starts_after_the_old_child_has_ended() {
             .add(spec("a", Permanent), simulation.now),
         Err(AddChildError::Exists)
     );
+
     simulation.run_action("leave");
     assert_eq!(
         simulation
@@ -432,6 +449,7 @@ fn a_replacement_starts_after_the_old_child_has_ended() {
             .add(spec("b", Permanent), simulation.now),
         Err(AddChildError::SupervisorStopping)
     );
+
     let mut simulation = SupervisorSimulation::new(SupervisorPolicy {
         children_max: 1,
         ..SupervisorPolicy::default()
@@ -452,6 +470,7 @@ fn a_postponed_start_is_no_failure() {
     supervisor
         .add(spec("a", Permanent), now)
         .expect("there is room");
+
     for round in 1..100u32 {
         supervisor.start_postponed(&id("a"), 0, now);
         assert_eq!(
@@ -459,6 +478,7 @@ fn a_postponed_start_is_no_failure() {
             Some(ActorState::BackingOff),
             "round {round}"
         );
+
         supervisor.expire(now + Duration::from_secs(1));
     }
 }
@@ -488,6 +508,7 @@ fn actions() -> impl Generator<Value = Vec<SimulatedAction>> {
         1 => child.prop_map(SimulatedAction::Mend),
         3 => (0..3000u64).prop_map(SimulatedAction::Wait),
     ];
+
     vec(action, 0..60)
 }
 
@@ -504,6 +525,7 @@ proptest! {
             strategy,
             ..SupervisorPolicy::default()
         });
+
         let mut wanted: BTreeMap<ActorPath, RestartPolicy> = BTreeMap::new();
         for action in actions {
             let child = |number: u8| id(&format!("c{number}"));
@@ -540,11 +562,14 @@ proptest! {
                 }
                 SimulatedAction::Wait(millis) => simulation.wait(Duration::from_millis(millis)),
             }
+
             simulation.perform();
         }
+
         simulation.stuck.clear();
         simulation.failing_to_start.clear();
         simulation.wait(Duration::from_secs(3600));
+
         let left = simulation.log.last().is_some_and(|line| line == "gave up");
         if left {
             prop_assert!(simulation.alive.is_empty());
@@ -556,16 +581,19 @@ proptest! {
                     simulation.log
                 );
             }
+
             prop_assert!(
                 simulation.alive.iter().all(|id| wanted.contains_key(id)),
                 "a removed child still runs"
             );
+
             simulation.supervisor.shut_down(simulation.now);
             simulation.perform();
             simulation.wait(Duration::from_secs(10));
             prop_assert_eq!(simulation.log.last().map(String::as_str), Some("left"));
             prop_assert!(simulation.alive.is_empty());
         }
+
         prop_assert_eq!(simulation.supervisor.deadline(), None);
     }
 }

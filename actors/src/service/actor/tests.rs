@@ -122,6 +122,7 @@ fn written(endpoints: &[String], health: Option<HealthPolicy>) -> Arc<ServiceCon
     );
     let loaded = config::load_text(Path::new("test.toml"), &text, &OsSource::default());
     let service = ServiceConfig::clone(&loaded.gateway.expect("a good text").services[0]);
+
     Arc::new(ServiceConfig {
         health,
         outlier: Some(outlier()),
@@ -143,6 +144,7 @@ fn roster(
         locality: Locality::Zone,
         is_region_degraded: false,
     };
+
     let target = |(at, load): (usize, &Arc<EndpointState>)| BalancerTarget {
         weight: 1,
         id: at as u64,
@@ -150,12 +152,14 @@ fn roster(
         drain: false,
         load: load.clone(),
     };
+
     let balancer = Balancer::new(
         &BalancePolicy::PeakEwma,
         &spread(),
         loads.iter().enumerate().map(target).collect(),
         now,
     );
+
     let watched = |(at, (load, prober)): (usize, (&Arc<EndpointState>, &Arc<ScriptedProber>))| {
         ServiceEndpoint {
             endpoint: name(at),
@@ -164,6 +168,7 @@ fn roster(
             prober: prober.clone(),
         }
     };
+
     let endpoints: Vec<String> = (0..loads.len())
         .map(|at| format!("http://{}", name(at)))
         .collect();
@@ -183,6 +188,7 @@ impl ServiceActorFixture {
         let loads: Vec<_> = (0..endpoints)
             .map(|_| Arc::new(EndpointState::with_breaker(made.clone(), now)))
             .collect();
+
         let probers: Vec<_> = (0..endpoints)
             .map(|_| Arc::new(ScriptedProber::default()))
             .collect();
@@ -192,6 +198,7 @@ impl ServiceActorFixture {
             Arc::new(EnvironmentWithoutNames(1)),
             &ActorContext::new(now, &|| 0, 64),
         );
+
         Self {
             watch,
             probers,
@@ -214,6 +221,7 @@ impl ServiceActorFixture {
                     .handle(order, &mut ActorContext::new(self.now, &|| 0, 64));
             }
         }
+
         self.now = until;
     }
 
@@ -259,8 +267,10 @@ fn an_endpoint_that_fails_its_probes_is_out_until_it_passes_them() {
         "healthy healthy healthy",
         "two failures are not enough"
     );
+
     fixture.pass(5);
     assert_eq!(fixture.verdicts(), "healthy unhealthy healthy");
+
     let judged = fixture.watch.report(fixture.now).endpoints[1].clone();
     assert_eq!(
         (judged.why, judged.last_probe_error.map(|error| error.what)),
@@ -269,14 +279,17 @@ fn an_endpoint_that_fails_its_probes_is_out_until_it_passes_them() {
             Some("not answered in time".into())
         )
     );
+
     fixture.pass(10);
     assert_eq!(fixture.verdicts(), "healthy healthy healthy");
+
     let grown = fixture
         .watch
         .endpoint_set()
         .balancer
         .slow_start_factor(1, fixture.now);
     assert!((0.1..0.5).contains(&grown), "slow start: {grown}");
+
     let counted = fixture.watch.counters();
     assert_eq!(
         (counted.probes_failed, counted.probes_passed > 10),
@@ -292,16 +305,20 @@ fn a_service_without_probes_rests_until_requests_come_and_not_while_an_endpoint_
         fixture.now,
     );
     fixture.kill();
+
     let pause = |fixture: &ServiceActorFixture| {
         fixture.life.deadline().expect("it is always due again") - fixture.now
     };
+
     fixture.pass(6);
     assert!(pause(&fixture) > RESTING_INTERVAL / 2);
+
     for _ in 0..5 {
         fixture.loads[0]
             .force_admit(fixture.now)
             .record_failure(EndpointFailure::Timeout, fixture.now);
     }
+
     fixture.life.handle(
         ServiceCommand::EndpointsChanged,
         &mut ActorContext::new(fixture.now, &|| 0, 64),
@@ -332,6 +349,7 @@ fn nodes_share_the_work_of_probing() {
         fixture.pass(300);
         fixture.probers[0].asked.load(Relaxed)
     };
+
     let [alone, of_three, of_many] = [1, 3, 500].map(asked);
     assert!(
         alone.abs_diff(3 * of_three) <= 6 && alone.abs_diff(10 * of_many) <= 20,
@@ -343,11 +361,13 @@ fn nodes_share_the_work_of_probing() {
 fn ejections_by_requests_are_noticed_and_counted() {
     let mut fixture = ServiceActorFixture::new(3, 1);
     assert_eq!(format!("{:?}", fixture.shares()), "100");
+
     for _ in 0..5 {
         fixture.loads[0]
             .force_admit(fixture.now)
             .record_failure(EndpointFailure::Timeout, fixture.now);
     }
+
     fixture.pass(1);
     assert_eq!(fixture.verdicts(), "ejected healthy healthy");
     assert_eq!(
@@ -355,6 +375,7 @@ fn ejections_by_requests_are_noticed_and_counted() {
         "0 100",
         "the farther level gets everything"
     );
+
     let counted = fixture.watch.counters().ejections;
     assert!(
         counted.contains(&(VerdictReason::ConsecutiveLocalOriginFailure, 1)),
@@ -369,26 +390,31 @@ fn a_restarted_actor_changes_nothing() {
     fixture.fails(1, 3);
     fixture.pass(15);
     assert_eq!(fixture.verdicts(), "unhealthy unhealthy healthy healthy");
+
     fixture.pass(10);
     assert_eq!(fixture.verdicts(), "unhealthy healthy healthy healthy");
+
     let before = fixture.shares();
     assert_eq!(
         format!("{before:?}"),
         "0 100",
         "the nearer level has to wait"
     );
+
     for _ in 0..3 {
         fixture.kill();
         assert_eq!(
             (fixture.verdicts().as_str(), fixture.shares()),
             ("unhealthy healthy healthy healthy", before)
         );
+
         fixture.pass(1);
         assert_eq!(
             (fixture.verdicts().as_str(), fixture.shares()),
             ("unhealthy healthy healthy healthy", before)
         );
     }
+
     fixture.pass(35);
     assert_eq!(format!("{:?}", fixture.shares()), "70 30");
 }
@@ -396,20 +422,24 @@ fn a_restarted_actor_changes_nothing() {
 #[test]
 fn requests_eject_endpoints_without_the_actor() {
     let mut fixture = ServiceActorFixture::new(3, 3);
+
     // The actor does not run while an endpoint fails, comes back and fails again.
     for _ in 0..5 {
         fixture.loads[2]
             .force_admit(fixture.now)
             .record_failure(EndpointFailure::Reset, fixture.now);
     }
+
     assert_eq!(fixture.verdicts(), "healthy healthy ejected");
     fixture.now += Duration::from_secs(6);
     assert_eq!(fixture.verdicts(), "healthy healthy half_open");
+
     fixture.loads[2]
         .admit(fixture.now)
         .expect("it may be tried")
         .record_failure(EndpointFailure::Reset, fixture.now);
     assert_eq!(fixture.verdicts(), "healthy healthy ejected");
+
     fixture.kill();
     assert_eq!(fixture.verdicts(), "healthy healthy ejected");
 }
@@ -422,7 +452,9 @@ fn removed_endpoints_are_not_probed_and_take_no_place() {
             .force_admit(fixture.now)
             .record_failure(EndpointFailure::Reset, fixture.now);
     }
+
     assert_eq!(fixture.watch.breaker().endpoints_out(), 1);
+
     fixture.watch.set_endpoints(
         roster(
             &fixture.loads[..2],
@@ -434,10 +466,12 @@ fn removed_endpoints_are_not_probed_and_take_no_place() {
         fixture.now,
     );
     assert_eq!(fixture.watch.breaker().endpoints_out(), 0);
+
     fixture.life.handle(
         ServiceCommand::EndpointsChanged,
         &mut ActorContext::new(fixture.now, &|| 0, 64),
     );
+
     let asked = fixture.probers[2].asked.load(Relaxed);
     fixture.pass(20);
     assert_eq!(
@@ -447,6 +481,7 @@ fn removed_endpoints_are_not_probed_and_take_no_place() {
         ),
         (asked, "healthy healthy")
     );
+
     // When it comes back, its state is as before.
     fixture.watch.set_endpoints(
         roster(
@@ -458,11 +493,13 @@ fn removed_endpoints_are_not_probed_and_take_no_place() {
         ),
         fixture.now,
     );
+
     fixture.life.handle(
         ServiceCommand::EndpointsChanged,
         &mut ActorContext::new(fixture.now, &|| 0, 64),
     );
     assert_eq!(fixture.watch.breaker().endpoints_out(), 1);
+
     fixture.pass(20);
     assert!(fixture.probers[2].asked.load(Relaxed) > asked);
 }
@@ -473,6 +510,7 @@ fn endpoints_become_healthy_when_probes_are_turned_off() {
     fixture.fails(0, 3);
     fixture.pass(15);
     assert_eq!(fixture.verdicts(), "unhealthy healthy");
+
     fixture.watch.set_endpoints(
         roster(&fixture.loads, &fixture.probers, 2, None, fixture.now),
         fixture.now,
@@ -481,6 +519,7 @@ fn endpoints_become_healthy_when_probes_are_turned_off() {
         ServiceCommand::EndpointsChanged,
         &mut ActorContext::new(fixture.now, &|| 0, 64),
     );
+
     assert_eq!(fixture.verdicts(), "healthy healthy");
     assert_eq!(
         fixture.watch.report(fixture.now).endpoints[0].last_probe_error,
@@ -507,6 +546,7 @@ fn outcomes_for_removed_endpoints_change_nothing() {
 fn an_inspection_contains_every_endpoint_and_its_next_probe() {
     let mut fixture = ServiceActorFixture::new(2, 1);
     fixture.pass(1);
+
     let shown = fixture.life.inspect(fixture.now);
     assert_eq!(
         shown["endpoints"]["endpoints"].as_array().map(Vec::len),
@@ -534,6 +574,7 @@ fn a_node_of_a_large_cluster_finds_a_reported_failure_as_soon_as_a_single_node_a
         Arc::new(EnvironmentWithoutNames(10)),
         &ActorContext::new(fixture.now, &|| 0, 64),
     );
+
     fixture.pass(6);
     fixture.fails(0, 3);
     fixture.watch.request_probe(name(0));

@@ -145,12 +145,14 @@ impl EndpointLevel {
                 drain: target.drain,
             })
             .collect();
+
         let equal = weights.windows(2).all(|pair| pair[0] == pair[1]);
         let sums = if equal {
             Box::default()
         } else {
             running_sums(&weights)
         };
+
         let method = match balance {
             BalancePolicy::PeakEwma => PickMethod::PeakEwma,
             BalancePolicy::LeastRequests => PickMethod::LeastRequests,
@@ -165,6 +167,7 @@ impl EndpointLevel {
                 bound: f64::INFINITY,
             },
         };
+
         Self {
             rank,
             candidates,
@@ -204,6 +207,7 @@ impl EndpointLevel {
             staying: 0,
             healthy: 0,
         };
+
         for candidate in &self.candidates {
             let weight = u64::from(candidate.weight);
             capacity.total += weight;
@@ -216,6 +220,7 @@ impl EndpointLevel {
                 };
             }
         }
+
         capacity
     }
 
@@ -244,6 +249,7 @@ impl EndpointLevel {
             }
             PickMethod::Hash { bound } => self.by_hash(preference, context, *bound),
         };
+
         picked.map(|candidate| candidate.endpoint)
     }
 
@@ -268,6 +274,7 @@ impl EndpointLevel {
             fits,
         )?;
         let other = |at: usize| at != first && fits(at);
+
         // If the first endpoint fails, one in slow start is accepted without that reduction.
         let accepts_slow_start = self.candidates[first].load.is_failing();
         let second = self
@@ -279,6 +286,7 @@ impl EndpointLevel {
                 < cost(first, first.effective_share(context))
                 && !second.load.refuses_more_than(&first.load)
         };
+
         Some(
             second
                 .map(|at| &self.candidates[at])
@@ -304,10 +312,12 @@ impl EndpointLevel {
                     self.sums.partition_point(|sum| *sum <= at)
                 }
             };
+
             if wanted(drawn, random) {
                 return Some(drawn);
             }
         }
+
         (drawn..self.candidates.len())
             .chain(0..drawn)
             .find(|at| fits(*at))
@@ -343,6 +353,7 @@ impl EndpointLevel {
                 return None;
             }
         }
+
         growing
     }
 
@@ -357,15 +368,18 @@ impl EndpointLevel {
         bound: f64,
     ) -> Option<&Candidate> {
         let preferred = self.first_by_hash(preference, context, |_| true)?;
+
         // The limit is at least one request, so an idle endpoint can be taken without adding up the
         // others.
         if preferred.load.in_flight() == 0 {
             return Some(preferred);
         }
+
         let none_usable = !self
             .candidates
             .iter()
             .any(|candidate| candidate.is_usable(context));
+
         let mut in_flight = 1.0;
         let mut shares = 0.0;
         for candidate in self
@@ -376,6 +390,7 @@ impl EndpointLevel {
             in_flight += f64::from(candidate.load.in_flight());
             shares += candidate.effective_share(context);
         }
+
         self.first_by_hash(preference, context, |candidate| {
             f64::from(candidate.load.in_flight())
                 < (bound * in_flight * candidate.effective_share(context) / shares).ceil()
@@ -399,6 +414,7 @@ impl EndpointLevel {
                 score(candidate, context, equal_shares),
             )
         };
+
         let mut best: Option<(&Candidate, (bool, f64))> = None;
         for candidate in self
             .candidates
@@ -410,6 +426,7 @@ impl EndpointLevel {
                 best = Some((candidate, rank));
             }
         }
+
         best.map(|(candidate, _)| candidate)
     }
 }

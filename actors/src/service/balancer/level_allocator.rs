@@ -80,11 +80,13 @@ impl LevelAllowance {
             self.pending_rise = None;
             return;
         }
+
         let pending_rise = self.pending_rise.get_or_insert(PendingRise {
             since: now,
             lowest: carries,
         });
         pending_rise.lowest = pending_rise.lowest.min(carries);
+
         if now.saturating_duration_since(pending_rise.since) >= policy.hysteresis {
             self.allowed = pending_rise.lowest;
             self.pending_rise = (carries > self.allowed).then_some(PendingRise {
@@ -131,6 +133,7 @@ impl LevelAllocator {
                 allowance.pending_rise = Some(PendingRise { since: now, lowest });
             }
         }
+
         levels.shares = levels.calculate_shares();
         levels
     }
@@ -150,6 +153,7 @@ impl LevelAllocator {
             allowance.observe(capacity.carries(self.policy.spill), &self.policy, now);
             self.allowances.push(allowance);
         }
+
         self.update_shares()
     }
 
@@ -179,6 +183,7 @@ impl LevelAllocator {
                 now,
             );
         }
+
         self.update_shares()
     }
 
@@ -208,16 +213,19 @@ impl LevelAllocator {
             *given = allowance.allowed.min(left);
             left -= *given;
         }
+
         // If there is traffic left, levels get what they can carry without waiting.
         for (given, allowance) in given.iter_mut().zip(&self.allowances) {
             let more = (allowance.capacity.carries(self.policy.spill) - *given).clamp(0.0, left);
             *given += more;
             left -= more;
         }
+
         let is_overloaded = left > SHARE_MIN;
         if is_overloaded {
             self.overcommit(&mut given, 1.0 - left);
         }
+
         let mut sum = 0.0;
         let mut percents = 0;
         LevelShares::new(self.allowances.iter().zip(given).map(|(allowance, given)| {
@@ -243,6 +251,7 @@ impl LevelAllocator {
             .iter()
             .map(|allowance| allowance.capacity.staying)
             .sum();
+
         for (given, allowance) in given.iter_mut().zip(&self.allowances) {
             if carried > SHARE_MIN {
                 *given /= carried;
@@ -250,6 +259,7 @@ impl LevelAllocator {
                 *given = allowance.capacity.staying as f64 / staying as f64;
             }
         }
+
         if carried <= SHARE_MIN && staying == 0 {
             given[0] = 1.0;
         }
@@ -299,6 +309,7 @@ mod tests {
                 total,
             }
         };
+
         (0..).zip(levels.split(' ')).map(level).collect()
     }
 
@@ -373,6 +384,7 @@ mod tests {
                     let due = levels.deadline().expect("there is one");
                     levels.expire(due);
                 }
+
                 levels.observe(&capacities(step), now);
                 format!("{:?}", levels.shares())
             })
@@ -423,8 +435,10 @@ mod tests {
                 levels.expire(due);
                 shares.push(format!("{:?}", levels.shares()));
             }
+
             assert_eq!(shares.join(", "), expected, "{before}, {now}");
         };
+
         check("2/2 2/2", "2/2 2/2", "100");
         check("1/2 2/2", "1/2 2/2", "70 30");
         check("0/2 2/2", "2/2 2/2", "0 100, 100");
@@ -465,6 +479,7 @@ mod tests {
                     total: (healthy + unhealthy + draining).max(1),
                 })
                 .collect();
+
             let shares = LevelAllocator::new(policy(), &capacities).shares();
             prop_assert_eq!(
                 (0..LEVELS_MAX)
@@ -472,10 +487,12 @@ mod tests {
                     .sum::<u32>(),
                 100
             );
+
             let healthy = capacities
                 .iter()
                 .take(LEVELS_MAX)
                 .any(|capacity| capacity.healthy > 0);
+
             for (level, capacity) in capacities.iter().take(LEVELS_MAX).enumerate() {
                 prop_assert!(
                     !healthy || capacity.healthy > 0 || shares.percent(level) == 0,
@@ -505,6 +522,7 @@ mod tests {
                     is_region_degraded: false,
                 },
             };
+
             let far = LevelCapacity {
                 healthy: 1,
                 total: 1,
@@ -518,13 +536,16 @@ mod tests {
             let mut levels = LevelAllocator::new(policy(), &[near(0), far]);
             let mut history = vec![(epoch, 0)];
             let mut now = epoch;
+
             for (step, healthy) in steps {
                 now += Duration::from_secs(step);
                 while let Some(due) = levels.deadline().filter(|due| *due <= now) {
                     levels.expire(due);
                 }
+
                 levels.observe(&[near(healthy), far], now);
                 history.push((now, healthy));
+
                 let from = history
                     .iter()
                     .rposition(|(at, _)| *at + HYSTERESIS <= now)
@@ -534,6 +555,7 @@ mod tests {
                     .map(|(_, healthy)| *healthy)
                     .min()
                     .unwrap_or(0);
+
                 let max = (near(lowest).carries(1.4) * 100.0).round() as u8;
                 prop_assert!(
                     levels.shares().percent(0) <= max,
@@ -541,6 +563,7 @@ mod tests {
                     levels.shares()
                 );
             }
+
             // A level that stays healthy gets everything again in the end.
             levels.observe(&[near(10), far], now);
             for _ in 0..2 {
@@ -548,6 +571,7 @@ mod tests {
                     levels.expire(due);
                 }
             }
+
             prop_assert_eq!(levels.shares().percent(0), 100);
         }
     }

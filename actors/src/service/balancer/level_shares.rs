@@ -54,6 +54,7 @@ impl LevelShares {
             }
             point -= percent;
         }
+
         LEVELS_MAX
     }
 
@@ -74,6 +75,7 @@ impl fmt::Debug for LevelShares {
             .rev()
             .find(|level| self.byte(*level) != 0)
             .unwrap_or(0);
+
         for level in 0..=last {
             let space = if level > 0 { " " } else { "" };
             write!(
@@ -83,6 +85,7 @@ impl fmt::Debug for LevelShares {
                 if self.is_panicking(level) { "!" } else { "" }
             )?;
         }
+
         Ok(())
     }
 }

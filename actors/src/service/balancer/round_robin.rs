@@ -20,11 +20,13 @@ pub(super) fn round_robin_order(weights: &[u32]) -> Box<[u32]> {
             (weight * turns_max / sum).max(1)
         }
     };
+
     let mut order: Vec<(u64, u32)> = Vec::new();
     for (index, weight) in (0..).zip(weights) {
         let turns = turns(*weight);
         order.extend((0..turns).map(|turn| (((2 * turn + 1) << 32) / turns, index)));
     }
+
     order.sort_unstable();
     order.into_iter().map(|(_, index)| index).collect()
 }

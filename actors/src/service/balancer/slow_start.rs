@@ -64,6 +64,7 @@ mod tests {
                 "{window} {weight_min} {millis}: {after}"
             );
         };
+
         check(30_000, 0.1, 0, 0.1);
         check(30_000, 0.1, 15_000, 0.55);
         check(30_000, 0.1, 29_999, 0.99997);

@@ -67,6 +67,7 @@ impl BalancerFixture {
             .enumerate()
             .map(|(at, weight)| target(at as u64 + 1, *weight, &loads[at]))
             .collect();
+
         Self {
             balancer: Balancer::new(balance, &spread(), targets, now),
             loads,
@@ -142,6 +143,7 @@ impl BalancerFixture {
                 self.now = self.now.max(done);
                 flight.record_response(status, self.now);
             }
+
             let picked = self.pick();
             counts[picked] += 1;
             let done = self.now + Duration::from_millis(millis[picked]);
@@ -151,6 +153,7 @@ impl BalancerFixture {
                 status(picked, mix(!self.chance)),
             ));
         }
+
         counts
     }
 }
@@ -183,6 +186,7 @@ fn a_single_endpoint_is_always_picked() {
             BalancerFixture::new(&method, &[]).pick_with(None, TriedEndpoints::default()),
             None
         );
+
         let mut one = BalancerFixture::new(&method, &[0]);
         one.loads[0].set_eligible(false);
         assert_eq!(
@@ -234,9 +238,11 @@ fn a_slow_endpoint_gets_few_requests() {
     let by_latency =
         BalancerFixture::new(&BalancePolicy::PeakEwma, &[1; 5]).serve(20_000, 40, &millis);
     assert!(by_latency[2] < 20_000 / 100, "{by_latency:?}");
+
     let by_requests =
         BalancerFixture::new(&BalancePolicy::LeastRequests, &[1; 5]).serve(20_000, 40, &millis);
     assert!(by_requests[2] < 20_000 / 25, "{by_requests:?}");
+
     let in_turn =
         BalancerFixture::new(&BalancePolicy::RoundRobin, &[1; 5]).serve(20_000, 40, &millis);
     assert_eq!(in_turn, [4_000; 5]);
@@ -280,6 +286,7 @@ fn a_slow_endpoint_gets_requests_again_when_it_has_recovered() {
     fixture.serve(2_000, 12, &[10, 10, 500]);
     let still_avoided = fixture.serve(6_000, 12, &[10; 3]);
     assert!(still_avoided[2] < 6_000 / 20, "{still_avoided:?}");
+
     fixture.serve(60_000, 12, &[10; 3]);
     let recovered = fixture.serve(6_000, 12, &[10; 3]);
     assert!(recovered[2] > 6_000 / 4, "{recovered:?}");
@@ -300,6 +307,7 @@ fn an_endpoint_that_always_fails_gets_few_requests() {
             flight.record_response(200, fixture.now + Duration::from_millis(9));
         }
     }
+
     assert!(counts[1] < 100, "{counts:?}");
 }
 
@@ -308,6 +316,7 @@ fn round_robin_is_exact() {
     let mut fixture = BalancerFixture::new(&BalancePolicy::RoundRobin, &[5, 1, 1]);
     let order: Vec<usize> = (0..14).map(|_| fixture.pick()).collect();
     assert_eq!(order, [0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 1, 2, 0, 0]);
+
     // The remaining endpoints take exact turns.
     let mut fixture = BalancerFixture::new(&BalancePolicy::RoundRobin, &[1; 4]);
     fixture.loads[2].set_eligible(false);
@@ -322,13 +331,16 @@ fn keys_keep_their_endpoint_when_another_is_removed() {
         let before: Vec<_> = (0..5_000)
             .map(|key| all.pick_with(Some(mix(key)), TriedEndpoints::default()))
             .collect();
+
         // Removed from the configuration, which changes the indexes of those behind it.
         let targets: Vec<_> = [0, 1, 3, 4]
             .map(|at| target(at as u64 + 1, weights[at], &all.loads[at]))
             .into();
         let fewer = Balancer::new(&hashing(1.25), &spread(), targets, all.now);
+
         // Excluded by its verdict, which changes no index.
         all.loads[2].set_eligible(false);
+
         for (key, before) in (0..).zip(&before) {
             let after = fewer
                 .pick(0, all.now, Some(mix(key)), TriedEndpoints::default())
@@ -358,6 +370,7 @@ fn requests_with_one_key_spread_when_their_endpoint_is_at_its_limit() {
             assert!(f64::from(load.in_flight()) <= (1.5 * f64::from(sent) * share).ceil());
         }
     }
+
     let preferred = fixture
         .loads
         .iter()
@@ -374,14 +387,17 @@ fn the_nearest_level_gets_everything_that_it_can_carry() {
     for method in methods() {
         let mut fixture = BalancerFixture::levels(&method, &[0, 0, 0, 0, 1, 1], &[]);
         assert_eq!(fixture.counts(2_000)[4..], [0, 0]);
+
         // One of four is unhealthy: the other three can carry the traffic.
         fixture.loads[0].set_eligible(false);
         fixture.update_shares();
         let counts = fixture.counts(2_000);
         assert_eq!((counts[0], &counts[4..]), (0, &[0, 0][..]));
+
         // Two of four carry 70 %.
         fixture.loads[1].set_eligible(false);
         fixture.update_shares();
+
         let counts = fixture.counts(20_000);
         assert_near(
             &[counts[2], counts[3], counts[4], counts[5]],
@@ -420,14 +436,17 @@ fn in_panic_health_is_ignored_and_the_shares_say_so() {
         for at in 0..3 {
             fixture.loads[at].set_eligible(false);
         }
+
         assert_eq!(
             fixture.counts(100)[3],
             100,
             "health counts until the shares are updated"
         );
+
         fixture.update_shares();
         assert!(fixture.balancer.shares().is_panicking(0));
         assert_near(&fixture.counts(10_000)[..4], &[1.0; 4], 0.1);
+
         fixture.loads[0].set_eligible(true);
         fixture.now += Duration::from_secs(30);
         fixture.update_shares();
@@ -446,6 +465,7 @@ fn keys_keep_their_level_while_the_shares_are_the_same() {
             .map(|key| fixture.pick_with(Some(mix(key)), TriedEndpoints::default()))
             .collect::<Vec<_>>()
     };
+
     let before = homes(&mut fixture);
     let spilt = before
         .iter()
@@ -462,9 +482,11 @@ fn an_endpoint_drained_by_an_operator_stays_drained_after_a_reload() {
         fixture.loads[1].set_draining(true, fixture.now);
         assert!(fixture.balancer.is_draining(1));
         assert_eq!(fixture.counts(300)[1], 0);
+
         let mut after = BalancerFixture::new(&method, &[1; 3]);
         after.balancer.inherit_from(&fixture.balancer, after.now);
         assert_eq!(after.counts(300)[1], 0);
+
         after.loads[1].set_draining(false, after.now);
         after.now += Duration::from_secs(30);
         assert!(after.counts(300)[1] > 50);
@@ -494,6 +516,7 @@ fn a_recovered_endpoint_gets_its_share_gradually() {
             };
             parts.push(at.counts(8_000)[3]);
         }
+
         let fair = 2_000;
         assert!(
             (fair / 20..fair / 4).contains(&parts[0]),
@@ -535,6 +558,7 @@ fn there_is_no_slow_start_if_all_endpoints_are_new() {
     for method in methods() {
         let mut fixture = BalancerFixture::new(&method, &[1; 2]);
         assert_eq!(fixture.balancer.slow_start_factor(0, fixture.now), 1.0);
+
         // The same endpoint again, with a new one beside it.
         let newcomer = Arc::new(EndpointState::new(fixture.now));
         let targets = vec![target(1, 1, &fixture.loads[0]), target(9, 1, &newcomer)];
@@ -544,11 +568,13 @@ fn there_is_no_slow_start_if_all_endpoints_are_new() {
             [0, 1].map(|at| grown.slow_start_factor(at, fixture.now)),
             [1.0, 0.1]
         );
+
         // All endpoints replaced at once.
         let fresh = Arc::new(EndpointState::new(fixture.now));
         let replaced = Balancer::new(&method, &spread(), vec![target(11, 1, &fresh)], fixture.now);
         replaced.inherit_from(&grown, fixture.now);
         assert_eq!(replaced.slow_start_factor(0, fixture.now), 1.0);
+
         fixture.now += Duration::from_secs(31);
         assert_eq!(grown.slow_start_factor(1, fixture.now), 1.0);
     }
@@ -563,6 +589,7 @@ fn levels_keep_their_shares_across_a_reload() {
     let same = BalancerFixture::levels(&BalancePolicy::PeakEwma, &[0, 1], &[]);
     same.balancer.inherit_from(&fixture.balancer, same.now);
     assert_eq!(same.balancer.shares(), fixture.balancer.shares());
+
     let other = BalancerFixture::levels(&BalancePolicy::PeakEwma, &[0, 2], &[]);
     other.balancer.inherit_from(&fixture.balancer, other.now);
     assert_eq!(other.balancer.shares().percent(0), 100);
@@ -645,6 +672,7 @@ proptest! {
                 ..target(at as u64 + 1, weight, &fixture.loads[at])
             },
         );
+
         fixture.balancer = Balancer::new(
             &methods()[method],
             &spread(),
@@ -652,6 +680,7 @@ proptest! {
             fixture.now,
         );
         fixture.chance = chance;
+
         let mut tried = TriedEndpoints::default();
         let mut flights = Vec::new();
         for (at, (_, eligible, was_tried, in_flight, ..)) in endpoints.iter().enumerate() {
@@ -660,12 +689,14 @@ proptest! {
             tried = if *was_tried { tried.with(at) } else { tried };
             flights.extend((0..*in_flight).map(|_| fixture.loads[at].force_admit(fixture.now)));
         }
+
         if slow {
             fixture.loads[0].mark_new(fixture.now);
         }
         if decided {
             fixture.update_shares();
         }
+
         let shares = fixture.balancer.shares();
         let quality = |at: usize| {
             let (weight, eligible, was_tried, _, _, drain) = endpoints[at];
@@ -674,6 +705,7 @@ proptest! {
                 .balancer
                 .level_of(at)
                 .is_some_and(|level| shares.is_panicking(level));
+
             let stays = drain == 0;
             (
                 weighted,
@@ -682,6 +714,7 @@ proptest! {
                 !was_tried,
             )
         };
+
         fixture.chance = mix(fixture.chance);
         let picked = fixture
             .balancer
@@ -710,6 +743,7 @@ proptest! {
                 .pick_with(Some(mix(key)), TriedEndpoints::default())
                 .expect("there are endpoints");
             flights.push(fixture.loads[at].force_admit(fixture.now));
+
             let share = f64::from(weights[at]) / sum;
             prop_assert!(
                 f64::from(fixture.loads[at].in_flight())
@@ -734,6 +768,7 @@ fn a_degraded_region_comes_after_others_and_before_unhealthy_endpoints() {
         fixture.balancer = Balancer::new(&balance, &spread(), targets.collect(), fixture.now);
         let counts = fixture.counts(400);
         assert_eq!(counts[..2], [0, 0], "{balance:?}: {counts:?}");
+
         // This node's own verdicts take precedence: unhealthy endpoints are avoided whatever their
         // region reports.
         fixture.loads[2].set_healthy(false, fixture.now);

@@ -87,6 +87,7 @@ fn permits_limit_requests_in_flight_and_waiting() {
         },
         None,
     ));
+
     let permits = (
         service_breaker.acquire_request(),
         service_breaker.acquire_request(),
@@ -95,6 +96,7 @@ fn permits_limit_requests_in_flight_and_waiting() {
         service_breaker.acquire_request().map(drop),
         Err(BreakerRefusal::ServiceFull)
     );
+
     let waiting = service_breaker.acquire_waiting();
     assert_eq!(
         service_breaker.acquire_waiting().map(drop),
@@ -104,6 +106,7 @@ fn permits_limit_requests_in_flight_and_waiting() {
         (service_breaker.in_flight(), service_breaker.waiting()),
         (2, 1)
     );
+
     drop((permits, waiting));
     assert_eq!(
         (service_breaker.in_flight(), service_breaker.waiting()),
@@ -123,11 +126,13 @@ fn a_limit_that_is_added_and_removed_leaves_no_count_behind() {
         },
         None,
     );
+
     let permit = service_breaker.acquire_request();
     assert_eq!(
         service_breaker.acquire_request().map(drop),
         Err(BreakerRefusal::ServiceFull)
     );
+
     service_breaker.reconfigure(&breaker(), None);
     assert!(service_breaker.acquire_request().is_ok());
     drop((before, permit));
@@ -144,6 +149,7 @@ fn a_request_finds_an_endpoint_that_admits_it() {
         },
         None,
     ));
+
     let loads = loads(&service_breaker, 3, now);
     let first_fresh = |tried: TriedEndpoints| (0..3).find(|at| !tried.contains(*at)).or(Some(0));
     let ask = || pick_and_admit(TriedEndpoints::default(), now, first_fresh, |at| &loads[at]);
@@ -151,6 +157,7 @@ fn a_request_finds_an_endpoint_that_admits_it() {
         .map(|at| ask().inspect(|(picked, _)| assert_eq!(*picked, at)))
         .collect();
     assert_eq!(ask().map(drop), Err(BreakerRefusal::EndpointFull));
+
     drop(flights);
     assert!(ask().is_ok());
     assert_eq!(
@@ -181,12 +188,14 @@ fn without_a_better_endpoint_a_half_open_one_is_used_and_an_open_one_is_not() {
             },
             Some(&policy),
         ));
+
         let loads = loads(&service_breaker, 1, now);
         for _ in 0..5 {
             loads[0]
                 .force_admit(now)
                 .record_failure(EndpointFailure::Connect, now);
         }
+
         let later = now + Duration::from_secs(5);
         let flights: Vec<_> = (0..10)
             .map(|_| {
@@ -198,12 +207,14 @@ fn without_a_better_endpoint_a_half_open_one_is_used_and_an_open_one_is_not() {
                 )
             })
             .collect();
+
         assert!(
             flights
                 .iter()
                 .all(|flight| flight.as_ref().err() == expected.as_ref()),
             "{flights:?}"
         );
+
         let on_trial = flights
             .iter()
             .flatten()
@@ -238,16 +249,19 @@ fn simulate(
     faults: &[(usize, SimulatedFault, u64, u64)],
 ) -> (Vec<u64>, Vec<[u32; 5]>) {
     const FIRST_BYTE: u64 = 500;
+
     let start = epoch();
     let at = |millis: u64| start + Duration::from_millis(millis);
     let service_breaker = Arc::new(Breaker::new(&breaker(), Some(&outlier())));
     service_breaker.set_endpoints(5, Ratio(0.5));
+
     let loads = loads(&service_breaker, 5, start);
     let rank = EndpointRank {
         priority: 0,
         locality: Locality::Zone,
         is_region_degraded: false,
     };
+
     let slow_start = SlowStart {
         window: Duration::from_secs(30),
         weight_min: Ratio(0.1),
@@ -259,6 +273,7 @@ fn simulate(
         spill: 1.4,
         hysteresis: Duration::from_secs(30),
     };
+
     let targets = loads
         .iter()
         .zip(1..)
@@ -270,6 +285,7 @@ fn simulate(
             load: Arc::clone(load),
         })
         .collect();
+
     let balancer = Balancer::new(&BalancePolicy::PeakEwma, &spread, targets, start);
     let (mut failed, mut sent, mut open): (Vec<u64>, Vec<[u32; 5]>, Vec<SimulatedAttempt>) =
         (Vec::new(), Vec::new(), Vec::new());
@@ -282,10 +298,12 @@ fn simulate(
             };
             faults.iter().find(hits).map(|(_, fault, ..)| *fault)
         };
+
         let (ended, rest) = open
             .into_iter()
             .partition::<Vec<_>, _>(|attempt| attempt.ends <= now);
         open = rest;
+
         let mut retries = Vec::new();
         for attempt in ended {
             match attempt.fault {
@@ -301,12 +319,14 @@ fn simulate(
                     .record_failure(EndpointFailure::Timeout, at(now)),
                 Some(SimulatedFault::Errs) => attempt.flight.record_response(500, at(now)),
             }
+
             if attempt.tried == TriedEndpoints::default() {
                 retries.push(attempt.tried.with(attempt.endpoint))
             } else {
                 failed.push(now)
             }
         }
+
         for tried in retries.into_iter().chain([TriedEndpoints::default(); 2]) {
             chance = chance
                 .wrapping_mul(6_364_136_223_846_793_005)
@@ -315,12 +335,14 @@ fn simulate(
             let (endpoint, flight) =
                 pick_and_admit(tried, at(now), pick, |at| &loads[at]).expect("nothing is bounded");
             sent[now as usize / 1_000][endpoint] += 1;
+
             let fault = fault_of(endpoint);
             let takes = if fault == Some(SimulatedFault::Stalled) {
                 FIRST_BYTE
             } else {
                 1 + chance % 3
             };
+
             open.push(SimulatedAttempt {
                 ends: now + takes,
                 endpoint,
@@ -330,12 +352,14 @@ fn simulate(
             });
         }
     }
+
     (failed, sent)
 }
 
 #[test]
 fn requests_avoid_failing_endpoints_without_any_actor() {
     use SimulatedFault::{Errs, Killed, Stalled};
+
     let faults = [
         (0, Killed, 5_000, 15_000),
         (1, Stalled, 17_000, 27_000),
@@ -348,12 +372,14 @@ fn requests_avoid_failing_endpoints_without_any_actor() {
         failed.len() <= 2 * 75,
         "more than one in a thousand requests failed: {failed:?}"
     );
+
     let within = |at: &u64| {
         faults
             .iter()
             .any(|(_, _, from, _)| (*from..from + 2_000).contains(at))
     };
     assert!(failed.iter().all(within), "{failed:?}");
+
     for (endpoint, _, from, until) in faults {
         for second in from / 1_000 + 2..until / 1_000 {
             assert!(
@@ -363,6 +389,7 @@ fn requests_avoid_failing_endpoints_without_any_actor() {
             );
         }
     }
+
     assert!(
         sent[74].iter().all(|requests| *requests > 200),
         "all endpoints are back: {:?}",
@@ -400,12 +427,14 @@ fn a_reload_without_ejection_restores_endpoints_at_once() {
     let now = epoch();
     let service_breaker = Arc::new(Breaker::new(&breaker(), Some(&outlier())));
     service_breaker.set_endpoints(2, Ratio(0.5));
+
     let loads = loads(&service_breaker, 2, now);
     for _ in 0..5 {
         loads[0]
             .force_admit(now)
             .record_failure(EndpointFailure::Reset, now);
     }
+
     assert_eq!(loads[0].verdict(now), EndpointVerdict::Ejected);
     service_breaker.reconfigure(&breaker(), None);
     service_breaker.set_endpoints(2, Ratio(0.5));
@@ -414,5 +443,6 @@ fn a_reload_without_ejection_restores_endpoints_at_once() {
             .force_admit(now)
             .record_failure(EndpointFailure::Connect, now);
     }
+
     assert_eq!(loads[1].verdict(now), EndpointVerdict::Healthy);
 }

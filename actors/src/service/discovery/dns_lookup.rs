@@ -78,6 +78,7 @@ impl DnsLookup {
         } else {
             LookupState::Fresh
         };
+
         Self {
             records: records.to_vec(),
             state,
@@ -113,6 +114,7 @@ impl DnsLookup {
                 if !self.state.is_absent() {
                     self.problem = None;
                 }
+
                 let (state, reason) = match not_found {
                     DnsNotFound::NoName => (LookupState::Gone, "the name does not exist"),
                     DnsNotFound::NoRecord => (LookupState::Lacking, "the name has no such record"),
@@ -128,6 +130,7 @@ impl DnsLookup {
                 self.record_problem(reason, policy, now, chance)
             }
         };
+
         self.next = LookupTimer::Ask(now + wait);
         self.drop_expired_records(policy, now);
     }
@@ -135,6 +138,7 @@ impl DnsLookup {
     /// Drops expired records and fails an unanswered query. Returns whether to send the query now.
     pub(super) fn expire(&mut self, policy: &DiscoveryPolicy, now: Instant, chance: u64) -> bool {
         self.drop_expired_records(policy, now);
+
         match self.next {
             LookupTimer::Ask(due) if due <= now => {
                 self.next = LookupTimer::Answered(now + RESPONSE_TIMEOUT);

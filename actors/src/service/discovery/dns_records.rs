@@ -42,6 +42,7 @@ pub(super) fn sanitize(kind: DnsRecordType, response: DnsResponse) -> DnsRespons
     let DnsResponse::Records { records, ttl } = response else {
         return response;
     };
+
     let matches_query = |record: &DnsRecord| match (kind, record) {
         (DnsRecordType::A, DnsRecord::Address(ip)) => ip.is_ipv4() && !ip.is_unspecified(),
         (DnsRecordType::Aaaa, DnsRecord::Address(ip)) => ip.is_ipv6() && !ip.is_unspecified(),
@@ -50,6 +51,7 @@ pub(super) fn sanitize(kind: DnsRecordType, response: DnsResponse) -> DnsRespons
         }
         _ => false,
     };
+
     let mut records: Vec<DnsRecord> = records
         .into_iter()
         .take(RECORDS_MAX)
@@ -57,6 +59,7 @@ pub(super) fn sanitize(kind: DnsRecordType, response: DnsResponse) -> DnsRespons
         .collect();
     records.sort();
     records.dedup();
+
     if records.is_empty() {
         DnsResponse::NotFound(DnsNotFound::NoRecord)
     } else {

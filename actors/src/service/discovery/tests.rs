@@ -119,6 +119,7 @@ impl DiscoveryFixture {
                 }
             }
         }
+
         let used: Vec<&DiscoveredAddress> = self.used.values().collect();
         let mut found: Vec<&DiscoveredAddress> = self.discovery.found().iter().collect();
         found.sort_by_key(|found| found.address);
@@ -172,6 +173,7 @@ fn services(text: &str) -> DnsResponse {
             target: parts[3].into(),
         }
     };
+
     DnsResponse::Records {
         records: text.split(", ").map(record).collect(),
         ttl: Duration::from_secs(30),
@@ -185,6 +187,7 @@ fn a_name_is_queried_once_for_each_ip_version() {
         fixture.queries,
         ["A orders.internal", "Aaaa orders.internal"]
     );
+
     fixture.wake(1.0);
     assert_eq!(fixture.queries.len(), 2);
     assert_eq!(fixture.discovery.state(), DiscoveryState::Unknown);
@@ -208,12 +211,14 @@ fn a_response_is_valid_for_its_time_to_live_within_the_bounds() {
             fixture.at(5.0),
             chance,
         );
+
         let next = fixture.discovery.deadline().expect("it is asked again") - fixture.at(5.0);
         assert!(
             (next.as_secs_f64() - expected).abs() < 1e-3,
             "ttl {ttl}, chance {chance:x}: {next:?}"
         );
     };
+
     check(30, 0, 30.0);
     check(30, u64::MAX, 27.0);
     check(0, 0, 1.0);
@@ -229,6 +234,7 @@ fn addresses_missing_from_a_response_are_removed() {
     fixture.both(0.1, "10.0.0.2 10.0.0.1 10.0.0.2", "none");
     fixture.expect("+10.0.0.1:80 +10.0.0.2:80");
     assert_eq!(fixture.discovery.state(), DiscoveryState::Fresh);
+
     fixture.both(30.2, "10.0.0.2 10.0.0.3", "none");
     fixture.expect("+10.0.0.3:80 -10.0.0.1:80");
     fixture.both(60.3, "10.0.0.3 10.0.0.2", "none");
@@ -244,10 +250,12 @@ fn the_last_addresses_are_used_while_queries_fail() {
         fixture.both(f64::from(hour) * 3_600.0, "fail", "fail");
         fixture.expect("");
     }
+
     assert!(matches!(
         fixture.discovery.state(),
         DiscoveryState::Stale { why, .. } if &*why == "SERVFAIL"
     ));
+
     fixture.both(200_000.0, "10.0.0.2", "none");
     fixture.expect("+10.0.0.2:80 -10.0.0.1:80");
     assert_eq!(fixture.discovery.state(), DiscoveryState::Fresh);
@@ -260,6 +268,7 @@ fn the_state_of_a_name_gives_the_most_relevant_problem() {
         if !known.is_empty() {
             fixture.both(0.0, known, "none");
         }
+
         fixture.both(40.0, problem[0], problem[1]);
         let (since, why) = match fixture.discovery.state() {
             DiscoveryState::Stale { since, why } | DiscoveryState::Empty { since, why } => {
@@ -267,12 +276,14 @@ fn the_state_of_a_name_gives_the_most_relevant_problem() {
             }
             other => panic!("{known} {problem:?}: {other:?}"),
         };
+
         assert_eq!(&*why, expected, "{known} {problem:?}");
         assert!(
             known.is_empty() || since == fixture.at(40.0),
             "{known} {problem:?}: the problem began at 40 s"
         );
     };
+
     check("10.0.0.1", ["fail", "none"], "SERVFAIL");
     check("10.0.0.1", ["fail", "fail"], "SERVFAIL");
     check("10.0.0.1", ["nx", "nx"], "the name does not exist");
@@ -286,9 +297,11 @@ fn the_addresses_of_a_missing_name_are_removed_after_a_while() {
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Auto);
     fixture.both(0.0, "10.0.0.1", "none");
     fixture.expect("+10.0.0.1:80");
+
     // The name was missing only briefly, and nothing changes.
     fixture.both(30.0, "nx", "nx");
     fixture.both(90.0, "10.0.0.1", "none");
+
     // A failure in between does not restart the time.
     fixture.both(120.0, "nx", "nx");
     fixture.both(200.0, "fail", "fail");
@@ -298,12 +311,14 @@ fn the_addresses_of_a_missing_name_are_removed_after_a_while() {
         fixture.discovery.state(),
         DiscoveryState::Stale { .. }
     ));
+
     fixture.wake(420.0);
     fixture.expect("-10.0.0.1:80");
     assert!(matches!(
         fixture.discovery.state(),
         DiscoveryState::Empty { since, .. } if since == fixture.at(420.0)
     ));
+
     fixture.both(500.0, "10.0.0.9", "none");
     fixture.expect("+10.0.0.9:80");
 }
@@ -314,12 +329,14 @@ fn a_host_is_one_endpoint_unless_both_ip_versions_are_configured() {
         let mut fixture = DiscoveryFixture::addresses(family);
         fixture.both(0.1, a, aaaa);
         assert_eq!(fixture.shown(), expected, "{family:?} {a} {aaaa}");
+
         // The same if the responses arrive in the other order.
         let mut fixture = DiscoveryFixture::addresses(family);
         fixture.answer(0.1, NAME, DnsRecordType::Aaaa, answer(aaaa, 30));
         fixture.answer(0.2, NAME, DnsRecordType::A, answer(a, 30));
         assert_eq!(fixture.shown(), expected, "{family:?} {aaaa} {a}");
     };
+
     check(AddressFamily::Auto, "127.0.0.1", "::1", "127.0.0.1:80");
     check(AddressFamily::Auto, "none", "::1", "[::1]:80");
     check(AddressFamily::Auto, "fail", "::1", "[::1]:80");
@@ -347,17 +364,20 @@ fn one_address_of_each_ip_version_makes_one_endpoint_with_a_fallback() {
             epoch,
         );
         discovery.observe(&question(name, DnsRecordType::A), answer(a, 30), epoch, 0);
+
         discovery.observe(
             &question(name, DnsRecordType::Aaaa),
             answer(aaaa, 30),
             epoch,
             0,
         );
+
         let other = |found: &DiscoveredAddress| {
             found
                 .fallback_address
                 .map_or(String::new(), |other| format!(" or {other}"))
         };
+
         let found: Vec<String> = discovery
             .found()
             .iter()
@@ -365,6 +385,7 @@ fn one_address_of_each_ip_version_makes_one_endpoint_with_a_fallback() {
             .collect();
         assert_eq!(found.join(", "), expected, "{family:?} {name} {a} {aaaa}");
     };
+
     check(
         AddressFamily::Auto,
         NAME,
@@ -374,6 +395,7 @@ fn one_address_of_each_ip_version_makes_one_endpoint_with_a_fallback() {
     );
     check(AddressFamily::Auto, NAME, "10.0.0.1", "none", "10.0.0.1:80");
     check(AddressFamily::Auto, NAME, "none", "::1", "[::1]:80");
+
     // It is unknown which addresses belong together.
     check(
         AddressFamily::Auto,
@@ -389,6 +411,7 @@ fn one_address_of_each_ip_version_makes_one_endpoint_with_a_fallback() {
         "::1",
         "10.0.0.1:80, [::1]:80",
     );
+
     check(
         AddressFamily::Both,
         "localhost",
@@ -403,6 +426,7 @@ fn one_address_of_each_ip_version_makes_one_endpoint_with_a_fallback() {
         "::1",
         "127.0.0.1:80 or [::1]:80",
     );
+
     check(
         AddressFamily::Ipv4,
         "localhost",
@@ -429,6 +453,7 @@ fn addresses_are_removed_at_once_if_only_one_ip_version_ends() {
     fixture.expect("-[::1]:80");
     fixture.answer(62.0, NAME, DnsRecordType::A, answer("nx", 0));
     fixture.expect("");
+
     // If both queries say that the name does not exist, the addresses stay for a while.
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Both);
     fixture.both(0.1, "10.0.0.1", "::1");
@@ -454,6 +479,7 @@ fn a_query_without_a_response_fails_and_is_repeated() {
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Ipv4);
     fixture.wake(9.9);
     assert_eq!(fixture.queries.len(), 1);
+
     fixture.wake(11.0);
     assert_eq!(fixture.queries.len(), 2);
     assert!(matches!(
@@ -470,6 +496,7 @@ fn a_response_without_usable_records_counts_as_empty() {
         fixture.discovery.state(),
         DiscoveryState::Empty { why, .. } if why.contains("no such record")
     ));
+
     fixture.answer(
         0.2,
         "other.internal",
@@ -483,6 +510,7 @@ fn a_response_without_usable_records_counts_as_empty() {
 fn srv_records_set_ports_priorities_and_weights() {
     let mut fixture = DiscoveryFixture::services();
     assert_eq!(fixture.queries, ["Srv orders.internal"]);
+
     fixture.answer(
         0.1,
         NAME,
@@ -491,10 +519,12 @@ fn srv_records_set_ports_priorities_and_weights() {
     );
     fixture.wake(0.1);
     assert_eq!(fixture.queries[1..], ["A a", "A b"]);
+
     fixture.answer(0.2, "b", DnsRecordType::A, answer("10.0.0.2", 30));
     fixture.expect("");
     fixture.answer(0.3, "a", DnsRecordType::A, answer("10.0.0.1", 30));
     fixture.expect("+10.0.0.1:80 +10.0.0.1:8080 +10.0.0.2:81");
+
     let found: Vec<String> = fixture
         .discovery
         .found()
@@ -516,6 +546,7 @@ fn srv_records_set_ports_priorities_and_weights() {
         DnsRecordType::Srv,
         services("0 10 80 a, 0 0 8080 a"),
     );
+
     fixture.expect("~10.0.0.1:80 ~10.0.0.1:8080 -10.0.0.2:81");
     assert_eq!(
         fixture
@@ -526,12 +557,14 @@ fn srv_records_set_ports_priorities_and_weights() {
             .collect::<Vec<_>>(),
         [1_000, 1]
     );
+
     fixture.answer(
         60.6,
         NAME,
         DnsRecordType::Srv,
         services("0 0 80 a, 0 0 8080 a"),
     );
+
     assert_eq!(
         fixture
             .discovery
@@ -552,6 +585,7 @@ fn a_failing_target_keeps_its_addresses_and_a_removed_one_loses_them() {
         DnsRecordType::Srv,
         services("0 1 80 a, 0 1 80 b"),
     );
+
     fixture.answer(0.2, "a", DnsRecordType::A, answer("10.0.0.1", 30));
     fixture.answer(0.2, "b", DnsRecordType::A, answer("10.0.0.2", 30));
     fixture.expect("+10.0.0.1:80 +10.0.0.2:80");
@@ -562,8 +596,10 @@ fn a_failing_target_keeps_its_addresses_and_a_removed_one_loses_them() {
         fixture.discovery.state(),
         DiscoveryState::Stale { .. }
     ));
+
     fixture.answer(40.0, NAME, DnsRecordType::Srv, services("0 1 80 a"));
     fixture.expect("-10.0.0.2:80");
+
     // A new target waits for its own addresses.
     fixture.answer(
         71.0,
@@ -608,6 +644,7 @@ fn the_targets_of_a_missing_service_are_removed_after_a_while() {
     fixture.answer(0.0, "a", DnsRecordType::A, answer("10.0.0.1", 3_600));
     fixture.expect("+10.0.0.1:80");
     fixture.answer(30.0, NAME, DnsRecordType::Srv, services("0 0 0 ."));
+
     for minute in 1..6 {
         fixture.answer(
             30.0 + f64::from(minute) * 59.0,
@@ -616,6 +653,7 @@ fn the_targets_of_a_missing_service_are_removed_after_a_while() {
             answer("10.0.0.1", 3_600),
         );
     }
+
     fixture.expect("");
     fixture.wake(330.0);
     fixture.expect("-10.0.0.1:80");
@@ -629,13 +667,16 @@ fn with_too_many_addresses_those_in_use_stay_and_one_warning_is_given() {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Ipv4);
     fixture.answer(0.1, NAME, DnsRecordType::A, answer(&many(300..400), 30));
     assert_eq!(fixture.changes.len(), 100);
+
     fixture.changes.clear();
     fixture.answer(31.0, NAME, DnsRecordType::A, answer(&many(1..500), 30));
     assert_eq!(fixture.changes[0], "256 of 499");
     assert_eq!(fixture.changes.len(), 1 + 156, "no address was removed");
+
     fixture.changes.clear();
     fixture.answer(62.0, NAME, DnsRecordType::A, answer(&many(1..501), 30));
     fixture.expect("");
@@ -652,6 +693,7 @@ fn too_many_targets_are_reported() {
     fixture.answer(0.1, NAME, DnsRecordType::Srv, services(&targets.join(", ")));
     fixture.wake(0.1);
     assert_eq!(fixture.queries.len(), 1 + TARGETS_MAX);
+
     fixture.answer(0.2, "t000", DnsRecordType::A, answer("10.0.0.1", 30));
     fixture.wake(2.0);
     fixture.expect("1 of 37 +10.0.0.1:80");
@@ -664,8 +706,10 @@ fn unreachable_addresses_are_queried_again_but_not_too_often() {
     fixture.discovery.refresh_soon(fixture.at(0.5));
     fixture.wake(0.9);
     assert_eq!(fixture.queries.len(), 1);
+
     fixture.wake(1.0);
     assert_eq!(fixture.queries.len(), 2);
+
     fixture.answer(2.0, NAME, DnsRecordType::A, answer("10.0.0.2", 60));
     fixture.discovery.refresh_soon(fixture.at(30.0));
     fixture.wake(30.0);
@@ -677,6 +721,7 @@ fn a_reload_with_another_policy_keeps_known_addresses() {
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Auto);
     fixture.both(0.1, "10.0.0.1", "::1");
     fixture.expect("+10.0.0.1:80");
+
     let both = DiscoveryPolicy {
         family: AddressFamily::Both,
         ttl_max: Duration::from_secs(5),
@@ -687,6 +732,7 @@ fn a_reload_with_another_policy_keeps_known_addresses() {
     fixture.apply();
     fixture.expect("~10.0.0.1:80 +[::1]:80");
     assert_eq!(fixture.discovery.deadline(), Some(fixture.at(5.1)));
+
     let now = fixture.at(2.0);
     fixture.discovery.reconfigure(
         DiscoveryPolicy {
@@ -709,6 +755,7 @@ fn outcome(what: std::ops::Range<u8>) -> impl Strategy<Value = (DnsRecordType, D
             DnsRecordType::Aaaa => IpAddr::from([0, 0, 0, 0, 0, 0, 0, u16::from(last)]),
             _ => IpAddr::from([10, 0, 0, last]),
         };
+
         let answer = match what {
             0 => DnsResponse::Failed("timed out".into()),
             1 => DnsResponse::NotFound(DnsNotFound::NoName),
@@ -722,6 +769,7 @@ fn outcome(what: std::ops::Range<u8>) -> impl Strategy<Value = (DnsRecordType, D
                 ttl: Duration::from_millis(ttl >> 40),
             },
         };
+
         (kind, answer)
     })
 }
@@ -762,16 +810,20 @@ proptest! {
                         );
                     }
                 }
+
                 fixture.apply();
+
                 // Queries that timed out count as answered as well, at a time that this test does
                 // not track.
                 queries.retain(|_, answered| now - *answered < Duration::from_secs(10));
             }
+
             now = until;
             fixture
                 .discovery
                 .observe(&question(NAME, kind), answer, now, chance);
             queries.insert(kind, now);
+
             fixture.apply();
             prop_assert!(
                 fixture.discovery.deadline().is_some_and(|due| due >= now),
@@ -801,10 +853,12 @@ proptest! {
             } else {
                 DnsResponse::Failed("SERVFAIL".into())
             };
+
             fixture
                 .discovery
                 .observe(&question(NAME, answered), answer, fixture.at(0.0), 0);
         }
+
         fixture.apply();
         let before = fixture.shown();
         let mut now = fixture.at(2.0);
@@ -815,6 +869,7 @@ proptest! {
             } else {
                 DnsRecordType::Aaaa
             };
+
             fixture.discovery.expire(now, chance);
             fixture.discovery.observe(
                 &question(NAME, kind),

@@ -62,6 +62,7 @@ impl PodSource {
             .collect();
         let found = pods.find(&self.written.port, self.family, &used);
         self.known = Some(pods);
+
         let FoundPods { pods, all } = match found {
             Ok(found) => found,
             Err(why) => {
@@ -74,9 +75,11 @@ impl PodSource {
                 FoundPods::default()
             }
         };
+
         let had_too_many = self.all > self.endpoints.len();
         self.endpoints = pods.into_iter().map(|pod| self.endpoint(pod)).collect();
         self.all = all;
+
         (all > self.endpoints.len() && !had_too_many).then_some(all)
     }
 
@@ -84,6 +87,7 @@ impl PodSource {
         let Some(known) = &self.known else {
             return DiscoveryState::Unknown;
         };
+
         match (known.trouble().cloned(), &self.empty) {
             (Some((since, why)), _) if !self.endpoints.is_empty() => {
                 DiscoveryState::Stale { since, why }
@@ -118,6 +122,7 @@ impl PodSource {
             drain: *drain || pod.is_ending,
             ..Endpoint::new(*tls, format!("{service}.svc").into(), pod.address.port())
         };
+
         LocatedEndpoint {
             endpoint,
             address: Some(pod.address),

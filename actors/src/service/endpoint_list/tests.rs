@@ -96,6 +96,7 @@ impl ResolverFixture {
                 }
             }
         }
+
         assert_eq!(
             &self.published,
             self.resolver.endpoints(),
@@ -118,6 +119,7 @@ impl ResolverFixture {
                 located.endpoint.authority()
             )
         };
+
         assert_eq!(
             self.published
                 .iter()
@@ -156,6 +158,7 @@ const TWO: &str = "endpoints = [{ url = \"http://10.0.0.9:90\", weight = 3 }, { 
 fn a_name_stays_in_the_list_until_it_has_addresses() {
     let mut fixture = ResolverFixture::new(TWO);
     assert_eq!(fixture.queries, ["A orders"]);
+
     fixture.expect("10.0.0.9:90@10.0.0.9:90 3 0, orders:80@? 2 1");
     fixture.answer(0.1, "orders", DnsRecordType::A, &failure());
     fixture.wake(1.0);
@@ -181,6 +184,7 @@ fn a_name_that_no_longer_exists_returns_to_the_list() {
         fixture.resolver.states().next(),
         Some((name, DiscoveryState::Stale { .. })) if **name == *"orders"
     ));
+
     fixture.wake(400.0);
     fixture.expect("10.0.0.9:90@10.0.0.9:90 3 0, orders:80@? 2 1");
 }
@@ -200,6 +204,7 @@ fn a_name_with_several_ports_is_queried_once() {
          discovery = { family = \"ipv4\", ttl_max = \"20s\" }",
     );
     assert_eq!(fixture.queries, ["A orders"]);
+
     fixture.answer(0.1, "orders", DnsRecordType::A, &a("10.0.0.1"));
     fixture.expect("orders:80@10.0.0.1:80 1 0, orders:81@10.0.0.1:81 1 0");
     fixture.wake(21.0);
@@ -214,12 +219,14 @@ fn srv_records_add_endpoints_named_after_their_targets() {
     );
     assert_eq!(fixture.queries, ["Srv _http._tcp.orders"]);
     fixture.expect("");
+
     let record = |priority, weight, target: &str| DnsRecord::Srv {
         priority,
         weight,
         port: 8443,
         target: target.into(),
     };
+
     let records = vec![record(1, 5, "b.test."), record(0, 7, "a.test.")];
     fixture.answer(
         0.1,
@@ -232,6 +239,7 @@ fn srv_records_add_endpoints_named_after_their_targets() {
     );
     fixture.wake(0.1);
     assert_eq!(fixture.queries[1..], ["A a.test.", "A b.test."]);
+
     fixture.answer(0.2, "b.test.", DnsRecordType::A, &a("10.0.0.2"));
     fixture.expect("");
     fixture.answer(0.3, "a.test.", DnsRecordType::A, &a("10.0.0.1"));
@@ -251,6 +259,7 @@ fn a_reload_keeps_the_addresses_of_names_that_remain() {
     fixture.expect("orders:80@10.0.0.1:80 5 0, carts:80@? 1 0");
     fixture.wake(1.0);
     assert_eq!(fixture.queries, ["A orders", "A carts"]);
+
     fixture.answer(1.1, "carts", DnsRecordType::A, &a("10.0.0.5"));
     fixture.reload(
         2.0,
@@ -270,6 +279,7 @@ fn a_changed_setting_applies_to_every_address_of_a_name() {
         "endpoints = [{ url = \"http://orders:80\", drain = true }, \"http://10.0.0.9:90\"]\n\
          discovery = { family = \"ipv4\" }",
     );
+
     assert_eq!(
         fixture
             .published
@@ -319,6 +329,7 @@ fn outcome() -> impl Strategy<Value = (usize, DnsResponse)> {
             ttl: Duration::from_secs(10),
         }
     });
+
     (
         0..3usize,
         prop_oneof![1 => Just(failure()), 1 => Just(gone()), 4 => addresses],
@@ -340,6 +351,7 @@ proptest! {
             "endpoints = [\"http://a:80\", \"http://b:80\", \"http://c:80\"]\n\
              discovery = { family = \"ipv4\" }",
         );
+
         let mut seconds = 0.0;
         for ((host, answer), step) in steps {
             seconds += step as f64 / 1e3;
@@ -350,6 +362,7 @@ proptest! {
                 .map(|located| &*located.endpoint.host)
                 .collect();
             prop_assert!(listed.is_sorted(), "the order is that of the configuration");
+
             for host in hosts {
                 prop_assert!(listed.contains(&host));
                 let of: Vec<_> = fixture
@@ -359,6 +372,7 @@ proptest! {
                     .collect();
                 prop_assert!(of.iter().all(|located| located.address.is_some()) || of.len() == 1);
             }
+
             prop_assert!(
                 fixture
                     .resolver
@@ -380,6 +394,7 @@ proptest! {
         } else {
             ["a", "b", "_http._tcp.a"]
         };
+
         let written_as =
             "endpoints = [\"http://a:80\", \"http://b:80\"]\ndiscovery = { family = \"auto\" }";
         let found_by = "discovery = { kind = \"srv\", name = \"_http._tcp.a\" }";
@@ -387,6 +402,7 @@ proptest! {
         let service = configured_service(keys);
         let mut fixture = ResolverFixture::new(keys);
         let mut seconds = 0.0;
+
         for ((host, answer), v6, step) in steps {
             seconds += step as f64 / 1e3;
             let record = |priority, port, target: &str| DnsRecord::Srv {
@@ -395,6 +411,7 @@ proptest! {
                 port,
                 target: target.into(),
             };
+
             let (kind, answer) = match (host, answer) {
                 (2, DnsResponse::Records { records, ttl }) => {
                     let targets = if records.len() > 1 {
@@ -402,6 +419,7 @@ proptest! {
                     } else {
                         vec![record(0, 83, "b.")]
                     };
+
                     (
                         DnsRecordType::Srv,
                         DnsResponse::Records {
@@ -427,19 +445,23 @@ proptest! {
                     other,
                 ),
             };
+
             fixture.answer(seconds, hosts[host], kind, &answer);
             let now = fixture.at(seconds);
             let mut next = EndpointList::resume(&service, &fixture.resolver.known(), now);
             prop_assert_eq!(next.endpoints(), fixture.resolver.endpoints());
+
             next.expire(now, 0);
             let queries = next.take_effects();
             prop_assert!(!queries.is_empty());
+
             for effect in queries {
                 let EndpointListEffect::Lookup(query) = effect else {
                     panic!("{effect:?} before any response")
                 };
                 next.observe(&query, &failure(), now, 0);
             }
+
             // A failure may lead to addresses of the other IP version, but removes none.
             let mut found = fixture
                 .resolver
@@ -460,9 +482,11 @@ proptest! {
             "endpoints = [\"http://a:80\", \"http://b:80\", \"http://c:80\"]\n\
              discovery = { family = \"ipv4\" }",
         );
+
         for (host, answer) in known.into_iter().filter(|(_, answer)| *answer != gone()) {
             fixture.answer(0.1, hosts[host], DnsRecordType::A, &answer);
         }
+
         fixture.wake(3.0);
         let before = Arc::clone(&fixture.published);
         let mut now = fixture.at(3.0);
@@ -500,6 +524,7 @@ fn pods_are_endpoints_beside_others_and_stay_across_reloads() {
             ..ServiceConfig::clone(&configured_service(keys))
         }
     };
+
     let now = epoch();
     let mut list = EndpointList::new(&with_pods("endpoints = [\"http://10.9.9.9:1\"]", 80), now);
     let names = |list: &EndpointList| {
@@ -509,6 +534,7 @@ fn pods_are_endpoints_beside_others_and_stay_across_reloads() {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     assert_eq!(
         (
             names(&list).as_str(),
@@ -528,6 +554,7 @@ fn pods_are_endpoints_beside_others_and_stay_across_reloads() {
         names(&list),
         "10.9.9.9:1 orders.shop.svc@10.0.0.1:8080 orders.shop.svc@10.0.0.2:8080"
     );
+
     let endpoint = |at: usize| &list.endpoints()[at].endpoint;
     assert_eq!(
         (

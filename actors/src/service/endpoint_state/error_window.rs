@@ -41,6 +41,7 @@ impl ErrorWindow {
             total if u64::from(total) == COUNT_MAX => (started, total / 2, self.failed() / 2),
             total => (started, total, self.failed()),
         };
+
         let (total, failures) = (
             u64::from(total + 1),
             u64::from(failures + u32::from(failed)),

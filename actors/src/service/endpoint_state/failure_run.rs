@@ -85,6 +85,7 @@ impl FailureRun {
                 VerdictReason::Consecutive5xx,
             ),
         ];
+
         let (_, threshold, why) = counts
             .into_iter()
             .find(|(counter, threshold, _)| *threshold > 0 && self.count(*counter) >= *threshold)?;
@@ -114,6 +115,7 @@ mod tests {
                     _ => EndpointFailure::Reset,
                 })
             });
+
         let policy = OutlierPolicy {
             consecutive_5xx: 5,
             consecutive_gateway_failure: 4,

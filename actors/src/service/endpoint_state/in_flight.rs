@@ -48,9 +48,11 @@ impl InFlightRequest {
         if EndpointFailure::is_status(status) {
             return self.record_failure(EndpointFailure::Status(status), now);
         }
+
         let load = &*self.load;
         load.hot.successes.fetch_add(1, Relaxed);
         load.cold.refusals.count(status >= 400);
+
         // At least one nanosecond, because zero means that the latency is unknown.
         // By way of 64 bits, because a conversion of 128 is a call of a function.
         let latency =
@@ -60,11 +62,13 @@ impl InFlightRequest {
         } else {
             load.observe_latency(latency, now);
         }
+
         // Load first, so that nothing is written while there are no failures.
         let run = load.hot.run.load(Relaxed);
         if run != 0 {
             load.hot.run.store(0, Relaxed);
         }
+
         self.ended_run.store(run.saturating_add(1), Relaxed);
         load.count_for_error_ratio(false, now);
     }
@@ -84,17 +88,20 @@ impl InFlightRequest {
             EndpointFailure::Timeout => &load.cold.timeouts,
             EndpointFailure::Reset => &load.cold.resets,
         };
+
         counter.fetch_add(1, Relaxed);
         let revoked = self.ended_run.swap(0, Relaxed).checked_sub(1);
         if revoked.is_some() {
             load.hot.successes.fetch_sub(1, Relaxed);
             load.revoke_for_error_ratio();
         }
+
         let ended_run = revoked.unwrap_or(0);
         load.hot.failed.store(
             u64::from(stamp) << 32 | u64::from(PackedFailure::of(failure).0),
             Relaxed,
         );
+
         // The age of a stream that ends with a status is no time that anything has waited for.
         let is_stream = revoked.is_some() && matches!(failure, EndpointFailure::Grpc(_));
         let waited = if is_stream {
@@ -102,6 +109,7 @@ impl InFlightRequest {
         } else {
             now.saturating_duration_since(self.started_at)
         };
+
         load.observe_measured(waited.as_nanos() as f32, now);
         let latency = waited.max(FAILURE_MIN).as_nanos() as f32;
         load.observe(
@@ -118,6 +126,7 @@ impl InFlightRequest {
             let length = |out, times| {
                 breaker.out_duration_millis(out == OutOfRotation::Open, times, load.chance(now))
             };
+
             if load
                 .change(EjectionBound::None, |state| {
                     state.failed(round, stamp, length)
@@ -126,22 +135,27 @@ impl InFlightRequest {
             {
                 load.mark_changed(now);
             }
+
             return;
         }
+
         let next =
             |run: u64| FailureRun(if run == 0 { ended_run } else { run }).with_failure(failure);
+
         // Cannot fail: the closure always returns a value. The result is the previous run.
         let before = load
             .hot
             .run
             .fetch_update(Relaxed, Relaxed, |run| Some(next(run).0))
             .unwrap_or_default();
+
         if let Some(reached) = breaker.reached_threshold(next(before)) {
             let bound = if reached.unreachable {
                 EjectionBound::None
             } else {
                 EjectionBound::Share
             };
+
             load.take_out(
                 OutOfRotation::Ejected,
                 reached.why,
@@ -150,6 +164,7 @@ impl InFlightRequest {
                 now,
             );
         }
+
         load.count_for_error_ratio(true, now);
     }
 
@@ -161,6 +176,7 @@ impl InFlightRequest {
         if self.load.is_silent() {
             return self.record_failure(EndpointFailure::Timeout, now);
         }
+
         let waited = now.saturating_duration_since(self.started_at);
         if waited > self.load.latency(now) {
             self.load.observe(|_| waited.as_nanos() as f32, now);
@@ -183,6 +199,7 @@ impl InFlightRequest {
     fn record_trial_success(&self, latency: f32, now: Instant) {
         let load = &*self.load;
         let stamp = load.stamp(now);
+
         match self.take_trial_round() {
             Some(round) => {
                 let half_open = load.hot.breaker.half_open_max();
@@ -213,6 +230,7 @@ impl InFlightRequest {
 impl Drop for InFlightRequest {
     fn drop(&mut self) {
         self.load.hot.in_flight.fetch_sub(1, Relaxed);
+
         // Without the current time, the round's own time is used. The state ignores it if another
         // round has begun.
         if let Some(round) = self.take_trial_round() {

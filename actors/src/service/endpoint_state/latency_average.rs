@@ -63,11 +63,13 @@ impl LatencyAverage {
         } else {
             self.nanos * weight + sample * (1.0 - weight)
         };
+
         let stamp = if self.passed(stamp).is_some() {
             stamp
         } else {
             self.stamp
         };
+
         Self { nanos, stamp }
     }
 }
@@ -79,6 +81,7 @@ mod tests {
     #[test]
     fn after_weeks_without_requests_earlier_samples_are_forgotten() {
         const DAY: u32 = 86_400_000;
+
         for quiet in [1, 24, 25, 30, 49].map(|days| days * DAY) {
             let slow = LatencyAverage::of(5e9, 7).observe(2e7, quiet + 7);
             assert_eq!(slow.nanos, 2e7, "after {quiet} ms");

@@ -111,6 +111,7 @@ impl RotationState {
             1 => OutOfRotation::Ejected,
             _ => OutOfRotation::Open,
         };
+
         if (1..=OUT_MAX).contains(&self.stamp().wrapping_sub(now)) {
             RotationPhase::Out(out)
         } else {
@@ -297,9 +298,11 @@ mod tests {
                     "look" => Some(state),
                     other => panic!("{other}"),
                 };
+
                 let Some(next) = next else {
                     return "-".to_string();
                 };
+
                 state = next;
                 match state.phase(now) {
                     RotationPhase::In => "in".to_string(),
@@ -387,6 +390,7 @@ mod tests {
         assert_eq!(out.phase(u32::MAX), RotationPhase::Out(OutOfRotation::Open));
         assert_eq!(out.phase(80), RotationPhase::Out(OutOfRotation::Open));
         assert_eq!(out.phase(90), RotationPhase::HalfOpen(OutOfRotation::Open));
+
         // A month later, when the difference exceeds half the range.
         assert_eq!(
             out.phase(90 + (1 << 31) + 1),
@@ -405,11 +409,13 @@ mod tests {
                 |_| 10,
             )
             .expect("it was in");
+
         let both = out
             .flagged(RotationFlag::Unhealthy, true)
             .expect("it was not raised");
         assert_eq!(both.flagged(RotationFlag::Unhealthy, true), None);
         assert!(!both.is_eligible(20, HALF_OPEN) && out.is_eligible(20, HALF_OPEN));
+
         let back = both.restored(20).expect("it was out");
         assert!(!back.is_free() && back.has(RotationFlag::Unhealthy));
         assert!(
@@ -417,6 +423,7 @@ mod tests {
                 .expect("it was raised")
                 .is_free()
         );
+
         let retired = out
             .flagged(RotationFlag::Retired, true)
             .expect("it was a member");

@@ -43,6 +43,7 @@ impl EndpointState {
                 stamp.wrapping_sub(state.stamp()),
             )));
         }
+
         (since > 0).then(|| {
             Duration::from_millis(
                 u64::from(self.since_units(now).saturating_sub(since)) << SINCE_SHIFT,

@@ -37,6 +37,7 @@ fn check(events: &str, expected: &str) {
                     flight.record_response(200, at)
                 }
             }
+
             load.latency(at)
                 .as_secs_f64()
                 .mul_add(1_000.0, 0.5)
@@ -98,6 +99,7 @@ fn a_request_is_in_flight_until_it_is_dropped() {
     let flights = [load.force_admit(now), load.force_admit(now)];
     flights[0].record_response(200, now + Duration::from_millis(5));
     assert_eq!((load.in_flight(), load.picks()), (2, 2));
+
     drop(flights);
     assert_eq!((load.in_flight(), load.picks()), (0, 2));
 }
@@ -121,11 +123,13 @@ fn a_second_after_a_failure_one_request_tests_the_endpoint() {
         .record_failure(EndpointFailure::Reset, at(500));
     assert!(load.cost(1.0, at(1_499)) > 0.0, "it is too soon");
     assert_eq!(load.cost(1.0, at(1_500)), 0.0);
+
     let flight = load.force_admit(at(1_500));
     assert!(
         flight.is_trial() && load.cost(1.0, at(1_500)) > 0.0,
         "one is enough"
     );
+
     flight.record_response(200, at(1_502));
     assert_eq!(
         (load.latency(at(1_502)), load.is_failing()),
@@ -159,9 +163,11 @@ impl LoadFixture {
         };
         let breaker = Arc::new(Breaker::new(&policy, Some(&policy_of_outliers)));
         breaker.set_endpoints(5, Ratio(0.5));
+
         let loads = (0..5)
             .map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&breaker), start)))
             .collect();
+
         Self {
             loads,
             breaker,
@@ -203,6 +209,7 @@ impl LoadFixture {
                     .expect("it is half-open")
             })
             .collect();
+
         for flight in flights {
             if well {
                 flight.record_response(200, self.at(millis))
@@ -219,6 +226,7 @@ fn a_silent_endpoint_is_ejected_and_callers_that_give_up_count_against_it_until_
     let (load, now) = (&service.loads[0], service.at(100));
     load.record_silence(now);
     assert_eq!(service.verdict(0, 100), EndpointVerdict::Ejected);
+
     load.force_admit(now).record_abandoned(now);
     load.force_admit(now).record_response(200, now);
     load.force_admit(now).record_abandoned(now);
@@ -235,6 +243,7 @@ fn a_run_of_failures_ejects_an_endpoint_until_a_test_succeeds() {
         EndpointVerdict::Healthy,
         "a success starts the count again"
     );
+
     service.send(0, "5", 100);
     assert_eq!(
         (service.verdict(0, 100), load.verdict_reason()),
@@ -246,6 +255,7 @@ fn a_run_of_failures_ejects_an_endpoint_until_a_test_succeeds() {
     assert!(!load.is_eligible(service.at(5_099)) && load.is_eligible(service.at(5_100)));
     assert_eq!(service.verdict(0, 5_100), EndpointVerdict::HalfOpen);
     assert_eq!(load.cost(1.0, service.at(5_100)), 0.0, "a test is wanted");
+
     service.send_tests(0, true, 5_200);
     assert_eq!(
         (
@@ -278,6 +288,7 @@ fn each_failed_test_prolongs_the_ejection() {
             .expect("it is out")
             .as_millis() as u64;
         assert_eq!(out, (5_000 * times).min(300_000), "time {times}");
+
         now += out;
         service.loads[0]
             .admit(service.at(now))
@@ -298,6 +309,7 @@ fn repeated_ejections_are_longer_until_they_are_forgotten() {
         service.send_tests(0, true, millis + out);
         out
     };
+
     assert_eq!(
         [
             ejected_at(0),
@@ -307,6 +319,7 @@ fn repeated_ejections_are_longer_until_they_are_forgotten() {
         ],
         [5_000, 10_000, 15_000, 20_000]
     );
+
     // It came back at 53 s. Every ten seconds from then on remove one ejection from the count.
     assert_eq!(ejected_at(53_000 + 40_000), 5_000);
 }
@@ -324,6 +337,7 @@ fn a_test_that_a_reload_shortens_ends_with_the_next_success() {
         EndpointVerdict::HalfOpen,
         "three of six have passed"
     );
+
     service.breaker.reconfigure(
         &config::BreakerPolicy {
             half_open: 2,
@@ -332,6 +346,7 @@ fn a_test_that_a_reload_shortens_ends_with_the_next_success() {
         Some(&outlier()),
     );
     assert!(service.loads[0].is_eligible(service.at(5_400)));
+
     service.loads[0]
         .admit(service.at(5_400))
         .expect("one more test is allowed")
@@ -347,6 +362,7 @@ fn earlier_requests_do_not_count_for_a_test() {
         .map(|_| load.admit(service.at(0)).expect("it is in"))
         .collect();
     service.send(0, "ttttt", 100);
+
     let trial = load.admit(service.at(5_100)).expect("it is half-open");
     for (at, flight) in early.iter().enumerate() {
         if at % 2 == 0 {
@@ -355,6 +371,7 @@ fn earlier_requests_do_not_count_for_a_test() {
             flight.record_response(200, service.at(5_200))
         }
     }
+
     assert_eq!(service.verdict(0, 5_200), EndpointVerdict::HalfOpen);
     trial.record_failure(EndpointFailure::Timeout, service.at(5_600));
     assert_eq!(service.verdict(0, 5_600), EndpointVerdict::Ejected);
@@ -367,6 +384,7 @@ fn a_half_open_endpoint_counts_for_its_level() {
     service.send(0, "ttttt", 0);
     let (before, now) = (service.at(4_999), service.at(5_000));
     assert!(!load.is_serving(before) && load.is_serving(now));
+
     let flights: Vec<InFlightRequest> = (0..3)
         .map(|_| load.admit(now).expect("it is half-open"))
         .collect();
@@ -374,6 +392,7 @@ fn a_half_open_endpoint_counts_for_its_level() {
         !load.is_eligible(now) && load.is_serving(now),
         "all places for tests are taken, and the endpoint still counts"
     );
+
     for flight in flights {
         flight.record_failure(EndpointFailure::Timeout, now);
     }
@@ -385,12 +404,14 @@ fn a_test_whose_caller_leaves_releases_its_place() {
     let service = LoadFixture::new(breaker());
     let load = &service.loads[0];
     service.send(0, "ttttt", 0);
+
     let now = service.at(5_000);
     let flights: Vec<InFlightRequest> = (0..3)
         .map(|_| load.admit(now).expect("it is half-open"))
         .collect();
     assert_eq!(load.admit(now).map(drop), Err(BreakerRefusal::HalfOpen));
     assert!(!load.is_eligible(now));
+
     drop(flights);
     assert!(load.is_eligible(now));
     service.send_tests(0, true, 5_000);
@@ -403,6 +424,7 @@ fn no_more_than_half_are_out_and_never_the_last_one() {
     for endpoint in 0..5 {
         service.send(endpoint, "5555555", 0);
     }
+
     assert_eq!(
         (
             service.breaker.endpoints_out(),
@@ -414,6 +436,7 @@ fn no_more_than_half_are_out_and_never_the_last_one() {
         (service.verdict(1, 0), service.verdict(2, 0)),
         (EndpointVerdict::Ejected, EndpointVerdict::Healthy)
     );
+
     // When a place becomes free, the next endpoint that fails takes it.
     service.send_tests(0, true, 5_000);
     service.send(3, "5", 5_000);
@@ -429,6 +452,7 @@ fn an_endpoint_that_cannot_be_connected_to_is_out_even_if_it_is_the_last() {
     for endpoint in 0..5 {
         service.send(endpoint, "ccccc", 0);
     }
+
     assert_eq!(service.breaker.endpoints_out(), 5);
     assert!(
         service
@@ -446,6 +470,7 @@ fn unhealthy_endpoints_take_places_and_keep_what_happened_to_them() {
     service.loads[1].set_draining(true, service.at(0));
     service.loads[3].set_healthy(false, service.at(0));
     service.send(2, "55555", 0);
+
     assert_eq!(
         (service.breaker.endpoints_out(), service.verdict(2, 0)),
         (2, EndpointVerdict::Healthy)
@@ -460,12 +485,14 @@ fn unhealthy_endpoints_take_places_and_keep_what_happened_to_them() {
             Some(VerdictReason::DrainByHand)
         )
     );
+
     service.send(0, "55555", 0);
     service.loads[0].set_healthy(true, service.at(1_000));
     assert_eq!(
         (service.verdict(0, 1_000), service.breaker.endpoints_out()),
         (EndpointVerdict::Ejected, 2)
     );
+
     service.loads[1].set_draining(false, service.at(1_000));
     assert_eq!(
         (service.verdict(1, 1_000), service.breaker.endpoints_out()),
@@ -481,6 +508,7 @@ fn removed_endpoints_take_no_place() {
     service.send(1, "55555", 0);
     service.loads[0].retire();
     assert_eq!(service.breaker.endpoints_out(), 1);
+
     service.loads[0].restore(service.at(1));
     service.send(0, "55555", 1);
     assert_eq!(
@@ -488,8 +516,10 @@ fn removed_endpoints_take_no_place() {
         1,
         "failures after its removal take no place either"
     );
+
     service.loads[0].mark_new(service.at(2));
     assert_eq!(service.breaker.endpoints_out(), 2);
+
     let LoadFixture { loads, breaker, .. } = service;
     drop(loads);
     assert_eq!(breaker.endpoints_out(), 0);
@@ -508,6 +538,7 @@ fn a_breaker_opens_by_its_error_ratio_and_admits_nothing() {
         errors: Some(errors),
         ..breaker()
     });
+
     let load = &service.loads[0];
     service.send(0, ".5.5.5.5.", 0);
     assert_eq!(
@@ -515,6 +546,7 @@ fn a_breaker_opens_by_its_error_ratio_and_admits_nothing() {
         EndpointVerdict::Healthy,
         "ten requests are needed to judge"
     );
+
     service.send(0, "5", 0);
     assert_eq!(
         (service.verdict(0, 0), load.verdict_reason()),
@@ -524,6 +556,7 @@ fn a_breaker_opens_by_its_error_ratio_and_admits_nothing() {
         load.admit(service.at(0)).map(drop),
         Err(BreakerRefusal::Open)
     );
+
     let mut now = 0;
     for least in [1_000, 2_000, 4_000, 4_000] {
         let out = load
@@ -531,14 +564,17 @@ fn a_breaker_opens_by_its_error_ratio_and_admits_nothing() {
             .expect("it is open")
             .as_millis() as u64;
         assert!((least..=least * 11 / 10).contains(&out), "{out}");
+
         now += out;
         load.admit(service.at(now))
             .expect("it is half-open")
             .record_response(500, service.at(now));
     }
+
     now += 4_400;
     service.send_tests(0, true, now);
     assert_eq!(service.verdict(0, now), EndpointVerdict::Healthy);
+
     service.send(0, "5555", now);
     assert_eq!(
         service.verdict(0, now),
@@ -558,11 +594,13 @@ fn an_endpoint_has_a_maximum_of_requests_in_flight() {
         load.admit(service.at(0)).expect("there is room"),
         load.admit(service.at(0)).expect("there is room"),
     ];
+
     assert_eq!(
         load.admit(service.at(0)).map(drop),
         Err(BreakerRefusal::EndpointFull)
     );
     assert_eq!((load.in_flight(), load.picks()), (2, 2));
+
     drop(flights);
     assert!(load.admit(service.at(0)).is_ok());
 }
@@ -571,6 +609,7 @@ fn an_endpoint_has_a_maximum_of_requests_in_flight() {
 fn outcomes_are_counted_by_kind() {
     let service = LoadFixture::new(breaker());
     service.send(0, "..5.g.c.t.r.", 0);
+
     let counts_by_kind = service.loads[0].request_counts();
     let counts = [
         counts_by_kind.server_errors,
@@ -604,6 +643,7 @@ fn a_half_open_endpoint_admits_exactly_its_number_of_tests() {
                         .collect::<Vec<InFlightRequest>>()
                 })
             };
+
             let askers: Vec<_> = (0..4).map(|_| ask()).collect();
             let flights: Vec<Vec<InFlightRequest>> = askers
                 .into_iter()
@@ -631,12 +671,14 @@ fn places_stay_correct_under_concurrent_ejections() {
             });
         }
     });
+
     let out = service
         .loads
         .iter()
         .filter(|load| load.verdict(service.at(0)) != EndpointVerdict::Healthy)
         .count();
     assert_eq!(service.breaker.endpoints_out() as usize, out);
+
     for load in &service.loads {
         load.restore(service.at(0));
     }
@@ -663,6 +705,7 @@ proptest! {
         };
         let shared = Arc::new(Breaker::new(&breaker(), Some(&policy)));
         shared.set_endpoints(endpoints, Ratio(f64::from(panic) / 100.0));
+
         let loads: Vec<_> = (0..endpoints)
             .map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&shared), start)))
             .collect();
@@ -671,6 +714,7 @@ proptest! {
             breaker: shared,
             start,
         };
+
         let mut now = 0;
         for (endpoint, outcomes, step, asks) in events {
             now += step;
@@ -682,6 +726,7 @@ proptest! {
                     flight.record_failure(EndpointFailure::Reset, service.at(now))
                 }
             }
+
             service.send(endpoint, &outcomes, now);
             let out = service
                 .loads
@@ -693,6 +738,7 @@ proptest! {
             prop_assert!(out == 0 || endpoints - out >= min_healthy as usize);
             prop_assert!(out == 0 || (endpoints - out) * 100 >= endpoints * panic as usize);
         }
+
         prop_assert!(service.loads.iter().all(|load| load.in_flight() == 0));
     }
 }
@@ -708,10 +754,12 @@ fn replies_that_break_off_after_their_head_are_failures() {
             "after {} of them",
             broken - 1
         );
+
         let flight = load.force_admit(now);
         flight.record_response(200, now);
         flight.record_failure(EndpointFailure::Reset, now);
     }
+
     assert_eq!(service.verdict(0, 0), EndpointVerdict::Ejected);
     assert_eq!(
         (
@@ -720,6 +768,7 @@ fn replies_that_break_off_after_their_head_are_failures() {
         ),
         (0, 5)
     );
+
     // A complete reply in between ends the run.
     for at in 0..9 {
         let flight = service.loads[1].force_admit(now);
@@ -728,6 +777,7 @@ fn replies_that_break_off_after_their_head_are_failures() {
             flight.record_failure(EndpointFailure::Reset, now);
         }
     }
+
     assert_eq!(service.verdict(1, 0), EndpointVerdict::Healthy);
 }
 
@@ -741,6 +791,7 @@ fn operators_see_the_time_that_requests_took_without_the_penalty_for_failures() 
         load.force_admit(at(turn * 10))
             .record_response(500, at(turn * 10 + 2));
     }
+
     assert!(load.latency(at(192)) > Duration::from_secs(9));
     assert_eq!(
         load.measured_latency(at(192))
@@ -748,10 +799,12 @@ fn operators_see_the_time_that_requests_took_without_the_penalty_for_failures() 
             .mul_add(1e3, 0.5) as u64,
         2
     );
+
     for turn in 1..200 {
         load.force_admit(at(turn * 1_000))
             .record_response(200, at(turn * 1_000 + 3));
     }
+
     assert_eq!(
         load.measured_latency(at(199_003)),
         load.latency(at(199_003)),

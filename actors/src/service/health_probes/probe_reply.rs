@@ -37,6 +37,7 @@ impl ProbeReply<'_> {
     pub fn check(self, kind: &ProbeKind) -> Result<(), ProbeError> {
         /// `SERVING` of `grpc.health.v1.HealthCheckResponse.ServingStatus`.
         const SERVING: u32 = 1;
+
         match (kind, self) {
             (ProbeKind::Tcp, _) => Ok(()),
             (
@@ -50,6 +51,7 @@ impl ProbeReply<'_> {
                 if !statuses.iter().any(|range| range.contains(status)) {
                     return Err(ProbeError::Status(status));
                 }
+
                 match wanted {
                     Some(wanted) if !contains(body, wanted.as_bytes()) => Err(ProbeError::Body),
                     _ => Ok(()),
@@ -122,6 +124,7 @@ mod tests {
                 last: *last,
             })
             .collect();
+
         ProbeKind::Http {
             path: "/".into(),
             host: None,
@@ -141,6 +144,7 @@ mod tests {
             },
             Ok(()),
         );
+
         check(
             &plain,
             ProbeReply::Http {
@@ -149,6 +153,7 @@ mod tests {
             },
             Ok(()),
         );
+
         check(
             &plain,
             ProbeReply::Http {
@@ -157,6 +162,7 @@ mod tests {
             },
             Ok(()),
         );
+
         check(
             &plain,
             ProbeReply::Http {
@@ -165,6 +171,7 @@ mod tests {
             },
             Err(ProbeError::Status(300)),
         );
+
         let fine = http(&[(200, 299)], Some("fine"));
         check(
             &fine,
@@ -174,6 +181,7 @@ mod tests {
             },
             Ok(()),
         );
+
         check(
             &fine,
             ProbeReply::Http {
@@ -182,6 +190,7 @@ mod tests {
             },
             Err(ProbeError::Body),
         );
+
         check(
             &fine,
             ProbeReply::Http {
@@ -203,6 +212,7 @@ mod tests {
             },
             Ok(()),
         );
+
         check(
             &grpc,
             ProbeReply::Grpc {
@@ -211,6 +221,7 @@ mod tests {
             },
             Err(ProbeError::NotServing(2)),
         );
+
         check(
             &grpc,
             ProbeReply::Grpc {
@@ -219,6 +230,7 @@ mod tests {
             },
             Err(ProbeError::NotServing(0)),
         );
+
         check(
             &grpc,
             ProbeReply::Grpc {
@@ -227,6 +239,7 @@ mod tests {
             },
             Err(ProbeError::Grpc(12)),
         );
+
         assert!(
             ProbeReply::Http {
                 status: 200,

@@ -74,6 +74,7 @@ fn earlier_failures_are_forgotten_after_a_while() {
             probe(health, passed);
         }
     };
+
     let needed: Vec<u32> = (0..7)
         .map(|_| {
             play(&mut health, 3, false);
@@ -84,6 +85,7 @@ fn earlier_failures_are_forgotten_after_a_while() {
         })
         .collect();
     assert_eq!(needed, [2, 4, 8, 16, 32, 32, 32]);
+
     play(&mut health, 60, true);
     play(&mut health, 3, false);
     assert_eq!(health.passes_needed(), 2);
@@ -98,14 +100,17 @@ fn more_nodes_probe_less_often_unless_a_probe_contradicts_the_verdict() {
         (health.deadline().expect("there is a next probe") - before).as_secs()
     };
     assert_eq!(wait(&mut health, true), 5);
+
     health.set_nodes(3);
     assert_eq!(wait(&mut health, true), 15);
+
     health.set_nodes(500);
     assert_eq!(wait(&mut health, true), 50);
     assert_eq!(
         [false, false, false, false, true, true, true].map(|passed| wait(&mut health, passed)),
         [5, 5, 50, 50, 5, 50, 50]
     );
+
     health.set_nodes(0);
     assert_eq!(wait(&mut health, true), 5);
 }
@@ -115,9 +120,11 @@ fn a_probe_is_sent_once_and_its_outcome_counts_once() {
     let start = epoch();
     let mut health = EndpointHealth::new(policy(), true, 0, start);
     assert_eq!(health.take_due_probe(), None);
+
     health.expire(start);
     let first = health.take_due_probe().expect("the first is due at once");
     assert_eq!(health.take_due_probe(), None);
+
     health.observe(first.number, Err(ProbeError::Timeout), EVEN, start);
     for _ in 0..5 {
         assert_eq!(
@@ -125,6 +132,7 @@ fn a_probe_is_sent_once_and_its_outcome_counts_once() {
             None
         );
     }
+
     assert_eq!(health.deadline(), Some(start + Duration::from_secs(5)));
 }
 
@@ -141,9 +149,11 @@ fn a_lost_probe_does_not_count() {
         start,
     );
     health.expire(start);
+
     let lost = health.take_due_probe().expect("it is due");
     let later = start + Duration::from_secs(30);
     health.expire(later);
+
     let again = health.take_due_probe().expect("it is sent again");
     assert!(health.is_healthy());
     assert_eq!(
@@ -177,6 +187,7 @@ fn a_new_policy_keeps_the_verdict() {
         0,
         start,
     );
+
     assert!(!health.is_healthy());
     assert_eq!(probe(&mut health, true), Some(HealthChange::BecameHealthy));
 }
@@ -211,6 +222,7 @@ proptest! {
             run = if passed == before { 0 } else { run + 1 };
             let enough = run >= if before { 3 } else { needed };
             prop_assert_eq!(probe(&mut health, passed).is_some(), enough);
+
             if enough {
                 run = 0
             }

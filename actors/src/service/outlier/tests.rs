@@ -23,6 +23,7 @@ impl OutlierFixture {
             .collect();
         let mut detector = OutlierDetector::new(Some(policy), Arc::clone(&shared), start);
         detector.set_endpoints(Self::named(&loads), start);
+
         Self {
             detector,
             loads,
@@ -79,6 +80,7 @@ fn check(policy: &OutlierPolicy, failures: &[u32], expected: &[usize]) {
     for (at, failures) in failures.iter().enumerate() {
         service.send(at, 100, *failures, service.at(1));
     }
+
     assert_eq!(
         service.detector.expire(0, service.at(9)),
         0,
@@ -102,6 +104,7 @@ fn an_endpoint_far_below_the_mean_is_ejected() {
         &[0, 0, 0, 0, 0, 60, 0, 0],
         &[],
     );
+
     check(
         &OutlierPolicy {
             success_rate_stdev_factor: 1_000,
@@ -161,10 +164,12 @@ fn an_interval_counts_only_its_own_requests() {
     for at in 0..6 {
         service.send(at, 100, if at == 0 { 30 } else { 25 }, service.at(1));
     }
+
     service.detector.expire(0, service.at(10));
     for at in 0..6 {
         service.send(at, 100, if at == 0 { 60 } else { 0 }, service.at(11));
     }
+
     service.detector.expire(0, service.at(20));
     assert_eq!(
         (
@@ -187,6 +192,7 @@ fn ejected_endpoints_are_not_compared() {
             service.at(1),
         );
     }
+
     service.detector.expire(0, service.at(10));
     assert_eq!(
         (
@@ -205,11 +211,13 @@ fn passed_probes_end_an_ejection_and_a_test_follows() {
             service.loads[0].force_admit(now).record_response(500, now);
         }
     };
+
     fails(&service, service.at(0));
     let probed = |service: &mut OutlierFixture, passed, seconds| {
         let now = service.at(seconds);
         service.detector.record_probe("e0", passed, 2, now)
     };
+
     assert_eq!(
         [(true, 1), (false, 2), (true, 3)].map(|(passed, at)| probed(&mut service, passed, at)),
         [false; 3]
@@ -219,6 +227,7 @@ fn passed_probes_end_an_ejection_and_a_test_follows() {
         service.loads[0].verdict(service.at(4)),
         EndpointVerdict::HalfOpen
     );
+
     // Its test fails. After the second ejection in a row twice as many probes have to pass.
     service.loads[0]
         .admit(service.at(4))
@@ -249,11 +258,13 @@ fn probes_end_no_ejection_if_the_policy_forbids_it() {
         },
         6,
     );
+
     for _ in 0..5 {
         service.loads[0]
             .force_admit(service.at(0))
             .record_response(500, service.at(0));
     }
+
     assert!(!service.detector.record_probe("e0", true, 1, service.at(1)));
     assert_eq!(
         service.loads[0].verdict(service.at(1)),
@@ -270,10 +281,12 @@ fn the_maximum_holds_when_endpoints_are_removed() {
             load.force_admit(now).record_response(500, now);
         }
     }
+
     assert_eq!(service.out(service.at(3)), [0, 1, 2]);
     service.loads[4].retire();
     service.loads[5].retire();
     service.breaker.set_endpoints(4, Ratio(0.0));
+
     let (now, left) = (service.at(3), OutlierFixture::named(&service.loads[..4]));
     service.detector.set_endpoints(left, now);
     assert_eq!(
@@ -311,15 +324,18 @@ proptest! {
             let mut service = OutlierFixture::new(&policy, failures.len());
             let mut listed = OutlierFixture::named(&service.loads);
             listed.rotate_left(shift);
+
             let now = service.at(1);
             service.detector.set_endpoints(listed, now);
             for step in 0..failures.len() {
                 let at = (step + shift) % failures.len();
                 service.send(at, 100, failures[at], now);
             }
+
             service.detector.expire(chance, service.at(10));
             service.out(service.at(10))
         };
+
         let shift = order.index(failures.len());
         let out = ejected(shift, chance);
         prop_assert_eq!(&out, &ejected(0, 0));

@@ -57,6 +57,7 @@ impl EndpointSlice {
             Some("FQDN") => return Err(InvalidSlice::HostNames(name)),
             _ => return Err(InvalidSlice::Unknown),
         };
+
         let port = |port: &Value| {
             let number = port["port"]
                 .as_u64()
@@ -64,6 +65,7 @@ impl EndpointSlice {
                 .filter(|number| *number > 0)?;
             is_tcp(port).then(|| (port["name"].as_str().unwrap_or_default().into(), number))
         };
+
         Ok(Self {
             name,
             family,
@@ -83,6 +85,7 @@ impl EndpointSlice {
             zone: pod.zone.clone(),
             is_ending: pod.is_ending,
         };
+
         self.pods
             .iter()
             .filter_map(move |pod| Some((pod, port?)))
@@ -95,12 +98,14 @@ impl SlicePod {
     fn read(endpoint: &Value, family: SliceFamily) -> Option<Self> {
         let condition = |name: &str| endpoint["conditions"][name].as_bool();
         let is_ready = condition("ready").unwrap_or(true);
+
         // A pod that ends is never ready, but it serves for as long as its probe passes.
         let is_ending = !is_ready && condition("terminating").unwrap_or(false);
         let gets_requests = is_ready || (is_ending && condition("serving").unwrap_or(false));
         if !gets_requests {
             return None;
         }
+
         // Several addresses would all lead to the same pod.
         let ip: IpAddr = entries(&endpoint["addresses"])
             .first()?
@@ -108,6 +113,7 @@ impl SlicePod {
             .parse()
             .ok()?;
         let is_usable = ip.is_ipv4() == (family == SliceFamily::Ipv4) && !ip.is_unspecified();
+
         is_usable.then(|| Self {
             ip,
             zone: endpoint["zone"]

@@ -15,6 +15,7 @@ fn written(name: &str, family: &str, ports: &str, pods: &str) -> Value {
         let (name, number) = port.split_once('=').expect("name=port");
         json!({ "name": name, "port": number.parse::<u16>().expect("a port"), "protocol": "TCP" })
     };
+
     let pod = |pod: &str| {
         let (address, condition) = pod.split_once('/').expect("address/condition");
         let conditions = match condition {
@@ -25,8 +26,10 @@ fn written(name: &str, family: &str, ports: &str, pods: &str) -> Value {
             "silent" => json!({}),
             other => panic!("no condition is called {other}"),
         };
+
         json!({ "addresses": [address], "conditions": conditions, "zone": "a" })
     };
+
     json!({
         "metadata": { "name": name },
         "addressType": family,
@@ -77,6 +80,7 @@ fn ready_pods_get_requests_and_those_that_end_only_if_there_is_no_other() {
             "{written}"
         );
     };
+
     check(
         "10.0.0.2/ready 10.0.0.1/ready",
         "10.0.0.1:8080 10.0.0.2:8080",
@@ -113,6 +117,7 @@ fn slices_are_joined_and_a_pod_in_two_of_them_counts_once() {
         shown(&joined, &HTTP, AddressFamily::Auto),
         "10.0.0.1:8080 -10.0.0.2:8080 10.0.0.3:8081"
     );
+
     let mut changed = joined;
     changed.set_slice(slice("a", "IPv4", "http=8080", "10.0.0.9/ready"));
     changed.remove_slice("c");
@@ -120,6 +125,7 @@ fn slices_are_joined_and_a_pod_in_two_of_them_counts_once() {
         shown(&changed, &HTTP, AddressFamily::Auto),
         "10.0.0.3:8081 10.0.0.9:8080"
     );
+
     changed.set_slices([]);
     assert_eq!(
         shown(&changed, &HTTP, AddressFamily::Auto),
@@ -139,11 +145,13 @@ fn one_ip_version_is_used_unless_both_are_wanted() {
     check(AddressFamily::Ipv4, "10.0.0.1:8080");
     check(AddressFamily::Ipv6, "[fd00::1]:8080");
     check(AddressFamily::Both, "10.0.0.1:8080 [fd00::1]:8080");
+
     let six = pods([
         slice("a", "IPv6", "http=8080", "fd00::1/ready"),
         slice("b", "IPv4", "http=8080", ""),
     ]);
     assert_eq!(shown(&six, &HTTP, AddressFamily::Auto), "[fd00::1]:8080");
+
     let names = EndpointSlice::read(&written("names", "FQDN", "http=8080", "pod.example/ready"));
     assert_eq!(names, Err(InvalidSlice::HostNames("names".into())));
 }
@@ -155,6 +163,7 @@ fn a_port_is_the_number_or_the_name_that_the_service_has_for_it() {
     let check = |port: KubernetesServicePort, expected: &str| {
         assert_eq!(shown(&pods, &port, AddressFamily::Auto), expected)
     };
+
     check(KubernetesServicePort::Number(80), "10.0.0.1:8080");
     check(KubernetesServicePort::Number(9000), "10.0.0.1:9");
     check(named("admin"), "10.0.0.1:9");
@@ -174,6 +183,7 @@ fn the_service_is_read_again_when_its_slices_have_other_ports() {
     assert!(!pods.is_service_outdated());
     pods.set_slice(slice("a", "IPv4", "http=8080 metrics=1", "10.0.0.1/ready"));
     assert!(pods.is_service_outdated());
+
     let mut gone = ServicePods::default();
     gone.set_service(None);
     assert!(!gone.is_service_outdated());
@@ -201,10 +211,12 @@ fn of_too_many_pods_those_in_use_stay() {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     let pods = pods([
         slice("a", "IPv4", "http=80", &many(1)),
         slice("b", "IPv4", "http=80", &many(2)),
     ]);
+
     let last: SocketAddr = "10.0.2.255:80".parse().expect("an address");
     let found = pods
         .find(&HTTP, AddressFamily::Auto, &HashSet::from([last]))

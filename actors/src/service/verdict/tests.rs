@@ -16,6 +16,7 @@ fn service(names: &[&str], now: Instant) -> (Arc<Breaker>, NamedLoads) {
     };
     let shared = Arc::new(Breaker::new(&breaker(), Some(&policy)));
     shared.set_endpoints(names.len(), Ratio(0.5));
+
     let endpoints = names
         .iter()
         .map(|name| {
@@ -25,6 +26,7 @@ fn service(names: &[&str], now: Instant) -> (Arc<Breaker>, NamedLoads) {
             )
         })
         .collect();
+
     (shared, endpoints)
 }
 
@@ -50,6 +52,7 @@ fn a_report_is_sorted_by_name_and_contains_the_reasons() {
             .force_admit(start)
             .record_response(503, start);
     }
+
     let now = start + Duration::from_secs(2);
     let shown = serde_json::to_value(read(&shared, &endpoints, now)).expect("verdicts are JSON");
     let none = json!({
@@ -61,6 +64,7 @@ fn a_report_is_sorted_by_name_and_contains_the_reasons() {
         "timeouts": 0,
         "resets": 0,
     });
+
     let expected = json!({
         "out": 1,
         "out_max": 1,
@@ -95,11 +99,13 @@ fn a_report_is_sorted_by_name_and_contains_the_reasons() {
             },
         ],
     });
+
     // The age is accurate to 64 ms.
     let for_ms = shown["endpoints"][1]["for_ms"]
         .as_u64()
         .expect("it changed");
     assert!((1_900..=2_100).contains(&for_ms), "{for_ms}");
+
     let mut shown = shown;
     shown["endpoints"][1]["for_ms"] = json!(1_984);
     assert_eq!(shown, expected);
@@ -114,7 +120,9 @@ fn reasons_and_failures_convert_to_numbers_and_back() {
             json!(reason.as_str())
         );
     }
+
     assert_eq!(VerdictReason::of(0), None);
+
     for failure in [
         EndpointFailure::Connect,
         EndpointFailure::Timeout,
@@ -126,7 +134,9 @@ fn reasons_and_failures_convert_to_numbers_and_back() {
     ] {
         assert_eq!(PackedFailure::of(failure).failure(), Some(failure));
     }
+
     assert_eq!(PackedFailure(0).failure(), None);
+
     for &verdict in EndpointVerdict::VARIANTS {
         assert_eq!(
             serde_json::to_value(verdict).expect("a verdict is JSON"),

@@ -22,16 +22,19 @@ pub(super) fn of(
         .enumerate()
         .map(|(at, head)| (&*head.revision.document, at))
         .collect();
+
     // For each head, the number of its unit.
     let mut numbers: Vec<usize> = (0..heads.len()).collect();
     let mut reasons: Vec<Option<String>> = heads
         .iter()
         .map(|head| breaks_served_set(head, list))
         .collect();
+
     for (id, set) in sets {
         let Some(first) = heads.iter().position(|head| head.revision.set == Some(*id)) else {
             continue;
         };
+
         let mut joined = vec![false; heads.len()];
         for (document, content) in &set.documents {
             let is_served = list
@@ -52,6 +55,7 @@ pub(super) fn of(
                 }
             }
         }
+
         let number = numbers[first];
         for other in numbers.iter_mut().filter(|other| joined[**other]) {
             *other = number;
@@ -64,6 +68,7 @@ pub(super) fn of(
         unit.push(head);
         *why = why.take().or(reason);
     }
+
     let mut waiting = Vec::new();
     let mut refused = Vec::new();
     for (mut unit, why) in units.into_values() {
@@ -73,11 +78,13 @@ pub(super) fn of(
             None => waiting.push(unit),
         }
     }
+
     waiting.sort_by(|a, b| {
         a.last()
             .map(|head| head.order())
             .cmp(&b.last().map(|head| head.order()))
     });
+
     (waiting, refused)
 }
 
@@ -94,6 +101,7 @@ fn breaks_served_set(head: &Head, list: &DocumentList) -> Option<String> {
             .knew
             .get(&served.node)
             .is_some_and(|known| *known >= served.stamp);
+
     (!knew).then(|| {
         format!(
             "`{}` is served as {}, which is one change with other documents",

@@ -17,6 +17,7 @@ fn raw(words: &str) -> Vec<u8> {
         raw.extend((text.len() as u16).to_le_bytes());
         raw.extend(text.as_bytes());
     };
+
     for word in words.split_whitespace() {
         let (what, version) = word.split_once('#').unwrap_or((word, "0"));
         let version: u64 = version.parse().expect("a case numbers its changes");
@@ -35,6 +36,7 @@ fn raw(words: &str) -> Vec<u8> {
             raw.extend(version.to_le_bytes());
         }
     }
+
     raw
 }
 
@@ -77,6 +79,7 @@ fn a_change_that_would_break_chitchat_or_that_is_too_long_is_left_out() {
     check("@a f=x#1 ä=x#2 s=j#3", Some("@a f=x#1 s=j#3"), 1);
     check("@a =x#1 s=j#3", Some("@a s=j#3"), 1);
     check("@a k=ü#1 s=j#3", Some("@a s=j#3"), 1);
+
     let long = format!(
         "@a {}=x#1 s={}#2 l=0#3",
         "k".repeat(KEY_MAX + 1),
@@ -103,6 +106,7 @@ fn there_are_no_more_blocks_than_chitchat_would_write() {
             Err(MalformedDelta)
         );
     }
+
     // Blocks contain 16 KiB each, so the largest accepted delta stays within the number of blocks.
     let change = raw(&format!(
         "{}={}#1",
@@ -144,14 +148,17 @@ fn a_delta_that_is_too_long_is_read_up_to_the_bound() {
         change[at..at + 8].copy_from_slice(&version.to_le_bytes());
         bytes.extend(change);
     }
+
     let mut blocks = Vec::new();
     for block in bytes.chunks(BLOCK_MAX) {
         let mut block = compressed(block);
         block.pop();
         blocks.extend(block);
     }
+
     blocks.push(END);
     assert!(blocks.len() < 40_000);
+
     let validated = validate(&blocks, |_| true).expect("what was read is sound");
     assert!(validated.blocks.len() <= RAW_MAX + 64);
     let whole = (validated.blocks.len() - member.len()) / change.len();
@@ -175,6 +182,7 @@ fn malformed_blocks_are_rejected() {
             "{blocks:?}"
         );
     }
+
     assert_eq!(
         validate(EMPTY_DELTA, |_| true),
         Ok(ValidatedDelta {

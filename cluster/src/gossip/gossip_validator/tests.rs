@@ -59,11 +59,13 @@ fn digest(validated: &ValidatedMessage) -> Vec<String> {
         } else {
             entry.version.to_string()
         };
+
         format!(
             "{} {} {} {version}",
             entry.id.name, entry.id.incarnation, entry.heartbeat
         )
     };
+
     let mut digest: Vec<String> = native.digest.iter().map(one).collect();
     digest.sort();
     digest
@@ -75,6 +77,7 @@ fn packed(kind: MessageKind, full: Vec<DigestEntry>, short: Vec<ShortDigestEntry
     } else {
         delta::EMPTY_DELTA
     };
+
     PackedMessage {
         kind,
         ring_hash: packing::ring_hash(RING),
@@ -100,6 +103,7 @@ fn a_packed_message_is_restored_by_the_receiver() {
     let (b, c) = (entry("b", 1, 20, 4), entry("c", 1, 30, 5));
     let mut one = validator(&[b.clone(), c.clone()], now);
     let mut other = GossipValidator::new(RING.to_owned(), id("b", 1), now);
+
     let message = chitchat_format::write(
         MessageKind::Syn,
         RING,
@@ -109,10 +113,12 @@ fn a_packed_message_is_restored_by_the_receiver() {
     let wire = one
         .pack(&message, GossipRecipient::Member(id("b", 1).address), now)
         .expect("it is sent");
+
     // The sender has known `c` for long and the receiver has not, so it is sent in short form and
     // ignored.
     let heard = other.validate(&wire, now).expect("it is read");
     assert_eq!(digest(&heard), ["a 1 11 3", "b 1 20 4"]);
+
     // The reply shows that `c` is missing, so the next message names it in full.
     let answer = chitchat_format::write(
         MessageKind::SynAck,
@@ -120,6 +126,7 @@ fn a_packed_message_is_restored_by_the_receiver() {
         &[entry("a", 1, 11, 3), entry("b", 1, 21, 4)],
         delta::EMPTY_DELTA,
     );
+
     let wire = other
         .pack(
             &answer,
@@ -131,6 +138,7 @@ fn a_packed_message_is_restored_by_the_receiver() {
         digest(&one.validate(&wire, now).expect("it is read")),
         ["a 1 0 all", "b 1 21 4", "c 1 0 all"]
     );
+
     let question = chitchat_format::write(MessageKind::Syn, RING, &[entry("b", 1, 22, 4)], &[]);
     let wire = other
         .pack(&question, GossipRecipient::Member(id("a", 1).address), now)
@@ -140,6 +148,7 @@ fn a_packed_message_is_restored_by_the_receiver() {
         .expect("it is read")
         .heard
         .expect("it is a question");
+
     let answer = chitchat_format::write(
         MessageKind::SynAck,
         RING,
@@ -183,6 +192,7 @@ fn messages_of_another_ring_or_another_format_are_not_read() {
         short: vec![],
         delta: &[],
     };
+
     for bytes in [
         &other.bytes()[..],
         b"",
@@ -191,6 +201,7 @@ fn messages_of_another_ring_or_another_format_are_not_read() {
     ] {
         assert_eq!(validator.validate(bytes, now), None);
     }
+
     assert_eq!(validator.rejections().unreadable, 4);
 }
 
@@ -208,6 +219,7 @@ fn the_number_of_entries_is_bounded_by_the_known_members() {
             })
             .collect()
     };
+
     assert!(
         validator
             .validate(
@@ -220,6 +232,7 @@ fn the_number_of_entries_is_bounded_by_the_known_members() {
             )
             .is_some()
     );
+
     assert_eq!(
         validator.validate(
             &packed(
@@ -249,6 +262,7 @@ fn invented_members_never_make_a_digest_that_chitchat_cannot_send() {
         });
         validator.validate(&packed(MessageKind::Syn, invented.collect(), vec![]), now);
     }
+
     let length: usize = validator.roster().ids().map(IncarnationId::entry_len).sum();
     assert!(length <= 56_000, "{length}");
     assert!(validator.rejections().crowded_out > 0);
@@ -286,6 +300,7 @@ fn muted_members_are_neither_sent_nor_accepted() {
     let b = entry("b", 1, 20, 4);
     let mut validator = validator(std::slice::from_ref(&b), now);
     validator.roster().mute(BTreeSet::from([b.id.clone()]));
+
     let message = chitchat_format::write(
         MessageKind::SynAck,
         RING,
@@ -297,6 +312,7 @@ fn muted_members_are_neither_sent_nor_accepted() {
         .expect("it is sent");
     let sent = packing::unpack(&wire, 10).expect("it is sound");
     assert_eq!((sent.full.len(), sent.short.len()), (1, 0));
+
     // chitchat is told that the other side knows everything about `b`, and so sends nothing.
     for (full, shorts) in [
         (vec![b.clone()], vec![]),
@@ -308,6 +324,7 @@ fn muted_members_are_neither_sent_nor_accepted() {
             .expect("it is read");
         assert_eq!(digest(&validated), ["b 1 0 all"]);
     }
+
     let question = chitchat_format::write(
         MessageKind::Syn,
         RING,
@@ -337,6 +354,7 @@ fn a_forged_claim_about_this_node_is_detected() {
             } else {
                 (vec![], vec![in_short(&claimed)])
             };
+
             validator
                 .validate(&packed(MessageKind::Syn, full, shorts), now)
                 .expect("it is read");
@@ -374,6 +392,7 @@ fn if_all_members_are_new_each_syn_names_some_of_them() {
         assert!(full.len() <= 2 * NAMED_MAX, "{}", full.len());
         named.extend(full.into_iter().map(|entry| entry.id));
     }
+
     assert_eq!(named.len(), members.len());
 }
 
@@ -388,8 +407,10 @@ fn a_new_member_gets_a_few_names_when_the_budget_is_used_up() {
         &[&[entry("a", 1, 11, 3)], &members[..]].concat(),
         &delta::pack(&[0; 1_000]),
     );
+
     let heard = SynDigest::default();
     assert!(heard.is_of_newcomer());
+
     let wire = validator
         .pack(&message, GossipRecipient::Newcomer(&heard), now)
         .expect("it is sent");
@@ -418,6 +439,7 @@ fn in_a_large_ring_each_interval_reaches_fewer_members() {
             ..entry("n", 1, 1, 1)
         }
     };
+
     let sent_syns = |count: u16| {
         let members: Vec<DigestEntry> = (0..count).map(member).collect();
         let mut validator = validator(&members, now);
@@ -434,6 +456,7 @@ fn in_a_large_ring_each_interval_reaches_fewer_members() {
             })
             .count()
     };
+
     assert_eq!(sent_syns(100), 100);
     assert!((45..=55).contains(&sent_syns(360)), "{}", sent_syns(360));
 }
@@ -450,12 +473,14 @@ proptest! {
         let mut raw = vec![1, kind];
         raw.extend(packing::ring_hash(RING).to_le_bytes());
         raw.extend(&bytes);
+
         let full: Vec<DigestEntry> = names
             .iter()
             .map(|(name, incarnation, heartbeat, version)| {
                 entry(name, *incarnation, *heartbeat, *version)
             })
             .collect();
+
         let kind = MessageKind::from_code(kind).unwrap_or(MessageKind::Ack);
         let mut sound = PackedMessage {
             kind,
@@ -465,11 +490,13 @@ proptest! {
             delta: &[],
         }
         .bytes();
+
         if kind == MessageKind::Syn {
             sound.extend(&bytes)
         } else {
             sound.extend(delta::EMPTY_DELTA)
         }
+
         for message in [raw, sound] {
             if let Some(validated) = validator.validate(&message, now) {
                 prop_assert!(chitchat_format::read(&validated.native).is_some());

@@ -12,6 +12,7 @@ fn record(text: &str) -> MemberRecord {
             .parse()
             .expect("the first three are numbers")
     };
+
     let (incarnation, version, heartbeat) = (number(), number(), number());
     let gone = words.next() == Some("g");
     let info = MemberInfo {
@@ -26,6 +27,7 @@ fn record(text: &str) -> MemberRecord {
         forget_after: REMEMBERED_FOR,
         health: BTreeMap::new(),
     };
+
     MemberRecord {
         incarnation,
         version,
@@ -86,6 +88,7 @@ fn empty_and_invalid_texts_are_published_in_a_valid_form() {
     let mut odd = record("1 1 1 a j");
     let info = Arc::make_mut(&mut odd.info);
     (info.zone, info.build, info.configuration) = ("".into(), "a b\nc".into(), "".into());
+
     let read = MemberRecord::read(&odd.text()).expect("it is made fit");
     assert_eq!(
         (
@@ -101,6 +104,7 @@ fn empty_and_invalid_texts_are_published_in_a_valid_form() {
 fn malformed_records_are_rejected() {
     let good = "a 5 64 a s 7 10.0.0.1:7400 1-2 eu z1 0.1.0 c0ffee";
     assert!(MemberRecord::read(good).is_some());
+
     let long = "x".repeat(65);
     for (word, instead) in [
         ("a 5", "x 5"),
@@ -135,6 +139,7 @@ proptest! {
                 ["j", "s", "d"][version as usize - 1]
             ))
         };
+
         let merge = |records: &mut dyn Iterator<Item = MemberRecord>| {
             let first = records.next().expect("there is one");
             records.fold(first, |mut all, next| {
@@ -142,6 +147,7 @@ proptest! {
                 all
             })
         };
+
         let forwards = merge(&mut records.iter().copied().map(of));
         let backwards = merge(&mut records.iter().rev().copied().map(of));
         prop_assert_eq!(forwards, backwards);

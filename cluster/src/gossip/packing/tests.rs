@@ -33,6 +33,7 @@ fn a_message_is_these_bytes() {
         }],
         delta: &[0],
     };
+
     let bytes = packed.bytes();
     let expected = [
         &[1u8, 1, 1, 2, 3, 4][..],
@@ -66,6 +67,7 @@ fn a_message_is_not_longer_than_a_datagram() {
         }
         .bytes()
     };
+
     assert!(unpack(&message(BYTES_MAX), 0).is_ok());
     assert_eq!(unpack(&message(BYTES_MAX + 1), 0), Err(UnpackError::Length));
     assert!(
@@ -93,6 +95,7 @@ fn counts_are_checked_before_memory_is_allocated() {
         Err(UnpackError::Count),
         "there are not enough bytes"
     );
+
     let entries = [[4u8, 3, 2, 1, 0, 0, 0]; 11].concat();
     let shorts = |count: u64| {
         let mut bytes = counted(0, &[]);
@@ -100,6 +103,7 @@ fn counts_are_checked_before_memory_is_allocated() {
         bytes.extend(&entries);
         bytes
     };
+
     assert_eq!(
         unpack(&shorts(11), 10),
         Err(UnpackError::Count),
@@ -133,6 +137,7 @@ fn numbers_have_one_form() {
     ] {
         assert_eq!(ByteReader(bytes).varint(), None, "{bytes:?}");
     }
+
     for number in [0, 1, 127, 128, 300, u64::from(u32::MAX), u64::MAX] {
         let mut bytes = Vec::new();
         encode_varint(number, &mut bytes);
@@ -145,6 +150,7 @@ fn entries() -> impl Strategy<Value = DigestEntry> {
         (any::<[u8; 4]>(), any::<u16>()).prop_map(|(ip, port)| SocketAddr::from((ip, port))),
         (any::<[u8; 16]>(), any::<u16>()).prop_map(|(ip, port)| SocketAddr::from((ip, port))),
     ];
+
     (
         "[a-z0-9]{1,63}",
         any::<u64>(),
@@ -188,6 +194,7 @@ proptest! {
                 version,
             })
             .collect();
+
         let packed = PackedMessage {
             kind: MessageKind::SynAck,
             ring_hash: 5,

@@ -12,6 +12,7 @@ fn published(words: &[&str]) -> PublishedState {
             (None, None) => panic!("a case is written as key=value or key!"),
         }
     }
+
     published
 }
 
@@ -62,6 +63,7 @@ fn published_text_is_parsed_to_the_same_value() {
     let base = format!("f={}", StaticInfo::text(&info));
     let words = [&base[..], "s=d", "c=c0ffee", "l=42", "h/shop=2/3"];
     assert_eq!(published(&words).member_info(here()), Some(info));
+
     let note = RegionNote {
         representatives: ["a".into(), "b".into()].into(),
         heard_regions: BTreeSet::new(),
@@ -129,6 +131,7 @@ fn no_list_grows_without_bound() {
             Some("a 5 64 a s 7 10.0.0.1:7400 1-2 eu z1 0.1.0 c0ffee"),
         );
     }
+
     assert_eq!(published.health.len(), SERVICES_MAX);
     assert_eq!(
         (published.forgotten.len(), published.forgotten_regions.len()),
@@ -139,8 +142,10 @@ fn no_list_grows_without_bound() {
         (REGIONS_MAX, REGIONS_MAX)
     );
     assert_eq!(published.records.len(), RECORDS_MAX);
+
     published.update("n", Some(&["a"; 10].join(",")));
     assert_eq!(published.heard_regions.len(), 1);
+
     published.update(
         "n",
         Some(
@@ -150,6 +155,7 @@ fn no_list_grows_without_bound() {
                 .join(","),
         ),
     );
+
     assert_eq!(
         published.heard_regions.len(),
         1,

@@ -18,6 +18,7 @@ fn record(version: u64, heartbeat: u64, gone: bool) -> MemberRecord {
         forget_after: crate::member::REMEMBERED_FOR,
         health: BTreeMap::new(),
     };
+
     MemberRecord {
         incarnation: 1,
         version,
@@ -59,9 +60,11 @@ fn the_first_representative_publishes_at_once_and_the_next_waits() {
     let (mut first, mut second) = (RecordRelay::default(), RecordRelay::default());
     first.step(&known, &BTreeMap::new(), &BTreeMap::new(), 0, now);
     assert_eq!(written(&first), "a1");
+
     second.step(&known, &BTreeMap::new(), &BTreeMap::new(), 1, now);
     assert_eq!(written(&second), "");
     assert!(second.waits());
+
     second.step(
         &known,
         &all(&[("a", record(1, 3, false))]),
@@ -79,6 +82,7 @@ fn a_record_that_is_not_published_in_time_is_published_by_the_next() {
         start(),
         all(&[("a", record(1, 5, false)), ("b", record(2, 5, false))]),
     );
+
     let mut third = RecordRelay::default();
     let others = all(&[("a", record(1, 5, false)), ("b", record(1, 5, false))]);
     third.step(&known, &others, &BTreeMap::new(), 2, now);
@@ -90,6 +94,7 @@ fn a_record_that_is_not_published_in_time_is_published_by_the_next() {
         now + 2 * TURN - Duration::from_millis(1),
     );
     assert_eq!(written(&third), "");
+
     third.step(&known, &others, &BTreeMap::new(), 2, now + 2 * TURN);
     assert_eq!(written(&third), "b2");
 }
@@ -114,6 +119,7 @@ fn a_heartbeat_is_only_published_to_contradict_another_record() {
         0,
         now,
     );
+
     relay.step(
         &all(&[("a", record(1, 50, false))]),
         &BTreeMap::new(),
@@ -122,6 +128,7 @@ fn a_heartbeat_is_only_published_to_contradict_another_record() {
         now,
     );
     assert!(relay.written().all(|(_, record)| record.heartbeat == 5));
+
     relay.step(
         &all(&[("a", record(1, 60, false))]),
         &all(&[("a", record(1, 55, true))]),
@@ -146,6 +153,7 @@ fn records_of_forgotten_members_are_deleted() {
         0,
         now,
     );
+
     relay.step(
         &all(&[("b", record(1, 5, false))]),
         &BTreeMap::new(),
@@ -169,6 +177,7 @@ fn a_representative_corrects_its_own_records_at_once() {
         second.step(&gone, &no_records, &BTreeMap::new(), 1, now);
         second.step(&gone, &no_records, &BTreeMap::new(), 1, now + TURN);
         assert_eq!(written(&second), "a1g");
+
         second.step(&back, others, &BTreeMap::new(), 1, now + 2 * TURN);
         assert_eq!(written(&second), expected);
         assert!(!second.waits());
@@ -186,6 +195,7 @@ fn records_from_behind_a_partition_are_contradicted_but_not_relied_upon() {
         "a1",
         "members of this part may be unable to reach the other representatives"
     );
+
     let later = all(&[("a", record(1, 60, false))]);
     relay.step(
         &later,
@@ -198,6 +208,7 @@ fn records_from_behind_a_partition_are_contradicted_but_not_relied_upon() {
         relay.written().all(|(_, record)| record.heartbeat == 50),
         "readers of both records use the newer one"
     );
+
     relay.step(
         &later,
         &no_records,

@@ -47,9 +47,11 @@ fn a_member_heard_recently_is_alive_whatever_chitchat_says() {
     let mut scene = Scene::new();
     assert!(scene.look(0, true, 1));
     assert!(scene.look(250, true, 2));
+
     for at in (500..3_250).step_by(250) {
         assert!(scene.look(at, false, 2), "{at}");
     }
+
     assert!(!scene.look(3_250, false, 2));
     assert!(scene.look(3_500, false, 3), "it is heard again");
 }
@@ -74,6 +76,7 @@ fn members_do_not_die_while_this_node_is_suspended() {
     let mut scene = Scene::new();
     scene.look(0, true, 1);
     assert!(scene.look(60_000, false, 1), "nothing could be heard");
+
     for at in (60_250..62_750).step_by(250) {
         assert!(scene.look(at, false, 1), "{at}");
     }
@@ -100,6 +103,7 @@ fn only_changed_keys_are_read_unless_the_state_was_reset() {
         let published = &table.get(&id(1)).expect("it has been seen").published;
         (published.load, published.health.len(), table.take_changed())
     };
+
     assert_eq!(
         see(2, 0, &[("l", Some("5"), 1), ("h/a", Some("1/1"), 2)]),
         (5, 1, true)
@@ -133,6 +137,7 @@ fn an_incarnation_with_too_many_keys_is_marked() {
         .iter()
         .zip(1..)
         .map(|(key, version)| (&**key, Some("x"), version));
+
     table.update(
         id(1),
         ChitchatStatus {
@@ -144,6 +149,7 @@ fn an_incarnation_with_too_many_keys_is_marked() {
         keys,
         now,
     );
+
     assert!(
         table
             .get(&id(1))
@@ -170,6 +176,7 @@ fn an_incarnation_is_superseded_by_a_newer_one_with_static_info() {
         );
         table.is_superseded(&id(1))
     };
+
     assert!(!see(1, &[("f", Some("eu z 1-1 1"), 1)]));
     assert!(!see(2, &[]));
     assert!(see(2, &[("f", Some("eu z 1-1 1"), 1)]));

@@ -42,6 +42,7 @@ impl ViewBuilder {
                 .flat_map(|table| table.incarnations_of(name))
                 .any(|(_, status)| status.live && status.over_since.is_none())
         };
+
         self.leaving_peers
             .retain(|name, (_, at)| now < *at + DOUBTED_AFTER || !unchanged_actions(name));
     }
@@ -58,6 +59,7 @@ impl ViewBuilder {
             .leaving_peers
             .get(name)
             .is_some_and(|(goodbye, _)| *goodbye >= generation);
+
         if goodbye && info.state != MemberState::Left {
             Arc::new(MemberInfo {
                 state: MemberState::Left,
@@ -88,6 +90,7 @@ impl ViewBuilder {
                 .map(|member| member.generation)
                 .max(),
         };
+
         generation.is_some_and(|generation| self.forget_up_to(scope, generation, now))
     }
 
@@ -128,6 +131,7 @@ impl ViewBuilder {
             .iter()
             .chain(self.world.iter())
             .filter(|(id, _)| id.name != self.me);
+
         for (_, status) in tables {
             for (name, generation) in status
                 .published
@@ -137,6 +141,7 @@ impl ViewBuilder {
             {
                 self.forgotten.forget_member(name, *generation, false, now);
             }
+
             for (region, generation) in status
                 .published
                 .forgotten_regions
@@ -167,6 +172,7 @@ impl ViewBuilder {
                     .forgotten
                     .contains(&id.name, region, id.incarnation >> ENTRY_COUNT_BITS)
         };
+
         table
             .iter()
             .filter(|(id, status)| !own.contains(&Some(*id)) && over(id, status))

@@ -32,18 +32,21 @@ pub(super) fn due(ours: &BTreeMap<Arc<str>, OwnRegionMember>, now: Instant) -> B
         .values()
         .filter(|known| known.member.is_alive() && known.member.source == MemberSource::Direct)
         .count();
+
     let is_due = |known: &OwnRegionMember| {
         let Some(since) =
             silent_since(known).filter(|since| now >= *since + known.member.info.forget_after)
         else {
             return false;
         };
+
         let together = gone
             .iter()
             .filter(|other| since.max(**other).duration_since(since.min(**other)) < TOGETHER)
             .count();
         in_contact > together
     };
+
     ours.iter()
         .filter(|(_, known)| is_due(known))
         .map(|(name, _)| Arc::clone(name))

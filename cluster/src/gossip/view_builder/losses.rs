@@ -38,6 +38,7 @@ impl Losses {
                 .filter(|heard| **heard >= lost + LATE_HEARTBEATS)
                 .count()
         };
+
         self.counted
             .retain(|name| 2 * heard_after(gone[name]) <= members);
         self.counted.extend(alive.keys().cloned());
@@ -66,6 +67,7 @@ mod tests {
             let before = now;
             now += Duration::from_secs(10);
             gone.extend(alive.keys().map(|name| (name.clone(), before)));
+
             let heard = |letter: char| {
                 let name: Arc<str> = letter.to_lowercase().to_string().into();
                 (
@@ -77,10 +79,12 @@ mod tests {
                     },
                 )
             };
+
             alive = step.chars().map(heard).collect();
             gone.retain(|name, _| !alive.contains_key(name));
             losses.update(&alive, &gone);
         }
+
         gone.keys()
             .filter(|name| losses.counts(name))
             .map(|name| &**name)

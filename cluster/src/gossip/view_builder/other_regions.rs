@@ -54,9 +54,11 @@ pub(super) struct OtherRegions {
 impl OtherRegions {
     pub(super) fn of(builder: &ViewBuilder, now: Instant) -> Self {
         let mut heard = Self::default();
+
         // Only representatives need to know what could be passed on.
         let passes_on = builder.world_id.is_some();
         let own = &builder.info.region;
+
         // A replaced representative still publishes, but is not relied upon.
         let relied_on = |name: &Arc<str>| {
             builder
@@ -65,6 +67,7 @@ impl OtherRegions {
                 .get(own)
                 .is_some_and(|region| region.representatives.contains(name))
         };
+
         let mut represented = BTreeSet::new();
         for (id, status) in builder
             .world
@@ -79,6 +82,7 @@ impl OtherRegions {
                 .entry(Arc::clone(&base.region))
                 .or_default()
                 .extend(status.published.heard_regions.iter().cloned());
+
             if base.region != *own {
                 heard
                     .representatives
@@ -88,6 +92,7 @@ impl OtherRegions {
                 represented.extend(status.published.is_representative.then_some(&base.region));
                 continue;
             }
+
             if builder.is_in_region(&id.name) {
                 if status.published.is_representative && passes_on && relied_on(&id.name) {
                     merge(
@@ -96,11 +101,14 @@ impl OtherRegions {
                         |record| record.info.region == *own,
                     );
                 }
+
                 continue;
             }
+
             if !builder.is_beyond(id, status) {
                 continue;
             }
+
             let itself = MemberRecord::from_published(id, status);
             let reports = status.published.records.iter().filter(|(_, record)| {
                 record.info.region == *own && status.published.is_representative
@@ -109,6 +117,7 @@ impl OtherRegions {
                 put(&mut heard.neighbours, name, record, &id.name);
             }
         }
+
         heard.partitioned_records = heard
             .neighbours
             .iter()
@@ -123,6 +132,7 @@ impl OtherRegions {
             .entry(Arc::clone(own))
             .or_default()
             .extend(heard.representatives.keys().cloned());
+
         let present = builder
             .region
             .iter()
@@ -130,15 +140,18 @@ impl OtherRegions {
         heard.noticed = present
             .flat_map(|(_, status)| status.published.heard_regions.iter().cloned())
             .collect();
+
         let passing = Self::passing(builder, now);
         for (id, status) in passing.iter().filter(|(_, status)| status.is_present()) {
             if passes_on && relied_on(&id.name) {
                 merge(&mut heard.passed_on, &status.published.records, |_| true);
             }
+
             for (region, note) in &status.published.notes {
                 if region != own && !note.representatives.is_empty() {
                     heard.heard.insert(Arc::clone(region));
                 }
+
                 heard
                     .hears
                     .entry(Arc::clone(region))
@@ -148,6 +161,7 @@ impl OtherRegions {
         }
 
         let mut by_way_of = merge_records(&passing, |record| record.info.region != *own);
+
         // Direct information about a region is better than what is passed on, above all about
         // records that no longer exist.
         let mut known = builder
@@ -158,11 +172,13 @@ impl OtherRegions {
             .peekable();
         heard.settled = builder.role.is_settled(now)
             || known.peek().is_some() && known.all(|region| represented.contains(region));
+
         if heard.settled {
             by_way_of.retain(|_, (record, _): &mut (MemberRecord, Arc<str>)| {
                 !heard.representatives.contains_key(&record.info.region)
             });
         }
+
         if builder.resumes(now) {
             let reachable = builder
                 .view
@@ -171,10 +187,12 @@ impl OtherRegions {
                 .filter(|(name, region)| region.reachable && *name != own);
             heard.resumed = reachable.map(|(name, _)| Arc::clone(name)).collect();
         }
+
         heard.records = Self::direct(builder, now);
         for (name, (record, by)) in by_way_of {
             put(&mut heard.records, &name, &record, &by);
         }
+
         heard.to_pass_on.clear();
         if passes_on {
             let ours = heard.records.iter().chain(&heard.neighbours);
@@ -182,14 +200,17 @@ impl OtherRegions {
                 .to_pass_on
                 .extend(ours.map(|(name, (record, _))| (Arc::clone(name), record.clone())));
         }
+
         let reachable_through_others = |region: &Arc<str>| {
             heard.heard.contains(region)
                 && !heard.representatives.contains_key(region)
                 && !Self::just_lost(builder, region, now)
         };
+
         heard
             .to_pass_on
             .retain(|_, record| !reachable_through_others(&record.info.region));
+
         // Only now are records about this region added that others pass on into it: if this node
         // passed them on again, they would circulate for ever.
         for (id, status) in passing.iter().filter(|(_, status)| status.is_present()) {
@@ -201,6 +222,7 @@ impl OtherRegions {
                 put(&mut heard.neighbours, name, record, &id.name);
             }
         }
+
         heard.health = Self::summaries(builder, &heard.representatives, &passing);
         heard
     }
@@ -211,6 +233,7 @@ impl OtherRegions {
         let lost = |status: &IncarnationStatus| {
             !status.is_present() && status.quiet_for(now).max(status.over_for(now)) < NOTICED_WITHIN
         };
+
         builder.world.iter().any(|(_, status)| {
             status
                 .published
@@ -261,6 +284,7 @@ impl OtherRegions {
                     .push((id, status));
             }
         }
+
         let mut records = BTreeMap::new();
         for (region, representatives) in by_region {
             for (name, (record, by)) in
@@ -271,6 +295,7 @@ impl OtherRegions {
                 put(&mut records, &name, &record, &by);
             }
         }
+
         records
     }
 
@@ -298,11 +323,13 @@ impl OtherRegions {
             });
             summaries.extend(reports.next().map(|health| (Arc::clone(region), health)));
         }
+
         let ours = topology::representatives(&builder.view, &builder.info.region);
         let others: BTreeSet<&Arc<str>> = passing
             .iter()
             .flat_map(|(_, status)| status.published.region_health.keys())
             .collect();
+
         for region in others.into_iter().filter(|region| {
             !representatives.contains_key(*region) && **region != builder.info.region
         }) {
@@ -316,6 +343,7 @@ impl OtherRegions {
             });
             summaries.extend(reports.next().map(|health| (Arc::clone(region), health)));
         }
+
         summaries
     }
 
@@ -392,6 +420,7 @@ fn merge_records(
         } else {
             &mut echoes
         };
+
         let records = status
             .published
             .records
@@ -401,6 +430,7 @@ fn merge_records(
             put(into, name, record, &id.name);
         }
     }
+
     for (name, (mut echo, by)) in echoes {
         if words
             .get(&name)
@@ -408,8 +438,10 @@ fn merge_records(
         {
             (echo.heartbeat, echo.gone) = (0, false);
         }
+
         put(&mut words, &name, &echo, &by);
     }
+
     words
 }
 

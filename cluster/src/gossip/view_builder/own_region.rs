@@ -42,6 +42,7 @@ impl ViewBuilder {
             else {
                 continue;
             };
+
             let only_named =
                 !status.was_live && now.saturating_duration_since(status.first) < NAMED_FOR;
             let over = status.over_for(now) >= LEFT_FOR || self.has_left_for_long(id, now);
@@ -49,6 +50,7 @@ impl ViewBuilder {
                 // It started after the older one, and has left.
                 named.remove(&id.name);
             }
+
             let is_forgotten = self.early_forgotten.contains(id)
                 || self.forgotten.contains(
                     &id.name,
@@ -58,12 +60,14 @@ impl ViewBuilder {
             if only_named || over || is_forgotten {
                 continue;
             }
+
             match named.get(&id.name) {
                 // Incarnations are iterated from the oldest to the newest.
                 Some((_, older, _)) if older.live && !status.live => {}
                 Some(_) | None => _ = named.insert(&id.name, (id, status, info)),
             }
         }
+
         let mut ours: BTreeMap<Arc<str>, OwnRegionMember> = BTreeMap::new();
         for (name, (id, status, info)) in named {
             let generation = id.incarnation >> ENTRY_COUNT_BITS;
@@ -90,11 +94,13 @@ impl ViewBuilder {
                 }) => now,
                 Some(_) | None => status.quiet_since.unwrap_or(now),
             };
+
             let seen = match (info.state, status.live) {
                 (MemberState::Left, _) => MemberLiveness::Left,
                 (_, true) => MemberLiveness::Alive,
                 (_, false) => MemberLiveness::Gone { since: gone_since },
             };
+
             let member = Member {
                 name: Arc::clone(name),
                 generation,
@@ -102,6 +108,7 @@ impl ViewBuilder {
                 liveness: seen,
                 source: MemberSource::Direct,
             };
+
             let (incarnation, version, heartbeat) =
                 (id.incarnation, status.version, status.heartbeat);
             ours.insert(
@@ -114,7 +121,9 @@ impl ViewBuilder {
                 },
             );
         }
+
         self.meet_neighbours(&mut ours, other_regions);
+
         // chitchat forgets dead members after some minutes, but they stay in the view.
         let resumes = self.resumes(now);
         let (mut remembered, mut last) = (Vec::new(), None);
@@ -126,6 +135,7 @@ impl ViewBuilder {
             let over = |(id, status): (&IncarnationId, &IncarnationStatus)| {
                 id.incarnation >= known.incarnation && status.over_since.is_some()
             };
+
             if self
                 .forgotten
                 .contains(&name, &self.info.region, member.generation)
@@ -133,6 +143,7 @@ impl ViewBuilder {
             {
                 continue;
             }
+
             let since = match member.liveness {
                 MemberLiveness::Alive => now,
                 MemberLiveness::Gone { since } if now < since + REMEMBERED_FOR => since,
@@ -142,11 +153,13 @@ impl ViewBuilder {
                 }
                 MemberLiveness::Left => continue,
             };
+
             if member.liveness != MemberLiveness::Alive || !resumes {
                 member.liveness = MemberLiveness::Gone { since };
             }
             remembered.push((std::cmp::Reverse(since), name, known));
         }
+
         remembered
             .sort_by(|(since, name, _), (other, named, _)| (since, name).cmp(&(other, named)));
         let remembered = remembered.into_iter().map(|(_, name, known)| (name, known));
@@ -154,21 +167,25 @@ impl ViewBuilder {
         if ours.is_empty() {
             ours.extend(last);
         }
+
         let region = &self.region;
         self.leaving_peers.retain(|name, _| {
             region.incarnations_of(name).next().is_some() || self.others.contains_key(name)
         });
+
         let itself = self.itself(
             self.region_id
                 .as_ref()
                 .map_or(0, |id| id.incarnation >> ENTRY_COUNT_BITS),
         );
         ours.insert(Arc::clone(&self.me), itself);
+
         for name in early_forgetting::due(&ours, now) {
             let forgotten = ours.remove(&name).map(|known| known.incarnation);
             self.early_forgotten
                 .insert(name, forgotten.unwrap_or_default(), now);
         }
+
         self.ours = ours;
         self.update_losses(now);
     }
@@ -182,6 +199,7 @@ impl ViewBuilder {
             } else {
                 None
             };
+
             match known.member.liveness {
                 MemberLiveness::Alive => {
                     _ = alive.insert(
@@ -193,6 +211,7 @@ impl ViewBuilder {
                 MemberLiveness::Left => {}
             }
         }
+
         self.losses.update(&alive, &gone);
         self.has_own_history |= self
             .entered
@@ -209,11 +228,13 @@ impl ViewBuilder {
                 losses.reported = losses.reported.max(status.published.cut_off_from.into());
             }
         }
+
         // A member that comes back from a partition may still miss members that have long left.
         // That must not cut off the others.
         if self.has_own_history {
             losses.reported = losses.reported.min(self.view.losses.reported);
         }
+
         losses
     }
 
@@ -246,6 +267,7 @@ impl ViewBuilder {
                     .leaving_peers
                     .get(name)
                     .is_some_and(|(goodbye, _)| *goodbye >= generation);
+
             let known = ours.get(name).map(|known| &known.member);
             let is_told_better = known.is_some_and(|known| {
                 !matches!(known.liveness, MemberLiveness::Gone { .. })
@@ -254,6 +276,7 @@ impl ViewBuilder {
             if is_over || is_told_better {
                 continue;
             }
+
             let (info, by) = (
                 Arc::clone(&record.info),
                 MemberSource::Representative(Arc::clone(by)),
@@ -265,6 +288,7 @@ impl ViewBuilder {
                 liveness: MemberLiveness::Alive,
                 source: by,
             };
+
             let MemberRecord {
                 incarnation,
                 version,
@@ -313,6 +337,7 @@ impl ViewBuilder {
         } else {
             MemberLiveness::Alive
         };
+
         let (name, info) = (Arc::clone(&self.me), Arc::new(self.info.clone()));
         OwnRegionMember {
             member: Member {

@@ -30,6 +30,7 @@ impl ViewBuilder {
                 },
             );
         }
+
         // No generation goes back: if reports name an older process than before, their authors do
         // not know the later one, which is gone.
         let generation = |other: &OtherRegionMember| other.record.incarnation >> ENTRY_COUNT_BITS;
@@ -44,6 +45,7 @@ impl ViewBuilder {
                 };
             }
         }
+
         // There are no reports about an unreachable region. Its last known members are kept.
         for (name, other) in before
             .iter()
@@ -61,12 +63,14 @@ impl ViewBuilder {
                 );
             }
         }
+
         // For each unreachable region one member is kept until an operator has it forgotten.
         let mut missed: BTreeSet<Arc<str>> = BTreeSet::new();
         others.retain(|name, other| {
             let generation = other.record.incarnation >> ENTRY_COUNT_BITS;
             other.record.info =
                 self.with_announced_leave(name, generation, Arc::clone(&other.record.info));
+
             let region = &other.record.info.region;
             let (left, cut) = (
                 other.record.info.state == MemberState::Left,
@@ -79,9 +83,11 @@ impl ViewBuilder {
                     .and_then(|before| before.since)
                     .unwrap_or(now)
             });
+
             if self.ours.contains_key(name) || self.forgotten.contains(name, region, generation) {
                 return false;
             }
+
             // All nodes keep the same member, the first by name.
             let first = !left && cut && missed.insert(Arc::clone(region));
             first
@@ -89,6 +95,7 @@ impl ViewBuilder {
                     now < since + if left { 2 * LEFT_FOR } else { REMEMBERED_FOR }
                 })
         });
+
         self.others = others;
     }
 }

@@ -103,26 +103,31 @@ impl RepresentativeRole {
         } else {
             (self.elected_since, self.unelected_since) = (None, self.unelected_since.or(Some(now)));
         }
+
         self.bridges_since = if bridges {
             self.bridges_since.or(Some(now))
         } else {
             None
         };
+
         if lasts(self.bridges_since, patience, now) {
             self.bridged = Some(now);
         }
+
         let bridges = self
             .bridged
             .is_some_and(|bridged| now < bridged + BRIDGES_FOR);
         if self.entered.is_none() {
             return bridges || lasts(self.elected_since, ELECTED_FOR, now);
         }
+
         let leaves = lasts(self.unelected_since, UNELECTED_FOR, now) && !bridges;
         self.leaving = if leaves {
             self.leaving.or(Some(now))
         } else {
             None
         };
+
         !lasts(self.leaving, GOODBYE_FOR, now)
     }
 
@@ -174,10 +179,12 @@ mod tests {
                 (true, false) => role.left(),
                 (true, true) | (false, false) => {}
             }
+
             inside = decided;
             seen.push(if inside { '+' } else { '-' });
             now += Duration::from_secs(1);
         }
+
         assert_eq!(seen, expected, "{seconds}");
     }
 
@@ -200,11 +207,13 @@ mod tests {
             Duration::ZERO,
             "there is no other member"
         );
+
         for members in [2, 3, 10, 30, 100, 300, 1_000] {
             let mut turns: Vec<Duration> = (0..members)
                 .map(|number| bridge_delay(&format!("n-{number:03}"), members))
                 .collect();
             turns.sort();
+
             let soon = turns[0] + Duration::from_secs(1);
             let early = turns.iter().filter(|turn| **turn < soon).count();
             assert!(
@@ -218,6 +227,7 @@ mod tests {
             );
             assert!(turns[members - 1] <= TURN_MOST);
         }
+
         assert!(bridge_delay("a", usize::MAX) <= TURN_MOST);
     }
 

@@ -91,6 +91,7 @@ impl StatePublisher {
             .filter(|(key, value)| self.written.get(*key) != Some(value));
         writes.extend(changed.map(|(key, value)| GossipKeyChange::Set(key.clone(), value.clone())));
         self.written = wanted;
+
         writes
     }
 
@@ -116,9 +117,11 @@ impl StatePublisher {
                 .range(prefix.to_owned()..)
                 .take_while(|(key, _)| key.starts_with(prefix))
         };
+
         if published().eq(keys.iter()) {
             return keys;
         }
+
         let pace = (PACE * u32::try_from(members).unwrap_or(u32::MAX)).max(PACE_LEAST);
         if self.paced_at.is_some_and(|at| now < at + pace) {
             self.waits = true;
@@ -126,6 +129,7 @@ impl StatePublisher {
                 .map(|(key, value)| (key.clone(), value.clone()))
                 .collect();
         }
+
         self.paced_at = Some(now);
         keys
     }
@@ -145,9 +149,11 @@ impl DebouncedText {
             *self = Self::default();
             return Some(text);
         }
+
         if self.text != text {
             (self.text, self.steady_since) = (text, Some(now));
         }
+
         let differs_since = *self.differs_since.get_or_insert(now);
         let steady = (ROW_STEADY * u32::try_from(members).unwrap_or(u32::MAX))
             .clamp(ROW_STEADY_LEAST, ROW_STEADY_MOST);
@@ -156,6 +162,7 @@ impl DebouncedText {
         {
             return Some(self.text.clone());
         }
+
         published.cloned()
     }
 }
@@ -174,11 +181,13 @@ impl ViewBuilder {
         } else {
             Vec::new()
         };
+
         let world = if self.world_id.is_some() {
             self.world_key_changes(rank, other_regions, now)
         } else {
             Vec::new()
         };
+
         (region, world)
     }
 
@@ -192,13 +201,16 @@ impl ViewBuilder {
         if self.info.forget_after < REMEMBERED_FOR {
             wanted.insert("g".to_owned(), self.info.forget_after.as_secs().to_string());
         }
+
         let lost = self.view.lost_neighbours().count();
         if lost >= self.view.live_in_region() {
             wanted.insert("p".to_owned(), lost.to_string());
         }
+
         let members = self.ours.len();
         let publisher = &mut self.region_publisher;
         wanted.extend(publisher.paced(summaries("h/", &self.info.health), "h/", members, now));
+
         let load = publisher
             .written
             .get("l")
@@ -206,6 +218,7 @@ impl ViewBuilder {
         if let Some(load) = load.filter(|load| load.abs_diff(self.info.load) < LOAD_STEP) {
             wanted.insert("l".to_owned(), load.to_string());
         }
+
         let row = self.view.rows[&self.me].text();
         if let Some(row) = publisher
             .row
@@ -216,18 +229,21 @@ impl ViewBuilder {
         } else {
             publisher.waits = true;
         }
+
         if self.world_id.is_some() {
             wanted.insert(
                 "n".to_owned(),
                 list(&other_regions.representatives.keys().cloned().collect()),
             );
         }
+
         let settled = self.role.is_settled(now);
         publisher.waits |= rank.is_some() && !settled;
         if let Some(rank) = rank
             && settled
         {
             let mut known = other_regions.to_pass_on.clone();
+
             // The last known members of an unreachable region are passed on, so that a node that
             // starts now knows which addresses to dial.
             let lost = self
@@ -238,6 +254,7 @@ impl ViewBuilder {
             known.retain(|name, _| {
                 self.others.contains_key(name) || other_regions.neighbours.contains_key(name)
             });
+
             publisher.relay.step(
                 &known,
                 &other_regions.passed_on,
@@ -245,6 +262,7 @@ impl ViewBuilder {
                 rank,
                 now,
             );
+
             for (region, view) in &self.view.regions {
                 let representatives = other_regions
                     .representatives
@@ -257,6 +275,7 @@ impl ViewBuilder {
                 };
                 wanted.insert(format!("r/{region}"), note.text());
             }
+
             if rank == 0 {
                 let others = self
                     .view
@@ -268,11 +287,13 @@ impl ViewBuilder {
                     wanted.extend(summaries(&prefix, &region.health));
                 }
             }
+
             forgets(self, &mut wanted, false);
             wanted.insert("w".to_owned(), "1".to_owned());
         } else {
             forgets(self, &mut wanted, true);
         }
+
         self.region_publisher.relayed(&mut wanted);
         self.region_publisher.replace_keys(wanted)
     }
@@ -290,9 +311,11 @@ impl ViewBuilder {
         if self.role.is_leaving() {
             wanted.insert("e".to_owned(), "1".to_owned());
         }
+
         let hears = other_regions.representatives.keys().cloned().collect();
         wanted.insert("n".to_owned(), list(&hears));
         forgets(self, &mut wanted, false);
+
         if let Some(rank) = rank {
             // Otherwise the next representative would report a member again that the first has just
             // forgotten.
@@ -301,12 +324,14 @@ impl ViewBuilder {
             } else {
                 early_forgetting::due(&self.ours, now + FORGOTTEN_WITHIN)
             };
+
             // Members that are only known through other regions are reported by the nodes that hear
             // them.
             let reported = self
                 .ours
                 .iter()
                 .filter(|(name, _)| !soon_forgotten.contains(*name));
+
             let ours = reported.filter(|(_, ours)| match ours.member.liveness {
                 // The last member of a region remembers one gone member for longer than a day.
                 // Other regions do not need to know it.
@@ -317,12 +342,14 @@ impl ViewBuilder {
             let known: BTreeMap<Arc<str>, MemberRecord> = ours
                 .map(|(name, ours)| (Arc::clone(name), record(ours)))
                 .collect();
+
             let members = self.ours.len();
             let alive = self
                 .view
                 .of_region(&self.info.region)
                 .filter(|member| member.is_alive());
             let health = health::region_health(alive.map(|member| &member.info.health));
+
             self.world_publisher.relay.step(
                 &known,
                 &other_regions.own_region_records,
@@ -330,14 +357,17 @@ impl ViewBuilder {
                 rank,
                 now,
             );
+
             if rank == 0 {
                 let summaries =
                     self.world_publisher
                         .paced(summaries("h/", &health), "h/", members, now);
                 wanted.extend(summaries);
             }
+
             wanted.insert("w".to_owned(), "1".to_owned());
         }
+
         self.world_publisher.relayed(&mut wanted);
         self.world_publisher.replace_keys(wanted)
     }
@@ -372,6 +402,7 @@ fn forgets(builder: &ViewBuilder, wanted: &mut BTreeMap<String, String>, ours_on
         .members()
         .filter(|(_, held)| is_published(held));
     wanted.extend(members.map(|(name, held)| (format!("x/{name}"), held.generation.to_string())));
+
     let regions = builder
         .forgotten
         .regions()
@@ -390,6 +421,7 @@ fn record(ours: &super::OwnRegionMember) -> MemberRecord {
         health: BTreeMap::new(),
         ..(*member.info).clone()
     };
+
     let gone = matches!(member.liveness, MemberLiveness::Gone { .. });
     MemberRecord {
         incarnation: *incarnation,

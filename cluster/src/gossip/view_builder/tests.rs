@@ -81,6 +81,7 @@ impl Scene {
 
     fn step(&mut self, seconds: f64) -> GossipActions {
         self.now += Duration::from_secs_f64(seconds);
+
         // Live members send heartbeats.
         for fed in self
             .region
@@ -90,12 +91,14 @@ impl Scene {
         {
             fed.heartbeat += 1;
         }
+
         feed(&mut self.builder.region, &self.region, self.now);
         feed(&mut self.builder.world, &self.world, self.now);
         let step = self.builder.step(self.now);
         if step.in_world && self.builder.world_id.is_none() {
             self.builder.enters_world(id("me", 1), self.now);
         }
+
         step
     }
 
@@ -108,13 +111,16 @@ impl Scene {
             } else {
                 member.generation.to_string()
             };
+
             let sign = match member.liveness {
                 MemberLiveness::Alive => '+',
                 MemberLiveness::Gone { .. } => '-',
                 MemberLiveness::Left => '!',
             };
+
             format!("{}{generation}{sign}", member.name)
         };
+
         self.builder
             .view()
             .members
@@ -137,12 +143,14 @@ fn tell(
         keys: BTreeMap::new(),
         version: 0,
     });
+
     let base = format!("{region} z 1-1 1");
     let first: &[(&str, &str)] = if fed.version == 0 {
         &[("f", &base), ("s", "s")]
     } else {
         &[]
     };
+
     for (key, value) in first.iter().chain(more) {
         fed.version += 1;
         fed.keys.insert(
@@ -169,6 +177,7 @@ fn feed(table: &mut RingTable, ring: &BTreeMap<IncarnationId, Fed>, now: Instant
             .map(|(key, (value, version))| (&**key, value.as_deref(), *version));
         table.update(id.clone(), standing, keys, now);
     }
+
     table.finish_update();
 }
 
@@ -195,10 +204,12 @@ fn published<'a>(writes: &'a [GossipKeyChange], key: &str) -> Option<&'a str> {
 fn a_single_node_represents_its_region() {
     let mut scene = Scene::new();
     assert_eq!(scene.seen(), "me+", "before anything has happened");
+
     let step = scene.step(0.0);
     assert_eq!(scene.seen(), "me+");
     assert_eq!(published(&step.region, "s"), Some("s"));
     assert!(!step.in_world);
+
     scene.step(ELECTED_FOR.as_secs_f64());
     assert!(scene.builder.world_id.is_some());
 }
@@ -209,13 +220,16 @@ fn a_silent_member_is_gone_and_one_that_announced_it_has_left() {
     for name in ["a", "b", "c"] {
         scene.member(name, 1, &[]);
     }
+
     scene.step(0.0);
     assert_eq!(scene.seen(), "a+ b+ c+ me+");
+
     scene.silent("a");
     scene.member("b", 1, &[("s", "l")]);
     scene.builder.peer_left(&"c".into(), 1, scene.now);
     scene.step(1.0);
     assert_eq!(scene.seen(), "a- b! c! me+");
+
     scene.silent("c");
     scene.step(LEFT_FOR.as_secs_f64() + 1.0);
     assert_eq!(
@@ -233,8 +247,10 @@ fn a_member_whose_leaving_was_forged_is_alive_again() {
     scene.builder.peer_left(&"a".into(), u64::MAX, scene.now);
     scene.step(1.0);
     assert_eq!(scene.seen(), "a! me+");
+
     scene.step(DOUBTED_AFTER.as_secs_f64());
     assert_eq!(scene.seen(), "a+ me+");
+
     scene.step(LEFT_FOR.as_secs_f64());
     scene.step(1.0);
     assert_eq!(scene.seen(), "a+ me+", "it is not muted either");
@@ -249,9 +265,11 @@ fn a_member_that_has_left_is_not_missed_because_of_an_earlier_crash() {
     scene.member("a", 2, &[]);
     scene.step(0.0);
     assert_eq!(scene.seen(), "a2+ me+");
+
     scene.member("a", 2, &[("s", "l")]);
     scene.step(1.0);
     assert_eq!(scene.seen(), "a2! me+");
+
     scene.step(LEFT_FOR.as_secs_f64() + 1.0);
     scene.step(1.0);
     assert_eq!(scene.seen(), "me+");
@@ -264,6 +282,7 @@ fn a_member_that_is_only_named_is_ignored_at_first() {
     scene.silent("a");
     scene.step(0.0);
     assert_eq!(scene.seen(), "me+");
+
     scene.step(NAMED_FOR.as_secs_f64());
     scene.step(NAMED_FOR.as_secs_f64());
     assert_eq!(scene.seen(), "a- me+");
@@ -275,6 +294,7 @@ fn the_newer_generation_counts_and_the_older_is_muted() {
     scene.member("a", 1, &[]);
     scene.step(0.0);
     scene.member("a", 2, &[]);
+
     let step = scene.step(1.0);
     assert_eq!(scene.seen(), "a2+ me+");
     assert!(
@@ -292,6 +312,7 @@ fn a_member_that_chitchat_has_dropped_stays_gone_until_it_is_forgotten() {
     scene.step(1.0);
     scene.region.clear();
     scene.step(600.0);
+
     assert_eq!(scene.seen(), "a- me+");
     assert!(
         !scene
@@ -308,6 +329,7 @@ fn a_member_that_chitchat_has_dropped_stays_gone_until_it_is_forgotten() {
             .builder
             .forget(&ForgetScope::Member("a".into()), scene.now)
     );
+
     let step = scene.step(0.1);
     assert_eq!(scene.seen(), "me+");
     assert_eq!(
@@ -315,6 +337,7 @@ fn a_member_that_chitchat_has_dropped_stays_gone_until_it_is_forgotten() {
         Some("1"),
         "the others are told"
     );
+
     scene.member("a", 1, &[]);
     scene.step(1.0);
     assert_eq!(
@@ -322,6 +345,7 @@ fn a_member_that_chitchat_has_dropped_stays_gone_until_it_is_forgotten() {
         "me+",
         "it does not come back with the same generation"
     );
+
     scene.member("a", 2, &[]);
     scene.step(1.0);
     assert_eq!(scene.seen(), "a2+ me+");
@@ -337,8 +361,10 @@ fn a_dead_member_is_forgotten_after_the_time_that_it_has_asked_for() {
     scene.step(0.0);
     scene.step(590.0);
     assert_eq!(scene.seen(), "a- b+ me+");
+
     scene.step(10.0);
     assert_eq!(scene.seen(), "b+ me+");
+
     scene.silent("b");
     scene.step(1.0);
     assert_eq!(
@@ -346,11 +372,14 @@ fn a_dead_member_is_forgotten_after_the_time_that_it_has_asked_for() {
         "b- me+",
         "it stays forgotten while others still name it"
     );
+
     for fed in scene.region.values_mut() {
         fed.live = true;
     }
+
     scene.step(1.0);
     assert_eq!(scene.seen(), "a+ b+ me+", "it is welcome as it was");
+
     scene.silent("a");
     scene.step(0.0);
     scene.step(590.0);
@@ -368,10 +397,12 @@ fn members_that_may_be_behind_a_cut_are_not_forgotten_early() {
         for name in ["a", "b", "c"] {
             scene.member(name, 1, &[("g", "60")]);
         }
+
         scene.step(0.0);
         for name in lost.iter() {
             scene.silent(name);
         }
+
         scene.step(0.0);
         scene.step(3_600.0);
         assert_eq!(
@@ -389,12 +420,14 @@ fn members_that_die_one_after_the_other_are_all_forgotten() {
     for name in ["a", "b", "c"] {
         scene.member(name, 1, &[("g", "600")]);
     }
+
     scene.step(0.0);
     for (dead, next) in [("a", "d"), ("b", "e")] {
         scene.silent(dead);
         scene.member(next, 1, &[("g", "600")]);
         scene.step(60.0);
     }
+
     assert_eq!(scene.seen(), "a- b- c+ d+ e+ me+");
     scene.step(600.0);
     assert_eq!(scene.seen(), "c+ d+ e+ me+");
@@ -407,6 +440,7 @@ fn a_request_to_forget_a_member_is_followed() {
     scene.member("b", 1, &[]);
     scene.step(0.0);
     scene.member("b", 1, &[("x/a", "3")]);
+
     let step = scene.step(1.0);
     assert_eq!(scene.seen(), "b+ me+");
     assert!(
@@ -423,8 +457,10 @@ fn a_forgotten_or_superseded_node_detects_the_conflict() {
         scene.step(0.0).conflict,
         Some(IdentityConflict::Forgotten { generation: 1 })
     );
+
     scene.member("b", 1, &[("x/me", "")]);
     assert_eq!(scene.step(1.0).conflict, None);
+
     scene.member("me", 4, &[]);
     assert_eq!(
         scene.step(1.0).conflict,
@@ -440,6 +476,7 @@ fn an_older_or_dead_namesake_is_no_reason_to_stop_at_once() {
     let mut scene = Scene::new();
     scene.member("me", 0, &[]);
     assert_eq!(scene.step(1.0).conflict, None);
+
     scene.member("me", 4, &[]);
     scene.silent("me");
     assert_eq!(scene.step(1.0).conflict, None);
@@ -457,6 +494,7 @@ fn a_region_without_a_reachable_representative_is_gone() {
     let mut scene = Scene::new();
     scene.step(0.0);
     scene.step(2.0);
+
     let u1 = record_of("u1", "us", "a s 0");
     let u2 = record_of("u2", "us", "g s 0");
     let wrong = record_of("x", "ap", "a s 0");
@@ -470,6 +508,7 @@ fn a_region_without_a_reachable_representative_is_gone() {
             (&wrong.0, &wrong.1),
         ],
     );
+
     scene.step(1.0);
     assert_eq!(
         scene.seen(),
@@ -477,10 +516,12 @@ fn a_region_without_a_reachable_representative_is_gone() {
         "its records about a third region are ignored"
     );
     assert!(scene.builder.view().regions["us"].reachable);
+
     scene.silent("u1");
     scene.step(1.0);
     assert_eq!(scene.seen(), "me+ u1- u2-");
     assert!(!scene.builder.view().regions["us"].reachable);
+
     scene.world.clear();
     scene.step(600.0);
     assert_eq!(scene.seen(), "me+ u1- u2-", "there is no other information");
@@ -489,6 +530,7 @@ fn a_region_without_a_reachable_representative_is_gone() {
             .builder
             .forget(&ForgetScope::Region("us".into()), scene.now)
     );
+
     scene.step(0.1);
     assert_eq!(scene.seen(), "me+");
 }
@@ -498,6 +540,7 @@ fn one_member_of_an_unreachable_region_is_remembered_until_forgotten() {
     let mut scene = Scene::new();
     scene.step(0.0);
     scene.step(2.0);
+
     let u1 = record_of("u1", "us", "a s 0");
     let u2 = record_of("u2", "us", "a s 0");
     scene.representative("u2", "us", &[("w", "1"), (&u1.0, &u1.1), (&u2.0, &u2.1)]);
@@ -505,9 +548,11 @@ fn one_member_of_an_unreachable_region_is_remembered_until_forgotten() {
     scene.silent("u2");
     scene.step(1.0);
     assert_eq!(scene.seen(), "me+ u1- u2-");
+
     scene.world.clear();
     scene.step(2.0 * REMEMBERED_FOR.as_secs_f64());
     assert_eq!(scene.seen(), "me+ u1-", "two days later");
+
     scene.representative("u2", "us", &[("w", "1"), (&u2.0, &u2.1), (&u1.0, "")]);
     scene.step(1.0);
     assert_eq!(
@@ -515,6 +560,7 @@ fn one_member_of_an_unreachable_region_is_remembered_until_forgotten() {
         "me+ u2+",
         "a representative that is back knows which members are not"
     );
+
     scene.silent("u2");
     scene.step(1.0);
     scene.world.clear();
@@ -525,6 +571,7 @@ fn one_member_of_an_unreachable_region_is_remembered_until_forgotten() {
             .builder
             .forget(&ForgetScope::Region("us".into()), scene.now)
     );
+
     scene.step(0.1);
     assert_eq!(scene.seen(), "me+");
 }
@@ -535,14 +582,17 @@ fn the_last_member_of_a_region_remembers_one_of_the_others() {
     for name in ["a", "b"] {
         scene.member(name, 1, &[]);
     }
+
     scene.step(0.0);
     for name in ["a", "b"] {
         scene.silent(name);
     }
+
     scene.step(1.0);
     scene.region.clear();
     scene.step(2.0 * REMEMBERED_FOR.as_secs_f64());
     assert_eq!(scene.seen(), "a- me+", "two days later");
+
     scene.member("c", 1, &[]);
     scene.step(1.0);
     assert_eq!(scene.seen(), "c+ me+", "it is not alone any more");
@@ -551,17 +601,20 @@ fn the_last_member_of_a_region_remembers_one_of_the_others() {
 #[test]
 fn other_members_rely_on_the_representatives_of_their_region() {
     let mut scene = Scene::new();
+
     // There are so many others that this node is no representative.
     let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i"];
     for name in names.iter() {
         scene.member(name, 1, &[]);
     }
+
     scene.step(0.0);
     let representatives = scene.builder.view().regions["eu"].representatives.clone();
     assert!(
         !representatives.contains(&"me".into()),
         "another name has to be chosen for this test"
     );
+
     let u1 = record_of("u1", "us", "a s 0");
     let own = record_of("a", "eu", "g s 0");
     scene.member(
@@ -575,12 +628,14 @@ fn other_members_rely_on_the_representatives_of_their_region() {
             ("q/us/shop", "1/2"),
         ],
     );
+
     scene.step(1.0);
     assert!(scene.seen().ends_with(" u1+"), "{}", scene.seen());
     assert!(
         !scene.seen().contains('-'),
         "every node hears its own region directly"
     );
+
     let region = &scene.builder.view().regions["us"];
     assert_eq!(
         (region.reachable, region.health["shop"]),
@@ -592,6 +647,7 @@ fn other_members_rely_on_the_representatives_of_their_region() {
             }
         )
     );
+
     scene.member(&representatives[0], 1, &[("r/us", "- -")]);
     scene.step(1.0);
     assert!(scene.seen().ends_with(" u1-"), "{}", scene.seen());
@@ -602,6 +658,7 @@ fn the_first_representative_publishes_its_records_in_both_rings() {
     let mut scene = Scene::new();
     scene.member("a", 1, &[("h/shop", "1/2")]);
     scene.step(0.0);
+
     let mut world = BTreeMap::new();
     let mut region = BTreeMap::new();
     let u1 = record_of("u1", "us", "a s 0");
@@ -610,6 +667,7 @@ fn the_first_representative_publishes_its_records_in_both_rings() {
         "us",
         &[("w", "1"), ("n", "eu"), ("h/shop", "3/4"), (&u1.0, &u1.1)],
     );
+
     for _ in 0..40 {
         let step = scene.step(0.25);
         for (writes, published) in [(step.world, &mut world), (step.region, &mut region)] {
@@ -621,13 +679,16 @@ fn the_first_representative_publishes_its_records_in_both_rings() {
             }
         }
     }
+
     for key in ["m/a", "m/me", "w", "n"] {
         assert!(world.contains_key(key), "{key} of {world:?}");
     }
     assert_eq!(world["n"], "us");
+
     for key in ["m/u1", "r/us", "v", "w"] {
         assert!(region.contains_key(key), "{key} of {region:?}");
     }
+
     assert_eq!(region["r/us"], "u1 eu");
     assert!(
         !region.contains_key("m/a"),
@@ -641,19 +702,23 @@ fn a_link_into_an_unknown_region_makes_a_node_enter_the_world_ring() {
     for name in ["a", "b", "c", "d", "e", "f", "g", "h", "i"] {
         scene.member(name, 1, &[]);
     }
+
     scene.step(0.0);
     scene.builder.linked([("a".into(), "eu".into())].into());
     scene.step(5.0);
     assert!(scene.builder.world_id.is_none());
+
     scene
         .builder
         .linked([("a".into(), "eu".into()), ("u1".into(), "us".into())].into());
     assert!(!scene.step(0.1).in_world, "another one may come first");
     assert!(scene.step(7.0).in_world);
     assert!(scene.step(60.0).in_world, "it is still not heard");
+
     scene.representative("u1", "us", &[]);
     assert!(scene.step(1.0).in_world);
     assert!(scene.step(BRIDGES_FOR.as_secs_f64() - 5.0).in_world);
+
     let step = scene.step(10.0);
     assert_eq!(
         published(&step.world, "e"),
@@ -669,6 +734,7 @@ fn a_node_does_not_enter_for_a_region_that_another_member_hears() {
     for name in ["a", "b", "c", "d", "e", "f", "g", "h", "i"] {
         scene.member(name, 1, &[]);
     }
+
     scene.step(0.0);
     scene
         .builder
@@ -676,6 +742,7 @@ fn a_node_does_not_enter_for_a_region_that_another_member_hears() {
     scene.member("b", 1, &[("n", "us")]);
     assert!(!scene.step(0.1).in_world);
     assert!(!scene.step(9.0).in_world, "b is in touch with us");
+
     scene.member("b", 1, &[("n", "")]);
     scene.step(0.1);
     assert!(scene.step(9.0).in_world);
@@ -687,6 +754,7 @@ fn a_new_node_listens_to_its_region_before_it_enters_the_world_ring() {
         let mut scene = Scene::new();
         let started = scene.now;
         scene.builder.enters_region(id("me", 1), started);
+
         let peers = [
             ("u1".into(), "us".into()),
             ("a".into(), if own { "eu" } else { "us" }.into()),
@@ -703,18 +771,21 @@ fn a_node_that_enters_its_ring_again_keeps_its_view() {
     for name in ["a", "b"] {
         scene.member(name, 1, &[]);
     }
+
     scene.step(0.0);
     scene.step(2.0);
     let u1 = record_of("u1", "us", "a s 0");
     scene.representative("u1", "us", &[("w", "1"), (&u1.0, &u1.1)]);
     scene.step(1.0);
     assert_eq!(scene.seen(), "a+ b+ me+ u1+");
+
     scene.builder.leaves_world();
     scene.builder.enters_region(id("me", 1), scene.now);
     scene.region.remove(&id("b", 1));
     scene.world.clear();
     scene.step(1.0);
     assert_eq!(scene.seen(), "a+ b+ me+ u1+");
+
     scene.step(RESUMES_FOR.as_secs_f64());
     assert_eq!(scene.seen(), "a+ b- me+ u1-");
 }
@@ -726,16 +797,19 @@ fn nothing_is_done_where_nothing_has_changed() {
     for _ in 0..60 {
         scene.step(0.25);
     }
+
     let version = scene.builder.view().version;
     for _ in 0..40 {
         for fed in scene.region.values_mut() {
             fed.heartbeat += 5;
         }
+
         let step = scene.step(0.25);
         assert!(
             !step.changed && step.region.is_empty() && step.world.is_empty(),
             "{step:?}"
         );
     }
+
     assert_eq!(scene.builder.view().version, version);
 }

@@ -28,6 +28,7 @@ impl ViewBuilder {
                 .flat_map(BTreeMap::values)
                 .any(|linked| linked == region)
         };
+
         let news = !self.contacting_regions.contains(region)
             && !self
                 .view
@@ -39,6 +40,7 @@ impl ViewBuilder {
             self.contacting_regions.insert(Arc::clone(region));
             self.needs_update = true;
         }
+
         news
     }
 
@@ -62,6 +64,7 @@ impl ViewBuilder {
                 + representative_role::bridge_delay(&self.me, self.ours.len())
                 + listening_time
         };
+
         let bridges = was_contacted || self.is_bridge(other_regions);
         let in_world = self.role.decide(
             rank.is_some() && listening_time.is_zero(),
@@ -69,6 +72,7 @@ impl ViewBuilder {
             patience,
             now,
         );
+
         (in_world, self.role.speaks_as(rank, now))
     }
 
@@ -78,6 +82,7 @@ impl ViewBuilder {
         if self.info.state == MemberState::Left {
             return self.world_id.is_some().then_some(0);
         }
+
         self.view
             .regions
             .get(&self.info.region)?
@@ -110,6 +115,7 @@ impl ViewBuilder {
         if !accompanied {
             return Duration::ZERO;
         }
+
         let listened = self.entered.map(|entered| entered + LISTENS_FOR);
         listened.map_or(Duration::ZERO, |listened| {
             listened.saturating_duration_since(now)

@@ -66,9 +66,11 @@ impl AdmittedTotals {
             incarnation,
             ..
         } = stamp;
+
         self.own_region += match self.nodes.get(&sender) {
             Some((known, before)) if *known == incarnation => {
                 let more = report.admitted.wrapping_sub(*before);
+
                 // If the counter went down, it started again.
                 f64::from(if more < u32::MAX / 2 {
                     more
@@ -84,6 +86,7 @@ impl AdmittedTotals {
                 charged
             }
         };
+
         self.nodes.insert(sender, (incarnation, report.admitted));
     }
 
@@ -108,6 +111,7 @@ impl AdmittedTotals {
             incarnation,
             ..
         } = stamp;
+
         let (admitted, age) = (report.admitted, Duration::from_millis(report.age.into()));
         let more = match self.owners.get(&(region, sender)) {
             Some(known) if known.incarnation == incarnation && known.age <= age => {
@@ -121,6 +125,7 @@ impl AdmittedTotals {
                 0.0
             }
         };
+
         let before = self.regions.get(&region).copied().unwrap_or_default();
         self.regions.insert(region, (before + more).max(0.0));
         self.owners.insert(

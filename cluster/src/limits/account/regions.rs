@@ -83,6 +83,7 @@ impl Account {
         if known.is_some_and(|known| stamp.is_stale(known.stamp)) {
             return;
         }
+
         let known = known.filter(|known| known.stamp.incarnation == stamp.incarnation);
         let age = Duration::from_millis(report.age.into());
         let young = now < self.opened_at + NEW_ACCOUNT_AGE;
@@ -126,10 +127,12 @@ impl Account {
                 (0.0, charged)
             }
         };
+
         if !self.partitioned {
             self.level += predicted - charged;
             self.has_new_charges |= charged > 0.0;
         }
+
         self.unreachable_regions.remove(&region);
         let (admitted, demand) = (Some(report.admitted), f64::from(report.demand));
         if self.totals_since.is_some() {
@@ -137,10 +140,12 @@ impl Account {
             self.admitted_totals
                 .add_region_report(region, stamp, &report, open, self.terms);
         }
+
         if demand > 0.0 {
             // Without this the account would be closed, and opened again by the next report.
             self.last_report_at = now;
         }
+
         self.regions.insert(
             id,
             RegionUsage {
@@ -167,12 +172,14 @@ impl Account {
     ) -> AccountContext {
         self.unreachable_regions
             .retain(|_, (_, seen)| now < *seen + REPORT_TIMEOUT);
+
         // A region that reports is reachable, even if gossip does not know it yet.
         let has_reported = |region: &u32| {
             self.regions
                 .iter()
                 .any(|((id, _), known)| id == region && now < known.last_report_at + REGION_TIMEOUT)
         };
+
         let unreachable: Vec<_> = context
             .unreachable_regions
             .iter()
@@ -180,11 +187,13 @@ impl Account {
             .map(|(region, since)| (*region, (*since, now)))
             .collect();
         self.unreachable_regions.extend(unreachable);
+
         let mut unreachable: BTreeMap<u32, Instant> = self
             .unreachable_regions
             .iter()
             .map(|(region, (since, _))| (*region, *since))
             .collect();
+
         for (region, heard) in self.newest() {
             let quiet = now.saturating_duration_since(heard);
             let has_demand = self.regions.iter().any(|((id, _), known)| {
@@ -194,6 +203,7 @@ impl Account {
                 unreachable.entry(region).or_insert(heard);
             }
         }
+
         // Dead regions are left out, so that the reachable ones share one bucket again.
         let regions = context.regions
             - unreachable
@@ -202,11 +212,13 @@ impl Account {
                 .count()
                 .min(context.regions - 1);
         unreachable.retain(|_, since| self.share_left(*since, now) >= DEAD);
+
         let reachable_share = if self.terms.partitioned == PartitionPolicy::Keep {
             context.kept_share
         } else {
             context.reachable_share
         };
+
         AccountContext {
             unreachable_regions: unreachable,
             regions,
@@ -238,6 +250,7 @@ impl Account {
         if context.regions < 2 {
             return None;
         }
+
         // Predicted usage is included, so that late reports of this region's nodes do not look like
         // a pause.
         let admitted = self.admitted + self.nodes.values().map(|node| node.predicted).sum::<f64>();
@@ -256,9 +269,11 @@ impl Account {
                     || since >= REGION_REPORT_INTERVAL && alive
             }
         };
+
         if !due {
             return None;
         }
+
         let idle_reports = self
             .last_region_report
             .as_ref()
@@ -268,12 +283,14 @@ impl Account {
         } else {
             idle_reports.saturating_add(1)
         };
+
         self.last_region_report = Some(SentRegionReport {
             at: now,
             admitted,
             demand,
             idle_reports,
         });
+
         let age = u32::try_from(now.saturating_duration_since(self.opened_at).as_millis())
             .unwrap_or(u32::MAX);
         Some(RegionReport {
@@ -294,6 +311,7 @@ impl Account {
                 region.admitted = None;
                 region.predicted = 0.0;
             }
+
             if self.unreachable_regions.contains_key(id) {
                 region.silent_since = now;
                 region.was_unreachable = true;
@@ -311,6 +329,7 @@ impl Account {
                 }
             }
         }
+
         // The last owner's numbers are kept as long as the account: the region may send no report
         // for hours.
         let newest = self.newest();

@@ -45,9 +45,11 @@ impl Account {
             .values()
             .map(|node| node.demand.min(rate) * passed(node.last_report_at))
             .sum();
+
         if self.unreported_for > Duration::ZERO {
             unreported_max += (self.terms.burst + rate * self.unreported_for.as_secs_f64()) / 2.0;
         }
+
         let mut regions: BTreeMap<u32, (f64, Duration)> = BTreeMap::new();
         for ((id, _), region) in self.regions.iter() {
             let age = now.saturating_duration_since(region.last_report_at);
@@ -56,6 +58,7 @@ impl Account {
                 .or_insert((self.admitted_totals.region_total(*id), age));
             known.1 = known.1.min(age);
         }
+
         for (id, (_, age)) in &regions {
             let demand_of_region: f64 = self
                 .regions
@@ -63,6 +66,7 @@ impl Account {
                 .filter(|((region, _), _)| region == id)
                 .map(|(_, region)| region.demand)
                 .sum();
+
             // An unreachable region takes at most the share that it had, or half, and possibly a
             // burst.
             let is_unreachable = self.partitioned && *age >= REGION_TIMEOUT;
@@ -71,12 +75,14 @@ impl Account {
                 (true, PartitionPolicy::Local) => rate,
                 (true, _) => rate * (1.0 - self.minimum_share.share()).max(0.5),
             };
+
             // After a minute it assumes that the others are dead, and takes their shares.
             let alone = if is_unreachable {
                 age.saturating_sub(SHARE_HELD_FOR).as_secs_f64()
             } else {
                 0.0
             };
+
             unreported_max += most * (age.as_secs_f64() - alone)
                 + rate * alone
                 + if is_unreachable {
@@ -85,8 +91,10 @@ impl Account {
                     0.0
                 };
         }
+
         unreported_max +=
             self.admitted_totals.missed_max + self.admitted_totals.lost_nodes_max(self.terms);
+
         AccountStatus {
             admitted: self.admitted_totals.own_region + self.admitted_totals.other_regions_total(),
             unreported_max,

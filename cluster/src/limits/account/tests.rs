@@ -36,6 +36,7 @@ impl Scene {
         let held = BTreeMap::new();
         let region_reports = Vec::new();
         let hints = Vec::new();
+
         Self {
             start,
             now: start,
@@ -58,6 +59,7 @@ impl Scene {
         };
         let before = self.reported.insert(node, admitted).unwrap_or_default();
         let left = self.account.level() as f32 - admitted.saturating_sub(before) as f32;
+
         let held = self
             .held
             .get(&node)
@@ -84,6 +86,7 @@ impl Scene {
             incarnation: 1,
             number: self.number,
         };
+
         let level = self.account.level() as f32;
         self.account.apply_region_report(
             region,
@@ -126,11 +129,13 @@ fn repeated_and_late_reports_are_charged_once() {
     scene.report_node(1, 10, 5.0);
     scene.report_node(2, 5, 5.0);
     assert_eq!(scene.level(), 35.0);
+
     let late = ItemStamp {
         sender: 1,
         incarnation: 1,
         number: 1,
     };
+
     let report = UsageReport {
         admitted: 10,
         demand: 5.0,
@@ -148,6 +153,7 @@ fn repeated_and_late_reports_are_charged_once() {
         },
         scene.now,
     );
+
     assert_eq!(scene.level(), 35.0);
     scene.report_node(1, 13, 5.0);
     assert_eq!(scene.level(), 32.0);
@@ -163,6 +169,7 @@ fn usage_known_through_a_third_region_is_charged_once() {
             incarnation: 1,
             number: scene.number,
         };
+
         let report = RegionReport {
             admitted,
             demand: 0.0,
@@ -177,6 +184,7 @@ fn usage_known_through_a_third_region_is_charged_once() {
         );
         scene.account.level().round()
     };
+
     // One token was admitted in region 2, and region 1 has already reported a level that includes
     // it.
     assert_eq!(
@@ -199,11 +207,13 @@ fn counters_may_wrap_around_and_start_again() {
         },
         1,
     );
+
     let stamp = |incarnation, number| ItemStamp {
         sender: 1,
         incarnation,
         number,
     };
+
     let report = |admitted, confirmed, owed: f32| UsageReport {
         admitted,
         demand: 5.0,
@@ -212,6 +222,7 @@ fn counters_may_wrap_around_and_start_again() {
         confirmed,
         refused: false,
     };
+
     // Another owner has confirmed all but two before.
     scene.account.apply_report(
         stamp(1, 1),
@@ -219,10 +230,12 @@ fn counters_may_wrap_around_and_start_again() {
         scene.now,
     );
     assert_eq!(scene.level(), 1e6 - 2.0);
+
     scene
         .account
         .apply_report(stamp(1, 2), report(3, u32::MAX - 1, 7.0), scene.now);
     assert_eq!(scene.level(), 1e6 - 7.0, "five more");
+
     scene
         .account
         .apply_report(stamp(2, 1), report(4, 0, 4.0), scene.now);
@@ -231,6 +244,7 @@ fn counters_may_wrap_around_and_start_again() {
         1e6 - 11.0,
         "the node was restarted and has admitted four since"
     );
+
     scene
         .account
         .apply_report(stamp(2, 2), report(54, 53, 1.0), scene.now);
@@ -261,6 +275,7 @@ fn a_new_owner_takes_the_level_from_the_reports() {
         },
         scene.now,
     );
+
     assert_eq!(
         scene.level(),
         7.0,
@@ -276,6 +291,7 @@ fn while_there_are_enough_tokens_all_nodes_share_one_bucket_without_leases() {
     scene.step(0);
     let level = |scene: &Scene, node| (scene.held[&node].is_binding, scene.held[&node].level);
     assert_eq!([level(&scene, 1), level(&scene, 2)], [(false, 36.0); 2]);
+
     // If the owner falls silent, each node continues with its lease. All leases together stay
     // within the rate.
     let kept: f32 = scene.held.values().map(|grant| grant.lease.rate).sum();
@@ -293,6 +309,7 @@ fn when_tokens_are_short_fair_leases_add_up_to_the_rate() {
         scene.report_node(3, 0, 10.0);
         scene.step(20);
     }
+
     assert!(scene.account.is_saturated());
     let rate = |node| scene.held[&node].lease.rate;
     assert!(
@@ -301,6 +318,7 @@ fn when_tokens_are_short_fair_leases_add_up_to_the_rate() {
         rate(3)
     );
     assert!((rate(1) - rate(2)).abs() < 0.1 * rate(1));
+
     // All nodes together admitted exactly the rate, so the content of the bucket comes on top.
     let level = scene.account.level() as f32;
     assert!(
@@ -336,6 +354,7 @@ fn for_small_limits_leases_are_a_portion_of_the_requests() {
         }
         scene.step(300);
     }
+
     let portions: Vec<f32> = scene
         .held
         .values()
@@ -358,6 +377,7 @@ fn regions_share_the_rate_by_demand() {
         scene.step(20);
         (scene.account.share() * 100.0).round()
     };
+
     assert_eq!(share(&mut scene, 1_000.0, 1_000.0), 50.0);
     assert_eq!(share(&mut scene, 1_000.0, 20.0), 79.0);
     assert_eq!(share(&mut scene, 20.0, 1_000.0), 21.0);
@@ -371,6 +391,7 @@ fn usage_of_another_region_is_charged_when_it_is_reported() {
     scene.step(500);
     scene.report_region(1, 20.0, 1.0);
     assert_eq!(scene.level(), 30.0);
+
     scene.report_region(1, 24.0, 1.0);
     assert_eq!(scene.level(), 26.0);
 }
@@ -387,12 +408,14 @@ fn old_usage_of_a_region_is_not_charged_again_for_a_new_owner() {
             scene.step(100);
         }
     }
+
     let before = scene.level();
     let stranger = ItemStamp {
         sender: 7,
         incarnation: 1,
         number: 1,
     };
+
     let report = RegionReport {
         admitted: 2_000.0,
         demand: 100.0,
@@ -416,8 +439,10 @@ fn an_unreachable_region_keeps_its_share_until_it_counts_as_dead() {
             }
             scene.step(100);
         }
+
         (scene.account.share() * 100.0).round()
     };
+
     assert_eq!(play(&mut scene, 3), 50.0);
     scene.context.unreachable_regions.insert(1, scene.now);
     assert_eq!(play(&mut scene, 59), 50.0);
@@ -427,6 +452,7 @@ fn an_unreachable_region_keeps_its_share_until_it_counts_as_dead() {
         "of its half, half is given away"
     );
     assert!(play(&mut scene, 300) > 97.0);
+
     scene.context.unreachable_regions.clear();
     assert_eq!(play(&mut scene, 2), 50.0);
 }
@@ -444,11 +470,14 @@ fn demand_just_before_a_partition_does_not_raise_a_regions_share() {
                 scene.step(100);
             }
         };
+
         play(&mut scene, 15, 0.0, Some(0.0));
         play(&mut scene, seconds, 1_000.0, Some(0.0));
+
         // The other region is gone, which gossip notices some seconds later.
         play(&mut scene, 7, 1_000.0, None);
         assert_eq!(scene.account.share(), 1.0);
+
         scene.context.unreachable_regions.insert(1, scene.now);
         play(&mut scene, 1, 1_000.0, None);
         assert_eq!((scene.account.share() * 100.0).round(), part, "{seconds}");
@@ -462,6 +491,7 @@ fn a_node_that_is_silent_for_a_second_has_no_demand() {
     scene.report_node(2, 0, 1_000.0);
     scene.step(20);
     assert!(scene.held[&1].lease.rate < 0.6 * scene.total_lease_rate());
+
     scene.now += REPORT_TIMEOUT;
     scene.report_node(1, 0, 1_000.0);
     scene.step(20);
@@ -478,16 +508,19 @@ fn the_usage_of_nodes_with_late_reports_is_predicted() {
         scene.step(100);
         admitted += scene.total_lease_rate() / 2.0 / 10.0;
     }
+
     let total_lease_rate = scene.total_lease_rate();
     let region_reports = scene.region_reports[scene.region_reports.len() - 1].admitted;
     for _ in 0..7 {
         scene.step(100);
     }
+
     assert!(
         (scene.total_lease_rate() - total_lease_rate).abs() <= 0.02 * total_lease_rate,
         "{total_lease_rate}, then {}",
         scene.total_lease_rate()
     );
+
     let more = scene.region_reports[scene.region_reports.len() - 1].admitted - region_reports;
     assert!(
         (60.0..=90.0).contains(&more),
@@ -506,10 +539,12 @@ fn an_account_without_reports_is_closed_once_its_bucket_is_full() {
             break scene.now;
         };
         assert!(next > scene.now);
+
         scene.now = next;
         steps += 1;
         assert!(steps < 1_000, "it is looked at for ever");
     };
+
     assert_eq!((closed - scene.start).as_secs(), 40);
 }
 
@@ -533,6 +568,7 @@ struct ModelState {
 fn explore(owners: usize, tokens: u32) -> (usize, u32) {
     let start = Instant::now();
     let terms = RateTerms::new(1e-9, f64::from(tokens));
+
     // The reports determine the owner's state, so the account is rebuilt from them.
     let level = |heard: &[Option<(u32, u32)>; 2]| {
         let mut account = Account::new(terms, start);
@@ -556,8 +592,10 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
             };
             account.apply_report(stamp, report, start);
         }
+
         account.level().max(0.0).round() as u32
     };
+
     let first = ModelState {
         nodes: [(0, tokens, [0; 2]); 2],
         reports: BTreeSet::new(),
@@ -567,6 +605,7 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
     let mut seen = HashSet::from([first.clone()]);
     let mut queue = VecDeque::from([first]);
     let mut most = 0;
+
     while let Some(state) = queue.pop_front() {
         let mut next = Vec::new();
         for node in 0..2 {
@@ -580,13 +619,16 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
                     total <= tokens + unknown,
                     "more than the bucket and what it could not know: {after:?}"
                 );
+
                 most = most.max(total);
                 next.push(after);
             }
+
             let mut after = state.clone();
             after.reports.insert((node, admitted, admitted, left));
             next.push(after);
         }
+
         for (node, number, admitted, left) in &state.reports {
             for owner in 0..owners {
                 let known = state.owners[owner][*node];
@@ -603,6 +645,7 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
                 }
             }
         }
+
         for (node, level, knew) in &state.grants {
             let mut after = state.clone();
             let (admitted, left, region_reports) = after.nodes[*node];
@@ -618,13 +661,16 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
             );
             next.push(after);
         }
+
         for state in next {
             if seen.insert(state.clone()) {
                 queue.push_back(state);
             }
         }
+
         assert!(seen.len() < 2_000_000, "the model is small");
     }
+
     (seen.len(), most)
 }
 
@@ -668,6 +714,7 @@ fn totals_cover_the_time_since_opening_despite_restarts() {
             scene.now,
         );
     };
+
     let report = |scene: &mut Scene, incarnation, admitted, confirmed| {
         scene.number += 1;
         let stamp = ItemStamp {
@@ -685,15 +732,18 @@ fn totals_cover_the_time_since_opening_despite_restarts() {
         };
         scene.account.apply_report(stamp, report, scene.now);
     };
+
     let shown = |scene: &Scene| {
         let shown = scene.account.status(scene.now);
         assert_eq!(shown.age, scene.now - start);
         (shown.admitted_in_region, shown.regions[&1].0)
     };
+
     // The other region has counted for an hour when this account is opened.
     region_report(&mut scene, 101, 1, 1_953.0, 3_600_000);
     report(&mut scene, 1, 500, 500);
     assert_eq!(shown(&scene), (0.0, 0.0));
+
     scene.step(1_000);
     region_report(&mut scene, 101, 1, 1_963.0, 3_601_000);
     report(&mut scene, 1, 507, 507);
@@ -702,16 +752,19 @@ fn totals_cover_the_time_since_opening_despite_restarts() {
         (7.0, 10.0),
         "also what another owner has charged"
     );
+
     // Both are restarted, and admit tokens before they are heard.
     scene.step(3_000);
     region_report(&mut scene, 101, 2, 20.0, 1_000);
     report(&mut scene, 2, 30, 30);
     assert_eq!(shown(&scene), (37.0, 30.0));
+
     // Another node becomes the owner there, and the first one is forgotten after a while.
     for second in 1..100 {
         scene.step(1_000);
         region_report(&mut scene, 102, 1, f64::from(second), second * 1_000);
     }
+
     assert_eq!(shown(&scene), (37.0, 129.0));
 }
 
@@ -725,6 +778,7 @@ fn totals_start_again_when_ownership_returns() {
     scene.report_node(1, 30, 1.0);
     scene.step(1_000);
     scene.report_node(1, 32, 1.0);
+
     let shown = scene.account.status(scene.now);
     assert_eq!(shown.age, Duration::from_secs(1));
     assert!(shown.admitted <= 30.0 && shown.admitted >= 2.0, "{shown:?}");
@@ -735,6 +789,7 @@ fn the_bound_of_unreported_usage_covers_unreachable_nodes() {
     let mut scene = Scene::new(TERMS, 2);
     scene.report_node(1, 10, 1.0);
     scene.step(20);
+
     let bound = |scene: &Scene| scene.account.status(scene.now).unreported_max;
     let before = bound(&scene);
     scene.context.lost_nodes = 1;
@@ -743,11 +798,13 @@ fn the_bound_of_unreported_usage_covers_unreachable_nodes() {
         bound(&scene) >= before + TERMS.burst,
         "a node that is gone may have been started again"
     );
+
     scene.context = AccountContext {
         lost_nodes: 0,
         other_region_starts: 1,
         ..scene.context
     };
+
     scene.step(20);
     assert!(
         bound(&scene) >= before + TERMS.burst,

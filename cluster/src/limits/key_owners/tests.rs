@@ -21,6 +21,7 @@ fn view(version: u64, members: &str, now: Instant) -> ClusterView {
         rows,
         losses: Default::default(),
     };
+
     for word in members.split_whitespace() {
         let (seen, state, word) = match word.split_at(1) {
             ("-", word) => (
@@ -32,6 +33,7 @@ fn view(version: u64, members: &str, now: Instant) -> ClusterView {
             ("!", word) => (MemberLiveness::Left, MemberState::Left, word),
             _ => (MemberLiveness::Alive, MemberState::Serving, word),
         };
+
         let (region, name) = word.split_once('/').expect("a region and a name");
         let info = MemberInfo {
             region: region.into(),
@@ -45,6 +47,7 @@ fn view(version: u64, members: &str, now: Instant) -> ClusterView {
             forget_after: crate::member::REMEMBERED_FOR,
             health: BTreeMap::new(),
         };
+
         let member = Member {
             name: name.into(),
             generation: 1,
@@ -56,6 +59,7 @@ fn view(version: u64, members: &str, now: Instant) -> ClusterView {
         known.reachable |= seen == MemberLiveness::Alive;
         view.members.insert(name.into(), member);
     }
+
     view
 }
 
@@ -84,9 +88,11 @@ fn a_key_has_one_owner_in_each_region_which_is_not_draining() {
         &view(1, "eu/e1 eu/e2 ~eu/e3 -eu/e4 us/u1 us/u2 ~ap/a1", now),
         now,
     );
+
     let keys = || (0..1_024_u64).map(|part| part << 54);
     let owners: BTreeSet<Arc<str>> = keys().map(|key| key_owners.owner_in_region(key)).collect();
     assert_eq!(owners, ["e1", "e2"].map(Arc::from).into());
+
     let owners: BTreeSet<Vec<Arc<str>>> = keys()
         .map(|key| key_owners.owners_in_other_regions(key))
         .collect();
@@ -132,6 +138,7 @@ fn a_region_that_has_left_is_not_unreachable() {
     let mut key_owners = key_owners();
     key_owners.apply_view(&view(1, "eu/e1 us/u1", now), now);
     key_owners.apply_view(&view(2, "eu/e1 !us/u1", now), now);
+
     let context = key_owners.account_context(now);
     assert_eq!(
         (
@@ -194,6 +201,7 @@ fn a_restarted_node_brings_no_second_limit() {
     key_owners.apply_view(&view(1, "eu/e1", now), now);
     assert!(key_owners.has_other_nodes());
     assert_eq!(key_owners.account_context(now).reachable_share, 0.25);
+
     key_owners.apply_view(&view(2, "eu/e1 eu/e2", now), now);
     assert_eq!(key_owners.account_context(now).reachable_share, 1.0);
 }
@@ -230,6 +238,7 @@ fn numbers_are_given_once() {
     let before = key_owners.node_number(&e2);
     key_owners.apply_view(&view(2, "eu/e1 eu/e3", now), now);
     assert_eq!(key_owners.node_name(before), None);
+
     let other = key_owners.node_number(&e3);
     key_owners.apply_view(&view(3, "eu/e1 eu/e2 eu/e3", now), now);
     assert!(key_owners.node_number(&e2) > other && other > before);
@@ -245,12 +254,15 @@ fn quota_accounts_have_holders_by_the_size_of_the_cluster() {
         key_owners.quota_holders(0),
         [key_owners.limit_node(&"e1".into(), false)]
     );
+
     key_owners.apply_view(&view(1, "eu/e1 eu/e2 us/u1 us/u2 ap/a1", now), now);
     assert!(keys().all(|key| key_owners.quota_holders(key).len() == 5
         && key_owners.quota_holders(key)[0].name == key_owners.owner_in_region(key)));
+
     key_owners.apply_view(&view(2, "eu/e1 eu/e2 eu/e3 eu/e4 eu/e5 eu/e6", now), now);
     assert!(keys().all(|key| key_owners.quota_holders(key).len() == 3
         && key_owners.quota_holders(key)[0].name == key_owners.owner_in_region(key)));
+
     key_owners.apply_view(&view(3, "eu/e1 eu/e2 eu/e3 us/u1 us/u2 ap/a1", now), now);
     for key in keys() {
         let holders: Vec<(Arc<str>, bool)> = key_owners
@@ -258,6 +270,7 @@ fn quota_accounts_have_holders_by_the_size_of_the_cluster() {
             .into_iter()
             .map(|node| (node.name, node.in_other_region))
             .collect();
+
         let elsewhere = key_owners
             .owners_in_other_regions(key)
             .into_iter()
@@ -269,6 +282,7 @@ fn quota_accounts_have_holders_by_the_size_of_the_cluster() {
                 .collect::<Vec<_>>()
         );
     }
+
     key_owners.apply_view(&view(4, "eu/e1 eu/e2 eu/e3 -us/u1 -us/u2 -ap/a1", now), now);
     assert!(
         keys().all(|key| key_owners
@@ -285,6 +299,7 @@ fn a_restarted_node_knows_its_part_beside_the_members_that_it_misses() {
     let now = Instant::now();
     let mut key_owners = key_owners();
     key_owners.apply_view(&view(1, "eu/e1", now), now);
+
     for (in_region, regions, part) in [
         (0, 0, None),
         (0, 1, Some(0.5)),
@@ -329,6 +344,7 @@ fn a_new_loss_does_not_renew_an_expired_claim_and_with_keep_none_expires() {
         (shares(&view, start), shares(&view, later)),
         ((0.375, 0.375), (1.0, 0.375))
     );
+
     view.members.get_mut("e3").expect("a member").liveness = MemberLiveness::Gone { since: later };
     assert_eq!(shares(&view, later), (1.0, 0.25));
 }
@@ -352,6 +368,7 @@ fn all_members_choose_the_same_three_holders_of_a_quota_in_at_least_two_zones() 
         for member in view.members.values_mut() {
             Arc::make_mut(&mut member.info).zone = member.name[..1].into();
         }
+
         let [here, there] = ["e1", "x1"].map(|me| {
             let view = ClusterView {
                 me: me.into(),
@@ -360,6 +377,7 @@ fn all_members_choose_the_same_three_holders_of_a_quota_in_at_least_two_zones() 
             };
             let mut owners = KeyOwners::new(view.me.clone(), view.region.clone());
             owners.apply_view(&view, now);
+
             let names = |slot: u64| {
                 owners
                     .quota_holders(slot << 54)
@@ -367,6 +385,7 @@ fn all_members_choose_the_same_three_holders_of_a_quota_in_at_least_two_zones() 
                     .map(|node| node.name)
                     .collect()
             };
+
             (0..1_024).map(names).collect::<Vec<BTreeSet<_>>>()
         });
         assert_eq!(here, there);

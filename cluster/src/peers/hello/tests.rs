@@ -71,6 +71,7 @@ fn allowed_differences_between_peers_are_accepted() {
             hello.secrets = me().keyring_fingerprint.proof("b1.eu.example", "a1");
         }),
     ];
+
     for (what, change) in good {
         let (mut identity, mut hello) = them();
         change(&mut identity, &mut hello);
@@ -175,6 +176,7 @@ fn each_refusal_has_its_reason_and_names_both_nodes() {
             hello.build = "x".repeat(64)
         }),
     ];
+
     for (reason, part, change) in bad {
         let (mut identity, mut hello) = them();
         change(&mut identity, &mut hello);
@@ -199,6 +201,7 @@ fn a_bounded_number_of_valid_introductions_is_read() {
         members[..INTRODUCED_MAX]
     );
     assert_eq!(introduced(&greeting(&me(), "b1", 0)).count(), 0);
+
     for (announced, dialed) in [
         ("", ""),
         ("x", ""),
@@ -231,6 +234,7 @@ fn a_refusal_is_one_line_on_either_side() {
         ours.to_string(),
         "refused b1 at 192.0.2.2:7946: a1 belongs to the cluster shop, b1 to the cluster store"
     );
+
     let theirs = LinkRefusal::new(
         false,
         None,
@@ -242,6 +246,7 @@ fn a_refusal_is_one_line_on_either_side() {
         },
     );
     assert_eq!(theirs.reason, Reason::Unspecified);
+
     let line = theirs.to_string();
     assert!(
         line.starts_with("refused by an unidentified peer at 192.0.2.2:7946: no??2026"),
@@ -267,6 +272,7 @@ proptest! {
         } else {
             secrets
         };
+
         let hello = Hello {
             old_revocation: Default::default(),
             cluster,
@@ -284,6 +290,7 @@ proptest! {
             side: None,
         };
         prop_assert!(super::introduced(&hello).count() <= INTRODUCED_MAX);
+
         match check_hello(
             &me(),
             &PeerIdentity {

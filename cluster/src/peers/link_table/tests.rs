@@ -72,6 +72,7 @@ fn of_two_links_to_a_peer_one_is_kept() {
         let mut table = LinkTable::new("m".into(), 8);
         let of = |(node, generation, ours, dial)| candidate(node, generation, ours, dial);
         assert_eq!(table.insert(of(known), "known", |_| false), Ok(None));
+
         let came = table.insert(of(new), "new", |_| known_is_silent);
         assert_eq!(
             came.as_ref().map(|_| ()).map_err(Refusal::reason),
@@ -95,6 +96,7 @@ fn two_peers_are_not_at_one_address_unless_one_of_them_has_gone() {
         dial: 1,
     };
     assert_eq!(table.insert(at("a", 1), "a", |_| false), Ok(None));
+
     let refusal = table
         .insert(at("b", 1), "b", |_| false)
         .expect_err("a is there");
@@ -129,6 +131,7 @@ fn there_are_never_more_links_than_the_bound() {
         );
         assert_eq!(came.is_ok(), n < 2, "{came:?}");
     }
+
     assert_eq!(
         table.insert(
             LinkCandidate {
@@ -175,10 +178,12 @@ proptest! {
             let (by_a, dial) = dials[n];
             let _ = at_a.insert(candidate("b", 3, by_a, dial), n, |_| false);
         }
+
         for n in other {
             let (by_a, dial) = dials[n];
             let _ = at_b.insert(candidate("a", 9, !by_a, dial), n, |_| false);
         }
+
         prop_assert_eq!(at_a.get("b"), at_b.get("a"));
     }
 }

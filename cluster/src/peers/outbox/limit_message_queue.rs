@@ -50,12 +50,14 @@ impl LimitMessageQueue {
             incarnation,
             items,
         } = message;
+
         for reset in items
             .iter()
             .filter(|item| matches!(item.body, ItemBody::KeyReset(_)))
         {
             self.drop_rate_items(&from, &to, reset.header);
         }
+
         let waiting = self
             .waiting
             .entry(LimitEnvelope {
@@ -65,6 +67,7 @@ impl LimitMessageQueue {
                 hops_left,
             })
             .or_default();
+
         let mut dropped = 0;
         for item in items {
             let distinct = match item.body {
@@ -78,6 +81,7 @@ impl LimitMessageQueue {
                 | ItemBody::RegionReport(..)
                 | ItemBody::KeyReset(_) => None,
             };
+
             let item_key = (
                 item.body.kind(),
                 item.header.key,
@@ -94,6 +98,7 @@ impl LimitMessageQueue {
                 dropped += 1;
             }
         }
+
         self.waiting.retain(|_, items| !items.is_empty());
         dropped
     }
@@ -119,6 +124,7 @@ impl LimitMessageQueue {
                     || (header.key, header.check, header.limit)
                         != (reset.key, reset.check, reset.limit)
             });
+
             self.items -= before - items.len();
         }
     }
@@ -134,14 +140,17 @@ impl LimitMessageQueue {
         if let Some(rest) = rest.map(|first| items.split_off(&first)) {
             self.waiting.insert(envelope.clone(), rest);
         }
+
         self.items -= items.len();
         self.last = Some(envelope.clone());
+
         let LimitEnvelope {
             from,
             to,
             incarnation,
             hops_left,
         } = envelope;
+
         Some(Frame::Limits(LimitMessage {
             hops_left,
             from,
@@ -171,6 +180,7 @@ mod tests {
             },
             body: ItemBody::LevelHint(number as f32),
         };
+
         LimitMessage {
             to: to.into(),
             items: keys.map(item).collect(),
@@ -185,6 +195,7 @@ mod tests {
                     unreachable!("they are nothing else")
                 };
                 assert!(frame::decode(&frame.encode().expect("it fits")).is_ok());
+
                 (
                     message.to.clone(),
                     message.items.len(),
@@ -214,6 +225,7 @@ mod tests {
         assert_eq!(queue.put(message("", 0..most + 5, 1)), 5);
         assert_eq!(queue.put(message("", 0..9, 2)), 0, "what waits is replaced");
         assert_eq!(queue.put(message("b", 0..9, 2)), 9);
+
         let frames = taken(&mut queue);
         assert_eq!(
             frames.iter().map(|(_, items, _)| items).sum::<usize>(),
@@ -229,6 +241,7 @@ mod tests {
             incarnation: 9,
             ..message("b", 1..3, 1)
         });
+
         let header = ItemHeader {
             key: 1,
             check: 0,
@@ -239,11 +252,13 @@ mod tests {
             header,
             body: ItemBody::KeyReset(KeyReset { stamp: 5 }),
         };
+
         queue.put(LimitMessage {
             to: "b".into(),
             items: vec![reset],
             ..LimitMessage::default()
         });
+
         let sent = std::iter::from_fn(|| queue.take()).flat_map(|frame| match frame {
             Frame::Limits(message) => message.items,
             other => panic!("{other:?}"),

@@ -31,6 +31,7 @@ impl Hostile {
             .await
             .expect("links are accepted")
             .into_inner();
+
         Self {
             sender,
             incoming,
@@ -67,6 +68,7 @@ impl Hostile {
             .await
             .expect("it says hello")
             .expect("it says hello");
+
         hostile
             .frame(&Frame::Beat(Beat {
                 sent: 1,
@@ -74,6 +76,7 @@ impl Hostile {
             }))
             .await;
         until("linked", || to.linked().contains(&name.to_owned())).await;
+
         hostile
     }
 }
@@ -123,6 +126,7 @@ async fn a_peer_that_does_not_send_a_hello_first_is_refused() {
             "{frame:?}"
         );
     }
+
     assert_eq!(a.heard.refusals().len(), 3);
     assert!(
         a.heard
@@ -156,11 +160,13 @@ async fn malformed_frames_end_only_their_own_link() {
         let mut hostile = Hostile::establish(&host, "h", &a).await;
         hostile.bytes(bytes.clone()).await;
         let last = hostile.remaining_frames().await;
+
         // tonic ends the stream by itself if a message is too long.
         assert!(
             what == "larger than a frame" || reason(&last) == Some(Reason::Malformed),
             "{what}: {last:?}"
         );
+
         until("lost", || !a.linked().contains(&"h".to_owned())).await;
         assert!(
             matches!(a.heard.losses()[..], [LinkEndReason::Malformed(_)]),
@@ -186,6 +192,7 @@ async fn a_second_hello_ends_the_link() {
     let Frame::Hello(first) = greeting(&host, "h") else {
         unreachable!("it is one")
     };
+
     hostile
         .frame(&Frame::Hello(proto::Hello {
             generation: 99,
@@ -207,6 +214,7 @@ async fn a_replayed_hello_replaces_no_link() {
     let net = Net::default();
     let (host, a) = (net.host(6), Node::start(&net.host(1), "a").await);
     let _hostile = Hostile::establish(&host, "h", &a).await;
+
     // On a connection with the same name it is a duplicate as long as the first link is alive.
     let mut replayed = Hostile::link(&host, "h", a.address).await;
     replayed.frame(&greeting(&host, "h")).await;
@@ -214,15 +222,18 @@ async fn a_replayed_hello_replaces_no_link() {
         reason(&replayed.remaining_frames().await),
         Some(Reason::Duplicate)
     );
+
     // On a connection with another name it does not match the certificate.
     let mut stolen = Hostile::link(&host, "other", a.address).await;
     stolen.frame(&greeting(&host, "h")).await;
     assert_eq!(reason(&stolen.remaining_frames().await), Some(Reason::Name));
+
     // A hello of an earlier generation is refused.
     let mut stale = Hostile::link(&host, "h", a.address).await;
     let Frame::Hello(first) = greeting(&host, "h") else {
         unreachable!("it is one")
     };
+
     stale
         .frame(&Frame::Hello(proto::Hello {
             generation: 0,
@@ -234,6 +245,7 @@ async fn a_replayed_hello_replaces_no_link() {
         reason(&stale.remaining_frames().await),
         Some(Reason::Generation)
     );
+
     // Two peers cannot have the same address.
     let mut squatter = Hostile::link(&host, "squatter", a.address).await;
     squatter.frame(&greeting(&host, "squatter")).await;
@@ -253,6 +265,7 @@ async fn kinds_of_a_later_release_are_skipped_and_counted() {
     for kind in [99, 700, u16::MAX] {
         hostile.frame(&Frame::Unknown { kind, size: 40 }).await;
     }
+
     hostile.frame(&gossip("after")).await;
     until("heard", || {
         a.heard
@@ -278,10 +291,12 @@ async fn forged_beats_are_ignored() {
             }))
             .await;
     }
+
     until("counted", || {
         a.peers.counts().implausible_beats.load(Relaxed) == 3
     })
     .await;
+
     let link = &a.peers.links()[0];
     assert_eq!((link.round_trip, link.offset_micros), (None, None));
 }
@@ -298,6 +313,7 @@ async fn a_flood_is_read_at_the_rate_of_one_peer_and_delays_no_other() {
         );
         a.aim(&[&b]);
         until("linked", || a.is_linked(&b) && b.is_linked(&a)).await;
+
         let hostile = Hostile::establish(&host, "h", &a).await;
         let frame = Frame::Gossip {
             ring: Ring::World,
@@ -305,6 +321,7 @@ async fn a_flood_is_read_at_the_rate_of_one_peer_and_delays_no_other() {
         };
         let flood = tokio::spawn(async move { while hostile.frame(&frame).await {} });
         sleep(Duration::from_secs(10)).await;
+
         let heard = a
             .heard
             .events()
@@ -324,6 +341,7 @@ async fn a_flood_is_read_at_the_rate_of_one_peer_and_delays_no_other() {
         );
         assert!(a.peers.is_peer_alive("b") && b.peers.is_peer_alive("a"));
         assert!(b.peers.send_to_address(a.address, gossip("still here")));
+
         until("heard", || {
             a.heard
                 .events()
@@ -343,6 +361,7 @@ async fn a_peer_that_reads_nothing_costs_an_outbox_and_is_lost() {
         ring: Ring::Region,
         bytes: vec![7; 200_000].into(),
     };
+
     let beats = tokio::spawn(async move {
         while hostile
             .frame(&Frame::Beat(Beat {
@@ -354,14 +373,17 @@ async fn a_peer_that_reads_nothing_costs_an_outbox_and_is_lost() {
             sleep(Duration::from_millis(200)).await;
         }
     });
+
     for _ in 0..40 {
         a.peers.send_to_node("h", large.clone());
         sleep(Duration::from_millis(100)).await;
     }
+
     assert!(
         a.peers.counts().dropped.load(Relaxed) > 20,
         "what is newer has overtaken it"
     );
+
     until("lost", || a.linked().is_empty()).await;
     assert_eq!(a.heard.losses(), [LinkEndReason::Stuck]);
     beats.abort();
@@ -398,11 +420,13 @@ async fn an_unfinished_handshake_is_closed_in_time() {
             .await
             .unwrap_or_else(|_| panic!("a connection that {what} is still open after {slowest} s"));
     }
+
     let mut quiet = Hostile::link(&host, "h", a.address).await;
     assert!(
         quiet.remaining_frames().await.is_empty(),
         "a link without a hello is closed after five seconds"
     );
+
     // None of these connections is counted any more.
     let admitted = || format!("{:?}", a.peers.0.connection_limiter());
     until("no handshakes are left", || {
@@ -427,6 +451,7 @@ async fn unauthenticated_connections_take_no_room_from_peers() {
     for _ in 0..200 {
         held.push(host.connect(a.address).await.expect("it listens"));
     }
+
     until("turned away", || {
         a.peers.counts().rejected_connections.load(Relaxed) == 136
     })
@@ -440,9 +465,11 @@ async fn unauthenticated_connections_take_no_room_from_peers() {
         136,
         "the overload is reported"
     );
+
     b.aim(&[&a]);
     let linked = until("linked", || b.is_linked(&a)).await;
     assert!(linked < Duration::from_secs(1), "{linked:?}");
+
     // A node with a certificate also gets only a few connections.
     let mut known = Vec::new();
     for _ in 0..20 {
@@ -450,6 +477,7 @@ async fn unauthenticated_connections_take_no_room_from_peers() {
         let connected = InsecureAuthenticator::new("h", None).connect(stream).await;
         known.extend(connected.ok());
     }
+
     until("turned away", || {
         a.peers.counts().rejected_connections.load(Relaxed) == 136 + 12
     })
@@ -464,6 +492,7 @@ async fn a_joining_node_learns_that_the_cluster_is_busy() {
         Node::start(&net.host(1), "a").await,
         InsecureAuthenticator::anonymous(),
     );
+
     let mut held = Vec::new();
     for _ in 0..16 {
         held.push(
@@ -473,6 +502,7 @@ async fn a_joining_node_learns_that_the_cluster_is_busy() {
                 .expect("it answers"),
         );
     }
+
     let why = enrol(&*host, &stranger, a.address, EnrolRequest::default())
         .await
         .err()
@@ -510,6 +540,7 @@ async fn a_frame_that_is_cut_off_is_a_link_that_broke() {
             bytes: vec![1; 200_000].into(),
         })
         .await;
+
     drop(hostile);
     until("lost", || a.linked().is_empty()).await;
     assert!(
@@ -520,6 +551,7 @@ async fn a_frame_that_is_cut_off_is_a_link_that_broke() {
         "{:?}",
         a.heard.losses()
     );
+
     assert_eq!(
         a.heard
             .events()

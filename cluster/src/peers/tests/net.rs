@@ -124,9 +124,11 @@ impl World for Host {
                 state.cuts.contains(&(self.ip, address.ip()))
                     || state.cuts.contains(&(address.ip(), self.ip))
             };
+
             if cut {
                 std::future::pending::<()>().await;
             }
+
             let (near, far) = tokio::io::duplex(64 << 10);
             let mut state = self.net.state();
             state.ports += 1;
@@ -135,6 +137,7 @@ impl World for Host {
                 .listening
                 .get(&address)
                 .ok_or(io::ErrorKind::ConnectionRefused)?;
+
             let wire = |stream, from, to| {
                 Box::new(Wire {
                     stream,
@@ -143,6 +146,7 @@ impl World for Host {
                     to,
                 }) as BoxStream
             };
+
             tell.send((wire(far, address.ip(), self.ip), from))
                 .map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(wire(near, self.ip, address.ip()))

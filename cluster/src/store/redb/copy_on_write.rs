@@ -48,6 +48,7 @@ impl CopyOnWriteFile {
             .min(out.len());
         let (there, beyond) = out.split_at_mut(there);
         beyond.fill(0);
+
         if there.is_empty() {
             Ok(())
         } else {
@@ -80,6 +81,7 @@ impl StorageBackend for CopyOnWriteFile {
         {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         for (page, from, some) in pages(offset, out.len()) {
             let (now, rest) = out.split_at_mut(some);
             match over.pages.get(&page) {
@@ -88,6 +90,7 @@ impl StorageBackend for CopyOnWriteFile {
             }
             out = rest;
         }
+
         Ok(())
     }
 
@@ -99,6 +102,7 @@ impl StorageBackend for CopyOnWriteFile {
                 page[(length % PAGE as u64) as usize..].fill(0);
             }
         }
+
         (over.length, over.visible) = (length, over.visible.min(length));
         Ok(())
     }
@@ -116,12 +120,14 @@ impl StorageBackend for CopyOnWriteFile {
                 self.read_visible(over.visible, page * PAGE as u64, &mut was)?;
                 over.pages.insert(page, was.into());
             }
+
             let (now, rest) = data.split_at(some);
             if let Some(page) = over.pages.get_mut(&page) {
                 page[from..from + some].copy_from_slice(now);
             }
             data = rest;
         }
+
         Ok(())
     }
 }
@@ -206,9 +212,11 @@ mod tests {
                         copy.write(at as u64, &bytes)?;
                     }
                 }
+
                 let mut read = vec![0; file.len()];
                 copy.read(0, &mut read)?;
                 prop_assert!(read == file && copy.len()? == file.len() as u64);
+
                 let middle = file.len() / 3..file.len() / 2;
                 let mut read = vec![0; middle.len()];
                 copy.read(middle.start as u64, &mut read)?;

@@ -16,6 +16,7 @@ fn peers_seen_last_are_kept_but_not_all_from_one_zone() {
         kept[0].seen, 1099,
         "the last that was heard of a peer counts"
     );
+
     let moved = KnownPeer {
         address: ([10, 0, 0, 9], 1).into(),
         ..peer("a", "1", 5)

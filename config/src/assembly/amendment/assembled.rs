@@ -57,6 +57,7 @@ impl Assembled {
                 sizes: part.sizes,
             })
         };
+
         let mut entries = gateway
             .carried
             .documents()
@@ -66,6 +67,7 @@ impl Assembled {
         set_starts(&mut entries);
         let mut hashes: Vec<u64> = entries.iter().map(|entry| entry.hash).collect();
         hashes.sort_unstable();
+
         Some(Self {
             gateway,
             problems: problems.clone(),
@@ -136,6 +138,7 @@ impl Assembled {
         let (written, made) = table
             .as_slice()
             .split_at(self.end(self.entries.len(), ROUTES));
+
         // A route has the number of the one that it replaces.
         let replaced = documents
             .iter()
@@ -144,6 +147,7 @@ impl Assembled {
         let slots: HashMap<_, _> = replaced
             .map(|route| ((route.id.clone(), route.matcher.position()), route.index))
             .collect();
+
         let mut has_new_routes = false;
         let mut placed = |route: &Arc<Route>| {
             let index = slots
@@ -151,6 +155,7 @@ impl Assembled {
                 .copied()
                 .unwrap_or(NO_SLOT);
             has_new_routes |= index == NO_SLOT;
+
             if route.index == index {
                 Arc::clone(route)
             } else {
@@ -162,6 +167,7 @@ impl Assembled {
         };
 
         let mut routes = written.to_vec();
+
         // From the last to the first, so that the positions of those still to come stay valid.
         for name in documents.iter().rev() {
             let [services, limits, own_routes] =
@@ -172,6 +178,7 @@ impl Assembled {
                     .iter()
                     .cloned(),
             );
+
             self.gateway.limits.splice(
                 limits,
                 from.gateway.limits[from.range(name, LIMITS)]
@@ -180,14 +187,17 @@ impl Assembled {
             );
             routes.splice(own_routes, from.routes_of(name).iter().map(&mut placed));
         }
+
         routes.extend(
             from.gateway.routes.as_slice()[from.end(from.entries.len(), ROUTES)..]
                 .iter()
                 .map(&mut placed),
         );
+
         if has_new_routes {
             assign_slots(routes.iter_mut());
         }
+
         for name in documents.iter().rev() {
             self.replace_entry(name, &from);
         }
@@ -216,12 +226,14 @@ impl Assembled {
             self.hashes
                 .remove(self.hashes.partition_point(|hash| *hash < gone.hash));
         }
+
         if let Some(entry) = entry {
             self.hashes.insert(
                 self.hashes.partition_point(|hash| *hash < entry.hash),
                 entry.hash,
             );
         }
+
         self.gateway.inputs.0.remove(name);
         self.gateway.inputs.0.extend(
             from.gateway
@@ -230,6 +242,7 @@ impl Assembled {
                 .get(name)
                 .map(|inputs| (Arc::clone(name), inputs.clone())),
         );
+
         self.node_values.remove(name);
         self.node_values.extend(
             from.node_values

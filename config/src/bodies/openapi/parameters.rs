@@ -82,6 +82,7 @@ impl ApiParameter {
             gaps.push("a parameter describes the whole query".to_string());
             return None;
         }
+
         let (Some(name), Ok(place)) = (
             written.text("name"),
             ParameterPlace::deserialize(&written.value["in"]),
@@ -92,21 +93,25 @@ impl ApiParameter {
             );
             return None;
         };
+
         let name = if place == ParameterPlace::Header {
             name.to_ascii_lowercase()
         } else {
             name.to_string()
         };
+
         // OpenAPI has these ignored.
         if place == ParameterPlace::Header
             && matches!(&*name, "accept" | "content-type" | "authorization")
         {
             return None;
         }
+
         if place == ParameterPlace::Path && !path.has_parameter(&name) {
             gaps.push(format!("the path has no parameter `{name}`"));
             return None;
         }
+
         let (style, schema) = match (
             written.get("content").members().next(),
             written.text("style"),
@@ -134,6 +139,7 @@ impl ApiParameter {
             }
             (None, _) => (ParameterStyle::Delimited(','), written.get("schema")),
         };
+
         let compiled = schemas.compile(schema, false, gaps);
         let is_readable = matches!(style, ParameterStyle::Json | ParameterStyle::DeepObject)
             || compiled.shape.is_flat();
@@ -143,9 +149,11 @@ impl ApiParameter {
                  write"
             ));
         }
+
         let is_form = matches!(place, ParameterPlace::Query | ParameterPlace::Cookie)
             && style == ParameterStyle::Delimited(',');
         let explodes = written.value["explode"].as_bool().unwrap_or(is_form);
+
         // The fields of such an object are parameters of their own, so nothing has its name.
         let has_no_name =
             explodes && is_form && compiled.shape.other_fields.is_some() && !is_readable;
@@ -208,6 +216,7 @@ impl ValueShape {
                 .as_ref()
                 .is_none_or(|items| items.may_be_scalar())
         };
+
         has_plain_items(self)
             && self.fields.values().all(|field| {
                 field.may_be_scalar() || field.items.is_some() && has_plain_items(field)
@@ -234,11 +243,13 @@ impl ValueShape {
             for name in types.chain(listed("enum").chain(schema.get("const")).map(type_of)) {
                 self.add_type(name);
             }
+
             for items in listed("prefixItems").chain(schema.get("items")) {
                 self.items
                     .get_or_insert_default()
                     .add(items, depth - 1, definition, left);
             }
+
             for (name, field) in schema["properties"].as_object().into_iter().flatten() {
                 self.add_type("object");
                 self.fields.entry(name.clone()).or_default().add(
@@ -248,6 +259,7 @@ impl ValueShape {
                     left,
                 );
             }
+
             if let Some(others) = schema
                 .get("additionalProperties")
                 .filter(|others| others.is_object())
@@ -256,6 +268,7 @@ impl ValueShape {
                     .get_or_insert_default()
                     .add(others, depth - 1, definition, left);
             }
+
             waiting.extend(schema["$ref"].as_str().and_then(definition));
             waiting.extend(["allOf", "anyOf", "oneOf"].into_iter().flat_map(listed));
             waiting.extend(

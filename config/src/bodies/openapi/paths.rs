@@ -37,6 +37,7 @@ impl ApiPath {
             .split('/')
             .map(segment)
             .collect();
+
         if let Some(last) = segments.last_mut()
             && let ApiSegment::Template { texts, names } = last
             && let ([name], true) = (&names[..], texts.concat().is_empty())
@@ -44,6 +45,7 @@ impl ApiPath {
         {
             *last = ApiSegment::Rest(name.trim_end_matches('+').to_string());
         }
+
         Self {
             text: text.into(),
             segments,
@@ -79,6 +81,7 @@ impl ApiPath {
                 _ => rest = tail,
             }
         }
+
         None
     }
 }
@@ -103,6 +106,7 @@ fn segment(written: &str) -> ApiSegment {
         .and_then(|(text, after)| Some((text, after.split_once('}')?)))
     {
         texts.push(decoded(text).into_owned());
+
         // Some frameworks leave their own notation in, as in `{id:int}`.
         let is_type = |kind: &str| matches!(kind, "path" | "str" | "int" | "float" | "uuid");
         names.push(
@@ -113,7 +117,9 @@ fn segment(written: &str) -> ApiSegment {
         );
         rest = after;
     }
+
     texts.push(decoded(rest).into_owned());
+
     if names.is_empty() {
         ApiSegment::Literal(texts.concat())
     } else {
@@ -142,6 +148,7 @@ fn values<'s>(texts: &[String], segment: &'s str) -> Option<Vec<&'s str>> {
     let [first, between @ .., last] = texts else {
         return None;
     };
+
     let mut rest = segment.strip_prefix(&**first)?.strip_suffix(&**last)?;
     let mut found = Vec::with_capacity(between.len() + 1);
     for text in between.iter().rev() {
@@ -149,8 +156,10 @@ fn values<'s>(texts: &[String], segment: &'s str) -> Option<Vec<&'s str>> {
         found.push(&rest[at + text.len()..]);
         rest = &rest[..at];
     }
+
     found.push(Some(rest).filter(|rest| !rest.is_empty())?);
     found.reverse();
+
     Some(found)
 }
 
@@ -196,15 +205,18 @@ impl PathTree {
                 ApiSegment::Rest(_) => break,
             };
         }
+
         let operations = if matches!(path.segments.last(), Some(ApiSegment::Rest(_))) {
             &mut node.rests
         } else {
             &mut node.ends
         };
+
         if let Some((_, earlier)) = operations.iter().find(|(known, _)| known == method) {
             return Err(*earlier);
         }
         operations.push((method.clone(), index));
+
         Ok(())
     }
 
@@ -217,6 +229,7 @@ impl PathTree {
                     .find(|(own, _)| own == wanted)
                     .map(|(_, index)| *index)
             };
+
             let found = with(method).or_else(|| {
                 if method == Method::HEAD {
                     with(&Method::GET)
@@ -227,8 +240,10 @@ impl PathTree {
             if found.is_none() {
                 others.extend(operations.iter().map(|(own, _)| own.clone()));
             }
+
             found
         });
+
         found.ok_or_else(|| {
             others.extend(others.contains(&Method::GET).then_some(Method::HEAD));
             others.sort_by(|a, b| a.as_str().cmp(b.as_str()));
@@ -247,6 +262,7 @@ impl PathTree {
         let Some(path) = path else {
             return choose(&self.ends);
         };
+
         let (head, tail) = first_segment(path);
         let head = decoded(head);
         let templates = self
@@ -254,12 +270,14 @@ impl PathTree {
             .iter()
             .filter(|(texts, _)| values(texts, &head).is_some())
             .map(|(_, node)| node);
+
         let found = self
             .literals
             .get(&*head)
             .into_iter()
             .chain(templates)
             .find_map(|node| node.descend(tail, choose));
+
         found.or_else(|| {
             if path.is_empty() {
                 None
@@ -288,6 +306,7 @@ mod tests {
         let operations = written
             .map(|text| text.split_once(' ').expect("a method"))
             .map(|(method, path)| (method, ApiPath::parse(path, |_| false)));
+
         let mut tree = PathTree::default();
         for (index, (method, path)) in operations.iter().enumerate() {
             assert_eq!(
@@ -295,10 +314,12 @@ mod tests {
                 Ok(())
             );
         }
+
         assert_eq!(
             tree.insert(&ApiPath::parse("/pets/{other}", |_| false), &Method::GET, 9),
             Err(0)
         );
+
         for (method, path, expected) in [
             ("GET", "/pets/a%20b", "0 a b"),
             ("HEAD", "/pets/mine", "1 "),

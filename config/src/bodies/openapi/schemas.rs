@@ -91,6 +91,7 @@ impl<'f> SchemaCompiler<'f> {
             let compiled = self.with_definitions(converted.schema, converted.uses, is_form);
             self.compiled.insert(key.clone(), compiled);
         }
+
         let (compiled, inner_gaps) = &self.compiled[&key];
         gaps.extend_from_slice(inner_gaps);
         compiled.clone()
@@ -108,6 +109,7 @@ impl<'f> SchemaCompiler<'f> {
             if definitions.contains_key(&position.to_string()) {
                 continue;
             }
+
             let converted = self.definitions[position]
                 .1
                 .take()
@@ -117,12 +119,14 @@ impl<'f> SchemaCompiler<'f> {
             gaps.extend_from_slice(&converted.gaps);
             self.definitions[position].1 = Some(converted);
         }
+
         let shape = Arc::new(ValueShape::of(&schema, is_form, &|reference| {
             definitions.get(reference.strip_prefix(DEFINITIONS)?)
         }));
         if !definitions.is_empty() {
             schema["$defs"] = definitions.into();
         }
+
         let compiled =
             BodySchema::of_value(&schema, &self.patterns, &self.rules.formats, &self.looking)
                 .map_err(|why| gaps.push(format!("a schema is malformed: {why}")));
@@ -158,6 +162,7 @@ impl<'f> SchemaCompiler<'f> {
                 return json!({});
             }
         }
+
         let mut schema = Map::new();
         if let Some(reference) = written.text("$ref") {
             schema.extend(
@@ -165,20 +170,25 @@ impl<'f> SchemaCompiler<'f> {
                     .map(|name| ("$ref".to_string(), name)),
             );
         }
+
         if !self.is_3_0 || written.text("$ref").is_none() {
             let read_only = read_only_fields(written)
                 .union(read_only)
                 .copied()
                 .collect();
+
             for (keyword, value) in written.members() {
                 schema.extend(self.keyword(keyword, value, written, &read_only, notes));
             }
+
             if let Some(pattern) = written.text("pattern") {
                 self.require_pattern(pattern, &mut schema, notes);
             }
+
             self.discriminate(written, &mut schema, notes);
             simplify_alternatives(&mut schema, true);
         }
+
         // 3.1 has no `nullable`, but many of its documents do.
         if written.value["nullable"] == true {
             nullable(schema)
@@ -240,11 +250,13 @@ impl<'f> SchemaCompiler<'f> {
                 } else {
                     "exclusiveMaximum"
                 };
+
                 name = if schema.value[exclusive] == true {
                     exclusive
                 } else {
                     keyword
                 };
+
                 Some(value.clone())
             }
             ("exclusiveMinimum" | "exclusiveMaximum" | "required", Value::Bool(_)) => return None,
@@ -300,11 +312,13 @@ impl<'f> SchemaCompiler<'f> {
                 } else {
                     keyword
                 };
+
                 let read_only = if name == "prefixItems" {
                     none
                 } else {
                     read_only
                 };
+
                 Some(
                     written
                         .items()
@@ -333,12 +347,14 @@ impl<'f> SchemaCompiler<'f> {
             ) => None,
             _ => return None,
         };
+
         if converted.is_none() && !value.is_null() {
             let shown: String = value.to_string().chars().take(40).collect();
             notes.gaps.push(format!(
                 "`{keyword}: {shown}` is malformed or not supported"
             ));
         }
+
         Some((name.to_string(), converted?))
     }
 
@@ -353,6 +369,7 @@ impl<'f> SchemaCompiler<'f> {
         if self.is_usable(pattern) {
             return drop(schema.insert("pattern".into(), strict.into()));
         }
+
         if !self.looking.iter().any(|(known, _)| *known == name) {
             match LookingPattern::new(&strict) {
                 Some(looking) if self.rules.thorough => {
@@ -371,6 +388,7 @@ impl<'f> SchemaCompiler<'f> {
                 }
             }
         }
+
         require_also(schema, json!({ "format": name }));
     }
 
@@ -385,6 +403,7 @@ impl<'f> SchemaCompiler<'f> {
                 "for names is malformed or too large, or looks ahead, behind or back",
             )
         }));
+
         unusable.is_none()
     }
 
@@ -398,6 +417,7 @@ impl<'f> SchemaCompiler<'f> {
             )
             .is_ok()
         };
+
         *self.usable_patterns.entry(pattern).or_insert_with(compiles)
     }
 
@@ -418,6 +438,7 @@ impl<'f> SchemaCompiler<'f> {
         let (Some(field), Some(keyword)) = (discriminator.text("propertyName"), keyword) else {
             return;
         };
+
         let mapped = discriminator
             .get("mapping")
             .members()
@@ -431,6 +452,7 @@ impl<'f> SchemaCompiler<'f> {
                         .ok()?,
                 ))
             });
+
         let mut choices: Vec<_> = mapped.collect();
         for reference in written
             .get(keyword)
@@ -446,14 +468,17 @@ impl<'f> SchemaCompiler<'f> {
             };
             choices.extend(target.filter(is_new).map(|target| (name, target)));
         }
+
         if choices.is_empty() {
             return;
         }
+
         let listed: Vec<_> = written
             .get(keyword)
             .items()
             .map(|it| (it.text("$ref").is_some(), listed_values(it, field)))
             .collect();
+
         // An alternative without a name or a list may be meant by any value.
         if discriminator.value["defaultMapping"].is_null()
             && listed
@@ -474,6 +499,7 @@ impl<'f> SchemaCompiler<'f> {
                 }),
             );
         }
+
         let has_one_of = |values: Vec<&str>| {
             json!({
                 "type": "object",
@@ -481,6 +507,7 @@ impl<'f> SchemaCompiler<'f> {
                 "properties": { field: { "enum": values } },
             })
         };
+
         let mut alternatives: Map<_, _> = schema.remove_entry(keyword).into_iter().collect();
         simplify_alternatives(&mut alternatives, true);
         require_also(
@@ -490,6 +517,7 @@ impl<'f> SchemaCompiler<'f> {
                 "else": alternatives,
             }),
         );
+
         for (value, target) in choices {
             if let Some(name) = self.reference(Ok(target), notes) {
                 require_also(
@@ -530,6 +558,7 @@ fn enumeration(values: &[Value], type_name: Option<&str>) -> Value {
             .map_or_else(|_| value.clone(), Value::from),
         _ => value.clone(),
     };
+
     values.iter().map(meant).collect()
 }
 
@@ -540,11 +569,13 @@ fn nullable(mut schema: Map<String, Value>) -> Value {
     {
         return json!({ "if": { "type": "null" }, "else": schema });
     }
+
     if let Some(Value::Array(types)) = schema.get_mut("type")
         && !types.contains(&json!("null"))
     {
         types.push("null".into());
     }
+
     schema.into()
 }
 
@@ -559,6 +590,7 @@ fn read_only_fields(schema: Located<'_>) -> BTreeSet<&str> {
                     .is_ok_and(|part| part.value["readOnly"] == true)
         })
     };
+
     let fields = parts(schema, &["allOf"]).flat_map(|part| part.get("properties").members());
     fields
         .filter(|(_, field)| is_read_only(*field))
@@ -575,17 +607,20 @@ pub(super) fn has_file<'f>(schema: Located<'f>) -> bool {
             &["allOf", "anyOf", "oneOf"],
         )
     };
+
     let fields = all_parts(schema).flat_map(|part| {
         part.get("properties")
             .members()
             .map(|(_, it)| it)
             .chain([part.get("additionalProperties")])
     });
+
     let is_file = |it: Located<'_>| {
         matches!(it.text("format"), Some("binary" | "base64" | "uri"))
             || it.text("type") == Some("file")
             || it.text("contentMediaType").is_some()
     };
+
     fields
         .flat_map(all_parts)
         .flat_map(|field| all_parts(field.get("items")).chain([field]))
@@ -600,6 +635,7 @@ fn listed_values<'f>(schema: Located<'f>, field: &str) -> Vec<&'f str> {
             &["allOf", "anyOf", "oneOf"],
         )
     };
+
     let of_field = all_parts(schema).flat_map(|part| all_parts(part.get("properties").get(field)));
     of_field
         .flat_map(|part| part.get("enum").items().chain([part.get("const")]))
@@ -620,5 +656,6 @@ fn parts<'f>(schema: Located<'f>, keywords: &'static [&str]) -> impl Iterator<It
         );
         Some(schema)
     };
+
     std::iter::from_fn(next).take(PARTS_MAX)
 }

@@ -83,16 +83,20 @@ pub(super) fn write_marked(
             .map(drop)
             .map_err(|_| ErrorKind::UndefinedError.into());
     }
+
     // What a macro has written has its marks.
     if value.is_safe() {
         return Ok(out.write_str(value.as_str().unwrap_or_default())?);
     }
+
     let mut marked = String::from(BEGIN);
     if value.downcast_object_ref::<JsonOfValue>().is_some() {
         marked.push(VERBATIM);
     }
+
     write_json(value, 0, state, &mut marked)?;
     marked.push(END);
+
     Ok(out.write_str(&marked)?)
 }
 
@@ -127,6 +131,7 @@ fn write_json(
                     write_json(&Value::from(entry.to_string()), depth, state, out)?;
                     out.push(':');
                 }
+
                 write_json(
                     &if is_map {
                         value.get_item(&entry)?
@@ -138,6 +143,7 @@ fn write_json(
                     out,
                 )?;
             }
+
             out.push(if is_map { '}' } else { ']' });
             return state.consume_fuel(1);
         }
@@ -152,6 +158,7 @@ fn write_json(
                 .map_or_else(|| Cow::Owned(value.to_string()), Cow::Borrowed),
         )),
     }
+
     state.consume_fuel(((out.len() - before) / BYTES_PER_FUEL + 1) as u64)
 }
 
@@ -170,11 +177,13 @@ pub(super) fn resolve(marked: &str, format: BodyFormat) -> Result<String, Templa
     };
     let mut pieces = marked.split(BEGIN);
     writer.literal(pieces.next().unwrap_or_default());
+
     for piece in pieces {
         let (value, literal) = piece.split_once(END).ok_or(TemplateFailure::Malformed)?;
         writer.value(value)?;
         writer.literal(literal);
     }
+
     Ok(writer.out)
 }
 
@@ -212,6 +221,7 @@ impl BodyWriter {
                 };
             }
         }
+
         self.out.push_str(text);
     }
 
@@ -221,6 +231,7 @@ impl BodyWriter {
             self.out.push_str(json);
             return Ok(());
         }
+
         let text = match marked {
             "null" => String::new(),
             _ if marked.starts_with('"') => {
@@ -228,6 +239,7 @@ impl BodyWriter {
             }
             _ => json.to_string(),
         };
+
         match self.format {
             BodyFormat::Json if self.is_escaped => return Err(TemplateFailure::Malformed),
             BodyFormat::Json => {
@@ -244,6 +256,7 @@ impl BodyWriter {
                     .push_str(if self.is_quoted { "<![CDATA[" } else { "" });
             }
         }
+
         Ok(())
     }
 }
@@ -262,5 +275,6 @@ fn push_xml(c: char, out: &mut String) -> Result<(), TemplateFailure> {
         '\0'..' ' | '\u{fffe}' | '\u{ffff}' => return Err(TemplateFailure::Character),
         _ => out.push(c),
     }
+
     Ok(())
 }

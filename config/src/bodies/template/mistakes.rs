@@ -39,6 +39,7 @@ pub(super) fn of_syntax(error: &minijinja::Error, source: &str) -> FileMistake {
         "the template is malformed: {}",
         error.detail().unwrap_or("its syntax is wrong")
     );
+
     let line_start = || {
         source
             .split_inclusive('\n')
@@ -46,6 +47,7 @@ pub(super) fn of_syntax(error: &minijinja::Error, source: &str) -> FileMistake {
             .map(str::len)
             .sum()
     };
+
     let help = "write {{ body.name }} for a value, and close {% for %} and {% if %} by {% endfor \
                 %} and {% endif %}";
     FileMistake::at_offset(
@@ -85,6 +87,7 @@ pub(super) fn unknown_names(
             )
             .chain(status)
     };
+
     let mut unknown = BTreeSet::new();
     for name in names {
         let mut parts = name.split('.');
@@ -102,6 +105,7 @@ pub(super) fn unknown_names(
                 "{field}known are {}",
                 known().collect::<Vec<_>>().join(", ")
             );
+
             unknown.insert((
                 first.to_string(),
                 format!("the template has no `{first}`{near}"),
@@ -118,6 +122,7 @@ pub(super) fn unknown_names(
             ));
         }
     }
+
     let place = |name: &str| {
         let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '.';
         let in_tag = |tag: &str| {
@@ -125,10 +130,12 @@ pub(super) fn unknown_names(
                 .map(|(at, _)| at)
                 .find(|at| !tag[..*at].ends_with(is_word))
         };
+
         tags(source)
             .find_map(|(start, tag)| Some(start + in_tag(tag)?))
             .unwrap_or_default()
     };
+
     unknown
         .into_iter()
         .map(|(name, message, help)| FileMistake::at_offset(source, place(&name), message, help))
@@ -142,6 +149,7 @@ pub(super) fn unknown_filters(source: &str, environment: &Environment<'_>) -> Ve
             .and_then(|question| question.eval(context!(name => name)))
             .is_ok_and(|answer| answer.is_true())
     };
+
     let mut mistakes = Vec::new();
     for (start, found) in tags(source)
         .flat_map(|(start, tag)| FILTERS.captures_iter(tag).map(move |found| (start, found)))
@@ -156,6 +164,7 @@ pub(super) fn unknown_filters(source: &str, environment: &Environment<'_>) -> Ve
                 }
                 _ => "use one that MiniJinja has built in, such as default, upper, join or defined",
             };
+
             mistakes.push(FileMistake::at_offset(
                 source,
                 start + name.start(),
@@ -164,6 +173,7 @@ pub(super) fn unknown_filters(source: &str, environment: &Environment<'_>) -> Ve
             ));
         }
     }
+
     mistakes
 }
 
@@ -185,6 +195,7 @@ pub(super) fn methods_and_header_names(source: &str) -> impl Iterator<Item = Fil
                     "use a filter, as in body | items".to_string(),
                 ),
             };
+
             Some(FileMistake::at_offset(
                 source,
                 start + name.start(),
@@ -200,6 +211,7 @@ pub(super) fn malformed_json(source: &str) -> Option<FileMistake> {
     if source.contains("{%") {
         return None;
     }
+
     // Spaces keep the columns. A number and a text each fit in most places, and only a text is a
     // name.
     let with_values = |value: &str| {
@@ -214,13 +226,17 @@ pub(super) fn malformed_json(source: &str) -> Option<FileMistake> {
             } else {
                 "0"
             };
+
             format!("{value:<0$}", found[0].len())
         });
         serde_json::from_str::<serde::de::IgnoredAny>(&text).err()
     };
+
     let error = with_values("0")?;
+
     // Only a mistake that a number and a string both cause is one of the template.
     with_values("\"\"")?;
+
     Some(FileMistake::of_json(
         &error,
         "the template does not write JSON",

@@ -31,31 +31,37 @@ pub(in crate::check) fn add(
         None if table.mcp.value => ("mcp", table.mcp.at),
         None => return,
     };
+
     let by = table
         .operations_by
         .as_ref()
         .map_or(OperationSelector::Tool, |written| selector(written, r));
+
     if let Some((message, help)) = obstacle(route, table) {
         r.problems
             .error(codes::CONTRADICTION, at, format!("`{key}` {message}"))
             .help(help);
         return;
     }
+
     // The messages of a WebSocket would pass unread.
     route.websocket &= by.identity().is_some();
     if table.mcp.value {
         route.cache = None;
     }
+
     let mut routes = Vec::new();
     for (index, (name, settings)) in table.operations.0.iter().enumerate() {
         check_name(name, index, &by, table, r);
         routes.extend(operation(route, &by, name, settings, table, known, r).map(Arc::new));
     }
+
     let deciding = match &by {
         OperationSelector::Field(field) => vec![&**field],
         OperationSelector::Tool => vec!["method", "params"],
         OperationSelector::Identity(_) => Vec::new(),
     };
+
     if !deciding.is_empty() && routes.iter().any(|route| moves_into(route, &deciding)) {
         let message = format!(
             "`{key}` goes by `{}`, and `rename` or `unwrap` lets a caller put another value there",
@@ -65,6 +71,7 @@ pub(in crate::check) fn add(
             .error(codes::CONTRADICTION, at, message)
             .help("remove that edit; `request.json.set` gives the field a fixed value");
     }
+
     let mut rules = route.rules.as_deref().cloned().unwrap_or_default();
     rules.body_operations = Some(Box::new(BodyOperations { by, routes }));
     route.rules = rules.unless_empty();
@@ -80,11 +87,13 @@ fn moves_into(route: &Route, fields: &[&str]) -> bool {
         [JsonStep::Name(name), ..] => fields.iter().any(|field| name.eq_ignore_ascii_case(field)),
         _ => false,
     };
+
     let requests = route
         .fallbacks()
         .iter()
         .map(|fallback| &fallback.request)
         .chain([&*route.request]);
+
     requests
         .flat_map(RequestRewrite::json_edits)
         .any(|edits| edits.unwrap.is_some() || edits.rename.iter().any(|(_, to)| is_deciding(to)))
@@ -106,6 +115,7 @@ fn request_for_other_service(
         .and_then(|request| route::request(request, Some(&base.matcher.path), r))
         .unwrap_or_default();
     r.problems.truncate(reported);
+
     if let Some(secret) = passed_secrets::passed_secret(&base.request, &own) {
         let message = format!(
             "service `{}` would get the `{secret}` that `{}` sets for its own service",
@@ -117,6 +127,7 @@ fn request_for_other_service(
              operation",
         );
     }
+
     base.request.kept_by(&own)
 }
 
@@ -158,6 +169,7 @@ fn obstacle(route: &Route, table: &RouteTable) -> Option<(&'static str, &'static
             .iter()
             .any(|service| matches!(service.balance, BalancePolicy::Hash { .. }))
     };
+
     Some(if table.operations_by.is_some() && table.mcp.value {
         (
             "cannot be used together with `mcp`, where the tools are the operations",
@@ -212,6 +224,7 @@ fn check_name(
             )
             .help("use \"*\"");
     }
+
     if name.is_empty()
         || name.len() > NAME_MAX
         || name.contains(char::is_control)
@@ -232,6 +245,7 @@ fn check_name(
             )
             .help("write each name in full");
     }
+
     let earlier = table.operations.0[..index.min(OPERATIONS_MAX)]
         .iter()
         .find(|(earlier, _)| earlier.eq_ignore_ascii_case(name));
@@ -270,12 +284,14 @@ fn operation(
             Some(_) => "credential",
             None => "body",
         };
+
         let message =
             format!("`{key}` is needed before the {source} says which operation a request is for");
         r.problems
             .error(codes::CONTRADICTION, at, message)
             .help("write it into the route");
     }
+
     let mut rules = base.rules.as_deref().cloned().unwrap_or_default();
     let (access, networks) = (Arc::clone(&base.access), Arc::clone(&base.networks));
     rules.body_operation = Some(Box::new(BodyOperation {
@@ -285,6 +301,7 @@ fn operation(
         access,
         networks,
     }));
+
     let mut route = Route {
         id: RouteId::new(format!("{}:{}", base.id, name.value)),
         ..base.clone()
@@ -299,14 +316,17 @@ fn operation(
             );
             problem.help("give each MCP server a route of its own");
         }
+
         let service = known.services.resolve(own, codes::UNKNOWN_SERVICE, r)??;
         route = route.with_service(&service, overrides.at(&service, r));
         if base.sides().all(|known| known.name != service.name) {
             route.request = Arc::new(request_for_other_service(base, settings, own, r));
         }
+
         // The route's fallbacks stand in for the route's service.
         rules.fallbacks.clear();
     }
+
     route.rules = rules.unless_empty();
     let mut route = with_settings(route, settings, table, known, r)?;
     let document = if overrides.has_openapi {
@@ -315,5 +335,6 @@ fn operation(
         super::service_document(&route)
     };
     Arc::make_mut(route.rules.as_mut()?).service_document = document;
+
     Some(route)
 }

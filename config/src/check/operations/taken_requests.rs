@@ -22,6 +22,7 @@ pub(in crate::check) fn warn_of_taken_requests(
             .as_ref()
             .is_some_and(|operation| operation.has_settings)
     };
+
     let operations = routes.iter().flat_map(|route| {
         route
             .inner_routes()
@@ -34,6 +35,7 @@ pub(in crate::check) fn warn_of_taken_requests(
     if guarded.peek().is_none() {
         return;
     }
+
     let index = RouteIndex::new(&routes.iter().map(|route| &**route).collect::<Vec<_>>());
     let place = |route: &Route| {
         drafts
@@ -41,10 +43,12 @@ pub(in crate::check) fn warn_of_taken_requests(
             .find(|it| it.id == route.id && it.matcher.position() == route.matcher.position())
             .map(|it| it.at)
     };
+
     for (route, operation) in guarded {
         let Some(matcher) = operation.operation_matcher() else {
             continue;
         };
+
         let takes = |other: &&Route| {
             other.id != route.id
                 && precedes(other, route)
@@ -52,6 +56,7 @@ pub(in crate::check) fn warn_of_taken_requests(
                 && !covers(other, operation)
                 && CommonRequests::of(&matcher, &other.matcher).is_some()
         };
+
         for other in index
             .overlapping(&matcher.host, &matcher.path, &mut 0)
             .into_iter()
@@ -60,6 +65,7 @@ pub(in crate::check) fn warn_of_taken_requests(
             let Some((at, own)) = place(other).zip(place(route)) else {
                 continue;
             };
+
             let message = format!(
                 "route `{}` takes requests from the operation `{}`, whose own rules for callers do \
                  not apply to them",

@@ -42,6 +42,7 @@ impl<'m> RoutesByValue<'m> {
                 routes.by_value.entry(value).or_default().push(self.count);
             }
         }
+
         self.count += 1;
     }
 
@@ -59,6 +60,7 @@ impl<'m> RoutesByValue<'m> {
                 value,
             ))
         };
+
         let best = exact_values(matcher)
             .filter_map(left)
             .min_by_key(|(left, ..)| *left)
@@ -68,16 +70,19 @@ impl<'m> RoutesByValue<'m> {
         else {
             return Box::new(0..self.count);
         };
+
         routes.open.extend(
             (routes.sorted..self.count).filter(|index| routes.exact.binary_search(index).is_err()),
         );
         routes.sorted = self.count;
+
         let mut found = [
             &routes.open[..],
             routes.by_value.get(value).map_or(&[], Vec::as_slice),
         ]
         .concat();
         found.sort();
+
         Box::new(found.into_iter())
     }
 }
@@ -91,6 +96,7 @@ fn exact_values(matcher: &RouteMatcher) -> impl Iterator<Item = (Field<'_>, &str
         .query
         .iter()
         .map(|(name, wanted)| (Field::Query(name), wanted));
+
     headers
         .chain(query)
         .filter_map(|(field, wanted)| match wanted {
@@ -155,6 +161,7 @@ mod tests {
             found.push(earlier.not_excluded_by(matcher).collect::<Vec<_>>());
             earlier.add(matcher);
         }
+
         assert_eq!(
             found,
             [vec![], vec![], vec![], vec![0, 1, 2], vec![3], vec![1, 3]]

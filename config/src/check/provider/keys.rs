@@ -27,11 +27,13 @@ pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut Conf
         "plan_claim",
         "ca",
     ];
+
     #[rustfmt::skip]
     const INTROSPECTION: &[&str] = &[
         "issuer", "url", "cache", "timeout", "audience_claim", "client_id", "client_secret",
         "secret_in", "client_certificate", "client_key", "workload_identity",
     ];
+
     let (word, groups): (_, [&[&str]; 2]) = match kind {
         ProviderKind::ApiKey => (
             "api_key",
@@ -94,9 +96,11 @@ pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut Conf
             ],
         ),
     };
+
     fn at<T>(value: &Option<Spanned<T>>) -> Option<Span> {
         value.as_ref().map(|value| value.at)
     }
+
     let with_default = |key: &str, at: Span| table.meta.is_written(key).then_some(at);
     let written = [
         ("header", at(&table.header)),
@@ -182,6 +186,7 @@ pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut Conf
         ("cache", at(&table.cache)),
         ("secret_in", at(&table.secret_in)),
     ];
+
     let known = || COMMON.iter().chain(groups.into_iter().flatten()).copied();
     for (key, at) in written {
         if let Some(at) = at

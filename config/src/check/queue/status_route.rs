@@ -31,6 +31,7 @@ pub(in crate::check) fn add_status_routes(routes: &mut Vec<Arc<Route>>) {
         .iter()
         .filter_map(|route| status_route(route))
         .collect();
+
     if !added.is_empty() {
         routes.extend(added.into_iter().map(|route| {
             Arc::new(Route {
@@ -38,6 +39,7 @@ pub(in crate::check) fn add_status_routes(routes: &mut Vec<Arc<Route>>) {
                 ..route
             })
         }));
+
         assign_slots(routes.iter_mut());
     }
 }
@@ -66,6 +68,7 @@ fn status_route(of: &Route) -> Option<Route> {
         path_regex: None,
         ..RouteMatcher::clone(&of.matcher)
     };
+
     // The node replaces it by the page.
     let answer = DirectResponse {
         status: 200,
@@ -73,16 +76,19 @@ fn status_route(of: &Route) -> Option<Route> {
         template: None,
         content_type: HeaderValue::from_static("application/json"),
     };
+
     // Routes are told apart by their places.
     let place = SourceLocation {
         column: of.place.column + 1,
         ..of.place.clone()
     };
+
     // The route's own conditions are about its own requests.
     let has_no_capture = |it: &&Arc<Expression>| {
         it.unguarded_reads()
             .all(|read| !matches!(read.input, Input::Capture(_)))
     };
+
     let require: Vec<_> = of
         .rules
         .iter()
@@ -90,6 +96,7 @@ fn status_route(of: &Route) -> Option<Route> {
         .filter(has_no_capture)
         .cloned()
         .collect();
+
     Some(Route {
         rules: RouteRules {
             of_defaults: require.len(),

@@ -25,6 +25,7 @@ pub(super) fn store(
     r: &mut ConfigReader<'_>,
 ) -> Option<QueueStore> {
     report_keys_of_other_types(table, r);
+
     match table.r#type.value {
         Disk if !r.has_state_dir => {
             let problem = r.problems.error(
@@ -55,6 +56,7 @@ fn report_keys_of_other_types(table: &QueueTable, r: &mut ConfigReader<'_>) {
     fn at<T>(value: &Option<Spanned<T>>) -> Option<Span> {
         value.as_ref().map(|it| it.at)
     }
+
     let written = |key, at| table.meta.is_written(key).then_some(at);
     let keys: [(&str, Option<Span>, &[QueueKind]); 11] = [
         ("size", written("size", table.size.at), &[Disk]),
@@ -77,6 +79,7 @@ fn report_keys_of_other_types(table: &QueueTable, r: &mut ConfigReader<'_>) {
         ),
         ("entity", at(&table.entity), &[Servicebus]),
     ];
+
     for (key, at, kinds) in keys
         .into_iter()
         .filter(|(.., kinds)| !kinds.contains(&table.r#type.value))
@@ -110,6 +113,7 @@ fn missing<T>(
             .error(codes::MISSING_KEY, table.at, message)
             .help(format!("write {example}"));
     }
+
     None
 }
 
@@ -122,6 +126,7 @@ fn amqp(table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<Amq
             r,
         );
     };
+
     let mut broker = broker_of_url(url, r)?;
     match broker.address.split_once('/') {
         Some(("exchanges" | "exchange", _)) if table.deliver.is_some() => {
@@ -145,6 +150,7 @@ fn amqp(table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<Amq
                 "RabbitMQ may make a new queue for the address `{}`, also if it is mistyped",
                 broker.address
             );
+
             let help = format!(
                 "for RabbitMQ, end the URL with /queues/{}; other brokers take it as it is",
                 broker.address
@@ -154,6 +160,7 @@ fn amqp(table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<Amq
                 .help(help);
         }
     }
+
     let sign_in = match (&table.user, &table.password) {
         (Some(user), Some(password)) => AmqpSignIn::Password {
             user: Arc::clone(&user.text),
@@ -170,6 +177,7 @@ fn amqp(table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<Amq
         (None, Some(_)) => return missing(table, "user", "user = \"gateway\"", r),
         (None, None) => AmqpSignIn::Anonymous,
     };
+
     queue_at(broker, sign_in, table, r)
 }
 
@@ -192,6 +200,7 @@ fn service_bus(
             );
             problem.help("remove one of them").also(text.at);
         }
+
         let entity = table.entity.as_ref().map(|entity| &*entity.value);
         return match read_connection_string(text.reveal(), entity, name) {
             Ok((broker, sign_in)) => r
@@ -211,6 +220,7 @@ fn service_bus(
             }
         };
     }
+
     let Some(url) = &table.url else {
         return missing(
             table,
@@ -219,6 +229,7 @@ fn service_bus(
             r,
         );
     };
+
     let broker = broker_of_url(url, r)?;
     if let Some(entity) = &table.entity {
         r.problems
@@ -230,11 +241,13 @@ fn service_bus(
             .help("remove `entity`")
             .also(url.at);
     }
+
     let example = "credentials = { type = \"azure_managed_identity\", resource = \
                    \"https://servicebus.azure.net\" }";
     let Some(written) = &table.credentials else {
         return missing(table, "credentials", example, r);
     };
+
     if let Some(kind) = written
         .r#type
         .as_ref()
@@ -249,6 +262,7 @@ fn service_bus(
             .help(format!("write {example}"));
         return None;
     }
+
     queue_at(
         broker,
         AmqpSignIn::Token(Box::new(credentials::credentials(written, r)?)),
@@ -269,6 +283,7 @@ fn queue_at(
         has_tls,
         address,
     } = broker;
+
     let tls = match &table.tls {
         Some(tls) if !has_tls => {
             r.problems
@@ -283,6 +298,7 @@ fn queue_at(
         Some(tls) => Some(endpoint_tls(tls, tls.at, r)?),
         None => has_tls.then_some(EndpointTls::default()),
     };
+
     let token_ca = table
         .credentials
         .iter()
@@ -295,10 +311,12 @@ fn queue_at(
             .chain(token_ca)
             .map(|file| &file.value.0),
     );
+
     let virtual_host = table
         .virtual_host
         .as_ref()
         .map(|name| Arc::clone(&name.value));
+
     Some(Box::new(AmqpQueue {
         host,
         port,
@@ -322,6 +340,7 @@ fn broker_of_url(url: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Br
             .help("write `user` and `password`");
         return None;
     }
+
     let parsed = url
         .parse::<Uri>()
         .ok()
@@ -331,11 +350,13 @@ fn broker_of_url(url: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Br
         .and_then(Uri::scheme_str)
         .unwrap_or_default()
         .to_ascii_lowercase();
+
     let broker = parsed
         .and_then(|parsed| broker_at(&parsed, scheme != "amqp", parsed.path().trim_matches('/')));
     broker
         .iter()
         .try_for_each(|broker| r.permit_address(&broker.host, broker.port, url.at))?;
+
     let why = match broker {
         Some(broker)
             if matches!(&*scheme, "amqp" | "amqps" | "sb") && !broker.address.is_empty() =>
@@ -345,11 +366,13 @@ fn broker_of_url(url: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Br
         Some(broker) if broker.address.is_empty() => "names no queue",
         _ => "is not the address of an AMQP broker",
     };
+
     let help = "write it as \"amqps://rabbit.internal/queues/orders\" or \
                 \"amqps://NAMESPACE.servicebus.windows.net/orders\"";
     r.problems
         .error(codes::BAD_ADDRESS, url.at, format!("`{}` {why}", url.value))
         .help(help);
+
     None
 }
 
@@ -360,6 +383,7 @@ fn broker_at(url: &Uri, has_tls: bool, address: &str) -> Option<Broker> {
         .as_str()
         .rsplit_once(':')
         .is_some_and(|(_, after)| !after.ends_with(']'));
+
     let port = if has_port {
         url.port_u16()?
     } else if has_tls {
@@ -367,12 +391,14 @@ fn broker_at(url: &Uri, has_tls: bool, address: &str) -> Option<Broker> {
     } else {
         5672
     };
+
     // RabbitMQ decodes the parts of an address itself.
     let address = if address.contains('/') {
         address.into()
     } else {
         percent::decode_strictly(address)?.into()
     };
+
     (!host.is_empty()).then(|| Broker {
         host: host.into(),
         port,
@@ -395,16 +421,19 @@ fn read_connection_string(
             .map(|(_, value)| value.trim())
             .filter(|value| !value.is_empty())
     };
+
     let endpoint = value("Endpoint")
         .ok_or("has no `Endpoint`")?
         .parse::<Uri>()
         .ok();
+
     if entity
         .zip(value("EntityPath"))
         .is_some_and(|(written, own)| !written.eq_ignore_ascii_case(own))
     {
         return Err("has another `EntityPath` than `entity`");
     }
+
     let has_tls =
         !value("UseDevelopmentEmulator").is_some_and(|value| value.eq_ignore_ascii_case("true"));
     let broker = endpoint.and_then(|url| {
@@ -414,6 +443,7 @@ fn read_connection_string(
             value("EntityPath").or(entity).unwrap_or(table),
         )
     });
+
     let (name, key) = value("SharedAccessKeyName")
         .zip(value("SharedAccessKey"))
         .ok_or("needs `SharedAccessKeyName` and `SharedAccessKey`")?;
@@ -441,9 +471,11 @@ mod tests {
                         key: Secret::new("k+/=")
                     }
                 );
+
                 format!("{} {} {} {}", it.host, it.port, it.has_tls, it.address)
             })
         };
+
         let key = "SharedAccessKeyName=n;SharedAccessKey=k+/=";
         assert_eq!(
             read(&format!("Endpoint=sb://a.example/;{key}"), None).as_deref(),
@@ -465,6 +497,7 @@ mod tests {
             .as_deref(),
             Ok("::1 9 false e")
         );
+
         for text in [
             key,
             "Endpoint=sb://a",

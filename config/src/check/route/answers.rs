@@ -22,6 +22,7 @@ pub(in crate::check) fn unrouted_answers(
     let Some(defaults) = defaults else {
         return UnroutedAnswers::default();
     };
+
     let response = &defaults.response;
     let headers = response.always.is_some_and(|always| always.value).then(|| {
         let none = SpannedMap(Vec::new());
@@ -30,6 +31,7 @@ pub(in crate::check) fn unrouted_answers(
             .map(|values| values.as_ref().map_or(&none, |values| &values.value));
         let count = r.problems.count();
         let errors = r.problems.errors();
+
         let edits = header_edits(
             set,
             add,
@@ -37,13 +39,16 @@ pub(in crate::check) fn unrouted_answers(
             parse_path("/**").ok().as_ref(),
             r,
         );
+
         // The values may name captures, which only routes have. These have warned of what else
         // looks like a placeholder.
         if r.problems.errors() == errors {
             r.problems.truncate(count);
         }
+
         edits
     });
+
     UnroutedAnswers {
         errors: defaults.errors.as_ref().and_then(|errors| errors.0.clone()),
         headers,
@@ -57,6 +62,7 @@ pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
         ("links", response.links.map(|it| it.at)),
         ("cookies", response.cookies.as_ref().map(|it| it.at)),
     ];
+
     if !has_service {
         for (key, at) in of_endpoints
             .into_iter()
@@ -69,6 +75,7 @@ pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
                 .help("remove it");
         }
     }
+
     if let Some(at) = table.request.method.as_ref().map(|it| it.at)
         && !has_service
         && table.enqueue.is_none()
@@ -81,6 +88,7 @@ pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
             )
             .help("remove it");
     }
+
     let Some(files) = &table.files else { return };
     if has_service && files.0.fallback.is_some() {
         let message = "both `fallback` and the service would get the requests without a file";
@@ -88,6 +96,7 @@ pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
             .error(codes::EXCLUSIVE_KEYS, files.at, message)
             .help("remove one of them, or give the service a route of its own");
     }
+
     if let Some(at) = response
         .json
         .as_ref()
@@ -122,12 +131,14 @@ pub(super) fn respond(
         );
         problem.help("remove `body`, or choose another status");
     }
+
     let mut response = DirectResponse {
         status,
         body: Arc::clone(&table.body.value),
         content_type: table.content_type.value.0.clone(),
         template: None,
     };
+
     if let Some(file) = &table.template {
         if table.meta.is_written("body") || table.file.is_some() {
             let problem = r.problems.error(
@@ -137,6 +148,7 @@ pub(super) fn respond(
             );
             problem.help("remove the others");
         }
+
         if !table.meta.is_written("content_type") {
             response.content_type = http::HeaderValue::from_static(
                 match file
@@ -151,12 +163,14 @@ pub(super) fn respond(
                 },
             );
         }
+
         let content_type = Spanned {
             value: response.content_type.clone(),
             at: table.content_type.at,
         };
         response.template = Some(Arc::new(bodies::own_response(file, content_type, path, r)?));
     }
+
     if let Some(file) = &table.file {
         if table.meta.is_written("body") {
             r.problems
@@ -175,6 +189,7 @@ pub(super) fn respond(
                 )
                 .help("serve it from a route with `files`");
         }
+
         response.body = Arc::clone(&file.text);
         if let Some(by_ending) = file.content_type
             && !table.meta.is_written("content_type")
@@ -182,6 +197,7 @@ pub(super) fn respond(
             response.content_type = http::HeaderValue::from_static(by_ending);
         }
     }
+
     let text = SentText {
         text: &response.body,
         at: table.file.as_ref().map_or(table.body.at, |file| file.at),
@@ -193,5 +209,6 @@ pub(super) fn respond(
         "write `template` in place of it: a Jinja file with values such as {{ client }}",
         r,
     );
+
     Some(response)
 }

@@ -35,6 +35,7 @@ pub(in crate::check) fn written_limits(
     let mut written = Vec::new();
     for limit in limits {
         let name = limit.name.as_str();
+
         // Only the generated names of inline limits contain `#`.
         if name.contains('#')
             && let Some(entry) = inline_entries.next()
@@ -53,6 +54,7 @@ pub(in crate::check) fn written_limits(
             }
         }
     }
+
     written
 }
 
@@ -71,6 +73,7 @@ pub(super) fn of_route(
         }
         CostChoice::Reported(cost) => cost,
     };
+
     if table.service.is_none() && table.split.is_none() && table.api.is_none() {
         let message =
             "this `cost` is read from responses of endpoints, and the route has no service";
@@ -78,7 +81,9 @@ pub(super) fn of_route(
             .warning(codes::NO_EFFECT, table.cost.at, message)
             .help("write a number, or remove it");
     }
+
     let written = written_limits(&table.limit.0, all);
+
     // A default also applies to routes that have turned their limits off.
     let checks_names = limits.is_some() && (table.meta.is_written("cost") || !all.is_empty());
     (1, reported(cost, table.cost.at, &written, checks_names, r))
@@ -129,12 +134,14 @@ fn reported(
             .error(codes::CONTRADICTION, missing.at, message)
             .help("write a number between them");
     }
+
     let names = table.limit.as_ref().map(|names| &names.0);
     if checks_names {
         for name in names.into_iter().flatten() {
             check_name(name, written, r);
         }
     }
+
     let mut counting: Vec<Arc<Limit>> = Vec::new();
     for (text, limit) in written
         .iter()
@@ -146,6 +153,7 @@ fn reported(
             counting.push(limit.clone());
         }
     }
+
     check_cost(min, table.min.at, &counting, r);
     let limits = counting.iter().map(|limit| limit.name.clone()).collect();
     let missing = table.missing.map(|missing| missing.get());
@@ -194,12 +202,14 @@ fn check_name(name: &Spanned<Arc<str>>, written: &[WrittenLimit], r: &mut Config
 fn source(table: &CostTable, at: Span, r: &mut ConfigReader<'_>) -> Option<CostSource> {
     const ONE: &str = "write one of tokens = \"openai\", json = \"usage.units\", \
                        header = \"x-cost\" and trailer = \"x-cost\"";
+
     let (source, count, at) = match (&table.tokens, &table.json, &table.header, &table.trailer) {
         (Some(api), None, None, None) => return Some(CostSource::Json(api.fields())),
         (None, Some(terms), None, None) => {
             for path in terms.0.iter().flat_map(|term| &term.value.0) {
                 check_path(path, r);
             }
+
             let paths: Vec<Vec<_>> = terms
                 .0
                 .iter()
@@ -236,6 +246,7 @@ fn source(table: &CostTable, at: Span, r: &mut ConfigReader<'_>) -> Option<CostS
                     )
                     .help(ONE);
             }
+
             return None;
         }
         _ => {
@@ -249,12 +260,14 @@ fn source(table: &CostTable, at: Span, r: &mut ConfigReader<'_>) -> Option<CostS
             return None;
         }
     };
+
     if !(1..=COST_PATHS_MAX).contains(&count) && table.meta.is_valid() {
         let message = format!("a cost is read from 1 to {COST_PATHS_MAX} locations, not {count}");
         r.problems
             .error(codes::OUT_OF_RANGE, at, message)
             .help("name the locations whose numbers make up the cost");
     }
+
     Some(source)
 }
 

@@ -26,6 +26,7 @@ pub(in crate::check) fn read(
             )
             .help("remove some");
     }
+
     let mut fallbacks = Vec::new();
     for table in written.0.iter().map(|choice| &*choice.0) {
         r.header_names.include(&table.meta.header_names);
@@ -33,12 +34,14 @@ pub(in crate::check) fn read(
             .service
             .as_ref()
             .and_then(|name| known.services.resolve(name, codes::UNKNOWN_SERVICE, r)?);
+
         let request = table
             .request
             .as_ref()
             .map_or(Some(Default::default()), |request| {
                 super::request(request, path, r)
             });
+
         if let Some((service, request)) = service.zip(request) {
             let statuses = table
                 .statuses
@@ -53,6 +56,7 @@ pub(in crate::check) fn read(
             });
         }
     }
+
     fallbacks
 }
 
@@ -69,6 +73,7 @@ pub(in crate::check) fn check(route: &Route, at: Span, r: &mut ConfigReader<'_>)
             .help(help);
         return;
     }
+
     let takes_get =
         route.matcher.methods.is_empty() || route.matcher.methods.contains(&http::Method::GET);
     if takes_get && with_fallbacks.iter().any(|route| route.cache.is_some()) {
@@ -79,6 +84,7 @@ pub(in crate::check) fn check(route: &Route, at: Span, r: &mut ConfigReader<'_>)
         );
         problem.help("write `stale_if_error` into `cache` for those, or cache = false");
     }
+
     let errors = r.problems.errors();
     for (route, fallback) in with_fallbacks.iter().flat_map(|route| {
         route
@@ -101,12 +107,14 @@ fn obstacle(route: &Route) -> Option<(String, &'static str)> {
             "write it together with `service`, `split` or `api`",
         ));
     }
+
     if route.is_mcp() {
         return Some((
             format!("`{id}` has `fallback` and `mcp`, and no other service knows a session"),
             "give one service all endpoints",
         ));
     }
+
     if let Some(service) = route
         .services()
         .into_iter()
@@ -120,6 +128,7 @@ fn obstacle(route: &Route) -> Option<(String, &'static str)> {
             "give its endpoints a `priority` instead",
         ));
     }
+
     route.fallbacks().iter().find_map(|fallback| {
         let secret = passed_secret(&route.request, &fallback.request)?;
         let message = format!(

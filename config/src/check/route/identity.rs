@@ -24,6 +24,7 @@ pub(super) fn path_template(
         .0
         .iter_mut()
         .filter(|part| matches!(part, PathTemplatePart::Capture(_)));
+
     for (part, (name, at)) in named.zip(&written.uses) {
         match pattern::placeholder(name, path).filter(ValueTemplatePart::is_of_identity) {
             Some(value) => {
@@ -35,6 +36,7 @@ pub(super) fn path_template(
             None => check_capture(name, *at, path, r),
         }
     }
+
     for segment in template
         .0
         .split(|part| matches!(part, PathTemplatePart::Literal(text) if text.contains('/')))
@@ -54,12 +56,14 @@ pub(super) fn path_template(
                 .help("write a slash between them, as in /users/{claim.sub}/{id}");
         }
     }
+
     let is_rest = |part: &PathTemplatePart| {
         matches!(
             (part, &path.catch_all),
             (PathTemplatePart::Capture(name), Some(rest)) if *name == rest.0
         )
     };
+
     if template
         .0
         .iter()
@@ -72,6 +76,7 @@ pub(super) fn path_template(
             .error(codes::CONTRADICTION, written.at, message)
             .help("write it first, as in /users/{claim.sub}/{rest}");
     }
+
     template
 }
 
@@ -80,6 +85,7 @@ pub(super) fn check_capture(name: &str, at: Span, path: &PathPattern, r: &mut Co
     if ValueTemplatePart::of_prefixed_name(name).is_none() {
         return limit::check_capture(name, at, path, r);
     }
+
     let help = "a path takes captures of the match; `request.path` also takes {claim.NAME}, \
                 {client}, {client.ATTRIBUTE}, {client_ref}, {plan} and {cert.FIELD}";
     r.problems
@@ -97,6 +103,7 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
     let all = [route]
         .into_iter()
         .chain(route.inner_routes().map(|inner| &**inner));
+
     // An operation of an OpenAPI document may have other providers than its route.
     for route in all.filter(|route| route.operations.is_none() && route.versions.is_none()) {
         for value in route.choosing_values() {
@@ -106,6 +113,7 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
                 .map(|it| &**it)
                 .filter(|it| gives(it, value))
                 .collect();
+
             if giving.is_empty() && !r.has_only_some {
                 let message = format!(
                     "no enforced provider of `{}` gives {value}, so requests without it are \
@@ -117,6 +125,7 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
                     .help("name one in `auth` that has this value and is not in shadow mode");
                 return;
             }
+
             if route.auth_rule == AuthRule::Optional {
                 let message = format!(
                     "`{}` needs {value}, so callers without a credential are refused although \
@@ -128,11 +137,13 @@ pub(super) fn check_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>)
                     .help("require the credential, so that callers are asked for it");
                 return;
             }
+
             if let Some([one, other]) = two_sources(route, value, &giving) {
                 let message = format!(
                     "a caller of `{}` with the same {value} passes for one of `{}`",
                     one.name, other.name
                 );
+
                 let help = "give each provider a route of its own; for {client}, \
                             `clients` of a provider says whose names it has";
                 r.problems
@@ -165,6 +176,7 @@ fn warn_of_replaced_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
                     request.path.is_some() && request.identity_in_path().all(|own| own != *value)
                 })
         };
+
         if let Some(value) = route
             .request
             .identity_in_path()
@@ -209,10 +221,12 @@ fn two_sources<'p>(
         }
         _ => false,
     })?;
+
     let has_own_names = |other: &AuthProvider| {
         matches!(value, ValueTemplatePart::Variable(_))
             && other.clients == Some(crate::ClientNames::Separate)
     };
+
     Some([
         one,
         giving

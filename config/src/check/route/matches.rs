@@ -30,6 +30,7 @@ pub(super) fn by_match(
             }
         }
     }
+
     let list = table
         .value
         .r#match
@@ -39,6 +40,7 @@ pub(super) fn by_match(
     if list.is_empty() {
         return vec![(with_groups(table), None)];
     }
+
     let texts: Arc<[Arc<str>]> = list.iter().map(|one| Arc::clone(&one.text)).collect();
     let tables = list.into_iter().enumerate().map(|(position, one)| {
         let own = Spanned {
@@ -56,6 +58,7 @@ pub(super) fn by_match(
             }),
         )
     });
+
     tables.collect()
 }
 

@@ -30,6 +30,7 @@ pub(super) fn of_route(
             )
             .help("remove some");
     }
+
     if !written.is_empty()
         && route.service.is_none()
         && route.split.is_none()
@@ -41,13 +42,16 @@ pub(super) fn of_route(
             .error(codes::CONTRADICTION, route.mirror.at, message)
             .help("write it together with `service`, `split` or `api`");
     }
+
     let mut mirrors = Vec::<Mirror>::new();
     for table in written.iter().map(|choice| &*choice.0) {
         let Some(name) = &table.service else { continue };
+
         // A route goes on without its copies if the document of their service is closed.
         let needed = r.closing.needed.clone();
         drop(known.services.resolve(name, codes::UNKNOWN_SERVICE, r));
         r.closing.needed = needed;
+
         if mirrors
             .iter()
             .any(|earlier| *earlier.service.as_str() == *name.value)
@@ -67,8 +71,10 @@ pub(super) fn of_route(
                 .error(codes::CONTRADICTION, name.at, message)
                 .help("name another service, or remove `mirror`");
         }
+
         mirrors.push(mirror(ServiceName::new(&*name.value), table, r));
     }
+
     mirrors
 }
 
@@ -81,6 +87,7 @@ fn mirror(service: ServiceName, table: &MirrorTable, r: &mut ConfigReader<'_>) -
         );
         problem.help("write each in capitals, as in methods = [\"GET\", \"POST\"]");
     }
+
     if table.methods.0.is_empty() && table.meta.has_valid(&["methods"]) {
         r.problems
             .error(
@@ -90,6 +97,7 @@ fn mirror(service: ServiceName, table: &MirrorTable, r: &mut ConfigReader<'_>) -
             )
             .help("write share = \"0%\" to pause it");
     }
+
     if !table.compare.value && !table.ignore.0.is_empty() {
         r.problems
             .warning(
@@ -99,6 +107,7 @@ fn mirror(service: ServiceName, table: &MirrorTable, r: &mut ConfigReader<'_>) -
             )
             .help("add compare = true");
     }
+
     Mirror {
         service,
         share: table.share.value,

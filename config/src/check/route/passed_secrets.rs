@@ -17,12 +17,14 @@ pub(super) fn warn(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigRe
             .into_iter()
             .chain(route.inner_routes().map(|inner| &**inner))
     };
+
     let has_secret_path = |request: &RequestTable| {
         request
             .path
             .as_ref()
             .is_some_and(|path| r.texts.is_external(path.at))
     };
+
     let of_route = has_secret_path(&table.request)
         .then(|| all().find_map(|inner| passed_path(route, inner)))
         .flatten();
@@ -39,6 +41,7 @@ pub(super) fn warn(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigRe
                 .and_then(|_| passed_path(inner, inner))
         })
     };
+
     let found = [
         (
             all().find_map(mirrored_secret),
@@ -60,6 +63,7 @@ pub(super) fn warn(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigRe
              the service needs it",
         ),
     ];
+
     for (message, help) in found
         .into_iter()
         .filter_map(|(message, help)| Some((message?, help)))
@@ -88,6 +92,7 @@ fn passed_path(owner: &Route, inner: &Route) -> Option<String> {
             .iter()
             .any(|it| it.service.name == name && it.request.path.is_some())
     };
+
     let mut names = inner
         .own_destinations()
         .filter(|to| to.gets_request())
@@ -95,6 +100,7 @@ fn passed_path(owner: &Route, inner: &Route) -> Option<String> {
     let other = names.find(|name| {
         owner.sides().all(|own| own.name != **name) && !has_own_path((*name).clone())
     })?;
+
     (inner.request.path == owner.request.path).then(|| {
         format!(
             "service `{other}` gets the `request.path` of `{}`, which has a value from the \
@@ -113,22 +119,26 @@ fn callers_key(route: &Route, fallback: &Fallback) -> Option<String> {
             .as_ref()
             .map_or("authorization", |credentials| credentials.header())
     }
+
     let own = fallback.service.credentials.as_ref()?.header();
     let is_edited = |name: &str| {
         [&*route.request, &fallback.request]
             .iter()
             .any(|it| it.keep.is_some() || it.headers.removes_original(name))
     };
+
     let is_checked = |name: &str| {
         route
             .providers
             .iter()
             .any(|provider| provider.mode == LimitMode::Enforce && provider.header == name)
     };
+
     let name = route
         .sides()
         .map(|service| key_header(service))
         .find(|name| *name == "authorization" && *name != own)?;
+
     (!is_edited(name) && !is_checked(name)).then(|| {
         format!(
             "service `{}` has its key in `{own}`, and also gets the `{name}` that a caller sends",
@@ -150,6 +160,7 @@ pub(in crate::check) fn passed_secret(
         // Such a value is made of the caller's own request.
         HeaderEditValue::Template { .. } => false,
     };
+
     let mut headers = earlier
         .headers
         .set
@@ -158,6 +169,7 @@ pub(in crate::check) fn passed_secret(
         .filter(is_secret)
         .map(|(name, _)| name.as_str());
     let header = headers.find(|name| !own.headers.removes_original(name));
+
     let parameter = || {
         earlier
             .query_masked
@@ -165,6 +177,7 @@ pub(in crate::check) fn passed_secret(
             .map(|name| &**name)
             .find(|name| !own.removes_parameter(name.as_bytes()))
     };
+
     let field = || {
         let set = earlier.json_edits().flat_map(|edits| &edits.set);
         let mut secrets = set.filter(|(_, value)| has_secret(value));
@@ -173,10 +186,12 @@ pub(in crate::check) fn passed_secret(
                 edits.remove.contains(path) || edits.set.iter().any(|(own, _)| own == path)
             })
         };
+
         secrets
             .find(|(path, _)| !is_replaced(path))
             .map(|(path, _)| path.to_string())
     };
+
     header.or_else(parameter).map(String::from).or_else(field)
 }
 

@@ -48,6 +48,7 @@ impl<'t> Overrides<'t> {
             .deadlines
             .and_then(|written| super::deadlines(written, &[service], r))
             .map(Box::new);
+
         let mut retry = self
             .retry
             .and_then(|written| super::retry(written, &[service], r))
@@ -56,6 +57,7 @@ impl<'t> Overrides<'t> {
         if let Some(retry) = &mut retry {
             retry.backoff_max = retry.backoff_max.max(retry.backoff_min);
         }
+
         ServiceTerms {
             deadlines,
             retry,
@@ -72,11 +74,13 @@ impl<'t> Overrides<'t> {
             } else {
                 operations::service_document(&route.for_fallback(fallback))
             };
+
             fallback.terms = ServiceTerms {
                 document,
                 ..self.at(&fallback.service, r)
             };
         }
+
         if let Some(rules) = &mut route.rules
             && !fallbacks.is_empty()
         {

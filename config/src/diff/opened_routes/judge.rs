@@ -64,10 +64,12 @@ impl Judge<'_> {
                     .collect::<Vec<_>>(),
             )
         };
+
         let before = was
             .protection()
             .with_processors(&self.old.processors)
             .with_listeners(&self.old.listeners);
+
         let all: Vec<Guard> = is
             .protection()
             .with_processors(&self.new.processors)
@@ -78,6 +80,7 @@ impl Judge<'_> {
             !all.contains(&Guard::Refusal)
                 && (*guard != Guard::Providers || names(was) != names(is))
         };
+
         all.iter().copied().filter(counts).collect()
     }
 
@@ -90,9 +93,11 @@ impl Judge<'_> {
         } else {
             format!("{} (by {})", was.id, is.id)
         };
+
         if self.loss == Loss::Opened {
             return routes.into();
         }
+
         format!(
             "{routes} in {}",
             self.lacking(was, is)

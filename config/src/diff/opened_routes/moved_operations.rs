@@ -31,6 +31,7 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
         });
         with_settings.any(|inner| judge.is_loss(inner, route) || judge.is_loss(route, inner))
     };
+
     let (old_routes, new_routes) = crate::diff::routes_that_may_differ(old, new);
     let has_changed = |route: &Route, other: &GatewayConfig| {
         other
@@ -39,6 +40,7 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             .iter()
             .all(|other| !other.is_copy_of(route) && !other.eq_ignoring_place(route))
     };
+
     let is_any_changed = old_routes.iter().any(|was| has_changed(was, new))
         || new_routes.iter().any(|is| has_changed(is, old));
     if !is_any_changed
@@ -50,6 +52,7 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     {
         return Some(Vec::new());
     }
+
     let [before, after] = [old, new].map(|gateway| {
         RouteIndex::new(
             &gateway
@@ -59,12 +62,14 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
                 .collect::<Vec<_>>(),
         )
     });
+
     let mut moved = Vec::new();
     let mut steps = 0;
     let gone = old_routes
         .iter()
         .filter(|was| has_changed(was, new))
         .map(|was| (&**was, true));
+
     for (route, is_old) in gone.chain(
         new_routes
             .iter()
@@ -80,16 +85,19 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             } else {
                 (other, route)
             };
+
             let is_exposed = is_old || *host == was.matcher.host || was.shares_endpoints_with(is);
             if !(is_exposed && is.has_content() && (is_mixed(was) || is_mixed(is))) {
                 continue;
             }
+
             let earlier = pieces(was);
             let now = pieces(is);
             steps += earlier.len() * now.len();
             if steps > COMPARISONS_MAX {
                 return None;
             }
+
             for to in now.iter().filter(|to| !is_judged_by_id(to, was, is)) {
                 for from in earlier
                     .iter()
@@ -98,6 +106,7 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
                     let Some(common) = CommonRequests::of(&from.matcher, &to.matcher) else {
                         continue;
                     };
+
                     let better_before = before
                         .overlapping(host, &common.path, &mut steps)
                         .into_iter()
@@ -106,6 +115,7 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
                         .overlapping(host, &common.path, &mut steps)
                         .into_iter()
                         .filter(|it| new.routes.precedes(it, is));
+
                     let better_pieces = winning_over(from, &earlier).chain(winning_over(to, &now));
                     if !common.are_matched_by(
                         better_before
@@ -119,6 +129,7 @@ pub(super) fn moved_operations(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             }
         }
     }
+
     Some(moved)
 }
 
@@ -136,17 +147,20 @@ fn pieces(route: &Route) -> Vec<Piece<'_>> {
             .as_ref()
             .is_none_or(|operations| operations.document.used.mode == LimitMode::Shadow)
     });
+
     let operations = route.inner_routes().filter_map(|inner| {
         Some(Piece {
             matcher: inner.operation_matcher()?,
             guard: inner,
         })
     });
+
     // No match tells the operations of bodies apart, so each stands for all requests of its route.
     let of_bodies = route
         .inner_routes()
         .filter(|inner| inner.body_operation().is_some())
         .map(|inner| &**inner);
+
     operations
         .chain(with_rest.chain(of_bodies).map(|guard| Piece {
             matcher: RouteMatcher::clone(&route.matcher),
@@ -167,6 +181,7 @@ fn winning_over<'p>(
             && (piece.guard.operation.is_none()
                 || precedence_order(&other.matcher, &piece.matcher).is_lt())
     };
+
     all.iter().filter(wins).map(|other| &other.matcher)
 }
 
@@ -179,6 +194,7 @@ fn is_judged_by_id(piece: &Piece<'_>, was: &Route, is: &Route) -> bool {
                 .operation_matcher()
                 .is_some_and(|it| is_same(&it, &piece.matcher))
     };
+
     was.id == is.id
         && is_same(&was.matcher, &is.matcher)
         && (piece.guard.operation.is_none() || was.inner_routes().any(is_it))

@@ -32,6 +32,7 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             .iter()
             .all(|other| !other.is_copy_of(route) && !is_same(&other.matcher, &route.matcher))
     };
+
     // A route that has had the same requests, and has answered them itself or sent them elsewhere.
     let with_other_content = |is: &Route| {
         let earlier = old
@@ -42,11 +43,13 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
         let is_sent_elsewhere = judge.loss == Loss::Weakened && has_other_targets(earlier, is);
         (!earlier.has_content() || is_sent_elsewhere).then_some(&**earlier)
     };
+
     let narrowed: Vec<&Route> = old_routes
         .iter()
         .map(|it| &**it)
         .filter(|it| judge.can_lose(it) && matches_otherwise(it, new))
         .collect();
+
     let widened: Vec<&Route> = new_routes
         .iter()
         .map(|it| &**it)
@@ -57,12 +60,14 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
     if narrowed.is_empty() && widened.is_empty() {
         return Some(Vec::new());
     }
+
     let changed: Vec<&Route> = narrowed.iter().chain(&widened).copied().collect();
     let before = RouteIndex::new(&near(old, &changed));
     let after = OnceCell::new();
     let after = || after.get_or_init(|| RouteIndex::new(&near(new, &changed)));
     let mut moves = Vec::new();
     let mut steps = 0;
+
     // The index finds the routes whose host is the same or less specific. One with a more specific
     // host wins for as long as it stays, so it matters only if it has changed itself.
     for (route, is_narrowed) in narrowed
@@ -76,12 +81,14 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             &route.matcher.path,
             &mut steps,
         );
+
         for other in others {
             let (was, is) = if is_narrowed {
                 (route, other)
             } else {
                 (other, route)
             };
+
             // A new site with endpoints of its own exposes nothing of the protected routes whose
             // paths it also has.
             let is_same_site =
@@ -91,6 +98,7 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             } else {
                 with_other_content(is)
             };
+
             let is_exposed = match earlier.filter(|earlier| earlier.has_content()) {
                 // Services are often replaced route by route, so this needs no flag.
                 Some(earlier) => {
@@ -100,12 +108,14 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
                 }
                 None => judge.can_gain(is) && judge.is_loss(was, is) && is_same_site,
             };
+
             let Some(common) = is_exposed
                 .then(|| CommonRequests::of(&was.matcher, &is.matcher))
                 .flatten()
             else {
                 continue;
             };
+
             let better_before = before
                 .overlapping(host, &common.path, &mut steps)
                 .into_iter()
@@ -113,6 +123,7 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
                     old.routes.precedes(it, was)
                         && earlier.is_none_or(|earlier| earlier.id != it.id)
                 });
+
             let better_now = after()
                 .overlapping(host, &common.path, &mut steps)
                 .into_iter()
@@ -120,14 +131,17 @@ pub(super) fn moved_requests(judge: Judge<'_>) -> Option<Vec<Move<'_>>> {
             if !common.are_matched_by(better_before.chain(better_now).map(|it| &*it.matcher)) {
                 moves.push((was, is));
             }
+
             if steps > COMPARISONS_MAX {
                 return None;
             }
         }
+
         if steps > COMPARISONS_MAX {
             return None;
         }
     }
+
     Some(moves)
 }
 
@@ -143,6 +157,7 @@ fn near<'g>(gateway: &'g GatewayConfig, changed: &[&Route]) -> Vec<&'g Route> {
             .and_then(literal)
             .map(lower_case)
     }
+
     let wanted: Option<HashSet<Cow<'_, str>>> = changed.iter().map(|route| first(route)).collect();
     let is_near = |route: &&Route| {
         wanted
@@ -150,6 +165,7 @@ fn near<'g>(gateway: &'g GatewayConfig, changed: &[&Route]) -> Vec<&'g Route> {
             .zip(first(route))
             .is_none_or(|(wanted, first)| wanted.contains(&*first))
     };
+
     gateway
         .routes
         .iter()
@@ -164,6 +180,7 @@ fn has_other_targets(earlier: &Route, is: &Route) -> bool {
             .into_iter()
             .map(|to| (to.name(), to.answering().map(|service| &service.endpoints)))
     };
+
     !targets(earlier).eq(targets(is))
         || earlier.mirrors() != is.mirrors()
         || earlier.files != is.files

@@ -34,11 +34,13 @@ impl JsonFiles {
             .iter()
             .map(|name| beside(&main, name))
             .collect();
+
         let mut files = BTreeMap::from([(main.clone(), Ok(first))]);
         while let Some(name) = waiting.pop() {
             if files.contains_key(&name) {
                 continue;
             }
+
             if files.len() == FILES_MAX {
                 let message = format!("`{written}` refers to more than {FILES_MAX} files");
                 r.problems
@@ -46,9 +48,11 @@ impl JsonFiles {
                     .help("bundle them into one");
                 return None;
             }
+
             let travelling = r.relative_public_paths.len();
             let path = r.resolve_public(&name.to_string_lossy(), at)?;
             r.refer_to(&path);
+
             let file = match r.read(&path) {
                 Ok(content) => {
                     r.keep_text(&path, &content, at);
@@ -59,6 +63,7 @@ impl JsonFiles {
                     Err(io_error_text(&error))
                 }
             };
+
             waiting.extend(
                 file.iter()
                     .flat_map(|file| &file.references)
@@ -66,6 +71,7 @@ impl JsonFiles {
             );
             files.insert(name, file);
         }
+
         let parts: Vec<_> = files
             .iter()
             .map(|(name, file)| format!("{name:?} {:?}", file.as_ref().ok().map(|it| it.hash)))
@@ -76,6 +82,7 @@ impl JsonFiles {
                 .map(String::as_bytes)
                 .chain([written.as_bytes()]),
         );
+
         Some(Self { main, files, hash })
     }
 }
@@ -97,10 +104,12 @@ fn parse(
             .help("leave out what is not served");
         return None;
     }
+
     let hash = hash([content]);
     if let Some(known) = r.compiled.parsed.get(&hash) {
         return Some(Arc::clone(known));
     }
+
     let text = r.utf8(path, content, at)?;
     let value = parse_text(text)
         .map_err(|mistake| {
@@ -110,6 +119,7 @@ fn parse(
         .ok()?;
     let mut references = BTreeSet::new();
     collect_references(&value, &mut references);
+
     Some(Arc::clone(r.compiled.parsed.entry(hash).or_insert(
         Arc::new(ParsedFile {
             value,

@@ -104,6 +104,7 @@ impl ConfigValue for FormatRules {
                 ..Self::default()
             });
         }
+
         let mut rules = Self::default();
         let known = BodySchema::formats();
         for (name, strictness) in SpannedMap::<Strictness>::read(node, r)?.0 {
@@ -124,6 +125,7 @@ impl ConfigValue for FormatRules {
                     .help(format!("write default, or one of {}", known.join(", ")));
             }
         }
+
         Some(rules)
     }
 }
@@ -146,6 +148,7 @@ impl ConfigValue for BodyValidation {
             if !meta.is_valid() {
                 return None;
             }
+
             let schema = schema?;
             (schema.value, schema.at, mode.value, formats.value)
         } else {
@@ -156,6 +159,7 @@ impl ConfigValue for BodyValidation {
                 FormatRules::default(),
             )
         };
+
         let hash = hash_with(files.hash, &formats);
         let schema = r
             .compiled
@@ -163,6 +167,7 @@ impl ConfigValue for BodyValidation {
             .get(&hash)
             .cloned()
             .map_or_else(|| BodySchema::of_files(&files, &formats).map(Arc::new), Ok);
+
         let report = |why| {
             let problem = r.problems.error(
                 codes::BAD_SCHEMA,
@@ -171,8 +176,10 @@ impl ConfigValue for BodyValidation {
             );
             problem.help("correct it; `$schema` names its draft if that is not 2020-12");
         };
+
         let schema = schema.map_err(report).ok()?;
         r.compiled.schemas.insert(hash, Arc::clone(&schema));
+
         Some(Self {
             file,
             hash: format!("{hash:016x}").into(),
@@ -195,6 +202,7 @@ pub fn compile_document(
     if let Some(known) = r.compiled.documents.get(&hash) {
         return Some(Arc::clone(known));
     }
+
     let report = |(message, help)| _ = r.problems.error(codes::BAD_SCHEMA, at, message).help(help);
     let document = Arc::new(
         ApiDocument::of_files(written, files, rules)
@@ -205,6 +213,7 @@ pub fn compile_document(
         .operations
         .iter()
         .filter(|operation| !operation.unchecked.is_empty());
+
     let gaps = gaps.map(|it| {
         format!(
             "{} {} is not checked whole: {}",
@@ -213,12 +222,14 @@ pub fn compile_document(
             it.unchecked.join("; ")
         )
     });
+
     let gaps: Vec<String> = document.skipped.iter().cloned().chain(gaps).collect();
     for gap in gaps.iter().take(WARNINGS_MAX) {
         r.problems
             .warning(codes::UNCHECKED_OPERATION, at, gap)
             .help("correct the document, or have the service check this itself");
     }
+
     if gaps.len() > WARNINGS_MAX {
         let message = format!(
             "{} more operations are not checked whole",
@@ -228,10 +239,12 @@ pub fn compile_document(
             .warning(codes::UNCHECKED_OPERATION, at, message)
             .help("`shoal routes` shows all");
     }
+
     let mut others = document
         .operations
         .iter()
         .filter_map(|operation| Some((operation, operation.checked_by_type().next()?)));
+
     if let Some((first, media_type)) = others.next() {
         let more = Some(others.count())
             .filter(|more| *more > 0)
@@ -241,6 +254,7 @@ pub fn compile_document(
             "bodies that are not JSON are checked for their type alone: {media_type} of {}{more}",
             first.name
         );
+
         let help = match document
             .operations
             .iter()
@@ -252,10 +266,12 @@ pub fn compile_document(
             ),
             false => "have the service check their content".to_string(),
         };
+
         r.problems
             .warning(codes::UNCHECKED_BODIES, at, message)
             .help(help);
     }
+
     r.compiled.documents.insert(hash, Arc::clone(&document));
     Some(document)
 }
@@ -286,6 +302,7 @@ impl ConfigValue for OpenApiChoice {
                 if !meta.is_valid() {
                     return None;
                 }
+
                 let file = file?;
                 let multi_segment = multi_segment.0.iter().map(|it| it.value.clone()).collect();
                 let rules = DocumentRules {
@@ -309,6 +326,7 @@ impl ConfigValue for OpenApiChoice {
                 None,
             ),
         };
+
         Some(Self(Some(OpenApiUse {
             document: compile_document(&written, &files, &rules, at, r)?,
             mode,

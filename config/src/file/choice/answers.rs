@@ -105,6 +105,7 @@ impl ConfigValue for CookiesChoice {
                 .error(codes::CONTRADICTION, same_site.at, message)
                 .help("add secure = true");
         }
+
         Some(Self(Arc::new(CookieFlags {
             secure: table.secure.value,
             http_only: table.http_only.value,
@@ -163,7 +164,9 @@ impl ConfigValue for ServedDirectory {
                 .help("write its path, such as \"public\"");
             return None;
         }
+
         let path = r.node_path(written, node.at)?;
+
         // Only a warning, because a deployment may bring the directory later.
         let why = match r
             .has_external_values()
@@ -173,6 +176,7 @@ impl ConfigValue for ServedDirectory {
             Some(Err(ErrorKind::NotFound)) => "does not exist",
             _ => return Some(Self(path)),
         };
+
         let problem = r.problems.warning(
             codes::NO_EFFECT,
             node.at,
@@ -182,6 +186,7 @@ impl ConfigValue for ServedDirectory {
             "name the directory that has the files; for one file, add request = { path = \"/NAME\" \
              }",
         );
+
         Some(Self(path))
     }
 }
@@ -211,6 +216,7 @@ impl ConfigValue for FilesChoice {
                     .fallback
                     .as_ref()
                     .and_then(|fallback| file_below(fallback, r));
+
                 for ending in table
                     .endings
                     .0
@@ -225,12 +231,14 @@ impl ConfigValue for FilesChoice {
                         )
                         .help("write it as in \".html\"");
                 }
+
                 let endings = table
                     .endings
                     .0
                     .iter()
                     .map(|ending| Arc::clone(ending))
                     .collect();
+
                 let fallback_for_all = table.fallback_for.0;
                 let precompressed = table.precompressed.value;
                 let refuses_other_methods = table.other_methods.0;
@@ -252,6 +260,7 @@ impl ConfigValue for FilesChoice {
             }
             _ => return r.wrong_type(node, &Self::schema()),
         };
+
         Some(Self(Arc::new(files)))
     }
 }
@@ -261,6 +270,7 @@ fn file_header(name: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<He
         .header_names
         .parse(name)
         .map_or_else(|error| error.report(name.at, name, r), Some)?;
+
     if [
         "content-length",
         "content-range",
@@ -278,6 +288,7 @@ fn file_header(name: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<He
         );
         problem.help("leave it out: shoal writes it itself");
     }
+
     Some(header)
 }
 
@@ -300,6 +311,7 @@ fn file_below(written: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<
         );
         return None;
     }
+
     Some(path.into())
 }
 
@@ -336,6 +348,7 @@ impl ConfigValue for PageFile {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let written = r.text(node, &Self::schema())?;
         let path = r.resolve_public(written, node.at)?;
+
         // Without content, an error was reported, or the check has none of the node's files.
         let content = r.read_if_available(&path, node.at).unwrap_or_default();
         Some(Self {
@@ -372,8 +385,10 @@ impl ConfigValue for ErrorsChoice {
                 );
                 problem.help("write a status as the key, such as 502");
             }
+
             pages.extend(selector.zip(page(table, table.at, r)));
         }
+
         Some(Self(
             (!pages.is_empty()).then(|| Arc::new(ErrorPages(pages))),
         ))
@@ -416,6 +431,7 @@ fn page(table: &ErrorPageTable, at: Span, r: &mut ConfigReader<'_>) -> Option<Er
         }
         _ => return None,
     };
+
     let text = SentText {
         text: body,
         at: table.body.as_ref().map_or(at, |body| body.at),
@@ -427,6 +443,7 @@ fn page(table: &ErrorPageTable, at: Span, r: &mut ConfigReader<'_>) -> Option<Er
         "known are {status}, {code}, {title} and {request_id}",
         r,
     );
+
     if body.len() > PAGE_MAX {
         let problem = r.problems.error(
             codes::OUT_OF_RANGE,
@@ -435,11 +452,13 @@ fn page(table: &ErrorPageTable, at: Span, r: &mut ConfigReader<'_>) -> Option<Er
         );
         problem.help("serve its images and styles from a route with `files`");
     }
+
     let by_ending = || HeaderValue::from_static(by_ending.unwrap_or("text/plain; charset=utf-8"));
     let content_type = table
         .content_type
         .as_ref()
         .map_or_else(by_ending, |written| written.0.clone());
+
     Some(ErrorPage {
         body: Arc::clone(body),
         content_type,

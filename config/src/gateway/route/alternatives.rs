@@ -136,6 +136,7 @@ impl RequestRewrite {
         } else {
             &[]
         };
+
         parts.iter().filter_map(|part| {
             if let PathTemplatePart::Identity(value) = part {
                 Some(value)
@@ -224,6 +225,7 @@ impl Route {
                 .kept_by(&fallback.request)
                 .then(fallback.request.clone()),
         );
+
         let rules = route.rules.as_deref().cloned().unwrap_or_default();
         route.rules = RouteRules {
             fallbacks: Vec::new(),
@@ -231,6 +233,7 @@ impl Route {
             ..rules
         }
         .unless_empty();
+
         route
     }
 

@@ -108,6 +108,7 @@ impl ErrorPages {
                 .find(|(selector, _)| *selector == wanted)
                 .map(|(_, page)| page)
         };
+
         [
             ErrorSelector::Status(status),
             ErrorSelector::Class(status / 100),
@@ -153,6 +154,7 @@ impl Serialize for ErrorPages {
                 )
             },
         );
+
         described.collect::<Map<_, _>>().serialize(serializer)
     }
 }

@@ -81,6 +81,7 @@ pub enum ModelApi {
 impl ModelApi {
     pub fn fields(self) -> CostFields {
         use ModelSign::{Background, BatchResult, Id, Status, Step, Text, Total};
+
         // Tokens of the prompt cache are not part of Anthropic's `input_tokens`, as they are in the
         // other APIs.
         const KINDS: [&str; 4] = [
@@ -89,6 +90,7 @@ impl ModelApi {
             "cache_read_input_tokens",
             "output_tokens",
         ];
+
         let of_kinds = |start: &str| KINDS.map(|kind| format!("{start}.{kind}")).join(" ");
         let (terms, own): (Vec<String>, Vec<(ModelSign, String)>) = match self {
             Self::OpenAi => (Vec::new(), Vec::new()),
@@ -124,6 +126,7 @@ impl ModelApi {
                 )],
             ),
         };
+
         // All makers also answer in the form of OpenAI.
         let common = [
             (Total, "usage.total_tokens response.usage.total_tokens"),
@@ -137,6 +140,7 @@ impl ModelApi {
             (Background, "background response.background object"),
             (Status, "status response.status"),
         ];
+
         let paths = |all: &str| -> Vec<JsonPath> {
             all.split(' ')
                 .map(|path| {
@@ -144,10 +148,12 @@ impl ModelApi {
                 })
                 .collect()
         };
+
         let signs = own.iter().map(|(sign, all)| (*sign, &**all)).chain(common);
         let signs = signs
             .flat_map(|(sign, all)| paths(all).into_iter().map(move |path| (sign, path)))
             .collect();
+
         CostFields {
             terms: terms.iter().map(|term| paths(term)).collect(),
             signs,
@@ -166,6 +172,7 @@ impl ReportedCost {
             missing,
         } = self;
         let limits: Vec<_> = limits.iter().map(LimitName::as_str).collect();
+
         json!({
             "from": source.to_string(),
             "limit": limits,
@@ -185,6 +192,7 @@ impl fmt::Display for CostSource {
                 .collect::<Vec<_>>()
                 .join(" + ")
         };
+
         let term = |paths: &Vec<JsonPath>| {
             paths
                 .iter()
@@ -192,6 +200,7 @@ impl fmt::Display for CostSource {
                 .collect::<Vec<_>>()
                 .join(" or ")
         };
+
         match self {
             Self::Headers(names) => write!(f, "header {}", sum(names)),
             Self::Trailers(names) => write!(f, "trailer {}", sum(names)),

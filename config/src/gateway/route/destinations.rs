@@ -71,6 +71,7 @@ impl Route {
                 service: Some(service),
             }
         }
+
         let split = match &self.action {
             RouteAction::Forward(forward) => &forward.split[..],
             RouteAction::Redirect(_)
@@ -78,6 +79,7 @@ impl Route {
             | RouteAction::Files
             | RouteAction::Account(_) => &[],
         };
+
         let shares = split
             .iter()
             .map(|(service, weight)| of_service(Way::Share(*weight), service));
@@ -85,6 +87,7 @@ impl Route {
             .fallbacks()
             .iter()
             .map(|fallback| of_service(Way::Fallback, &fallback.service));
+
         let mirrors = self
             .mirrors()
             .iter()
@@ -92,6 +95,7 @@ impl Route {
         let error_page = self
             .object_rules()
             .and_then(|rules| Some((Way::ErrorPage, &rules.error_service.as_ref()?.service)));
+
         shares
             .chain(fallbacks)
             .chain(mirrors.chain(error_page).map(|(way, name)| Destination {
@@ -115,6 +119,7 @@ impl Route {
                 all.push(destination);
             }
         }
+
         all
     }
 
@@ -138,6 +143,7 @@ impl Route {
                 services.push(service);
             }
         }
+
         services
     }
 
@@ -155,6 +161,7 @@ impl Route {
                 .any(|one| b.pods.iter().any(|other| one.service == other.service))
                 || a.discovery.srv.is_some() && a.discovery.srv == b.discovery.srv
         };
+
         let others = other.destinations();
         let is_reached = |own: &Arc<ServiceConfig>| {
             others.iter().any(|to| {
@@ -162,9 +169,11 @@ impl Route {
                     && (*to.name == own.name || to.service.is_some_and(|other| overlap(own, other)))
             })
         };
+
         let is_nested = |(a, b): (&Arc<FileDirectory>, &Arc<FileDirectory>)| {
             a.directory.starts_with(&b.directory) || b.directory.starts_with(&a.directory)
         };
+
         self.files
             .as_ref()
             .zip(other.files.as_ref())
@@ -184,11 +193,13 @@ impl Route {
         } else {
             &mut []
         };
+
         let fallbacks = self
             .rules
             .iter_mut()
             .filter(|rules| !rules.fallbacks.is_empty())
             .flat_map(|rules| &mut Arc::make_mut(rules).fallbacks);
+
         split
             .iter_mut()
             .map(|(service, _)| service)

@@ -135,6 +135,7 @@ impl RedirectEdit {
         let Some(regex) = &self.regex else {
             return Some(render(&self.to)? + url.strip_prefix(&render(&self.from)?)?);
         };
+
         // A group's number has one digit, also before a letter.
         let to = (1..=9).fold(render(&self.to)?, |to, group| {
             to.replace(&format!("${group}"), &format!("${{{group}}}"))

@@ -35,12 +35,14 @@ impl Route {
             } else {
                 TRANSPARENT_TIMEOUT
             };
+
             deadlines.idle = if deadlines.is_idle_written {
                 deadlines.idle
             } else {
                 TRANSPARENT_TIMEOUT
             };
         }
+
         deadlines
     }
 

@@ -9,6 +9,7 @@ fn mistakes_in_providers_of_tokens_are_reported() {
             "[auth.x]\ntype = \"jwt\"\n{rest}\n[[route]]\nmatch = \"/x\"\nservice = \"hello\"\n"
         )
     };
+
     let issuer = "issuer = \"https://a.example\"\n";
     check(&jwt(&format!("{issuer}audiences = \"shop\"")), &[]);
     check(&jwt(""), &["1:1 E1102", "1:1 E1102"]);
@@ -28,6 +29,7 @@ fn mistakes_in_providers_of_tokens_are_reported() {
         )),
         &["5:15 E2023"],
     );
+
     check(
         &jwt(&format!(
             "{issuer}audiences = \"shop\"\nalgorithms = [\"none\"]"
@@ -42,10 +44,12 @@ fn mistakes_in_providers_of_tokens_are_reported() {
         "[auth.x]\ntype = \"entra\"\ntenants = [\"example.com\"]\naudiences = \"a\"\n",
         &["3:12 E1120"],
     );
+
     let two = format!(
         "{}[auth.y]\ntype = \"api_key\"\n",
         jwt(&format!("{issuer}audiences = \"shop\""))
     );
+
     let opens = |text: &str| {
         let loaded = Files::new(&[(
             "shoal.toml",
@@ -57,6 +61,7 @@ fn mistakes_in_providers_of_tokens_are_reported() {
             .iter()
             .any(|problem| problem.code == "E2025")
     };
+
     assert!(!opens(&two), "a new provider opens no route");
     assert!(opens(&format!("{two}[defaults]\nauth = [\"x\", \"y\"]\n")));
 }
@@ -69,6 +74,7 @@ fn mistakes_in_authentication_are_reported() {
              {line}\n"
         )
     };
+
     // There is no `state_dir`, so the loss of keys is reported too.
     check(&asked(""), &["1:1 W4009"]);
     check(&asked("auth = \"none\""), &["1:1 W4009"]);
@@ -120,6 +126,7 @@ fn mistakes_about_an_external_service_are_reported() {
         )),
         &[],
     );
+
     check(&service(""), &["1:1 E1102"]);
     check(&service("url = \"oauth2-proxy:4180\""), &["3:7 E1123"]);
     check(
@@ -130,6 +137,7 @@ fn mistakes_about_an_external_service_are_reported() {
         &service(&format!("{good}login = \"/sign_in\\nset-cookie: a=1\"")),
         &["4:9 E1120"],
     );
+
     check(
         &service(&format!(
             "{good}endpoint_headers = [\"x-user\", \"content-length\"]"
@@ -144,6 +152,7 @@ fn mistakes_about_an_external_service_are_reported() {
         &service(&format!("{good}audiences = [\"a\"]")),
         &["4:13 E2026"],
     );
+
     let asked = |line: &str| {
         service(&format!(
             "{good}[[route]]\nmatch = \"/x\"\nservice = \"hello\"\n{line}"
@@ -160,6 +169,7 @@ fn mistakes_in_cors_are_reported() {
             "match = \"/x\"\nservice = \"hello\"\ncors = {{ {table} }}\n"
         ))
     };
+
     for good in [
         "\"https://a.example\"",
         "[\"https://*.a.example\", \"http://localhost:3000\"]",
@@ -167,6 +177,7 @@ fn mistakes_in_cors_are_reported() {
     ] {
         check(&cors(&format!("origins = {good}")), &[]);
     }
+
     for wrong in [
         "a.example",
         "https://a.example/",
@@ -176,6 +187,7 @@ fn mistakes_in_cors_are_reported() {
     ] {
         check(&cors(&format!("origins = \"{wrong}\"")), &["4:20 E1120"]);
     }
+
     check(&cors("origins = []"), &["4:20 E1119"]);
     check(
         &cors("origins = \"*\", credentials = true"),

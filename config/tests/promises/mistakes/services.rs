@@ -10,6 +10,7 @@ fn missing_and_duplicate_sources_of_endpoints_are_reported() {
         &service("discovery = { name = \"a.internal\", port = 80 }"),
         &[],
     );
+
     check(
         &service(
             "discovery = { kind = \"srv\", name = \"_http._tcp.a\", scheme = \"https\" }\n\
@@ -95,6 +96,7 @@ fn invalid_balancing_settings_are_reported() {
         ),
         &[],
     );
+
     check(&service("panic_threshold = 50"), &["3:19 E1101"]);
     check(&service("panic_threshold = \"101%\""), &["3:19 E1104"]);
     check(&service("slow_start = { windw = \"1s\" }"), &["3:16 E1103"]);
@@ -112,6 +114,7 @@ fn invalid_balancing_settings_are_reported() {
         &["3:17 E2023"],
     );
     check(&service("pool = { warm = -1 }"), &["3:17 E1105"]);
+
     let endpoint =
         |keys: &str| format!("[service.x]\nendpoints = [{{ url = \"http://a\", {keys} }}]\n{used}");
     check(

@@ -74,10 +74,12 @@ pub(super) fn without_repetitions<'c>(
             _ => lines.push(comment.to_string()),
         }
     }
+
     lines.extend(
         repeated.into_iter().map(|(kind, origins)| {
             format!("{kind} as above: {}", Vec::from_iter(origins).join(", "))
         }),
     );
+
     lines
 }

@@ -36,12 +36,14 @@ pub(super) fn listed_paths(pattern: &str) -> Option<Vec<Paths>> {
     if !rest.is_empty() {
         return None;
     }
+
     let paths = |text: &String| {
         let text = text.strip_prefix(BEGIN)?;
         let open = text
             .trim_end_matches(END)
             .strip_suffix(ANY)
             .or(Some(text).filter(|text| !text.ends_with(END)));
+
         let path = open.unwrap_or(text.trim_end_matches(END));
         let encoded = Some(encode(path)).filter(|it| {
             it.starts_with('/') && is_plain(it) && !path.contains([BEGIN, END, ANY])
@@ -52,6 +54,7 @@ pub(super) fn listed_paths(pattern: &str) -> Option<Vec<Paths>> {
             Paths::Exact(encoded)
         })
     };
+
     texts.iter().map(paths).collect()
 }
 
@@ -76,6 +79,7 @@ fn listed_texts(rest: &mut &str) -> Option<Vec<String>> {
                 .map(|after| *rest = after)
                 .is_some()
         };
+
         let mut pieces = match next {
             '|' => {
                 all.extend(std::mem::replace(&mut texts, vec![String::new()]));
@@ -98,18 +102,22 @@ fn listed_texts(rest: &mut &str) -> Option<Vec<String>> {
             '.' | '[' | '{' | '*' | '+' | '?' => return None,
             literal => vec![literal.into()],
         };
+
         if let Some(after) = rest.strip_prefix('?') {
             *rest = after;
             pieces.push(String::new());
         }
+
         texts = texts
             .iter()
             .flat_map(|text| pieces.iter().map(move |piece| format!("{text}{piece}")))
             .collect();
+
         if all.len() + texts.len() > LISTED_MAX {
             return None;
         }
     }
+
     Some([all, texts].concat())
 }
 
@@ -140,11 +148,13 @@ fn translate(pattern: &str, ignores_case: bool, end: &str, is_decoded: bool) -> 
     } else {
         "/".into()
     };
+
     let mut regex = if ignores_case { "(?i)" } else { "" }.to_string();
     if !is_anchored {
         // Groups have to take the first place that fits.
         regex += if reader.groups > 0 { ".*?" } else { ".*" };
     }
+
     let text = reader.text;
     regex += &match text.strip_suffix('$') {
         _ if reader.has_alternatives => format!(
@@ -155,6 +165,7 @@ fn translate(pattern: &str, ignores_case: bool, end: &str, is_decoded: bool) -> 
         _ if end == ANY_END && text.ends_with(">.*)") => text,
         _ => text + end,
     };
+
     if is_read && Regex::new(&regex).is_ok() {
         return PathExpression {
             paths: Paths::Regex { start, regex },
@@ -162,6 +173,7 @@ fn translate(pattern: &str, ignores_case: bool, end: &str, is_decoded: bool) -> 
             is_exact: reader.is_exact,
         };
     }
+
     PathExpression {
         paths: Paths::prefix(&start),
         captures: BTreeMap::new(),
@@ -230,6 +242,7 @@ impl Reader<'_> {
                 literal => self.literal(literal),
             }
         }
+
         self.open.is_empty().then_some(())
     }
 
@@ -262,11 +275,13 @@ impl Reader<'_> {
         } else {
             literal.to_string()
         };
+
         let is_repeated = self.rest.starts_with(['*', '+', '?', '{']);
         self.start_has_ended |= is_repeated;
         if !self.start_has_ended {
             self.start += &encoded;
         }
+
         self.text += &if is_repeated && encoded.len() > 1 {
             format!("(?:{encoded})")
         } else {
@@ -290,15 +305,18 @@ impl Reader<'_> {
             self.open.push(Some(self.text.len()));
             return Some(());
         }
+
         if self.take("?i)") {
             self.other("(?i)");
             return Some(());
         }
+
         self.open.push(None);
         if let Some(start) = ["?:", "?i:"].iter().find(|start| self.take(start)) {
             self.other(&format!("({start}"));
             return Some(());
         }
+
         self.groups += 1;
         let capture = format!("g{}", self.groups);
         if self.take("?<") || self.take("?P<") {
@@ -307,8 +325,10 @@ impl Reader<'_> {
             self.captures
                 .insert(name.to_ascii_lowercase(), capture.clone());
         }
+
         self.other(&format!("(?<{capture}>"));
         self.captures.insert(self.groups.to_string(), capture);
+
         (!self.rest.starts_with('?')).then_some(())
     }
 
@@ -353,6 +373,7 @@ impl Reader<'_> {
             .map(|it| encode(&it.to_string()))
             .collect();
         escapes.extend(takes('ä').then(|| "%[89A-F].".into()));
+
         let takes_all = escapes.len() > ENCODED.len();
         if !self.is_decoded
             || escapes.is_empty()
@@ -366,6 +387,7 @@ impl Reader<'_> {
         } else {
             self.other(&format!("(?:{}|[{class}&&[^%]])", escapes.join("|")));
         }
+
         Some(())
     }
 }

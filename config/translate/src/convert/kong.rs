@@ -38,6 +38,7 @@ pub fn is_kong(document: &Value) -> bool {
                 .any(|it| it["url"].is_string() || it["host"].is_string())
         })
     };
+
     !document["_format_version"].is_null() || has_service()
 }
 
@@ -47,6 +48,7 @@ pub fn with_plain_variables(text: &str) -> String {
     static DECK: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r#"\$\{\{\s*env\s+"(\w+)"[^}\n]*\}\}(\w?)"#).expect("it is valid")
     });
+
     let plain = |found: &Captures<'_>| match &found[2] {
         "" => format!("${}", &found[1]),
         next => format!("${{{}}}{next}", &found[1]),
@@ -71,6 +73,7 @@ pub fn convert_kong(
             help,
         });
     }
+
     let mut output = Output::default();
     output
         .head
@@ -84,6 +87,7 @@ pub fn convert_kong(
         "http",
         vec![("bind", "0.0.0.0:8000".into()), ("tls", "none".into())],
     );
+
     let mut converter = Converter {
         entities: &entities,
         ledger,
@@ -93,6 +97,7 @@ pub fn convert_kong(
         known: BTreeMap::new(),
     };
     let rules = converter.rules();
+
     let Converter {
         mut output,
         mut ledger,
@@ -104,6 +109,7 @@ pub fn convert_kong(
     if needs_keys || needs_state {
         output.add("node", vec![("state_dir", "/var/lib/shoal".into())]);
     }
+
     if needs_keys {
         let import = format!(
             "once the node runs, import the consumers: shoal keys import {name} --source kong \
@@ -112,6 +118,7 @@ pub fn convert_kong(
         ledger.note(&import);
         output.head.insert(1, import);
     }
+
     Ok(output.finish(ledger))
 }
 
@@ -153,13 +160,16 @@ impl Converter<'_> {
                     .map(ToString::to_string)
                     .filter(|line| !said.contains(line)),
             );
+
             self.known.insert(
                 identity.clone(),
                 (names, std::mem::replace(&mut self.ledger.reasons, reasons)),
             );
         }
+
         let (names, reasons) = &self.known[&identity];
         self.ledger.reasons.extend(reasons.iter().cloned());
+
         names.clone()
     }
 }

@@ -63,6 +63,7 @@ impl fmt::Display for ConversionCounts {
             ignored,
             closing,
         } = self;
+
         write!(
             f,
             "{converted} converted, {needless} needless, {different} different, {lost} lost, \
@@ -153,6 +154,7 @@ impl Ledger {
         if self.keeps_secrets || !may_be_secret(name, value) {
             return text(value);
         }
+
         if value.contains('{') && !value.starts_with("{vault") {
             self.close(
                 origin,
@@ -162,6 +164,7 @@ impl Ledger {
                 ),
             );
         }
+
         let mut variable = variable_name(name);
         let known = self.secrets.entry(variable.clone()).or_default();
         let index = known
@@ -172,12 +175,14 @@ impl Ledger {
         if index > 0 {
             variable += &format!("_{}", index + 1);
         }
+
         self.differs(
             origin,
             &format!(
                 "the value of `{name}` may be a secret, so it comes from the variable {variable}"
             ),
         );
+
         json!({ "env": variable })
     }
 

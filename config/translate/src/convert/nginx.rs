@@ -77,6 +77,7 @@ pub fn is_nginx(text: &str) -> bool {
         let block = r"(?m)(?:^|[;}])\x{feff}?[ \t]*(?:(?:http|server|events)\s*(?:#.*\s*)*|(?:location|upstream)[ \t]+[^:=\s][^;\n]*\s*|location[ \t]+=[ \t]*/[^;\n]*\s*)\{";
         regex::Regex::new(block).expect("it is valid")
     });
+
     BLOCK.is_match(text)
 }
 
@@ -90,16 +91,19 @@ pub fn convert_nginx(
     ignore: &[String],
 ) -> Result<Conversion, ConvertError> {
     let mut main = includes::read(path, text, source)?;
+
     // A file of `conf.d` or `snippets` is only the inside of a block.
     let has = |directives: &[Directive], name: &str| {
         directives.iter().any(|directive| directive.name() == name)
     };
+
     if has(&main, "location") && !has(&main, "server") {
         main = within("server", main);
     }
     if !has(&main, "http") {
         main = within("http", main);
     }
+
     let mut ledger = Ledger::new(ignore);
     let main = Scope::new(Block::read(&main, 'm', &mut ledger));
     let http = main.enter(Block::read(
@@ -107,6 +111,7 @@ pub fn convert_nginx(
         'h',
         &mut ledger,
     ));
+
     let is_empty = http.own().all("server").is_empty();
     if is_empty
         && let Some(missing) = http
@@ -130,12 +135,14 @@ pub fn convert_nginx(
     output
         .head
         .extend(ledger.take_comments().iter().map(ToString::to_string));
+
     if is_empty {
         return Ok(output.all_closed(
             "it has no `server` for HTTP; the output of `nginx -T` has all included files",
             ledger,
         ));
     }
+
     let upstream = |it: &&'_ Directive| it.arg(0).to_ascii_lowercase();
     let upstreams = http
         .own()
@@ -148,6 +155,7 @@ pub fn convert_nginx(
             )
         })
         .collect();
+
     let maps = http
         .own()
         .all("map")
@@ -155,6 +163,7 @@ pub fn convert_nginx(
         .chain(http.own().all("geo"))
         .map(|map| (maps::variable_of(map), *map))
         .collect();
+
     let inside = main.one("http").map_or(&[][..], |http| &http.block);
     let mut converter = Converter {
         output,
@@ -163,6 +172,7 @@ pub fn convert_nginx(
         ..Converter::new(http, inside, source, ledger)
     };
     converter.servers();
+
     Ok(converter.output.finish(converter.ledger))
 }
 
@@ -171,6 +181,7 @@ fn within(name: &str, block: Vec<Directive>) -> Vec<Directive> {
         .first()
         .map(|first| first.origin.place.clone())
         .unwrap_or_default();
+
     vec![Directive {
         origin: Origin {
             serial: 0,

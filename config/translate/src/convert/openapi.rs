@@ -41,6 +41,7 @@ pub fn convert_openapi(
         thorough: true,
         ..DocumentRules::default()
     };
+
     match files
         .as_ref()
         .and_then(|files| Some((files, compile_document(file, files, &rules, at, &mut r)?)))
@@ -80,6 +81,7 @@ impl Conversion<'_> {
             self.root.get("info").text("title").unwrap_or_default(),
             "api",
         );
+
         self.comment(&format!(
             "A first configuration for {}. Comments that begin with `change` or `not carried over` \
              need you.",
@@ -87,6 +89,7 @@ impl Conversion<'_> {
         ));
         self.lines
             .extend(["", "[listen.main]", "bind = \"127.0.0.1:8080\""].map(String::from));
+
         let mut parameters = self
             .document
             .operations
@@ -100,6 +103,7 @@ impl Conversion<'_> {
                 .into_iter()
                 .chain([String::new()]),
         );
+
         self.service(&name);
         let operations = written_operations(self.root, &mut Vec::new());
         let security = |own: &Value| {
@@ -109,6 +113,7 @@ impl Conversion<'_> {
                 self.root.value["security"].clone()
             }
         };
+
         let needs: Vec<_> = operations
             .iter()
             .map(|it| {
@@ -118,6 +123,7 @@ impl Conversion<'_> {
                 )
             })
             .collect();
+
         let schemes: BTreeSet<&str> = needs
             .iter()
             .flat_map(|(_, security)| alternatives(security))
@@ -141,6 +147,7 @@ impl Conversion<'_> {
                 .trim_end_matches('/')
                 .to_string()
         };
+
         let usual = server_urls(self.root)
             .next()
             .map(|url| without_scheme(&url));
@@ -151,11 +158,13 @@ impl Conversion<'_> {
                     .filter(|url| Some(without_scheme(url)) != usual)?,
             ))
         });
+
         let elsewhere = elsewhere.map(|(it, url)| format!("{} {} at {url}", it.method, it.path));
         self.left_out(
             "the `servers` of single operations; give them routes to other services",
             elsewhere.collect(),
         );
+
         let calling = operations
             .iter()
             .filter(|it| !it.operation.value["callbacks"].is_null());
@@ -165,6 +174,7 @@ impl Conversion<'_> {
                 .map(|it| format!("{} {}", it.method, it.path))
                 .collect(),
         );
+
         self.left_out(
             "`webhooks`, which the service sends itself",
             self.root
@@ -173,10 +183,12 @@ impl Conversion<'_> {
                 .map(|(name, _)| name.to_string())
                 .collect(),
         );
+
         let members = operations
             .iter()
             .flat_map(|it| it.operation.members())
             .chain(self.root.members());
+
         let of_gateways = [
             "x-kong-",
             "x-amazon-apigateway-",
@@ -192,6 +204,7 @@ impl Conversion<'_> {
             "the settings of other gateways",
             extensions.into_iter().map(String::from).collect(),
         );
+
         let unchecked = self
             .document
             .operations
@@ -207,6 +220,7 @@ impl Conversion<'_> {
                 .chain(unchecked)
                 .collect(),
         );
+
         self.lines.join("\n") + "\n"
     }
 
@@ -238,6 +252,7 @@ impl Conversion<'_> {
                 .strip_prefix("//")
                 .map_or(origin.into(), |host| format!("https://{host}"))
         });
+
         let is_usable = |origin: &String| {
             let uri = origin
                 .parse::<http::Uri>()
@@ -249,6 +264,7 @@ impl Conversion<'_> {
                     && !origin.contains('@')
             })
         };
+
         self.lines.push(format!("[service.{name}]"));
         match origin.filter(is_usable) {
             // The gateway would forward to itself.
@@ -277,6 +293,7 @@ impl Conversion<'_> {
                     .push(format!("endpoints = [{}]", quoted(ENDPOINT)));
             }
         }
+
         self.lines.push(format!(
             "openapi   = {{ file = {}, thorough = true }}",
             quoted(&self.document.file)
@@ -297,6 +314,7 @@ impl Conversion<'_> {
             if name == "none" || names.values().any(|known| *known == name) {
                 name = format!("{name}-{}", names.len() + 1);
             }
+
             self.lines.push(format!("[auth.{name}]"));
             let written = self
                 .root
@@ -307,6 +325,7 @@ impl Conversion<'_> {
             self.lines.push(String::new());
             names.insert(scheme, name);
         }
+
         names
     }
 
@@ -325,17 +344,20 @@ impl Conversion<'_> {
                     "change: make its keys with `shoal keys create`, or take the present ones with \
                      `shoal keys import`",
                 );
+
                 let usable = if place == "header" {
                     name.replace('_', "-")
                 } else {
                     name.to_string()
                 };
+
                 if usable != name {
                     self.comment(&format!(
                         "change: callers have to send `{usable}`, since shoal reads no key from a \
                          header such as `{name}`"
                     ));
                 }
+
                 self.lines.extend([
                     "type = \"api_key\"".to_string(),
                     format!("{place} = {}", quoted(&usable)),
@@ -354,6 +376,7 @@ impl Conversion<'_> {
                     .text("openIdConnectUrl")
                     .and_then(|url| url.strip_suffix("/.well-known/openid-configuration"));
                 let issuer = discovered.filter(|url| url.starts_with("https://"));
+
                 let flows = scheme.get("flows").members().filter_map(|(_, flow)| {
                     flow.text("tokenUrl").or(flow.text("authorizationUrl"))
                 });
@@ -365,6 +388,7 @@ impl Conversion<'_> {
                     "change: the document does not say the {}audience of its tokens{hint}",
                     if issuer.is_some() { "" } else { "issuer and " }
                 ));
+
                 let issuer = format!("issuer = {}", quoted(issuer.unwrap_or(ISSUER)));
                 self.lines.extend([
                     "type = \"jwt\"".to_string(),
@@ -378,6 +402,7 @@ impl Conversion<'_> {
                 } else {
                     format!("of type `{kind}` {detail}")
                 };
+
                 self.comment(&format!(
                     "not carried over: a scheme {what}; API keys stand in for it, \
                      so that its operations are not open"
@@ -402,23 +427,27 @@ impl Conversion<'_> {
             inexact.extend((!is_exact).then(|| operation.name.to_string()));
             access
         };
+
         let all: Vec<_> = self
             .document
             .operations
             .iter()
             .map(|operation| (operation, access_of(operation)))
             .collect();
+
         // The route asks for a credential if any operation does, so that an operation that is added
         // later is not open.
         let mut counts = BTreeMap::<&str, usize>::new();
         for (_, access) in &all {
             *counts.entry(&access.auth).or_default() += 1;
         }
+
         let is_closed = |auth: &str| auth != "\"none\"" && !auth.contains("{ optional");
         let usual = counts
             .iter()
             .max_by_key(|(auth, count)| (is_closed(auth), **count))
             .map_or("\"none\"", |(auth, _)| auth);
+
         let matched = Some(format!("{}/**", self.document.server_path))
             .filter(|text| text.starts_with('/') && parse_match(text).is_ok());
         self.lines.extend([
@@ -428,6 +457,7 @@ impl Conversion<'_> {
             format!("service = \"{name}\""),
             format!("auth    = {usual}"),
         ]);
+
         let mut settings = Vec::new();
         for (operation, access) in &all {
             let auth = (access.auth != usual).then(|| format!("auth = {}", access.auth));
@@ -440,16 +470,19 @@ impl Conversion<'_> {
                         .map(|scopes| format!("scopes = {scopes}")),
                 )
                 .collect();
+
             settings.extend(
                 (!keys.is_empty())
                     .then(|| format!("{} = {{ {} }}", quoted(&operation.name), keys.join(", "))),
             );
         }
+
         self.lines.extend(if settings.is_empty() {
             Vec::new()
         } else {
             vec![String::new(), "[route.operations]".to_string()]
         });
+
         self.lines.append(&mut settings);
         self.lines.push(String::new());
         self.left_out(
@@ -479,6 +512,7 @@ fn alternatives(security: &Value) -> Vec<Vec<(&str, Vec<&str>)>> {
             })
             .collect()
     }
+
     security
         .as_array()
         .into_iter()
@@ -493,6 +527,7 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
     let mut all = alternatives(security);
     let is_optional = all.iter().any(Vec::is_empty);
     all.retain(|schemes| !schemes.is_empty());
+
     let Some(first) = all.first() else {
         return (
             Access {
@@ -502,6 +537,7 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
             true,
         );
     };
+
     let names = |alternatives: &[Vec<(&str, Vec<&str>)>]| {
         list(
             alternatives
@@ -510,6 +546,7 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
                 .map(|(scheme, _)| &*providers[scheme]),
         )
     };
+
     if is_optional {
         return (
             Access {
@@ -519,9 +556,11 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
             true,
         );
     }
+
     let scopes_of = |schemes: &[(&str, Vec<&str>)]| {
         list(schemes.iter().flat_map(|(_, scopes)| scopes).copied())
     };
+
     let scopes = Some(scopes_of(first)).filter(|scopes| scopes != "[]");
     if all.iter().all(|schemes| schemes.len() == 1) {
         let is_same = all
@@ -540,6 +579,7 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
                 true,
             );
         }
+
         if is_same {
             return (
                 Access {
@@ -550,11 +590,13 @@ fn access(security: &Value, providers: &BTreeMap<&str, String>) -> (Access, bool
             );
         }
     }
+
     let auth = if first.len() == 1 {
         names(&all[..1])
     } else {
         format!("{{ all = {} }}", names(&all[..1]))
     };
+
     (Access { auth, scopes }, all.len() == 1)
 }
 
@@ -569,6 +611,7 @@ fn name_of(text: &str, otherwise: &str) -> String {
         .chars()
         .take(40)
         .collect();
+
     if text.contains(|c: char| c.is_ascii_alphanumeric()) {
         name.trim_end_matches('-').to_string()
     } else {

@@ -79,11 +79,13 @@ impl<'a> Place<'a> {
         } else {
             usize::MAX
         };
+
         let path = if self.reach == Reach::Exact {
             usize::MAX
         } else {
             2 * self.path.len() + usize::from(self.reach == Reach::Begins)
         };
+
         (host, path, !self.methods.is_empty())
     }
 
@@ -105,6 +107,7 @@ impl<'a> Place<'a> {
                     .strip_prefix('*')
                     .is_some_and(|end| narrow.ends_with(end))
         };
+
         let has_path = |wide: &Self, narrow: &Self| match wide.reach {
             Reach::Exact => narrow.reach == Reach::Exact && narrow.path == wide.path,
             Reach::Begins => narrow.shortest_path().starts_with(&wide.path),
@@ -113,16 +116,19 @@ impl<'a> Place<'a> {
                     || narrow.reach == Reach::Exact && narrow.path == wide.shortest_path()
             }
         };
+
         let both = [(self, other), (other, self)];
         let (_, by_path) = both.iter().find(|(wide, narrow)| has_path(wide, narrow))?;
         let (_, by_host) = both
             .iter()
             .find(|(wide, narrow)| has_host(wide.host, narrow.host))?;
+
         // A route for GET also takes HEAD.
         let head =
             (self.methods.contains(&"HEAD") && other.methods.contains(&"GET")).then_some("HEAD");
         let mut methods = self.common_methods(other).or(head.map(|_| Vec::new()))?;
         methods.extend(head.filter(|head| !methods.contains(head)));
+
         Some(Self {
             host: by_host.host,
             path: by_path.path.clone(),
@@ -135,6 +141,7 @@ impl<'a> Place<'a> {
         if self.methods.is_empty() || other.methods.is_empty() {
             return Some([&self.methods[..], &other.methods[..]].concat());
         }
+
         let common: Vec<&str> = self
             .methods
             .iter()
@@ -179,6 +186,7 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
             "more than {RULES_MAX} routes compete for the same requests"
         )));
     }
+
     let rules = reachable(rules);
     let mut exact_paths: BTreeMap<&str, usize> = BTreeMap::new();
     for (index, rule) in rules
@@ -188,6 +196,7 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
     {
         exact_paths.entry(rule.paths.start()).or_insert(index);
     }
+
     let mut later: Vec<Placed<'_>> = Vec::new();
     let mut count: usize = 0;
     for (index, rule) in rules.iter().enumerate().rev() {
@@ -202,6 +211,7 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
             .flat_map(|other| &other.methods)
             .map(String::as_str)
             .collect();
+
         let placed = place(
             rule,
             |path| exact_paths.get(path).is_some_and(|taker| *taker < index),
@@ -211,6 +221,7 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
         let mut tied: Vec<usize> = (0..later.len())
             .filter(|at| later[*at].ties_with(&placed.places))
             .collect();
+
         for conditions in copies(&placed, &tied, &mut later) {
             let copy = Placed {
                 conditions,
@@ -219,17 +230,21 @@ pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, Con
             };
             count += copy.places.len() * hosts.len();
             later.push(copy.ranked(tied.iter().map(|at| &later[*at])));
+
             // A request that repeats a parameter fits several copies.
             tied.push(later.len() - 1);
         }
+
         if count > PLACES_MAX || later.len() > RULES_MAX {
             return Err(too_many(format!(
                 "the routes would need more than {PLACES_MAX} matches"
             )));
         }
     }
+
     later.reverse();
     later.sort_by_key(|placed| placed.rule.position);
+
     Ok(tables(&later, hosts))
 }
 
@@ -246,11 +261,13 @@ fn reachable(rules: &[Rule]) -> Vec<&Rule> {
         {
             continue;
         }
+
         found.push(rule);
         if rule.is_whole() && (is_exact || matches!(rule.paths, Paths::Prefix(_))) {
             if is_exact { &mut exact } else { &mut prefixes }.insert(start);
         }
     }
+
     found
 }
 
@@ -283,11 +300,13 @@ fn place<'a>(
         }
         _ => (start.to_string(), Reach::Begins),
     };
+
     let hosts: Vec<&str> = if rule.hosts.is_empty() {
         vec![""]
     } else {
         rule.hosts.iter().map(String::as_str).collect()
     };
+
     let methods: Vec<&str> = rule.methods.iter().map(String::as_str).collect();
     let own: Vec<Place<'_>> = hosts
         .iter()
@@ -313,11 +332,13 @@ fn place<'a>(
             );
         }
     }
+
     places.retain(|place| {
         place.methods.is_empty()
             || own.contains(place)
             || !place.methods.iter().all(|it| taken_methods.contains(it))
     });
+
     let has_group = matches!(&rule.paths, Paths::Regex { regex, .. } if regex.contains("(?<rest>"));
     let can_capture = is_plain(start)
         && !has_group
@@ -327,6 +348,7 @@ fn place<'a>(
     let has_regex = !is_plain(start)
         || matches!(rule.paths, Paths::Regex { .. })
         || !can_capture && uses(&rule.table.keys, "rest");
+
     let conditions = CONDITIONS.map(|key| {
         rule.table
             .get(key)
@@ -334,6 +356,7 @@ fn place<'a>(
             .cloned()
             .unwrap_or_default()
     });
+
     Placed {
         rule,
         places,
@@ -357,6 +380,7 @@ fn copies(placed: &Placed<'_>, tied: &[usize], later: &mut [Placed<'_>]) -> Vec<
         {
             continue;
         }
+
         let mut joined = other.conditions.clone();
         let mut clashes = Vec::new();
         for (joined, own) in joined.iter_mut().zip(&placed.conditions) {
@@ -367,10 +391,12 @@ fn copies(placed: &Placed<'_>, tied: &[usize], later: &mut [Placed<'_>]) -> Vec<
                 clashes.extend(its.map(|its| !its.is_string() || !value.is_string()));
             }
         }
+
         // Two different texts exclude each other.
         other.wins_wrongly |= clashes.contains(&true);
         all.extend((clashes.is_empty() && !all.contains(&joined)).then_some(joined));
     }
+
     all
 }
 
@@ -390,12 +416,14 @@ impl Placed<'_> {
         self.has_regex |= tied
             .iter()
             .any(|other| other.has_regex && self.rule.paths.may_overlap(&other.rule.paths));
+
         tied.retain(|other| other.has_regex == self.has_regex);
         self.priority = tied
             .iter()
             .map(|other| other.priority + 1)
             .max()
             .unwrap_or(0);
+
         self
     }
 
@@ -422,11 +450,13 @@ impl Placed<'_> {
             }
             paths => paths.regex(),
         };
+
         let regex = if needs_rest {
             regex
         } else {
             regex.replace("(?<rest>.*)", ".*")
         };
+
         let mut pieces = regex.split("(?<");
         let mut written = pieces.next().unwrap_or_default().to_string();
         for piece in pieces {
@@ -435,6 +465,7 @@ impl Placed<'_> {
                 _ => format!("(?<{piece}"),
             };
         }
+
         Some(written)
     }
 
@@ -448,6 +479,7 @@ impl Placed<'_> {
         let mut matching: Keys = conditions
             .map(|(key, values)| (key, values.clone().into()))
             .collect();
+
         if self.has_regex {
             let regex = self.path_regex().unwrap_or_else(|| {
                 table.closed.push(
@@ -457,6 +489,7 @@ impl Placed<'_> {
             });
             matching.push(("path_regex", regex.into()));
         }
+
         matching.extend((self.priority > 0).then(|| ("priority", json!(self.priority))));
         let at = table
             .keys
@@ -464,12 +497,14 @@ impl Placed<'_> {
             .take_while(|(key, _)| *key == "listen")
             .count();
         table.keys.splice(at..at, matching);
+
         if self.wins_wrongly {
             table.closed.push(
                 "by its headers it would take requests that the original gives to another route"
                     .into(),
             );
         }
+
         table
     }
 }
@@ -495,6 +530,7 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
             } else {
                 place.methods.join(",") + " "
             };
+
             let end = match (place.reach, captures) {
                 (Reach::Exact, _) => "",
                 (Reach::Begins, false) => "*",
@@ -502,17 +538,20 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
                 (Reach::Directory, false) => "**",
                 (Reach::Directory, true) => "{rest=**}",
             };
+
             let own = [place.host.to_string()];
             for host in if place.host.is_empty() { hosts } else { &own } {
                 matches.push(text(&format!("{methods}{host}{}{end}", place.path)));
             }
         }
+
         let index = *indices
             .entry((
                 &placed.rule.id,
                 json!([table.keys, table.closed]).to_string(),
             ))
             .or_insert(merged.len());
+
         if let Some((_, all, first)) = merged.get_mut(index) {
             matches.retain(|new| !all.contains(new));
             all.extend(matches);
@@ -524,6 +563,7 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
             merged.push((&placed.rule.id, matches, table));
         }
     }
+
     let mut tables = Vec::new();
     for (id, matches, table) in merged {
         for chunk in matches.chunks(MATCHES_MAX) {
@@ -538,5 +578,6 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
             });
         }
     }
+
     tables
 }

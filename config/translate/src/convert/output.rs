@@ -67,12 +67,14 @@ impl Output {
         if let Some(name) = self.defined.get(&identity) {
             return name.clone();
         }
+
         let name = self.unique_name(kind, wanted);
         self.tables.push(Table {
             header: format!("[{kind}.{name}]"),
             keys,
             ..Table::default()
         });
+
         self.defined.insert(identity, name.clone());
         name
     }
@@ -86,6 +88,7 @@ impl Output {
                     .unique_name("route", id.as_str().unwrap_or_default())
                     .into();
             }
+
             self.routes.push(route);
         }
     }
@@ -100,6 +103,7 @@ impl Output {
         } else {
             words.join("-").to_ascii_lowercase()
         };
+
         base.truncate(60);
         let mut name = base.clone();
         while self.names.contains_key(&(kind, name.clone())) {
@@ -107,6 +111,7 @@ impl Output {
             *count += 1;
             name = format!("{base}-{count}");
         }
+
         self.names.insert((kind, name.clone()), 1);
         name
     }
@@ -120,22 +125,26 @@ impl Output {
                 .iter()
                 .position(|kind| table.header.starts_with(kind))
         };
+
         self.tables
             .sort_by_key(|table| rank(table).unwrap_or(usize::MAX));
         let mut text = match self.repaired(&mut ledger) {
             Ok(text) => text,
             Err(error) => return self.all_closed(&error.message, ledger),
         };
+
         self.share_defaults();
         let (shorter, _) = self.text();
         if errors_of(&shorter).is_empty() {
             text = shorter;
         }
+
         let closed_routes = self
             .routes
             .iter()
             .filter(|route| !route.closed.is_empty())
             .count();
+
         Conversion {
             text,
             counts: ledger.counts(),
@@ -155,15 +164,18 @@ impl Output {
                 .into(),
         );
         closed.add("listen.closed", vec![("bind", "127.0.0.1:8080".into())]);
+
         closed.add_routes(vec![Table {
             keys: vec![("id", "closed".into()), ("match", "/**".into())],
             closed: vec![why.into()],
             ..Table::default()
         }]);
+
         let mut text = closed.text().0 + "\n";
         for line in self.text().0.lines() {
             write_comment(&mut text, line);
         }
+
         let routes = self.routes.len().max(1);
         Conversion {
             text,
@@ -185,6 +197,7 @@ impl Output {
                 return Ok(text);
             };
             message = format!("shoal would refuse the result: {}", first.message);
+
             let mut refused = BTreeSet::new();
             for error in &errors {
                 let index = first_lines
@@ -211,6 +224,7 @@ impl Output {
                             table.header, error.message
                         )));
                     }
+
                     let line = closed_line(&format!(
                         "shoal refuses {}, so it is left out: {}",
                         table.header, error.message
@@ -220,8 +234,10 @@ impl Output {
                     refused.insert(table.header.clone());
                 }
             }
+
             self.tables.retain(|table| !refused.contains(&table.header));
         }
+
         Err(unusable(message))
     }
 
@@ -236,6 +252,7 @@ impl Output {
         } else {
             Vec::new()
         };
+
         let closing = [
             vec![(
                 "respond",
@@ -244,12 +261,14 @@ impl Output {
             no_auth.clone(),
         ]
         .concat();
+
         let mut text = String::new();
         let mut first_lines = Vec::new();
         let mut lines = 0;
         for comment in &self.head {
             write_comment(&mut text, comment);
         }
+
         let mut counted = 0;
         let mut said = BTreeSet::new();
         for (index, table) in self.tables.iter().chain(&self.routes).enumerate() {
@@ -260,12 +279,14 @@ impl Output {
             for line in without_repetitions(&table.comments, &mut said) {
                 write_comment(&mut text, &line);
             }
+
             let mut table = table.clone();
             if index >= self.tables.len() && !table.has("auth") {
                 table.keys.extend(no_auth.clone());
             }
             table.write(&mut text, &closing);
         }
+
         (text, first_lines)
     }
 
@@ -285,6 +306,7 @@ impl Output {
             "max_body",
             "errors",
         ];
+
         const OF_ALL: [&str; 8] = [
             "compress",
             "cors",
@@ -295,6 +317,7 @@ impl Output {
             "response.always",
             "response.on_success",
         ];
+
         let mut defaults = Keys::new();
         for key in OF_SERVICES.into_iter().chain(OF_ALL) {
             let notices = |route: &&Table| {
@@ -303,6 +326,7 @@ impl Output {
                     || route.has("service")
                     || key == "errors" && route.has("files")
             };
+
             let values: Vec<Option<&Value>> = self
                 .routes
                 .iter()
@@ -312,6 +336,7 @@ impl Output {
             let [Some(first), _, ..] = values[..] else {
                 continue;
             };
+
             if values.iter().all(|value| *value == Some(first)) {
                 defaults.push((key, first.clone()));
                 for route in &mut self.routes {
@@ -319,6 +344,7 @@ impl Output {
                 }
             }
         }
+
         self.add("defaults", defaults);
     }
 }

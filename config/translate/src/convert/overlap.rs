@@ -27,6 +27,7 @@ impl Paths {
         } else {
             (self, other)
         };
+
         match (self, other) {
             _ if !self.may_overlap(other) => Common::None,
             (Self::Exact(path), rest) | (rest, Self::Exact(path)) if rest.contains(path) => {
@@ -86,16 +87,19 @@ impl Paths {
                 .configure(config)
                 .build(&format!("^(?:{})$", paths.regex()))
                 .ok()?;
+
             let mut cache = dfa.create_cache();
             let first = dfa
                 .start_state_forward(&mut cache, &Input::new("").anchored(Anchored::Yes))
                 .ok()?;
             Some((dfa, cache, first))
         };
+
         let (own, mut own_cache, own_first) = automaton(self)?;
         let (its, mut its_cache, its_first) = automaton(other)?;
         let starts = [self.start(), other.start()].map(str::as_bytes);
         let longest = starts[0].len().max(starts[1].len());
+
         // With the number of bytes that were read, up to the longer start, and whether they fit the
         // start of `other`.
         let mut open = vec![(own_first, its_first, 0, true)];
@@ -117,8 +121,10 @@ impl Paths {
                     return Some(true);
                 }
             }
+
             let goes_on =
                 |start: &[u8], byte: u8| start.get(length).is_none_or(|wanted| *wanted == byte);
+
             // All other bytes are percent-encoded in paths.
             for byte in (b'!'..=b'~')
                 .filter(|byte| !matches!(byte, b'?' | b'#') && goes_on(starts[0], *byte))
@@ -128,6 +134,7 @@ impl Paths {
                 if own_next.is_quit() || its_next.is_quit() || seen.len() > STATES_MAX {
                     return None;
                 }
+
                 let next = (
                     own_next,
                     its_next,
@@ -138,6 +145,7 @@ impl Paths {
                 open.extend((!is_lost && seen.insert(next)).then_some(next));
             }
         }
+
         Some(false)
     }
 }
@@ -155,6 +163,7 @@ mod tests {
                 |pattern| of_nginx(pattern, false).paths,
             )
         };
+
         for (a, b, expected) in [
             ("/a", "/ab", "/ab /ab(?<rest>.*)"),
             ("/a/", r"~\.js$", r"/a/ .*\.js"),

@@ -79,6 +79,7 @@ impl Paths {
         } else {
             (other, self)
         };
+
         match (short, long.start().strip_prefix(short.start())) {
             (_, None) => false,
             (_, Some("")) => true,
@@ -97,6 +98,7 @@ impl Paths {
             } else {
                 None
             };
+
         match (self, stripped) {
             _ if old == new => Keys::new(),
             (Self::Exact(_), _) => vec![("request.path", json!(with_slash(new)))],

@@ -19,6 +19,7 @@ const SECRET_NAMES: [&str; 10] = [
 /// it. Placeholders and variables are ignored.
 pub(super) fn may_be_secret(name: &str, value: &str) -> bool {
     let name = name.to_ascii_lowercase();
+
     // The name of a cookie before a placeholder is no secret either.
     let parts = value
         .split(['{', '}'])
@@ -29,12 +30,14 @@ pub(super) fn may_be_secret(name: &str, value: &str) -> bool {
             }
             _ => part,
         });
+
     let literal = parts.collect::<Vec<_>>().join(" ");
     let words = || {
         literal
             .split(|it: char| !it.is_ascii_alphanumeric())
             .filter(|word| !word.is_empty())
     };
+
     let is_public = name.starts_with("access-control-")
         || name.starts_with("content-security-")
         || name == "www-authenticate";
@@ -45,6 +48,7 @@ pub(super) fn may_be_secret(name: &str, value: &str) -> bool {
             && word.contains(|it: char| it.is_ascii_digit())
             && word.contains(char::is_alphabetic)
     };
+
     !is_public && (is_named || words().any(is_random))
 }
 

@@ -53,6 +53,7 @@ impl Table {
         for reason in self.closed.iter().take(REASONS_MAX) {
             write_comment(text, &closed_line(reason));
         }
+
         if self.closed.len() > REASONS_MAX {
             write_comment(
                 text,
@@ -62,11 +63,13 @@ impl Table {
                 )),
             );
         }
+
         text.push_str(&self.header);
         text.push('\n');
         if self.closed.is_empty() {
             return write_keys(text, &self.keys, "");
         }
+
         let (matching, intended): (Keys, Keys) = self
             .keys
             .iter()
@@ -133,12 +136,14 @@ fn write_keys(text: &mut String, keys: &Keys, margin: &str) {
             _ => lines.push((key.to_string(), whole)),
         }
     }
+
     let width = lines
         .iter()
         .map(|(key, _)| key.len())
         .filter(|length| *length <= 20)
         .max()
         .unwrap_or(0);
+
     for (key, value) in lines {
         text.push_str(&format!("{margin}{key:width$} = {value}\n"));
     }
@@ -207,11 +212,13 @@ pub(crate) fn duration(milliseconds: u64) -> Value {
     let fits = |(_, unit): &(&str, u64)| {
         milliseconds.is_multiple_of(*unit) && milliseconds != *unit || *unit == 1
     };
+
     let (name, unit) = if milliseconds == 1_000 {
         ("s", 1_000)
     } else {
         units.into_iter().find(fits).unwrap_or(("ms", 1))
     };
+
     format!("{}{name}", milliseconds / unit).into()
 }
 

@@ -54,6 +54,7 @@ pub(super) fn write(domains: &[Domain]) -> Result<String, EnvoyYamlError> {
                 message: "`domain` is empty".into(),
             });
         }
+
         collect(
             &domain.domain,
             &[],
@@ -62,6 +63,7 @@ pub(super) fn write(domains: &[Domain]) -> Result<String, EnvoyYamlError> {
             &mut notes,
         )?;
     }
+
     let (mut uses, mut seen) = (HashMap::<String, usize>::new(), HashSet::new());
     for leaf in &mut leaves {
         if !seen.insert((leaf.domain, entries(&leaf.path))) {
@@ -72,6 +74,7 @@ pub(super) fn write(domains: &[Domain]) -> Result<String, EnvoyYamlError> {
                 "is written twice",
             ));
         }
+
         // No name has `~` before this.
         let count = uses
             .entry(leaf.name.clone())
@@ -81,13 +84,16 @@ pub(super) fn write(domains: &[Domain]) -> Result<String, EnvoyYamlError> {
             leaf.name = format!("{}~{count}", leaf.name);
         }
     }
+
     let mut text = HEAD.to_string();
     for note in &notes {
         text.push_str(&format!("\n# differs: {note}\n"));
     }
+
     for leaf in &leaves {
         text.push_str(&leaf.table(&leaves)?);
     }
+
     Ok(text)
 }
 
@@ -110,6 +116,7 @@ fn collect<'a>(
                 "needs a `key` without `=`, `*` and spaces around it",
             ));
         }
+
         if path.len() > ENTRIES_MAX {
             return Err(mistake(
                 codes::OUT_OF_RANGE,
@@ -118,20 +125,24 @@ fn collect<'a>(
                 &format!("has more than {ENTRIES_MAX} entries"),
             ));
         }
+
         if let Some(later) = descriptor.value().filter(|value| value.contains('*')) {
             let loses = |(known, earlier): &&(&str, &str)| {
                 *known == key
                     && overlap(earlier, later)
                     && pattern_rank(later) < pattern_rank(earlier)
             };
+
             if let Some((_, earlier)) = patterns.iter().find(loses) {
                 notes.push(format!(
                     "a value of {key:?} that fits {earlier:?} and {later:?} gets the second: \
                      the longer pattern wins, not the first"
                 ));
             }
+
             patterns.push((key, later));
         }
+
         let below = descriptor.descriptors.as_deref().unwrap_or_default();
         if descriptor.rate_limit.is_some() || below.is_empty() {
             leaves.push(Leaf {
@@ -140,8 +151,10 @@ fn collect<'a>(
                 path: path.clone(),
             });
         }
+
         collect(domain, &path, below, leaves, notes)?;
     }
+
     Ok(())
 }
 
@@ -169,6 +182,7 @@ fn name(domain: &str, path: &[&Descriptor]) -> String {
         }
         _ => descriptor.key.clone(),
     };
+
     let own = path
         .last()
         .and_then(|descriptor| descriptor.limit_name())
@@ -179,6 +193,7 @@ fn name(domain: &str, path: &[&Descriptor]) -> String {
             path.iter().map(word).collect::<Vec<_>>().join(" ")
         )
     });
+
     let words = text
         .split(|it: char| !it.is_ascii_alphanumeric() && it != '_')
         .filter(|word| !word.is_empty());
@@ -188,6 +203,7 @@ fn name(domain: &str, path: &[&Descriptor]) -> String {
         .chars()
         .take(NAME_MAX)
         .collect();
+
     if is_valid_name(&name) {
         name
     } else {
@@ -239,6 +255,7 @@ impl Leaf<'_> {
             format!("domain = {}", quoted(self.domain)),
             format!("descriptor = {}", quoted_list(entries(&self.path))),
         ];
+
         match own.rate_limit.as_ref().filter(|limit| !limit.unlimited) {
             Some(limit) => match self.amount(limit, &mut notes)? {
                 Some(line) => lines.push(line),
@@ -246,11 +263,13 @@ impl Leaf<'_> {
             },
             None => envoy.push("verdict = \"allow\"".into()),
         }
+
         let open = || {
             self.path
                 .iter()
                 .filter(|it| it.value().is_none_or(|value| value.contains('*')))
         };
+
         let shared: Vec<_> = open()
             .filter(|it| it.share_threshold)
             .map(|it| &it.key)
@@ -261,6 +280,7 @@ impl Leaf<'_> {
                     .into(),
             );
         }
+
         let shown: Vec<_> = open()
             .filter(|it| own.detailed_metric || it.value_to_metric)
             .map(|it| &it.key)
@@ -271,6 +291,7 @@ impl Leaf<'_> {
                 quoted_list(&shown)
             ));
         }
+
         let mut replaces = Vec::new();
         for replaced in own
             .rate_limit
@@ -281,6 +302,7 @@ impl Leaf<'_> {
             let is_meant = |other: &&Leaf<'_>| {
                 other.domain == self.domain && other.own().limit_name() == Some(replaced)
             };
+
             let before = replaces.len();
             replaces.extend(
                 all.iter()
@@ -288,21 +310,25 @@ impl Leaf<'_> {
                     .map(|other| &other.name)
                     .filter(|name| **name != self.name),
             );
+
             if replaces.len() == before {
                 notes.push(format!(
                     "`replaces` names {replaced:?}, which no other limit of this domain is called"
                 ));
             }
         }
+
         for (key, values) in [("shared", shared), ("replaces", replaces)]
             .into_iter()
             .filter(|(_, values)| !values.is_empty())
         {
             envoy.push(format!("{key} = {}", quoted_list(&values)));
         }
+
         if own.shadow_mode {
             lines.push("mode  = \"shadow\"".into());
         }
+
         self.note_losses(&mut notes);
         let name = written_key(&self.name);
         let notes: String = notes
@@ -310,6 +336,7 @@ impl Leaf<'_> {
             .map(|note| format!("# differs: {note}\n"))
             .collect();
         lines.push(format!("envoy = {{ {} }}", envoy.join(", ")));
+
         Ok(format!("\n{notes}[limit.{name}]\n{}\n", lines.join("\n")))
     }
 
@@ -319,6 +346,7 @@ impl Leaf<'_> {
             .rate_limit
             .as_ref()
             .is_some_and(|limit| limit.shadow_mode.is_some() || limit.detailed_metric.is_some());
+
         let replaces = own
             .rate_limit
             .iter()
@@ -344,6 +372,7 @@ impl Leaf<'_> {
                  and are left out",
             ),
         ];
+
         notes.extend(
             losses
                 .into_iter()
@@ -392,6 +421,7 @@ impl Leaf<'_> {
                 return Err(mistake(codes::UNKNOWN_WORD, self.domain, &self.path, what));
             }
         };
+
         let mut count = u64::from(limit.requests_per_unit);
         if key != "quota" && count > BURST_MAX {
             notes.push(format!(
@@ -399,9 +429,11 @@ impl Leaf<'_> {
             ));
             count = BURST_MAX;
         }
+
         if count > 0 {
             notes.extend(note.map(String::from));
         }
+
         Ok((count > 0).then(|| format!("{key} = \"{count}/{span}\"")))
     }
 }

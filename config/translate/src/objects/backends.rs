@@ -51,6 +51,7 @@ impl Backend {
         } = cx
             .get(&service)
             .ok_or_else(|| missing(format!("there is no {service}")))?;
+
         let external_name = (spec.r#type == "ExternalName")
             .then(|| spec.external_name.trim_end_matches('.').to_string());
         if let Some(name) = &external_name {
@@ -66,6 +67,7 @@ impl Backend {
                 )
             })?;
         }
+
         let port = port.ok_or_else(|| missing(format!("no port of {service} is named")))?;
         let is_wanted = |own: &&ServicePort| {
             let is_named = match &port {
@@ -74,6 +76,7 @@ impl Backend {
             };
             is_named && own.protocol.as_deref().unwrap_or("TCP") == "TCP"
         };
+
         // A name has no ports of its own, and a Service that `shoal convert` assumes has all.
         let is_assumed = spec.r#type == super::report::ASSUMED;
         let own = match (spec.ports.iter().find(is_wanted), &port) {
@@ -88,9 +91,11 @@ impl Backend {
             },
             (None, _) => return Err(missing(format!("{service} has no port {port} for TCP"))),
         };
+
         let settings = annotations
             .get(SETTINGS_ANNOTATION)
             .map(|name| Settings::read(&service, name, cx));
+
         Ok(Self {
             port: own.port,
             port_name: own.name,
@@ -126,6 +131,7 @@ impl Backend {
             ServiceVariant { is_h2: true, .. } => "h2c",
             _ => "http",
         };
+
         let mut table = match &self.external_name {
             Some(name) => Table::default().with("endpoints", [format!("{scheme}://{name}:{port}")]),
             None => {
@@ -136,9 +142,11 @@ impl Backend {
                 )
             }
         };
+
         if variant.is_tls {
             table.set("protocol", if variant.is_h2 { "h2" } else { "h1" });
         }
+
         // Neither Gateway API nor ingress-nginx repeats a request that was answered. Open streams
         // outlast a change of the service.
         table.set("retry.statuses", json!([]));
@@ -146,6 +154,7 @@ impl Backend {
         table.overlay(&variant.keys);
         table.overlay(&self.settings.keys);
         self.settings.define_in(part);
+
         let suffix = match (scheme, variant.label.as_str()) {
             ("http", "") => port.to_string(),
             (_, "") => format!(
@@ -162,6 +171,7 @@ impl Backend {
                 stable_hash(&format!("{scheme} {} {label}", variant.is_h2))
             ),
         };
+
         let name = service.part_name(&suffix);
         part.services.insert(
             name.clone(),
@@ -171,6 +181,7 @@ impl Backend {
                 check: variant.check.clone(),
             },
         );
+
         name
     }
 }

@@ -113,6 +113,7 @@ impl<'a> Context<'a> {
         let mut seen = self.seen.into_inner();
         seen.sort();
         seen.dedup();
+
         let stamps: Vec<u64> = seen
             .iter()
             .map(|dependency| self.inputs.stamp(dependency))
@@ -141,6 +142,7 @@ impl<'a> Context<'a> {
 
     fn body(&self, key: &ObjectKey) -> Option<&'a Body> {
         let found = self.inputs.store.get(key);
+
         // The store's key saves the memory of another.
         self.depend_on(Dependency::Object(
             found.map_or(key, |object| object.key()).clone(),
@@ -213,6 +215,7 @@ impl<'a> Context<'a> {
         if !readable.is_empty() && !readable.contains(&key.namespace) {
             return Err(DataError::NamespaceNotListed(key.clone()));
         }
+
         if self.body(key).is_none() {
             let is_forbidden = self.is_unknown(key.kind, &key.namespace);
             return Err(if is_forbidden {
@@ -221,6 +224,7 @@ impl<'a> Context<'a> {
                 DataError::NotFound(key.clone())
             });
         }
+
         self.inputs
             .store
             .data(key)
@@ -257,12 +261,14 @@ impl<'a> Context<'a> {
                 why: why.clone(),
             });
         }
+
         if let Some(why) = &data.renewal_problem {
             self.note(
                 Reason::BrokenRenewal,
                 format!("the earlier certificate of {secret} stays in use: {why}"),
             );
         }
+
         Ok(CertificateFiles {
             cert: self.file(secret, "tls.crt", files)?,
             key: self.file(secret, "tls.key", files)?,
@@ -296,14 +302,17 @@ impl<'a> Context<'a> {
                     why: why.clone(),
                 });
             }
+
             self.file(owner, "ca.crt", &mut each)?;
         }
+
         let first = each.keys().next().ok_or(DataError::NoAuthorities)?;
         let path = if each.len() == 1 {
             first.clone()
         } else {
             first.with_file_name(format!("{:016x}.crt", super::fingerprint(&each)))
         };
+
         files.insert(
             path.clone(),
             each.values()
@@ -312,6 +321,7 @@ impl<'a> Context<'a> {
                 .join(&b'\n')
                 .into(),
         );
+
         Ok(path)
     }
 
@@ -343,25 +353,30 @@ impl<'a> Context<'a> {
                 ),
             ));
         };
+
         let to = ObjectKey::new(
             *kind,
             written.namespace.as_deref().unwrap_or(&from.namespace),
             name,
         );
+
         let is_from = |it: &Reference| {
             it.group == GATEWAY_GROUP
                 && it.kind.as_deref() == Some(from.kind.name())
                 && it.namespace.as_deref() == Some(&*from.namespace)
         };
+
         let is_to = |it: &Reference| {
             it.group.is_empty()
                 && it.kind.as_deref() == Some(kind.name())
                 && (it.name.is_empty() || it.name == *name)
         };
+
         let grants = |grant: &&Arc<Body>| {
             self.readable(grant.spec::<GrantSpec>())
                 .is_some_and(|spec| spec.from.iter().any(is_from) && spec.to.iter().any(is_to))
         };
+
         if to.namespace == from.namespace
             || !to.namespace.is_empty()
                 && self
@@ -371,11 +386,13 @@ impl<'a> Context<'a> {
         {
             return Ok(to);
         }
+
         let message = format!(
             "{to} needs a ReferenceGrant in its namespace, from {} in `{}`",
             from.kind.name(),
             from.namespace
         );
+
         Err(Problem::new(Reason::RefNotPermitted, message))
     }
 }

@@ -134,6 +134,7 @@ impl Gateways {
                     .iter()
                     .map(|name| json!({ "name": name }))
                     .collect();
+
                 all.wishes.push((
                     class.key.clone(),
                     json!({ "conditions": [accepted], "supportedFeatures": features })
@@ -151,6 +152,7 @@ impl Gateways {
                 sets.entry(gateway).or_default().push((set, spec));
             }
         }
+
         cx.depend_on(Dependency::GatewayServices);
         let mut services = GatewayServices::new(settings, ports, cx.inputs.store);
         for gateway in cx.all(ObjectKind::Gateway, &Arc::default()) {
@@ -172,6 +174,7 @@ impl Gateways {
                 services.keep(&gateway.key);
             }
         }
+
         all.wishes.extend(services.into_wishes());
         all
     }
@@ -183,6 +186,7 @@ impl Gateways {
                 Problem::new(Reason::Unreadable, why.to_string()),
             )
         };
+
         object
             .spec()
             .map_err(|why| self.notes.push(unreadable(why)))
@@ -216,6 +220,7 @@ impl Gateways {
                 );
                 listener.refused = Some(Problem::new(Reason::HostnameConflict, message));
             }
+
             listener.is_of_team = true;
             self.claims.push((Arc::clone(set), claim));
         }
@@ -237,6 +242,7 @@ impl Gateways {
             .iter()
             .filter_map(|address| address.r#type.as_deref())
             .find(|kind| *kind != "IPAddress");
+
         let refused = match unsupported {
             _ if !is_allowed => Some(Problem::new(
                 Reason::NotAllowed,
@@ -251,10 +257,12 @@ impl Gateways {
             )),
             None => None,
         };
+
         let mut groups = vec![(
             key,
             Listener::read_all(key, &spec.listeners, (key, spec), &mut self.files, cx),
         )];
+
         let mut unadmitted = Vec::new();
         for (set, own) in &sets {
             if is_admitted(
@@ -274,12 +282,14 @@ impl Gateways {
                 unadmitted.push(&set.key);
             }
         }
+
         let by_port = listeners::settle(key, &mut groups, refused.is_none());
         let admits_sets = spec
             .allowed_listeners
             .namespaces
             .from
             .is_some_and(|from| from != FromNamespaces::None);
+
         let may_have_more = admits_sets && cx.is_unknown(ObjectKind::ListenerSet, &key.namespace);
         let ports = by_port.keys().copied().collect();
         let service = if is_allowed {
@@ -287,6 +297,7 @@ impl Gateways {
         } else {
             ServiceState::default()
         };
+
         self.notes
             .extend(service.notes.iter().map(|note| (key.clone(), note.clone())));
         for (port, on_port) in &by_port {
@@ -300,10 +311,12 @@ impl Gateways {
                     .push(Arc::new(socket(key, &on_port, *target, &settings.listener)));
             }
         }
+
         let pending = |port: u16| {
             (!service.targets.contains_key(&port))
                 .then(|| Problem::new(Reason::Pending, "the Gateway's Service lacks this port"))
         };
+
         for listener in groups.iter_mut().flat_map(|(_, listeners)| listeners) {
             listener.pending = pending(listener.port);
         }
@@ -320,6 +333,7 @@ impl Gateways {
             .as_ref()
             .map(|it| Problem::new(Reason::Invalid, it.message.clone()))
             .or(service.problem);
+
         let accepted = match groups[0]
             .1
             .iter()
@@ -333,6 +347,7 @@ impl Gateways {
             ),
             _ => holds_unless("Accepted", refused.as_ref()),
         };
+
         let mut conditions = vec![accepted, holds_unless("Programmed", unprogrammed.as_ref())];
         if !matches!(facts.client_certificate, Ok(None)) {
             conditions.push(holds_unless(
@@ -340,6 +355,7 @@ impl Gateways {
                 facts.client_certificate.as_ref().err(),
             ));
         }
+
         let mut attached = 0;
         let own = groups.remove(0).1;
         let not_allowed = Problem::new(
@@ -349,6 +365,7 @@ impl Gateways {
         let unadmitted = unadmitted
             .into_iter()
             .map(|set| (set, Vec::new(), Some(not_allowed.clone())));
+
         let admitted = groups.into_iter().map(|(set, listeners)| {
             let problem = match &refused {
                 _ if !listeners.iter().any(Listener::is_valid) => Some(Problem::new(
@@ -361,8 +378,10 @@ impl Gateways {
                 )),
                 None => None,
             };
+
             (set, listeners, problem)
         });
+
         for (set, listeners, problem) in admitted.chain(unadmitted) {
             attached += u32::from(problem.is_none());
             let waiting = unprogrammed
@@ -377,6 +396,7 @@ impl Gateways {
                 Parent::new(&facts, listeners, conditions, json!({})),
             );
         }
+
         let more = json!({ "addresses": service.addresses, "attachedListenerSets": attached });
         self.parents
             .insert(key.clone(), Parent::new(&facts, own, conditions, more));
@@ -396,6 +416,7 @@ impl Gateways {
             .iter()
             .flat_map(|listener| &listener.narrower)
             .collect();
+
         for host in hosts {
             let table = (Table::default().with(
                 "id",
@@ -429,6 +450,7 @@ fn socket(
             listener.certificates.clone(),
         )
     };
+
     let tls = first.is_tls.then(|| ListenerTls {
         client_auth: if first.client_ca.is_some() {
             ClientAuth::Required
@@ -441,6 +463,7 @@ fn socket(
             share_connections: false,
         })
     });
+
     ListenerConfig {
         name: ListenerName::new(first.socket_name(gateway)),
         bind: template
@@ -476,12 +499,15 @@ impl GatewayFacts {
                 .map_err(|why| {
                     Problem::new(Reason::InvalidClientCertificateRef, why.to_string())
                 })?;
+
             Ok(secret)
         };
+
         let settings = |reference: &Reference| {
             checked_settings(key, reference, cx)
                 .map_err(|why| Problem::new(Reason::InvalidParameters, why.to_string()))
         };
+
         Self {
             key: key.clone(),
             settings: spec
@@ -516,16 +542,19 @@ fn checked_settings(
             group: group.clone(),
         });
     }
+
     let settings = Settings::read(gateway, name, cx)?;
     let mut table = Table::default()
         .with("match", "/**")
         .with("auth", "none")
         .with("service", "any");
     table.overlay(&settings.keys);
+
     let mut part = PartDraft::of_routes(vec![RouteDraft {
         table,
         ..RouteDraft::default()
     }]);
+
     let service = Table::default().with("endpoints", ["http://any.invalid"]);
     part.services.insert(
         "any".into(),
@@ -535,8 +564,10 @@ fn checked_settings(
             check: None,
         },
     );
+
     settings.define_in(&mut part);
     part.build(gateway, cx)?;
+
     Ok(name.into())
 }
 
@@ -554,6 +585,7 @@ impl Parent {
                 .map(Listener::for_routes)
                 .collect::<Vec<_>>(),
         )) | 1;
+
         Self {
             gateway: Arc::clone(gateway),
             listeners,
@@ -583,6 +615,7 @@ impl Parent {
             .conditions
             .iter()
             .filter(|it| it["status"] == "False" && it["type"] != "Programmed");
+
         let of_listener = |listener: &Listener| {
             let problem = listener
                 .refused
@@ -594,6 +627,7 @@ impl Parent {
                 format!("listener `{}`: {}", listener.name, problem.message),
             ))
         };
+
         own.map(|it| Problem::new(Reason::Invalid, text(&it["message"])))
             .chain(self.listeners.iter().filter_map(of_listener))
             .collect()

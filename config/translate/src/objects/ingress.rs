@@ -87,12 +87,14 @@ pub(super) fn translate(
     if !hosts::is_of_class(&ingress, settings) {
         return None;
     }
+
     let key = &body.key;
     let annotations = Annotations::of(&ingress);
     if annotations.is_on("canary") {
         canary::report(key, &ingress, cx);
         return Some(Outcome::default());
     }
+
     let paths = IngressPath::all_of(&ingress);
     let behaviour = Behaviour::read(key, &annotations, settings, cx).map_err(Arc::new);
     let outcome = Outcome {
@@ -108,6 +110,7 @@ pub(super) fn translate(
         outcome,
         cx,
     };
+
     let mut unused_aliases = annotations.aliases();
     for alias in annotations.written_aliases() {
         if !unused_aliases.contains(&alias) {
@@ -126,10 +129,12 @@ pub(super) fn translate(
             );
         }
     }
+
     for (number, host) in hosts::hosts_of(&ingress).iter().enumerate() {
         let Some(facts) = cx.host_facts(host) else {
             continue;
         };
+
         if let Some((_, owner)) = facts.refused.iter().find(|(refused, _)| refused == key) {
             cx.note(
                 Reason::HostTaken,
@@ -140,6 +145,7 @@ pub(super) fn translate(
             );
             continue;
         }
+
         for (position, name) in facts.names(host).enumerate() {
             let name = HostName {
                 host,
@@ -151,16 +157,19 @@ pub(super) fn translate(
             translation.add_host(number, name);
             unused_aliases.retain(|alias| alias != name.name);
         }
+
         for name in facts.names(host).chain(facts.redirected.as_deref()) {
             certificates::add(key, name, &ingress.spec.tls, &mut translation.outcome, cx);
         }
     }
+
     for alias in unused_aliases {
         cx.note(
             Reason::NoEffect,
             format!("the alias `{alias}` has no effect: it is a name of another host or namespace"),
         );
     }
+
     Some(translation.outcome)
 }
 
@@ -186,6 +195,7 @@ impl IngressTranslation<'_, '_> {
             .with("id", self.key.part_name(id))
             .with("listen", listeners);
         table.overlay(keys);
+
         RouteDraft {
             table,
             extras: RouteExtras {
@@ -216,10 +226,12 @@ impl IngressTranslation<'_, '_> {
                 Err(why) => closure = Some(why),
             }
         }
+
         let is_left = |path: &IngressPath| {
             path.host == name.host
                 && (facts.converted.is_none() || closure.is_some() || path.is_challenge())
         };
+
         for (position, path) in self
             .paths
             .iter()
@@ -237,6 +249,7 @@ impl IngressTranslation<'_, '_> {
                         .rules_of_path(first, (self.key, self.ingress), (path, name.name))
                 }
             };
+
             let lists = lists.transpose().unwrap_or_else(|why| {
                 found.problem = Some(why);
                 None
@@ -250,12 +263,15 @@ impl IngressTranslation<'_, '_> {
                     rule: None,
                     is_whole: true,
                 });
+
                 continue;
             };
+
             let rules: Vec<_> = lists
                 .iter()
                 .flat_map(|list| list.rules.iter().map(|rule| (rule, list.is_tls)))
                 .collect();
+
             for (number, (rule, is_tls)) in rules.iter().enumerate() {
                 let is_last = number + 1 == rules.len();
                 let id = if is_last {
@@ -263,10 +279,12 @@ impl IngressTranslation<'_, '_> {
                 } else {
                     format!("{}-rule{number}", name.id(position))
                 };
+
                 let Some(found) = self.with_conditions(found.narrowed(rule, is_last), *is_tls)
                 else {
                     continue;
                 };
+
                 self.add_placement(&Placement {
                     id,
                     name,
@@ -290,12 +308,14 @@ impl IngressTranslation<'_, '_> {
             .iter()
             .position(|host| host == name.host)
             .unwrap_or_default();
+
         let mut unreached: Vec<_> = converted
             .paths
             .iter()
             .filter(|(key, _)| key == self.key)
             .map(|(_, position)| *position)
             .collect();
+
         for (number, (rule, is_tls)) in rules.iter().enumerate().rev() {
             let (path, id) = match rule.location.map(|location| &converted.paths[location]) {
                 Some((key, position)) if key == self.key => {
@@ -316,12 +336,14 @@ impl IngressTranslation<'_, '_> {
                 ),
                 _ => continue,
             };
+
             let Some(found) = self.with_conditions(
                 PathMatch::of_rule(name.name, rule, rules.len() - number),
                 *is_tls,
             ) else {
                 continue;
             };
+
             self.add_placement(&Placement {
                 id,
                 name,
@@ -331,6 +353,7 @@ impl IngressTranslation<'_, '_> {
                 is_whole: false,
             });
         }
+
         for path in unreached
             .into_iter()
             .filter_map(|position| self.paths.get(position))
@@ -352,6 +375,7 @@ impl IngressTranslation<'_, '_> {
         let Some(is_tls) = is_tls else {
             return Some(found);
         };
+
         let listeners = self
             .settings
             .listeners
@@ -381,6 +405,7 @@ impl IngressTranslation<'_, '_> {
                 json!({ "path": root, "status": 302, "query": "drop" }),
             ));
         }
+
         if name.facts.first.as_ref() == Some(self.key) {
             let has_all_paths = self
                 .paths
@@ -392,6 +417,7 @@ impl IngressTranslation<'_, '_> {
                         .refusing(RouteRefusal::NoRoute),
                 );
             }
+
             if let Some(from) = name.facts.redirected.as_ref()
                 && name.position == 0
             {
@@ -403,6 +429,7 @@ impl IngressTranslation<'_, '_> {
                 ));
             }
         }
+
         for route in routes {
             match PartDraft::of_routes(vec![route]).build(self.key, self.cx) {
                 Ok(part) => self.outcome.parts.push(part),

@@ -82,6 +82,7 @@ impl Merger {
             .objects
             .as_ref()
             .expect("only a configuration with objects is merged");
+
         // All get a number, served or not, and keep it in their parts. Those of `base` come first,
         // and so keep theirs.
         let mut routes = base.routes.as_slice().to_vec();
@@ -98,6 +99,7 @@ impl Merger {
                     .flat_map(|part| part.routes.iter_mut()),
             ),
         );
+
         let mut sum = Sum {
             routes,
             services: base.services.clone(),
@@ -123,28 +125,34 @@ impl Merger {
                     sum.by_name.insert(built.config.name.clone(), service);
                 }
             }
+
             sum.add(part, is_served);
         };
+
         for part in &gateways.parts {
             add(part, &|_| true, &mut sum);
         }
+
         let mut tenants = Tenants::new(&own.settings, owners, objects);
         let mut certificates = Vec::new();
         for object in objects.iter_mut() {
             let Some(outcome) = &mut object.outcome else {
                 continue;
             };
+
             let taken;
             (object.selection, taken) = tenants.select(&object.body.key, outcome);
             if matches!(object.selection, Selection::Refused(_)) {
                 continue;
             }
+
             for part in &outcome.parts {
                 let gateway = if taken.is_empty() {
                     None
                 } else {
                     part.gateway.clone()
                 };
+
                 add(
                     part,
                     &|route| {
@@ -155,6 +163,7 @@ impl Merger {
                     &mut sum,
                 );
             }
+
             certificates.extend(&outcome.certificates);
             sum.files.extend(
                 outcome
@@ -163,9 +172,11 @@ impl Merger {
                     .map(|(path, content)| (path.clone(), Arc::clone(content))),
             );
         }
+
         certificates.sort_by_key(|certificate| !certificate.has_host);
         let mut seen = HashSet::new();
         certificates.retain(|certificate| seen.insert(&certificate.host));
+
         let of_file = base
             .listeners
             .iter()
@@ -188,6 +199,7 @@ impl Merger {
         );
         let mut carried = base.carried.clone();
         carried.of_objects = Arc::new(sum.files);
+
         let mut telemetry = base.telemetry.clone();
         if telemetry.access_log.format.is_some() {
             telemetry.access_log.credential_parameters.extend(
@@ -196,7 +208,9 @@ impl Merger {
                     .filter_map(|provider| provider.query.clone()),
             );
         }
+
         self.routes = Arc::new(base.routes.with_routes(sum.routes, &self.routes));
+
         GatewayConfig {
             telemetry,
             listeners,
@@ -229,6 +243,7 @@ impl Sum {
                 .entry(limit.name.clone())
                 .or_insert_with(|| Arc::clone(limit));
         }
+
         self.providers.extend(
             rest.providers
                 .iter()
@@ -256,6 +271,7 @@ fn with_certificates(
         Some(tls) if serves_ingresses => tls,
         _ => return Arc::clone(listener),
     };
+
     // A certificate for other names is better than a handshake that fails.
     let has_own = !tls.certificates.is_empty() || !tls.acme.is_empty();
     let usable = certificates
@@ -268,6 +284,7 @@ fn with_certificates(
         hosts,
         share_connections: true,
     });
+
     Arc::new(ListenerConfig {
         tls: Some(ListenerTls {
             by_host,

@@ -95,6 +95,7 @@ impl Object {
                 .map(owned)
                 .collect::<Value>()
         };
+
         let kept = match kind {
             ObjectKind::Secret | ObjectKind::ConfigMap | ObjectKind::Event => Value::Null,
             ObjectKind::Namespace => json!({ "labels": metadata["labels"] }),
@@ -107,6 +108,7 @@ impl Object {
                     "annotations": only(&metadata["annotations"], &[SETTINGS_ANNOTATION]),
                     "addresses": object["status"]["loadBalancer"]["ingress"],
                 });
+
                 if metadata["labels"][CLASS_LABEL].is_string() {
                     (kept["spec"], kept["labels"], kept["annotations"]) = (
                         spec.clone(),
@@ -114,6 +116,7 @@ impl Object {
                         metadata["annotations"].clone(),
                     );
                 }
+
                 kept
             }
             ObjectKind::EndpointSlice => {
@@ -121,6 +124,7 @@ impl Object {
                     .iter()
                     .map(|it| only(it, &["addresses", "conditions", "zone"]))
                     .collect();
+
                 let service = &metadata["labels"]["kubernetes.io/service-name"];
                 json!({
                     "service": service,
@@ -139,12 +143,14 @@ impl Object {
             }
             _ => json!({ "spec": spec }),
         };
+
         let created = text(&metadata["creationTimestamp"])
             .parse()
             .map_or(i64::MAX, jiff::Timestamp::as_second);
         let uid = text(&metadata["uid"]).into();
         let generation = metadata["generation"].as_u64().unwrap_or_default();
         let has_status = kind.is_custom() || kind == ObjectKind::Ingress;
+
         Self {
             body: Arc::new(Body {
                 key: ObjectKey::of(kind, object),
@@ -206,6 +212,7 @@ impl ObjectData {
         let Some(earlier) = earlier.filter(|earlier| !earlier.is_assumed) else {
             return self;
         };
+
         if earlier.pair_problem.is_none() && self.pair_problem.is_some() {
             self.renewal_problem = self.pair_problem.take();
             self.files.extend(
@@ -216,9 +223,11 @@ impl ObjectData {
                     .map(|(a, b)| (a.clone(), b.clone())),
             );
         }
+
         if self.files == earlier.files {
             self.files_version = Arc::clone(&earlier.files_version);
         }
+
         self
     }
 

@@ -63,6 +63,7 @@ impl Claim {
             ClaimKind::Listener => "listener",
             ClaimKind::Alias => "alias",
         };
+
         format!(
             "{} {kind} {}",
             self.scope,
@@ -86,6 +87,7 @@ impl HostOwners {
                 .iter()
                 .position(|record| record.0.get(&key) == Some(&claim.namespace));
             let is_late = matches!(claim.kind, ClaimKind::Alias | ClaimKind::Challenge);
+
             // Of two recorded hosts, the one below a wildcard was there first, or it would not have
             // been granted.
             let narrowness = record.map(|_| {
@@ -102,6 +104,7 @@ impl HostOwners {
             );
             ranked.push((rank, *claim, key, record.is_some()));
         }
+
         ranked.sort_by_key(|(rank, ..)| *rank);
         let mut owners = HashMap::<(&str, &str), &Arc<str>>::new();
         let mut decided = Self::default();
@@ -118,6 +121,7 @@ impl HostOwners {
             let mut owner = std::iter::once(host.clone())
                 .chain(wildcards)
                 .find_map(|host| owners.get(&(&**scope, &*host)).copied());
+
             if *kind == ClaimKind::Listener && host.starts_with('*') && !is_recorded {
                 let below = owners
                     .iter()
@@ -128,6 +132,7 @@ impl HostOwners {
                     .min()
                     .or(owner);
             }
+
             match owner {
                 Some(owner) if owner != namespace => {
                     _ = decided.refused.insert(claim.clone(), Arc::clone(owner))
@@ -141,6 +146,7 @@ impl HostOwners {
                 }
             }
         }
+
         decided
     }
 
@@ -187,6 +193,7 @@ impl OwnerRecord {
         {
             return Ok(None);
         }
+
         let text: String = all
             .0
             .iter()
@@ -195,6 +202,7 @@ impl OwnerRecord {
         if text.len() > RECORD_SIZE_MAX {
             return Err(RecordTooLarge);
         }
+
         let version = store.data(key).map(|data| &data.version);
         Ok(Some(
             json!({

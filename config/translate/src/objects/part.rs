@@ -100,11 +100,13 @@ impl RouteDraft {
             RouteRefusal::InvalidRule(_) => 500,
             RouteRefusal::InvalidIngress(_) => 503,
         };
+
         let extras = RouteExtras {
             is_of_ingress: self.extras.is_of_ingress,
             refusal: Some(refusal),
             ..RouteExtras::default()
         };
+
         Self {
             table: self
                 .table
@@ -133,6 +135,7 @@ impl PartDraft {
             .definitions
             .iter()
             .map(|((kind, name), table)| (kind.as_str(), Some(name.as_str()), table));
+
         services
             .chain(definitions)
             .chain(
@@ -156,6 +159,7 @@ impl PartDraft {
                 &mut text,
             );
         }
+
         text
     }
 
@@ -171,6 +175,7 @@ impl PartDraft {
         } else {
             cx.inputs.any_shared
         };
+
         let tables = self.tables();
         let of_services: BTreeMap<&str, u64> = self
             .services
@@ -182,6 +187,7 @@ impl PartDraft {
                 )
             })
             .collect();
+
         let extras: Vec<_> = self.routes.iter().map(|route| &route.extras).collect();
         let own = fingerprint(&(
             &tables,
@@ -189,6 +195,7 @@ impl PartDraft {
             &of_services,
             uses_shared.then_some(cx.inputs.shared_stamp),
         ));
+
         let position = cx
             .earlier
             .borrow()
@@ -206,6 +213,7 @@ impl PartDraft {
             name: owner.document().into(),
             content: Arc::new(content),
         };
+
         let files = Arc::new(self.files.clone());
         let sources = RefCell::new(BTreeMap::new());
         let finish = |service: &mut ServiceConfig| {
@@ -227,6 +235,7 @@ impl PartDraft {
                 sources.borrow_mut().insert(service.name.clone(), source);
             }
         };
+
         let numbers = numbers_of(&tables);
         let mut values = Values::new(&numbers);
         let root = values.root(&tables);
@@ -245,6 +254,7 @@ impl PartDraft {
                 cx.inputs.host.source(),
             )
         };
+
         let checked = catch_panic(check).map_err(|message| PartError::Panicked { message })?;
         let CheckedPart {
             routes,
@@ -252,6 +262,7 @@ impl PartDraft {
             limits,
             providers,
         } = checked.map_err(|problems| explained(problems, &document, &values.origins))?;
+
         if !providers.is_empty()
             || services
                 .iter()
@@ -264,12 +275,14 @@ impl PartDraft {
                 .try_prepare(&services, &providers, &carried)
                 .map_err(|why| PartError::NotPrepared { why })?;
         }
+
         let mut sources = sources.into_inner();
         let service = |config: Arc<ServiceConfig>| BuiltService {
             fingerprint: of_services[config.name.as_str()],
             pods: sources.remove(&config.name),
             config,
         };
+
         let has_rest =
             !(limits.is_empty() && providers.is_empty() && files.is_empty()) || cx.inputs.is_report;
         let text = if cx.inputs.is_report {
@@ -277,6 +290,7 @@ impl PartDraft {
         } else {
             String::new()
         };
+
         Ok(BuiltPart {
             fingerprint: own,
             routes: routes.into_iter().flatten().collect(),
@@ -307,6 +321,7 @@ pub(super) fn closed(
     } else {
         RouteRefusal::InvalidRule
     };
+
     let refusal = refusal(shortened(why, 500).into());
     let mut parts = Vec::new();
     let mut dropped = None;
@@ -316,6 +331,7 @@ pub(super) fn closed(
             Err(why) => dropped = Some(why),
         }
     }
+
     (parts, dropped)
 }
 
@@ -330,6 +346,7 @@ fn explained(
         }
         _ => None,
     };
+
     PartError::Invalid {
         origin,
         source: CheckError { problems },

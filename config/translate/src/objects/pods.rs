@@ -49,6 +49,7 @@ impl OwnPorts {
                 || own.is_unspecified() && is_of_node
                 || self.pods.contains(&*endpoint.host)
         };
+
         self.bound
             .iter()
             .any(|own| own.port() == endpoint.port && is_at(own.ip()))
@@ -80,6 +81,7 @@ impl<'a> Pods<'a> {
                 .iter()
                 .flat_map(|cluster| [cluster.bind, cluster.advertise]),
         );
+
         // The Service of a Gateway records the ports that the pods bind for it.
         for service in store
             .gateway_services()
@@ -100,8 +102,10 @@ impl<'a> Pods<'a> {
                 );
             }
         }
+
         let mut pods = BTreeSet::new();
         let namespace = settings.own_namespace().cloned();
+
         // The other pods are behind the Service for Ingresses, and behind that of each Gateway.
         let of_ingresses = settings
             .ingress
@@ -109,6 +113,7 @@ impl<'a> Pods<'a> {
             .and_then(|ingress| ingress.service.as_ref());
         let of_ingresses = of_ingresses
             .map(|service| ObjectKey::new(ObjectKind::Service, &service.namespace, &service.name));
+
         let of_gateway = store
             .gateway_services()
             .find(|service| Some(&service.key.namespace) == namespace.as_ref());
@@ -125,11 +130,13 @@ impl<'a> Pods<'a> {
                     .flat_map(|endpoint| endpoint.addresses),
             );
         }
+
         let own = OwnPorts {
             bound,
             pods,
             namespace,
         };
+
         Self {
             store,
             host,
@@ -143,6 +150,7 @@ impl<'a> Pods<'a> {
         let Some(source) = &mut service.pods else {
             return false;
         };
+
         let stamp = Some(fingerprint(&(
             self.store.pods_stamp(&source.service),
             self.own_stamp,
@@ -150,10 +158,12 @@ impl<'a> Pods<'a> {
         if std::mem::replace(&mut source.stamp, stamp) == stamp {
             return false;
         }
+
         let found = pods_of(self.store, self.host, &source.service, source.port);
         let is_tenant = self.own.namespace.as_ref() != Some(&source.service.namespace);
         let is_own = |pod: &Endpoint| self.own.has(pod);
         source.names_own_port = is_tenant && found.iter().any(is_own);
+
         let allowed = found.into_iter().filter(|pod| !(is_tenant && is_own(pod)));
         let endpoints = allowed
             .map(|pod| Endpoint {
@@ -162,6 +172,7 @@ impl<'a> Pods<'a> {
             })
             .collect::<Box<[_]>>()
             .into_vec();
+
         let has_changed = endpoints != service.config.endpoints;
         if has_changed {
             service.config = Arc::new(ServiceConfig {
@@ -169,6 +180,7 @@ impl<'a> Pods<'a> {
                 ..ServiceConfig::clone(&service.config)
             });
         }
+
         has_changed
     }
 }
@@ -182,6 +194,7 @@ pub(super) fn pods_of(
     let Some(found) = store.get(service) else {
         return Vec::new();
     };
+
     let slice = |body: &Arc<Body>| {
         let mut slice = body.value();
         slice["metadata"]["name"] = (*body.key.name).into();

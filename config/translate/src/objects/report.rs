@@ -62,6 +62,7 @@ pub fn is_kubernetes(document: &Value) -> bool {
                 | ObjectKind::Gateway
         )
     };
+
     objects_of(std::slice::from_ref(document))
         .into_iter()
         .any(|(kind, object)| is_served(kind) || config_map::is_of_ingress_nginx(kind, object))
@@ -77,6 +78,7 @@ pub fn objects_of(documents: &[Value]) -> Vec<(ObjectKind, &Value)> {
         } else {
             std::slice::from_ref(document)
         };
+
         objects.iter().map(move |object| {
             (
                 text_or(&object["kind"], listed_kind.unwrap_or_default()),
@@ -84,12 +86,14 @@ pub fn objects_of(documents: &[Value]) -> Vec<(ObjectKind, &Value)> {
             )
         })
     });
+
     // Istio has a Gateway of its own.
     let is_own = |kind: &ObjectKind, object: &Value| {
         !kind.is_custom()
             || text_or(&object["apiVersion"], super::GATEWAY_GROUP)
                 .starts_with(super::GATEWAY_GROUP)
     };
+
     all.filter_map(|(kind, object)| {
         Some((
             ObjectKind::named(kind).filter(|kind| is_own(kind, object))?,
@@ -107,15 +111,18 @@ impl ObjectStore {
         if let Some((known, body)) = self.get(new.key()).zip(Arc::get_mut(&mut new.body)) {
             (body.created, body.uid) = (known.body.created, known.body.uid.clone());
         }
+
         let key = new.key().clone();
         let version: Arc<str> = format!("draft-{}", self.clock()).into();
         new.version = Arc::clone(&version);
         self.put(new);
+
         let data = if kind == ObjectKind::ConfigMap {
             &object["data"]
         } else {
             &Value::Null
         };
+
         let files = members(data).map(|(key, value)| (key.clone(), text(value).as_bytes().into()));
         if kind.has_data() {
             self.put_data(
@@ -141,6 +148,7 @@ pub fn convert_objects(
         .into_iter()
         .find(|(kind, object)| config_map::is_of_ingress_nginx(*kind, object));
     let mut global = found.map(|(_, object)| config_map::convert(object));
+
     let load = |more: &str| {
         let loaded = config::load_text(
             Path::new("shoal.toml"),
@@ -152,6 +160,7 @@ pub fn convert_objects(
             .map(Arc::new)
             .ok_or_else(|| config::ConfigProblem::summary(&loaded.problems))
     };
+
     let base = load(global.as_ref().map_or("", |global| &global.config)).unwrap_or_else(|why| {
         if let Some(global) = &mut global {
             global.problems.push(Problem::new(
@@ -159,10 +168,13 @@ pub fn convert_objects(
                 format!("shoal would refuse the `config` for it: {why}"),
             ));
         }
+
         load("").expect("the file is valid")
     });
+
     let mut translator = Translator::default();
     translator.is_report = true;
+
     // What is assumed lets a translation go on, and find more that is missing.
     for _ in 0..4 {
         translator.translate(&store, (&base, true), host, now);
@@ -177,6 +189,7 @@ pub fn convert_objects(
             .filter(|key| store.get(key).is_none())
             .cloned()
             .collect();
+
         for ObjectKey {
             kind,
             namespace,
@@ -194,6 +207,7 @@ pub fn convert_objects(
             );
         }
     }
+
     translator.translate(&store, (&base, true), host, now);
     Ok(report(&translator, global))
 }
@@ -205,6 +219,7 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
         .iter()
         .map(|(kind, object)| ObjectKey::of(*kind, object))
         .collect();
+
     for (kind, object) in objects
         .into_iter()
         .filter(|(kind, _)| *kind != ObjectKind::GatewayClass)
@@ -219,6 +234,7 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
                         && !label.is_empty()
                 })
         };
+
         let has_spec = matches!(
             kind,
             ObjectKind::Ingress
@@ -226,6 +242,7 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
                 | ObjectKind::HttpRoute
                 | ObjectKind::GrpcRoute
         );
+
         if has_spec
             && (!is_name(&key.name) || !is_name(&key.namespace) || !object["spec"].is_object())
         {
@@ -234,11 +251,13 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
                 "`kubectl apply --dry-run=server` checks it",
             ));
         }
+
         match kind {
             ObjectKind::Ingress => object["spec"]["ingressClassName"] = "shoal".into(),
             ObjectKind::Gateway => object["spec"]["gatewayClassName"] = "shoal".into(),
             _ => {}
         }
+
         let parents = object
             .pointer_mut("/spec/parentRefs")
             .and_then(Value::as_array_mut);
@@ -252,6 +271,7 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
                 text_or(&parent["namespace"], &key.namespace),
                 text(&parent["name"]),
             );
+
             if !keys.contains(&gateway) {
                 *parent = json!({ "namespace": gateway.namespace, "name": gateway.name });
                 let listener = json!({
@@ -260,6 +280,7 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
                     "protocol": "HTTP",
                     "allowedRoutes": { "namespaces": { "from": "All" } },
                 });
+
                 store.put_draft(
                     ObjectKind::Gateway,
                     &json!({
@@ -269,6 +290,7 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
                 );
             }
         }
+
         Object::read(kind, &object).body.check().map_err(|why| {
             ConvertError::syntax(
                 why.to_string(),
@@ -276,12 +298,15 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
                  checks it",
             )
         })?;
+
         store.put_draft(kind, &object);
     }
+
     store.put_draft(
         ObjectKind::GatewayClass,
         &json!({ "metadata": { "name": "shoal" }, "spec": { "controllerName": "shoal/shoal" } }),
     );
+
     Ok(store)
 }
 
@@ -290,6 +315,7 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
     for (key, problem) in translator.problems() {
         said.entry(key).or_default().push(problem);
     }
+
     let mut report = ObjectReport {
         text: String::new(),
         lines: Vec::new(),
@@ -302,6 +328,7 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
         "What shoal would make of these objects. It reads them from Kubernetes, so this is not a \
          file for a node.",
     );
+
     if let Some(global) = global {
         report.add(&global.key, &global.problems);
         if !global.config.is_empty() {
@@ -310,6 +337,7 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
                 .push_str(&format!("# For the chart's `config`:\n{}", global.config));
         }
     }
+
     for object in &translator.objects {
         let key = &object.body.key;
         let parts = object.outcome.iter().flat_map(|outcome| &outcome.parts);
@@ -324,6 +352,7 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
                            verified";
             notes.push(Problem::new(Reason::Needs, message));
         }
+
         report.all += 1;
         report.working += usize::from(report.add(key, &notes));
         report.text.extend(
@@ -332,9 +361,11 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
                 .map(|rest| rest.text.replace("\n[", "\n\n[") + "\n"),
         );
     }
+
     for (key, notes) in said {
         report.add(&key, &notes);
     }
+
     report
 }
 
@@ -355,6 +386,7 @@ impl ObjectReport {
             Consequence::Difference => "is served, with differences",
             Consequence::Fault => "does not work as it is",
         };
+
         self.text.push('\n');
         for line in [format!("{key}: {verdict}")].into_iter().chain(
             notes
@@ -364,6 +396,7 @@ impl ObjectReport {
             write_comment(&mut self.text, &line);
             self.lines.push(line);
         }
+
         self.is_same &= worst == Consequence::None;
         worst == Consequence::None
     }

@@ -47,6 +47,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
     let Some(spec) = cx.readable(route.spec::<RouteSpec>()) else {
         return outcome;
     };
+
     let any_path = [Rule::default()];
     let rules = spec.rules.as_deref().unwrap_or(&any_path);
     let is_solver = !rules.is_empty() && rules.iter().all(matches::is_for_challenges);
@@ -61,9 +62,11 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             knows_all_parents &= !cx.is_unknown(key.kind, &key.namespace);
             continue;
         };
+
         let attached = attach(written, (&key, parent), route, &spec, cx);
         for (position, hosts) in attached.iter().flatten() {
             outcome.attached.push((key.clone(), *position));
+
             // cert-manager answers for the Gateway's certificates from the Gateway's namespace,
             // whichever namespace owns the hosts.
             if !(cx.inputs.settings.shared_hosts
@@ -74,6 +77,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
                 } else {
                     ClaimKind::Routes
                 };
+
                 claim_hosts(
                     (&route.key, kind),
                     hosts,
@@ -81,6 +85,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
                     &mut outcome,
                 );
             }
+
             let Listener {
                 socket: Some(socket),
                 port,
@@ -91,6 +96,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             else {
                 continue;
             };
+
             let new = || Place {
                 gateway: &parent.gateway,
                 sockets: vec![socket.clone()],
@@ -98,6 +104,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
                 is_tls: *is_tls,
                 hosts: BTreeSet::new(),
             };
+
             let own = hosts
                 .iter()
                 .filter(|host| !narrower.iter().any(|other| covers(other, host)));
@@ -107,6 +114,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
                 .hosts
                 .extend(own.cloned());
         }
+
         let reference = ParentRef {
             group: Some(GATEWAY_GROUP.into()),
             kind: Some(key.kind.name().into()),
@@ -116,6 +124,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             parents.push((reference, &*parent.gateway, attached.err()));
         }
     }
+
     outcome.attached.sort();
     outcome.attached.dedup();
 
@@ -127,6 +136,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             .filter(|place| !place.hosts.is_empty()),
         rules,
     );
+
     // What a rule names is resolved also where it is not served, for the status and for the
     // policies.
     for (_, gateway, _) in &parents {
@@ -140,6 +150,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             });
         }
     }
+
     for place in &places {
         let problems = problems.entry(&place.gateway.key).or_default();
         for (position, rule) in rules.iter().enumerate() {
@@ -155,10 +166,12 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
             translation.run(&mut tables[position]);
         }
     }
+
     let entry = |(reference, gateway, refused): (ParentRef, &GatewayFacts, Option<Problem>)| {
         let conditions = problems[&gateway.key].conditions(refused, rules.len(), cx);
         json!({ "parentRef": reference, "controllerName": controller, "conditions": conditions })
     };
+
     let status = json!({ "parents": parents.into_iter().map(entry).collect::<Value>() });
     outcome.status = knows_all_parents.then(|| status.to_string().into());
     outcome
@@ -176,6 +189,7 @@ fn claim_hosts(
     if listener.refused.is_some() {
         return;
     }
+
     let gateway = &parent.gateway.key;
     let scope = scope_of(if listener.is_of_team { key } else { gateway });
     for host in hosts.iter().filter(|host| {
@@ -216,12 +230,14 @@ fn attach(
             .is_none_or(|name| *name == it.name)
             && written.port.is_none_or(|port| port == it.port)
     });
+
     if listeners.is_empty() {
         return Err(Problem::new(
             Reason::NoMatchingParent,
             format!("{key} has no such listener"),
         ));
     }
+
     listeners.retain(|(_, it)| {
         it.kinds.contains(&route.key.kind)
             && is_admitted(
@@ -232,16 +248,19 @@ fn attach(
                 cx,
             )
     });
+
     if listeners.is_empty() {
         return Err(Problem::new(
             Reason::NotAllowedByListeners,
             format!("`allowedRoutes` of {key} does not admit this kind from this namespace"),
         ));
     }
+
     let mut hosts: Vec<&str> = spec.hostnames.iter().map(String::as_str).collect();
     if hosts.is_empty() {
         hosts.push("");
     }
+
     let common = |listener: &Listener, host: &str| match (
         covers(&listener.hostname, host),
         covers(host, &listener.hostname),
@@ -250,6 +269,7 @@ fn attach(
         (false, true) => Some(listener.hostname.clone()),
         (false, false) => None,
     };
+
     let with_hosts = listeners.into_iter().map(|(position, it)| {
         (
             position,
@@ -259,6 +279,7 @@ fn attach(
                 .collect::<Vec<_>>(),
         )
     });
+
     let with_hosts: Vec<_> = with_hosts.filter(|(_, hosts)| !hosts.is_empty()).collect();
     if with_hosts.is_empty() {
         return Err(Problem::new(
@@ -266,6 +287,7 @@ fn attach(
             format!("no listener of {key} has one of these `hostnames`"),
         ));
     }
+
     Ok(with_hosts)
 }
 
@@ -276,6 +298,7 @@ fn joined<'a>(places: impl Iterator<Item = Place<'a>>, rules: &[Rule]) -> Vec<Pl
         .iter()
         .flat_map(|rule| &rule.filters)
         .any(|filter| filter.r#type == "RequestRedirect");
+
     let mut joined = Vec::<Place<'a>>::new();
     for place in places {
         match joined.iter_mut().find(|other| {
@@ -285,6 +308,7 @@ fn joined<'a>(places: impl Iterator<Item = Place<'a>>, rules: &[Rule]) -> Vec<Pl
             None => joined.push(place),
         }
     }
+
     joined
 }
 
@@ -296,6 +320,7 @@ impl RuleProblems {
             .map(|(position, why)| format!("Dropped Rule {position}: {why}"))
             .collect::<Vec<_>>()
             .join("; ");
+
         let are_all_invalid = !invalid.is_empty() && self.invalid.len() == rules;
         let refused = refused.or_else(|| {
             are_all_invalid.then(|| Problem::new(Reason::UnsupportedValue, invalid.clone()))
@@ -304,6 +329,7 @@ impl RuleProblems {
             holds_unless("Accepted", refused.as_ref()),
             holds_unless("ResolvedRefs", self.unresolved.as_ref()),
         ];
+
         if refused.is_none() && !invalid.is_empty() {
             conditions.push(condition(
                 "PartiallyInvalid",
@@ -313,9 +339,11 @@ impl RuleProblems {
             ));
             cx.note(Reason::UnsupportedValue, invalid);
         }
+
         for problem in refused.iter().chain(&self.unresolved) {
             cx.note(problem.reason, problem.message.clone());
         }
+
         conditions
     }
 }
@@ -330,5 +358,6 @@ pub(super) fn refused_status(status: &str, problem: &Problem) -> String {
             parent["conditions"][1]
         ]);
     }
+
     status.to_string()
 }

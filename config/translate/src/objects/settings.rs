@@ -81,6 +81,7 @@ impl Settings {
                 owner: map.clone(),
                 key: FILE.into(),
             })?;
+
         let mut settings = Self::default();
         let mut own = BTreeMap::<(String, String), Table>::new();
         let mut named = Vec::new();
@@ -91,6 +92,7 @@ impl Settings {
             settings
                 .resolve_files(&mut entry.value, &map, is_definition, cx)
                 .map_err(|why| entry_error(&entry, why))?;
+
             if is_definition {
                 let path = entry.path.split_off(2);
                 let [kind, name] = <[String; 2]>::try_from(entry.path).expect("two keys are left");
@@ -113,6 +115,7 @@ impl Settings {
                 settings.keys.put(entry);
             }
         }
+
         let mut names = BTreeMap::new();
         for ((kind, name), table) in own {
             let origin = table.entries[0].origin.clone();
@@ -122,6 +125,7 @@ impl Settings {
             settings
                 .definitions
                 .insert((kind.clone(), private.clone()), table);
+
             if !named.iter().any(|entry: &Entry| entry.path[0] == kind) {
                 let mut all = settings
                     .keys
@@ -129,14 +133,17 @@ impl Settings {
                     .and_then(|entry| entry.value.as_array().cloned())
                     .unwrap_or_default();
                 all.push(private.clone().into());
+
                 settings.keys.put(Entry {
                     path: vec![kind.clone()],
                     value: all.into(),
                     origin,
                 });
             }
+
             names.insert((kind, name), private);
         }
+
         for mut entry in named {
             if entry.path != ["auth", "except"] {
                 resolve_names(&mut entry.value, &entry.path[0], &names, user, cx)
@@ -144,6 +151,7 @@ impl Settings {
             }
             settings.keys.put(entry);
         }
+
         Ok(settings)
     }
 
@@ -169,6 +177,7 @@ impl Settings {
                     Some(("configmap", address)) => (ObjectKind::ConfigMap, address),
                     _ => return Ok(()),
                 };
+
                 let (name, key) =
                     address
                         .split_once('/')
@@ -183,6 +192,7 @@ impl Settings {
                     )?
                     .display()
                     .to_string();
+
                 Ok(())
             }
             _ => Ok(()),
@@ -195,11 +205,13 @@ impl Settings {
         if let Some(key) = self.locked.iter().find(|key| own.has(key)) {
             return Err(SettingsError::Locked { key: key.clone() });
         }
+
         let is_lifted =
             |key: &&String| own.has("transparent") && LIFTED_KEYS.contains(&key.as_str());
         if let Some(key) = self.locked.iter().find(is_lifted) {
             return Err(SettingsError::TransparentChangesLocked { key: key.clone() });
         }
+
         let mut keys = self.keys.clone();
         keys.overlay(own);
         Ok(keys)
@@ -231,9 +243,11 @@ impl Settings {
                 },
             ));
         }
+
         self.keys.overlay(&other.keys);
         self.definitions.extend(other.definitions);
         self.files.extend(other.files);
+
         Ok(self)
     }
 
@@ -256,6 +270,7 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, SettingsError>
     if content.len() > SIZE_MAX {
         return Err(SettingsError::TooLarge { map: map.clone() });
     }
+
     let text = strip_bom(
         str::from_utf8(content).map_err(|source| SettingsError::NotUtf8 {
             map: map.clone(),
@@ -265,11 +280,13 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, SettingsError>
     let starts: Vec<usize> = text.match_indices('\n').map(|(at, _)| at + 1).collect();
     let line_of = |at: usize| starts.partition_point(|start| *start <= at) + 1;
     let origin = |at: usize| format!("{map}, line {}", line_of(at));
+
     let parsed = DeTable::parse(text).map_err(|error| SettingsError::Syntax {
         map: map.clone(),
         line: line_of(error.span().map_or(0, |span| span.start)),
         source: Box::new(error),
     })?;
+
     let mut found = Vec::new();
     let mut open = vec![(Vec::new(), parsed.get_ref())];
     while let Some((outer, table)) = open.pop() {
@@ -288,6 +305,7 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, SettingsError>
             }
         }
     }
+
     found.sort_by_key(|(at, _)| *at);
     if found.is_empty() || found.len() > 1_000 {
         return Err(SettingsError::KeyCount {
@@ -295,6 +313,7 @@ fn entries(map: &ObjectKey, content: &[u8]) -> Result<Vec<Entry>, SettingsError>
             count: found.len(),
         });
     }
+
     Ok(found.into_iter().map(|(_, entry)| entry).collect())
 }
 
@@ -327,9 +346,11 @@ fn check_key(key: &str, user: ObjectKind) -> Result<(), EntryError> {
     } else {
         ROUTE_KEYS
     };
+
     if known.contains(&key) || key == "locked" && user == ObjectKind::Gateway {
         return Ok(());
     }
+
     Err(EntryError::UnknownKey {
         key: key.into(),
         user,
@@ -348,6 +369,7 @@ fn check_definition(
     if !is_valid_name(name) {
         return Err(EntryError::InvalidName { name: name.into() });
     }
+
     if kind == "limit" {
         return if table.has("envoy") || table.has("backend") {
             Err(EntryError::NodeOnlyLimit)
@@ -355,9 +377,11 @@ fn check_definition(
             Ok(())
         };
     }
+
     if value("type") == "api_key" || value("issuer") == "cluster" {
         return Err(EntryError::NodeOnlyProvider);
     }
+
     let asks_issuer = !["jwks", "public_key", "secret"]
         .iter()
         .any(|key| table.has(key));
@@ -366,6 +390,7 @@ fn check_definition(
         value("jwks"),
         if asks_issuer { value("issuer") } else { "" },
     ];
+
     urls.into_iter()
         .filter(|url| url.contains("://"))
         .try_for_each(|url| check_url(url, user, cx))
@@ -386,6 +411,7 @@ pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result
         .ok_or_else(|| UrlError::NoHost { url: url.into() })?
         .trim_end_matches('.')
         .to_ascii_lowercase();
+
     let labels: Vec<&str> = host.split('.').collect();
     let is_public = match labels[..] {
         [_, namespace, "svc", ..] => *namespace == *user.namespace,
@@ -405,9 +431,11 @@ pub(super) fn check_url(url: &str, user: &ObjectKey, cx: &Context<'_>) -> Result
         }
         _ => false,
     };
+
     if is_public {
         return Ok(());
     }
+
     match cx
         .inputs
         .settings
@@ -447,15 +475,18 @@ fn resolve_names(
                 name.clone_from(private);
                 return Ok(());
             }
+
             // A limit that is written out has a slash, which no name has.
             if name == "none" || kind == "limit" && name.contains('/') {
                 return Ok(());
             }
+
             let shared = if kind == "auth" {
                 SharedKind::Provider
             } else {
                 SharedKind::Limit
             };
+
             cx.inputs
                 .settings
                 .allowances

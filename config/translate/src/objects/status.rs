@@ -53,6 +53,7 @@ impl Writer<'_> {
             true if differs(&["lastTransitionTime", "message"]) => Difference::Meaning,
             true => Difference::Wording,
         };
+
         (merged, difference)
     }
 
@@ -70,8 +71,10 @@ impl Writer<'_> {
                 "ancestors" => self.entries(wanted, present, "ancestorRef"),
                 _ => own.clone(),
             };
+
             (key.clone(), value)
         };
+
         members(wanted).map(field).collect::<Map<_, _>>().into()
     }
 
@@ -85,6 +88,7 @@ impl Writer<'_> {
                 merged.push(self.fields(left.remove(position), entry));
             }
         }
+
         merged.extend(left.into_iter().map(|own| self.fields(own, &Value::Null)));
         merged.into()
     }
@@ -98,10 +102,12 @@ impl Writer<'_> {
             } else {
                 None
             };
+
             condition["lastTransitionTime"] = since.unwrap_or(self.now).into();
             condition["observedGeneration"] = self.generation.into();
             condition
         });
+
         // The types of others have their domain in front.
         own.chain(
             present
@@ -132,6 +138,7 @@ fn essence(value: &Value, ignored: &[&str]) -> Value {
             let is_empty = |value: &Value| {
                 value.is_null() || *value == json!([]) || *value == json!({}) || *value == ""
             };
+
             kept.filter(|(_, value)| !is_empty(value))
                 .collect::<Map<_, _>>()
                 .into()

@@ -59,7 +59,9 @@ impl ObjectStore {
             *known = object;
             return;
         }
+
         let key = object.key().clone();
+
         // A Secret that was made anew has nothing of the old one.
         let data = if self
             .get(&key)
@@ -69,6 +71,7 @@ impl ObjectStore {
         } else {
             None
         };
+
         self.remove(&key);
         self.data.extend(data.map(|data| (key.clone(), data)));
         self.index(&object.body, true);
@@ -107,6 +110,7 @@ impl ObjectStore {
         for key in &gone {
             self.remove(key);
         }
+
         for object in listed {
             self.put(object);
         }
@@ -150,13 +154,16 @@ impl ObjectStore {
             } else {
                 collection.names.remove(&key.name)
             };
+
             collection.names.is_empty()
         };
+
         self.kind_stamps.insert(key.kind, clock);
         let place = (key.kind, Arc::clone(&key.namespace));
         if change(self.collections.entry(place.clone()).or_default()) {
             self.collections.remove(&place);
         }
+
         if key.kind == ObjectKind::EndpointSlice {
             let name = body
                 .read::<EndpointSlice>()
@@ -172,6 +179,7 @@ impl ObjectStore {
                 self.slices.remove(&service);
             }
         }
+
         if key.kind == ObjectKind::Service
             && body
                 .read::<Service>()
@@ -192,6 +200,7 @@ impl ObjectStore {
         let Some((_, stamp)) = self.objects.get_mut(key) else {
             return;
         };
+
         self.clock += 1;
         *stamp = self.clock;
         let data = data.following(self.data.get(key).map(|earlier| &**earlier));
@@ -237,6 +246,7 @@ impl ObjectStore {
         let is_wanted = move |(own_kind, own): &(ObjectKind, Arc<str>)| {
             *own_kind == kind && (namespace.is_empty() || **own == *namespace)
         };
+
         let collections = self
             .collections
             .range((kind, first)..)
@@ -256,6 +266,7 @@ impl ObjectStore {
             namespace: Arc::clone(namespace),
             name: Arc::clone(name),
         };
+
         collection
             .names
             .iter()
@@ -313,10 +324,12 @@ impl ObjectStore {
         let is_kept = |object: &&Object| {
             !object.key().kind.has_data() || self.data.contains_key(object.key())
         };
+
         let without_status = |object: &Object| Object {
             status: Arc::default(),
             ..object.clone()
         };
+
         let objects = self
             .objects
             .values()
@@ -329,6 +342,7 @@ impl ObjectStore {
             objects,
             data: self.data.clone().into_iter().collect(),
         };
+
         move || {
             let mut copy = Vec::with_capacity(saved.objects.iter().map(Object::size_in_copy).sum());
             serde_json::to_writer(&mut copy, &saved).expect("texts and bytes are JSON");
@@ -346,6 +360,7 @@ impl ObjectStore {
         for object in saved.objects {
             store.put(object);
         }
+
         store.data = saved.data.into_iter().collect();
         Some(store)
     }

@@ -106,8 +106,10 @@ impl Table {
                     .cloned()
                     .unwrap_or_else(|| vec![value.clone()])
             };
+
             entry.value = [list(&earlier.value), list(&entry.value)].concat().into();
         }
+
         self.entries.retain(|other| {
             !other.path.starts_with(&entry.path) && !entry.path.starts_with(&other.path)
         });
@@ -121,6 +123,7 @@ impl Table {
                 || own.path[0] == "require"
                 || !other.has(&own.path[0])
         });
+
         for entry in &other.entries {
             self.put(entry.clone());
         }

@@ -18,6 +18,7 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
     let may_take = |route: &Route| {
         merged.is_of_object(route.id.as_str()) || route.matcher.host != HostPattern::Any
     };
+
     for route in merged
         .routes
         .iter()
@@ -27,6 +28,7 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
             HostPattern::Any => String::new(),
             named => named.to_string(),
         };
+
         // Those that come after it, in the order of precedence.
         let state = RefCell::new((false, 0, Vec::new()));
         merged
@@ -40,10 +42,12 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
                 {
                     later.push(merged.routes.position(other));
                 }
+
                 *is_passed |= other.index == route.index;
                 *compared += 1;
                 *compared > COMPARED_MAX
             });
+
         for other in state
             .into_inner()
             .2
@@ -58,12 +62,14 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
                     ObjectKey::to_string,
                 )
             };
+
             let (of_winner, of_loser) = (name(&winner, route), name(&loser, other));
             let mut note = |to: &ObjectKey, reason, about: &String, message: String| {
                 found
                     .entry((to.clone(), reason, about.clone()))
                     .or_insert(message);
             };
+
             let own = &route.matcher.match_text;
             let its = &other.matcher.match_text;
             if let Some(loser) = &loser
@@ -74,6 +80,7 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
                 } else {
                     "comes first"
                 };
+
                 note(
                     loser,
                     Reason::NeverMatches,
@@ -81,6 +88,7 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
                     format!("`{its}` gets no requests: {of_winner} has the same match, and {why}"),
                 );
             }
+
             // A route without a host is there for what others leave.
             let is_fallback =
                 other.matcher.host == HostPattern::Any && route.matcher.host != HostPattern::Any;
@@ -89,6 +97,7 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
             {
                 continue;
             }
+
             if let Some(winner) = &winner {
                 note(
                     winner,
@@ -97,6 +106,7 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
                     format!("`{own}` takes requests of `{its}` of {of_loser}"),
                 );
             }
+
             if let Some(loser) = &loser {
                 note(
                     loser,
@@ -107,6 +117,7 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
             }
         }
     }
+
     found
         .into_iter()
         .map(|((key, reason, _), message)| (key, Problem { reason, message }))
@@ -139,15 +150,18 @@ fn sample_path(matcher: &RouteMatcher) -> String {
             return start.into();
         }
     }
+
     let segment = |segment: &PathSegment| match segment {
         PathSegment::Literal(literal) => format!("/{literal}"),
         PathSegment::Capture(_) => "/any".into(),
     };
+
     let begins = matcher
         .path
         .rest_begins
         .iter()
         .map(|begins| format!("/{begins}"));
+
     Some(
         matcher
             .path
@@ -168,6 +182,7 @@ fn overlap(first: &RouteMatcher, second: &RouteMatcher) -> bool {
         ([], _) => second.is_of_ingress,
         (own, other) => own.iter().any(|listener| other.contains(listener)),
     };
+
     let has_same_method = first.methods.is_empty()
         || second.methods.is_empty()
         || first.methods.iter().any(|it| second.methods.contains(it));
@@ -177,11 +192,13 @@ fn overlap(first: &RouteMatcher, second: &RouteMatcher) -> bool {
             .as_ref()
             .map(|regex| regex.as_str().to_string())
     };
+
     let fits_regex = second
         .path_regex
         .as_ref()
         .is_none_or(|own| own.is_match(&sample_path(first)))
         || regex(first) == regex(second);
+
     on_same_listener && has_same_method && fits_regex
 }
 

@@ -52,6 +52,7 @@ impl Size {
             route.matcher.path_regex.is_some()
                 || conditions.any(|it| matches!(it, ValueMatch::Regex(_)))
         };
+
         Self {
             routes: self.routes + outcome.routes().count(),
             expressions: self.expressions + outcome.routes().filter(has_expression).count(),
@@ -96,6 +97,7 @@ impl<'a> Tenants<'a> {
                 *size = size.with(outcome);
             }
         }
+
         Self {
             max: settings.namespace_routes,
             owners,
@@ -117,6 +119,7 @@ impl<'a> Tenants<'a> {
                 Vec::new(),
             );
         }
+
         let mut taken = Vec::new();
         let mut problem = None;
         for (gateway, claim) in &outcome.claims {
@@ -130,6 +133,7 @@ impl<'a> Tenants<'a> {
                 taken.push((gateway.clone(), host_pattern(&claim.host)));
             }
         }
+
         match problem {
             None => (Selection::All, taken),
             Some(problem) if taken.len() == outcome.claims.len() => {
@@ -153,6 +157,7 @@ impl<'a> Tenants<'a> {
                  (`namespace_routes`)"
             ));
         }
+
         let size = self.served.entry(Arc::clone(namespace)).or_default();
         let grown = size.with(outcome);
         if grown.exceeds(max) && !protects(outcome) {
@@ -161,6 +166,7 @@ impl<'a> Tenants<'a> {
                  a tenth of them with expressions"
             ));
         }
+
         *size = grown;
         None
     }

@@ -48,6 +48,7 @@ pub(super) fn apply(
     };
     let policies = policies.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let mut winner = None;
+
     // One for the port comes before one for the whole Service.
     for section in [Some(backend.port_name.as_str()), None] {
         let is_target = |it: &PolicyTarget| {
@@ -56,6 +57,7 @@ pub(super) fn apply(
                 && it.name == *backend.service.name
                 && it.section_name.as_deref() == section
         };
+
         for (position, (key, spec)) in policies
             .iter()
             .filter(|(_, spec)| spec.target_refs.iter().any(is_target))
@@ -69,6 +71,7 @@ pub(super) fn apply(
             winner.get_or_insert((key, &spec.validation));
         }
     }
+
     let Some((policy, validation)) = winner else {
         return Ok(());
     };
@@ -76,13 +79,16 @@ pub(super) fn apply(
         policy: policy.clone(),
         source,
     };
+
     if let Some(ca) = authorities(policy, validation, files, cx).map_err(invalid)? {
         variant.keys.set("tls.ca", ca);
     }
+
     variant.is_tls = true;
     variant
         .keys
         .set("tls.server_name", validation.hostname.as_str());
+
     let name = |it: &SubjectName| {
         Arc::from(if it.r#type == "URI" {
             &*it.uri
@@ -90,8 +96,10 @@ pub(super) fn apply(
             &*it.hostname
         })
     };
+
     let names: Arc<[Arc<str>]> = validation.subject_alt_names.iter().map(name).collect();
     variant.check = (!names.is_empty()).then_some(CertificateCheck::Names(names));
+
     Ok(())
 }
 
@@ -107,6 +115,7 @@ fn authorities(
     if references.is_empty() && validation.well_known == "System" {
         return Ok(None);
     }
+
     let owner = |it: &Reference| {
         cx.reference(
             policy,
@@ -115,6 +124,7 @@ fn authorities(
             Reason::InvalidKind,
         )
     };
+
     let owners = references
         .iter()
         .map(owner)
@@ -149,6 +159,7 @@ pub(super) fn status(
             )),
             None => None,
         };
+
         json!({
             "ancestorRef": {
                 "group": GATEWAY_GROUP,
@@ -163,5 +174,6 @@ pub(super) fn status(
             ],
         })
     };
+
     json!({ "ancestors": gateways.iter().take(ANCESTORS_MAX).map(ancestor).collect::<Value>() })
 }

@@ -129,6 +129,7 @@ impl Translator {
             *self = Self::default();
             return Arc::clone(base);
         };
+
         let settings = &*own.settings;
         let mut has_changed = self.take_base(base, is_configured);
         if let Some(merged) = &self.merged
@@ -137,12 +138,14 @@ impl Translator {
         {
             return Arc::clone(merged);
         }
+
         self.clock = Some(store.clock());
         if let Some(key) =
             super::host_owners_key(settings).filter(|key| store.stamp(key) != self.record.1)
         {
             self.record = (OwnerRecord::read(store, &key), store.stamp(&key));
         }
+
         let stamp = (
             store.collection_stamp(ObjectKind::Ingress, &Arc::default()),
             self.shared_stamp,
@@ -151,6 +154,7 @@ impl Translator {
         if settings.ingress.is_some() && self.hosts_stamp.replace(stamp) != Some(stamp) {
             self.hosts.update(store, settings, base, &self.record.0);
         }
+
         let inputs = Inputs {
             store,
             host,
@@ -163,6 +167,7 @@ impl Translator {
             hosts: &self.hosts,
             is_report: self.is_report,
         };
+
         // Routes are attached to listeners, and a team's listener is refused for the hosts of
         // others' routes. That takes a second round.
         for _ in 0..2 {
@@ -177,6 +182,7 @@ impl Translator {
                 self.gateway_inputs = Some(cx.finish().0);
                 has_changed = true;
             }
+
             has_changed |= update_objects(
                 &mut self.objects,
                 Inputs {
@@ -184,9 +190,11 @@ impl Translator {
                     ..inputs
                 },
             );
+
             if settings.shared_hosts {
                 break;
             }
+
             let owners = decide_owners(
                 &self.gateways,
                 &self.objects,
@@ -196,6 +204,7 @@ impl Translator {
                 self.gateways.claims.iter().filter_map(|(_, claim)| {
                     Some((claim.clone(), Arc::clone(owners.rival(claim)?)))
                 });
+
             let taken: TakenHosts = refused.collect();
             has_changed |= owners != self.owners;
             self.owners = owners;
@@ -204,6 +213,7 @@ impl Translator {
             }
             (self.taken_hosts, self.gateway_inputs) = (taken, None);
         }
+
         let pods = Pods::new(store, host, base, settings);
         has_changed |= self.merger.update_pods(&pods);
         if let Some(merged) = &self.merged
@@ -211,12 +221,14 @@ impl Translator {
         {
             return Arc::clone(merged);
         }
+
         let merged = Arc::new(self.merger.merge(
             base,
             &mut self.gateways,
             &mut self.objects,
             (&pods, &self.owners),
         ));
+
         Arc::clone(self.merged.insert(merged))
     }
 
@@ -228,16 +240,19 @@ impl Translator {
         }) {
             return false;
         }
+
         let settings = |gateway: &GatewayConfig| {
             gateway
                 .objects
                 .as_ref()
                 .map(|objects| Arc::clone(&objects.settings))
         };
+
         if before.is_some_and(|(known, _)| settings(&known) != settings(base)) {
             self.forget();
         }
         self.shared_stamp += 1;
+
         true
     }
 
@@ -254,6 +269,7 @@ impl Translator {
             hosts,
             ..
         } = std::mem::take(self);
+
         *self = Self {
             base,
             shared_stamp,
@@ -291,12 +307,14 @@ impl Translator {
                 None
             }
         });
+
         let record = self
             .base
             .as_ref()
             .and_then(|(base, _)| super::host_owners_key(&base.objects.as_ref()?.settings));
         let named: BTreeSet<&ObjectKey> = of_data.chain(&record).collect();
         store.retain_data(|key| named.contains(key));
+
         named
             .into_iter()
             .filter(|key| store.unfetched_version(key).is_some())
@@ -317,6 +335,7 @@ impl Translator {
                 *faulty += usize::from(object.all_notes().any(is_fault));
             }
         }
+
         counts
     }
 
@@ -352,12 +371,14 @@ impl Translator {
         });
         let mut parents: Vec<_> = self.gateways.parents.iter().collect();
         parents.sort_by_key(|(key, _)| *key);
+
         let of_parents = parents.into_iter().flat_map(|(key, parent)| {
             parent
                 .problems()
                 .into_iter()
                 .map(move |it| (key.clone(), it))
         });
+
         let own_port = Problem::new(
             Reason::OwnPort,
             "an endpoint gets no requests: it is a port of shoal's own pods",
@@ -367,6 +388,7 @@ impl Translator {
             .services_at_own_ports()
             .into_iter()
             .map(|key| (key.clone(), own_port.clone()));
+
         of_objects
             .chain(of_parents)
             .chain(self.gateways.notes.iter().cloned())
@@ -402,6 +424,7 @@ fn decide_owners(
         .iter()
         .map(|(set, claim)| (&**set, claim))
         .collect();
+
     for object in objects {
         claims.extend(
             object
@@ -411,7 +434,9 @@ fn decide_owners(
                 .map(|(_, claim)| (&*object.body, claim)),
         );
     }
+
     claims.sort_by(|a, b| a.0.age().cmp(&b.0.age()));
+
     HostOwners::decide(
         &claims
             .into_iter()
@@ -437,6 +462,7 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
         .chain(ingress.map(|_| ObjectKind::Ingress));
     let mut bodies: Vec<&Arc<Body>> = kinds.flat_map(|kind| inputs.store.all(kind, "")).collect();
     bodies.sort_by(|a, b| a.age().cmp(&b.age()));
+
     let controller = gateway
         .map(|gateway| gateway.controller())
         .unwrap_or_default();
@@ -444,6 +470,7 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
     let mut earlier = std::mem::replace(objects, Vec::with_capacity(bodies.len()))
         .into_iter()
         .peekable();
+
     for body in bodies {
         while earlier
             .next_if(|gone| !Arc::ptr_eq(&gone.body, body) && gone.body.age() < body.age())
@@ -451,6 +478,7 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
         {
             has_changed = true;
         }
+
         let known = earlier.next_if(|known| known.body.key == body.key);
         if known.as_ref().is_some_and(|known| {
             Arc::ptr_eq(&known.body, body) && inputs.are_unchanged(&known.seen)
@@ -458,6 +486,7 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
             objects.extend(known);
             continue;
         }
+
         let before = known.and_then(|known| known.outcome);
         let was_served = before
             .as_ref()
@@ -466,15 +495,18 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
             inputs,
             before.map(|outcome| outcome.parts).unwrap_or_default(),
         );
+
         let mut outcome = match ingress {
             Some(settings) if body.key.kind == ObjectKind::Ingress => {
                 ingress::translate(body, settings, &cx)
             }
             _ => Some(routes::translate(body, &controller, &cx)),
         };
+
         if let Some(outcome) = &mut outcome {
             outcome.parts.shrink_to_fit();
             outcome.attached.shrink_to_fit();
+
             // Most routes have the same status as their neighbour, and so share its text.
             let neighbour = objects
                 .last()
@@ -483,6 +515,7 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
                 outcome.status = neighbour;
             }
         }
+
         has_changed |= was_served || outcome.is_some();
         let (seen, notes) = cx.finish();
         objects.push(Translated {
@@ -493,5 +526,6 @@ fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
             selection: Selection::All,
         });
     }
+
     has_changed | earlier.next().is_some()
 }

@@ -27,6 +27,7 @@ pub(super) fn numbers_of(tables: &[PlacedTable<'_>]) -> BTreeSet<String> {
         .flat_map(|(.., table)| &table.entries)
         .map(|entry| &entry.value)
         .collect();
+
     let mut numbers = BTreeSet::new();
     while let Some(value) = open.pop() {
         match value {
@@ -36,6 +37,7 @@ pub(super) fn numbers_of(tables: &[PlacedTable<'_>]) -> BTreeSet<String> {
             Value::Null | Value::Bool(_) | Value::String(_) => {}
         }
     }
+
     numbers
 }
 
@@ -67,14 +69,17 @@ impl<'t> Values<'t> {
                     origin.as_ref(),
                 );
             }
+
             let keys = self.spanned(DeValue::Table(keys), origin);
             match name {
                 Some(name) => self.insert(&mut root, &[kind, name], keys, origin),
                 None => routes.push(keys),
             }
         }
+
         let routes = self.spanned(DeValue::Array(routes), None);
         self.insert(&mut root, &["route"], routes, None);
+
         root
     }
 
@@ -89,6 +94,7 @@ impl<'t> Values<'t> {
         let Some((last, outer)) = path.split_last() else {
             return;
         };
+
         for key in outer {
             if !table
                 .get(*key)
@@ -99,11 +105,13 @@ impl<'t> Values<'t> {
                     self.spanned(DeValue::Table(DeTable::new()), origin),
                 );
             }
+
             let Some(DeValue::Table(inner)) = table.get_mut(*key).map(Spanned::get_mut) else {
                 unreachable!("it is a table by now")
             };
             table = inner;
         }
+
         table.insert(self.spanned((*last).into(), origin), value);
     }
 
@@ -135,6 +143,7 @@ impl<'t> Values<'t> {
                 DeValue::Table(table)
             }
         };
+
         self.spanned(value, origin)
     }
 

@@ -31,6 +31,7 @@ impl Translator {
         else {
             return Vec::new();
         };
+
         // An API server that has just started may not serve a kind yet. Nothing is deleted or
         // emptied for that.
         let knows_gateway_api = store.knows_gateway_api();
@@ -39,6 +40,7 @@ impl Translator {
         } else {
             Vec::new()
         };
+
         let mut attached = HashMap::<(&ObjectKey, usize), u32>::new();
         let mut policies = BTreeMap::<&ObjectKey, BTreeMap<&ObjectKey, bool>>::new();
         let of_ingress = ingress_status(&own.settings, store);
@@ -56,12 +58,14 @@ impl Translator {
                 (None, _) if object.body.key.kind == ObjectKind::Ingress => of_ingress.clone(),
                 (None, _) => None,
             };
+
             of_objects.extend(status.map(|status| (object.body.key.clone(), status)));
             if !matches!(object.selection, Selection::Refused(_)) {
                 for (parent, position) in &outcome.attached {
                     *attached.entry((parent, *position)).or_default() += 1;
                 }
             }
+
             for PolicyUse {
                 policy,
                 gateway,
@@ -75,6 +79,7 @@ impl Translator {
                     .or_insert(true) &= is_conflicted;
             }
         }
+
         if knows_gateway_api {
             for (key, parent) in &self.gateways.parents {
                 let status = parent
@@ -82,6 +87,7 @@ impl Translator {
                 wishes.push((key.clone(), status.to_string().into()));
             }
         }
+
         if knows_gateway_api && let Some(gateway) = &own.settings.gateway {
             let parents = &self.gateways.parents;
             let hosts = &self.hosts;
@@ -97,6 +103,7 @@ impl Translator {
                 hosts,
                 is_report: false,
             };
+
             let cx = Context::new(inputs, Vec::new());
             for policy in store.all(ObjectKind::BackendTlsPolicy, "") {
                 let status = tls_policy::status(
@@ -108,11 +115,13 @@ impl Translator {
                 wishes.push((policy.key.clone(), status.to_string().into()));
             }
         }
+
         wishes.extend(
             of_objects
                 .into_iter()
                 .filter(|(key, _)| knows_gateway_api || key.kind == ObjectKind::Ingress),
         );
+
         if knows_gateway_api && let Some(key) = super::host_owners_key(&own.settings) {
             match OwnerRecord::wish(
                 [&self.hosts.owners.granted, &self.owners.granted],
@@ -130,11 +139,13 @@ impl Translator {
                 }
             }
         }
+
         wishes.extend(
             self.problems()
                 .iter()
                 .filter_map(|(key, problem)| Some(event(&store.get(key)?.body, problem))),
         );
+
         wishes
     }
 }
@@ -155,6 +166,7 @@ fn ingress_status(settings: &ObjectSettings, store: &ObjectStore) -> Option<Arc<
     let addresses: Vec<Value> = addresses_of(&service)
         .map(|(kind, address)| json!({ kind: address }))
         .collect();
+
     (!addresses.is_empty()).then(|| {
         json!({ "loadBalancer": { "ingress": addresses } })
             .to_string()
@@ -175,6 +187,7 @@ fn event(about: &Body, Problem { reason, message }: &Problem) -> (ObjectKey, Arc
         shortened(name, 200).trim_end_matches(['-', '.']),
         stable_hash(&format!("{} {} {message}", about.uid, about.generation))
     );
+
     let event = json!({
         "metadata": { "name": own_name },
         "involvedObject": {
@@ -190,6 +203,7 @@ fn event(about: &Body, Problem { reason, message }: &Problem) -> (ObjectKey, Arc
         "source": { "component": "shoal" },
         "count": 1,
     });
+
     (
         ObjectKey::new(ObjectKind::Event, namespace, &own_name),
         event.to_string().into(),

@@ -93,10 +93,12 @@ impl WritePlan {
         let positions =
             std::mem::replace(&mut self.positions, HashMap::with_capacity(wishes.len()));
         self.wishes.reserve_exact(wishes.len());
+
         for (key, wish) in wishes {
             if self.positions.contains_key(&key) {
                 continue;
             }
+
             let progress = match positions
                 .get(&key)
                 .and_then(|position| earlier[*position].take())
@@ -118,6 +120,7 @@ impl WritePlan {
                     written_at: None,
                 },
             };
+
             self.positions.insert(key.clone(), self.wishes.len());
             self.wishes.push((key, progress));
         }
@@ -137,6 +140,7 @@ impl WritePlan {
             .unwrap_or_default()
             .strftime("%Y-%m-%dT%H:%M:%SZ")
             .to_string();
+
         let mut writes = Vec::new();
         let mut next = None::<Instant>;
         for (key, progress) in &mut self.wishes {
@@ -151,14 +155,17 @@ impl WritePlan {
                 } else {
                     compare(key, &progress.wish, present, (controller, &time))
                 };
+
                 progress.compared = Some(
                     present
                         .map(|object| Arc::clone(&object.version))
                         .unwrap_or_default(),
                 );
+
                 let since = progress.wrong.take().map_or(now, |(since, _)| since);
                 progress.wrong = write.as_ref().map(|(_, difference)| (since, *difference));
             }
+
             let Some((since, difference)) = progress.wrong else {
                 continue;
             };
@@ -167,22 +174,26 @@ impl WritePlan {
             else {
                 continue;
             };
+
             let least = if matches!(key.kind, ObjectKind::Gateway | ObjectKind::ListenerSet) {
                 GATEWAY_PAUSE
             } else {
                 Duration::ZERO
             };
+
             let pause = if progress.attempts == 0 {
                 least
             } else {
                 (RETRY_MIN * (1 << (progress.attempts - 1).min(8))).clamp(least, RETRY_MAX)
             };
+
             let due =
                 (since + TAKEOVER * rank).max(progress.written_at.map_or(since, |at| at + pause));
             if due > now || writes.len() == max {
                 next = Some(next.map_or(due, |next| next.min(due)));
                 continue;
             }
+
             (progress.attempts, progress.written_at) = (progress.attempts + 1, Some(now));
             writes.extend(
                 write
@@ -190,6 +201,7 @@ impl WritePlan {
                     .map(|(write, _)| write),
             );
         }
+
         (writes, next)
     }
 
@@ -201,10 +213,12 @@ impl WritePlan {
         else {
             return;
         };
+
         // The wish has changed while the write was on its way.
         if progress.wish != write.wish {
             return;
         }
+
         match result {
             // What the watch shows next is compared again.
             WriteResult::Done(version) => {
@@ -213,6 +227,7 @@ impl WritePlan {
                 if !is_outdated {
                     progress.wrong = None;
                 }
+
                 progress.written = Some(version);
                 if write.key.kind == ObjectKind::Service && write.method == WriteMethod::Create {
                     // It may be gone again before the node has looked.
@@ -241,6 +256,7 @@ fn compare(
         body,
         wish: Arc::clone(text),
     };
+
     let write = match (key.kind, present) {
         (ObjectKind::Event, _) => {
             (wish["firstTimestamp"], wish["lastTimestamp"]) = (now.into(), now.into());
@@ -282,6 +298,7 @@ fn compare(
                 &wish,
                 &serde_json::from_str(&present.status).unwrap_or_default(),
             );
+
             let body =
                 json!({ "metadata": { "resourceVersion": present.version }, "status": status });
             return (difference != Difference::None).then(|| {
@@ -292,5 +309,6 @@ fn compare(
             });
         }
     };
+
     Some((write, Difference::Meaning))
 }

@@ -35,6 +35,7 @@ fn off_loopback_the_service_needs_certificates_of_its_callers() {
             limit("a", "rate = '1/s'", "descriptor = 'a'")
         )
     };
+
     check(&exposed("'none'"), &["E2056"]);
     check(&exposed("{ cert = 'c', key = 'k' }"), &["E2056"]);
     check(
@@ -92,6 +93,7 @@ fn settings_that_cannot_work_for_envoy_are_refused() {
     ] {
         check(&format!("{LISTENER}{}", limit("a", keys, envoy)), expected);
     }
+
     let [a, b] = ["a", "b"].map(|name| limit(name, "rate = '1/s'", "descriptor = 'user'"));
     check(&format!("{LISTENER}{a}{b}"), &["E2023"]);
     check(
@@ -155,6 +157,7 @@ fn converted_limits_match_the_descriptors_that_they_matched_before() {
             "{descriptor}\n{text}"
         );
     }
+
     for part in [
         "mode  = \"shadow\"",
         "replaces = [\"gold\"]",
@@ -165,6 +168,7 @@ fn converted_limits_match_the_descriptors_that_they_matched_before() {
     ] {
         assert!(text.contains(part), "{part}\n{text}");
     }
+
     assert!(
         gateway
             .limits
@@ -178,6 +182,7 @@ fn converted_limits_match_the_descriptors_that_they_matched_before() {
 fn a_config_map_is_converted_like_its_file_and_openapi_is_left_alone() {
     let convert =
         |text: &str| convert_envoy_limits(text).map(|result| result.map_err(|error| error.code));
+
     let map = format!(
         "kind: Service\n---\nkind: ConfigMap\ndata:\n  config.yaml: |{}",
         YAML.replace('\n', "\n    ")

@@ -73,6 +73,7 @@ impl ObjectHost for Host {
                 port,
             ))
         };
+
         slices.iter().filter_map(first).collect()
     }
 }
@@ -107,6 +108,7 @@ impl Site {
             ("/token", "t"),
             ("/etc/shoal/users", "admin:x"),
         ]);
+
         let files = files.env("TOKEN", "0123456789abcdef0123456789abcdef");
         let loaded = files.load("shoal.toml");
         let mut site = Self {
@@ -123,6 +125,7 @@ impl Site {
             now: Instant::now(),
         };
         site.apply(START);
+
         for namespace in ["shop", "blog"] {
             site.put(json!({ "kind": "Namespace", "metadata": { "name": namespace } }));
             for name in ["web", "api"] {
@@ -133,6 +136,7 @@ impl Site {
                 }));
             }
         }
+
         site
     }
 
@@ -152,6 +156,7 @@ impl Site {
             ObjectKind::named(object["kind"].as_str().expect("a kind")).expect("a known kind");
         let key = ObjectKey::of(kind, &object);
         self.version += 1;
+
         let now = json!(
             jiff::Timestamp::from_second(self.version as i64)
                 .expect("a time")
@@ -161,6 +166,7 @@ impl Site {
             .objects
             .get(&key)
             .map_or(now, |known| known["metadata"]["creationTimestamp"].clone());
+
         object["metadata"]["resourceVersion"] = self.version.to_string().into();
         self.store.put(Object::read(kind, &object));
         if kind.has_data() {
@@ -173,6 +179,7 @@ impl Site {
                     )
                 })
                 .collect();
+
             self.store.put_data(
                 &key,
                 ObjectData {
@@ -182,6 +189,7 @@ impl Site {
                 },
             );
         }
+
         self.objects.insert(key, object);
     }
 
@@ -193,6 +201,7 @@ impl Site {
             "name": name,
             "labels": { "kubernetes.io/service-name": name },
         });
+
         let endpoints = json!([{ "addresses": ["10.1.0.1"] }]);
         self.put(json!({
             "kind": "EndpointSlice",
@@ -239,6 +248,7 @@ impl Site {
                 self.put(record);
             }
         }
+
         self.translator
             .translate(&self.store, (&self.base, true), &self.host, self.now)
     }
@@ -254,6 +264,7 @@ impl Site {
         } else {
             served.listeners.first()
         };
+
         let (host, path) = rest.split_at(rest.find('/').expect("a path"));
         let request = RoutingRequest {
             listener: &listener.expect("a listener").name,
@@ -274,6 +285,7 @@ impl Site {
         let Some(route) = self.route(target) else {
             return "404".into();
         };
+
         match (
             route
                 .object_rules()
@@ -332,6 +344,7 @@ impl Site {
                 .and_then(|condition| condition[key].as_str())
                 .unwrap_or_default()
         };
+
         format!("{} {}: {}", text("status"), text("reason"), text("message"))
     }
 

@@ -211,6 +211,7 @@ impl NewApiKey {
             expires_in,
             disabled,
         } = self;
+
         ApiKeyChange {
             name: name.map(Some),
             scopes: scopes.map(Some),
@@ -235,6 +236,7 @@ impl NewClientSecret {
             disabled,
             overlap: _,
         } = self;
+
         ApiKeyChange {
             name,
             scopes,

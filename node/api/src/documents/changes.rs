@@ -307,6 +307,7 @@ impl From<ConfigDiff> for ConfigChanges {
             abandoned_queues: _,
             left_behind: _,
         } = diff;
+
         Self {
             listeners: listeners.into(),
             services: services.into(),
@@ -347,6 +348,7 @@ mod tests {
             removed: vec!["b".into()],
             changed: vec!["c".into()],
         };
+
         let filled = ConfigDiff {
             routes: some(),
             queues: some(),

@@ -24,6 +24,7 @@ fn refused(route: &str, weight: u64, client: &str, detail: &str) -> JudgedReques
         endpoint_paths: None,
     };
     let routes = vec![(route.into(), new_statuses.clone())];
+
     JudgedRequest {
         weight,
         age_s: 130,
@@ -50,11 +51,13 @@ fn reports_of_nodes_add_up_by_real_traffic_and_estimates_are_marked() {
         unchanged("orders", 128),
         unchanged("items", 32_256),
     ]));
+
     let expected = "Judged by a sample of 5 out of about 33,000 requests of the last 3 minutes.\n\
                     about 260 of about 33,000 recent requests would be newly refused (403), all of \
                     client acme; 2 in the sample\n    GET shop.test/orders  client acme  route \
                     orders\n";
     assert_eq!(merged.text(), expected);
+
     let share = |route, statuses| merged.foretold_share(route, &statuses);
     assert_eq!(
         [share(Some("orders"), 401..=403), share(None, 401..=403)],
@@ -94,8 +97,10 @@ fn a_report_stays_small_and_loses_no_request() {
                 &format!("{number}{long}"),
             )
         };
+
         ImpactReport::of((from..from + 2_000).map(one))
     };
+
     let mut merged = many(0);
     merged.merge(many(2_000));
     assert!(serde_json::to_string(&merged).expect("JSON").len() < 100_000);

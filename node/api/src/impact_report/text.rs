@@ -18,16 +18,19 @@ impl ImpactReport {
                 .findings
                 .iter()
                 .partition(|finding| finding.kind == FindingKind::NotJudged);
+
             if changes.is_empty() {
                 let judged = if open.is_empty() && self.unjudged.is_empty() {
                     ""
                 } else {
                     ", as far as they can be judged"
                 };
+
                 lines.push(format!(
                     "None of them would be routed, refused or rewritten differently{judged}."
                 ));
             }
+
             for finding in changes.into_iter().chain(open) {
                 lines.push(self.sentence(finding));
                 lines.extend(client_lines(finding));
@@ -38,6 +41,7 @@ impl ImpactReport {
                         .map(|example| example_line(&example.clipped())),
                 );
             }
+
             if !self.unjudged.is_empty() {
                 let named: Vec<String> = self
                     .unjudged
@@ -45,28 +49,33 @@ impl ImpactReport {
                     .take(UNJUDGED_MAX)
                     .map(|change| clipped(change))
                     .collect();
+
                 let more = if self.unjudged.len() > UNJUDGED_MAX {
                     ", and more"
                 } else {
                     ""
                 };
+
                 lines.push(format!(
                     "Changed and not judged: {}{more}.",
                     named.join(", ")
                 ));
             }
         }
+
         if self.nodes_without_sample > 0 {
             let nodes = if self.nodes_without_sample == 1 {
                 "node keeps"
             } else {
                 "nodes keep"
             };
+
             lines.push(format!(
                 "{} {nodes} no requests: `[telemetry] requests.memory` is 0.",
                 self.nodes_without_sample
             ));
         }
+
         lines.into_iter().map(|line| line + "\n").collect()
     }
 
@@ -75,6 +84,7 @@ impl ImpactReport {
             0..=60 => "minute".to_string(),
             seconds => format!("{} minutes", seconds.div_ceil(60)),
         };
+
         let RequestCount { sampled, estimated } = self.requests;
         match (sampled, estimated) {
             (1, 1) => format!("Judged by the only request of the last {span}."),
@@ -105,16 +115,19 @@ impl ImpactReport {
             FindingKind::NotJudged => "cannot be judged in full",
             FindingKind::Other => "would change in a way that this release cannot name",
         };
+
         let detail = if finding.detail.is_empty() {
             "various".to_string()
         } else {
             clipped(&finding.detail)
         };
+
         let sampled = if finding.requests.is_exact() {
             String::new()
         } else {
             format!("; {} in the sample", grouped(finding.requests.sampled))
         };
+
         format!(
             "{} of {} recent requests {what} ({detail}){}{sampled}",
             finding.requests.text(),
@@ -131,11 +144,13 @@ fn callers(finding: &Finding) -> String {
         .map(|client| clipped(client))
         .collect::<Vec<_>>()
         .join(", ");
+
     let noun = if finding.clients.len() == 1 {
         "client"
     } else {
         "clients"
     };
+
     match (finding.clients.is_empty(), finding.has_other_callers) {
         (true, _) => String::new(),
         (false, false) => format!(", all of {noun} {names}"),
@@ -152,12 +167,14 @@ fn client_lines(finding: &Finding) -> impl Iterator<Item = String> {
         Vec::from_iter(&finding.by_client)
     };
     clients.sort_by_key(|(_, count)| std::cmp::Reverse(count.estimated));
+
     clients.into_iter().map(|(client, count)| {
         let who = if client.is_empty() {
             "somebody without credentials".to_string()
         } else {
             clipped(client)
         };
+
         format!(
             "    {who} {} in {} request{}",
             clipped(&finding.habit),
@@ -181,6 +198,7 @@ fn example_line(example: &ExampleRequest) -> String {
     if let Some(client) = client {
         line += &format!("  client {client}");
     }
+
     let [before, after] =
         [route_before, route_after].map(|route| route.as_deref().unwrap_or("(none)"));
     line += &if before == after {
@@ -188,9 +206,11 @@ fn example_line(example: &ExampleRequest) -> String {
     } else {
         format!("  route {before} -> {after}")
     };
+
     if let Some((before, after)) = endpoint_paths {
         line += &format!("  at the endpoint {before} -> {after}");
     }
+
     line
 }
 
@@ -204,6 +224,7 @@ impl RequestCount {
         if self.is_exact() {
             return grouped(self.estimated);
         }
+
         let unit = 10_u64.pow(self.estimated.max(1).ilog10().saturating_sub(1));
         format!(
             "about {}",

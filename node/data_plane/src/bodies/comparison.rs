@@ -119,6 +119,7 @@ impl Answer {
                 remove: ignored.to_vec(),
                 ..JsonEdits::default()
             };
+
             let size_max = BODY_MAX;
             let text = json_edit::apply(
                 &edits,
@@ -133,15 +134,18 @@ impl Answer {
             .ok()?;
             serde_json::from_str(config::strip_bom(&text)).ok()
         };
+
         let json = if self.head.format == Some(BodyFormat::Json) {
             body.as_ref().and_then(json)
         } else {
             None
         };
+
         let content = json
             .map(Content::Json)
             .or(body.map(Content::Bytes))
             .unwrap_or(Content::Unknown);
+
         ReadAnswer {
             status: self.status,
             call_status: self.call_status,
@@ -172,6 +176,7 @@ impl ReadAnswer {
             found: BTreeSet::new(),
             is_shown,
         };
+
         if let Some((own, other)) = self
             .call_status
             .zip(other.call_status)
@@ -180,6 +185,7 @@ impl ReadAnswer {
             walk.note(DifferenceKind::CallStatus(own, other));
             return Some(walk.found);
         }
+
         match (&self.content, &other.content) {
             // These depend on entity tags, which two services need not share.
             _ if [self.status, other.status]
@@ -197,6 +203,7 @@ impl ReadAnswer {
             (Content::Bytes(own), Content::Bytes(other)) if own == other => {}
             _ => walk.note(DifferenceKind::Value),
         }
+
         Some(walk.found)
     }
 }
@@ -214,6 +221,7 @@ impl Walk<'_> {
                 JsonStep::Name(name) if !(self.is_shown)(name) => JsonStep::AnyName,
                 step => step.clone(),
             };
+
             self.found.insert(Difference {
                 path: self.path.iter().take(STEPS_MAX).map(shown).collect(),
                 kind,
@@ -234,6 +242,7 @@ impl Walk<'_> {
                         (Some(_), None) => self.note(DifferenceKind::Missing),
                         (None, _) => self.note(DifferenceKind::Added),
                     }
+
                     self.path.pop();
                 }
             }

@@ -39,12 +39,14 @@ impl ContentHead {
             let Some(first) = lines.next() else {
                 return Some(absent);
             };
+
             if lines.all(|other| other == first) {
                 first.to_str().ok()
             } else {
                 None
             }
         };
+
         let coding = only(header::CONTENT_ENCODING, "")
             .and_then(|name| MessageCoding::named(name.trim_start_matches("x-").as_bytes()));
         Self {
@@ -63,6 +65,7 @@ impl ContentHead {
         } else {
             BodyFormat::media_type(content_type)
         };
+
         let parameters = content_type
             .split(';')
             .skip(1)
@@ -75,6 +78,7 @@ impl ContentHead {
                 .iter()
                 .any(|known| charset.eq_ignore_ascii_case(known))
         });
+
         let boundary = super::form::parameter(content_type, "boundary").map(String::from);
         Self {
             format: BodyFormat::of_media_type(&media_type),
@@ -108,6 +112,7 @@ pub(crate) fn describe(
     ]) {
         headers.remove(name);
     }
+
     if let Some(length) = length {
         headers.insert(header::CONTENT_LENGTH, length.into());
     }

@@ -50,6 +50,7 @@ impl BodyCopy {
         if length > self.size_max {
             return Err(CopyFailure::TooLarge);
         }
+
         if length > self.bytes.capacity() {
             let room = (2 * self.bytes.len()).clamp(length, self.size_max);
             if !self
@@ -59,8 +60,10 @@ impl BodyCopy {
             {
                 return Err(CopyFailure::NoMemory);
             }
+
             self.bytes.reserve_exact(room - self.bytes.len());
         }
+
         self.bytes.extend_from_slice(data);
         Ok(())
     }
@@ -72,6 +75,7 @@ impl BodyWatcher for BodyCopy {
             Some(data) if self.receiver.is_some() => self.add(data),
             _ => Ok(()),
         };
+
         if let Some(receiver) = self.receiver.take_if(|_| is_last || added.is_err()) {
             let bytes = std::mem::take(&mut self.bytes);
             let memory = self.memory.take();

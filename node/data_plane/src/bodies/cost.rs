@@ -131,6 +131,7 @@ impl CostMeter {
                 self.reported.has_invalid = self.body.is_none();
             }
         }
+
         !self.is_complete
     }
 
@@ -167,21 +168,25 @@ impl CostMeter {
             stored,
             ..
         } = reported;
+
         let charge = self.charge_of_own(reported, end);
         let least = Charge {
             cost: self.settings.min,
             basis: CostBasis::Minimum,
         };
+
         // The results of a batch do not name it.
         let id = if stored.is_background {
             stored.id.or(end.read_path)
         } else {
             stored.id
         };
+
         let Some(id) = id else { return (charge, None) };
         if charge.basis == CostBasis::Minimum {
             return (charge, None);
         }
+
         if !(stored.is_background || stored.is_unfinished || charged.knows(id)) {
             return (
                 if end.read_path.is_some() {
@@ -192,6 +197,7 @@ impl CostMeter {
                 None,
             );
         }
+
         let has_tokens =
             sum.is_some() || end.read_path.is_none() && (uncounted_tokens > 0 || !self.is_complete);
         let tokens = if has_tokens { charge.cost } else { 0 };
@@ -242,14 +248,17 @@ impl CostMeter {
                 } else {
                     min
                 });
+
                 let basis = match has_invalid {
                     true => CostBasis::Invalid,
                     false if self.is_complete => CostBasis::Missing,
                     false => CostBasis::Partial,
                 };
+
                 (unknown.max(sum.unwrap_or(0)) + uncounted_tokens, basis)
             }
         };
+
         Charge {
             cost: cost.clamp(min, max),
             basis,
@@ -273,6 +282,7 @@ impl Reported {
                 None => reported.has_invalid = true,
             }
         }
+
         reported
     }
 }

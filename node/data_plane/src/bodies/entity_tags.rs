@@ -31,6 +31,7 @@ pub(crate) fn add_suffix(headers: &mut HeaderMap, suffix: &str) {
     let Some(tag) = headers.remove(header::ETAG) else {
         return;
     };
+
     let start = tag
         .to_str()
         .ok()
@@ -56,6 +57,7 @@ pub(crate) fn keep_own_tags(headers: &mut HeaderMap, suffix: &str) {
             ))
         }
     };
+
     if rewrite(headers, header::IF_NONE_MATCH, own) {
         // It counts only where there is no `If-None-Match`.
         headers.remove(header::IF_MODIFIED_SINCE);
@@ -70,6 +72,7 @@ pub(crate) fn remove_any_suffix(headers: &mut HeaderMap) {
         (digits.len() == DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit()))
             .then(|| format!("{start}\""))
     };
+
     if headers
         .get_all(header::IF_MATCH)
         .iter()
@@ -98,11 +101,13 @@ fn rewrite(
             is_quoted ^= c == '"';
             c == ',' && !is_quoted
         };
+
         tags.extend(
             line.split(is_separator)
                 .filter_map(|tag| rewritten(tag.trim())),
         );
     }
+
     let was_there = headers.remove(&name).is_some();
     headers.extend(
         HeaderValue::try_from(tags.join(", "))
@@ -110,5 +115,6 @@ fn rewrite(
             .filter(|tags| !tags.is_empty())
             .map(|tags| (name, tags)),
     );
+
     was_there
 }

@@ -53,6 +53,7 @@ impl Violation {
         if let Some((end, _)) = pointer.char_indices().nth(POINTER_MAX) {
             pointer.replace_range(end.., "…");
         }
+
         Self {
             part: part.to_string(),
             pointer,

@@ -43,12 +43,14 @@ pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
         else {
             return None;
         };
+
         let mut dispositions = headers
             .iter()
             .filter(|header| header.name.eq_ignore_ascii_case("content-disposition"));
         let (Some(disposition), None) = (dispositions.next(), dispositions.next()) else {
             return None;
         };
+
         let disposition = str::from_utf8(disposition.value).ok()?;
         fields.push((
             parameter(disposition, "name")?.to_string(),
@@ -56,6 +58,7 @@ pub(super) fn of_multipart(body: &[u8], boundary: &str) -> Option<FormFields> {
         ));
         at = next + delimiter.len();
     }
+
     body[at..].starts_with(b"--").then_some(fields)
 }
 
@@ -72,6 +75,7 @@ pub(super) fn parameter<'h>(header: &'h str, wanted: &str) -> Option<&'h str> {
             .next()
             .is_some_and(|name| name.eq_ignore_ascii_case(wanted))
     });
+
     let (_, value) = named
         .next()
         .filter(|(name, _)| !name.contains('*') && named.next().is_none())?;
@@ -79,6 +83,7 @@ pub(super) fn parameter<'h>(header: &'h str, wanted: &str) -> Option<&'h str> {
         .trim()
         .strip_prefix('"')
         .map_or(Some(value.trim()), |quoted| quoted.strip_suffix('"'))?;
+
     Some(value).filter(|value| !value.is_empty() && !value.contains(['"', '\\']))
 }
 
@@ -110,6 +115,7 @@ pub(super) fn violations(
                 .split(move |c| Some(c) == separator)
                 .map(|value| (steps(name, form), value.to_string()))
         }));
+
         for is_typed in [true, false] {
             let json = reading.json(
                 &form.shape,
@@ -119,6 +125,7 @@ pub(super) fn violations(
                     reads_json: true,
                 },
             );
+
             let found = schema.violations(json.as_bytes(), if first.is_none() { max } else { 1 });
             if found.is_empty() {
                 return found;
@@ -126,6 +133,7 @@ pub(super) fn violations(
             first.get_or_insert(found);
         }
     }
+
     first.unwrap_or_default()
 }
 
@@ -143,5 +151,6 @@ fn steps<'n>(name: &'n str, form: &ApiForm) -> Vec<&'n str> {
             .map(|_| dotted.splitn(8, '.').collect()),
         None => brackets(rest),
     };
+
     inner.map_or_else(|| vec![name], |inner| [vec![start], inner].concat())
 }

@@ -53,21 +53,25 @@ pub(crate) fn apply<'t>(
         Some(None) if !rules.is_error => return Err(JsonError::Missing),
         _ => Cow::Borrowed(text),
     };
+
     let mut pass = |edit: &dyn Fn(&mut Editor<'_>) -> Result<(), JsonError>| {
         if let Cow::Owned(changed) = rules.pass(&text, edit)? {
             text = Cow::Owned(changed);
         }
         Ok(())
     };
+
     if let Some(keep) = &edits.keep {
         pass(&|editor| editor.keep_top(&steps_of(keep)))?;
     }
     if !edits.remove.is_empty() {
         pass(&|editor| editor.filter(&steps_of(&edits.remove), false))?;
     }
+
     for (from, to) in &edits.rename {
         pass(&|editor| editor.rename(from, to))?;
     }
+
     for ((path, _), value) in edits.set.iter().zip(values) {
         let (lists, names) = path.split_at_names();
         pass(&|editor| match value {
@@ -75,6 +79,7 @@ pub(crate) fn apply<'t>(
             None => editor.filter(&[&path.0], false),
         })?;
     }
+
     match &edits.wrap {
         Some(path) if rules.is_error => rules.find(&text, &path.0[..0]).map(drop).map(|()| text),
         Some(path) => Ok(Cow::Owned(nested(
@@ -99,12 +104,14 @@ pub(crate) fn hides(
         .chain(edits.set.iter().map(|(path, _)| path))
         .map(|path| &path.0[..])
         .collect::<OpenPaths<'_>>();
+
     let changes = |paths: &[Steps<'_>], keeps| {
         !matches!(
             rules.pass(&nested(names, "0"), &|editor| editor.filter(paths, keeps)),
             Ok(Cow::Borrowed(_))
         )
     };
+
     changes(&paths, false)
         || edits
             .keep
@@ -175,6 +182,7 @@ impl EditRules {
                     .map(|value| names.is_empty().then_some(value));
             }
         };
+
         let (mut object, mut found, mut is_seen) = (scanner.open()?, None, false);
         while let Some(member) = scanner.next(&mut object)? {
             if self.is_same(&scanner.name(&member)?, first) {
@@ -184,6 +192,7 @@ impl EditRules {
                 scanner.skip()?;
             }
         }
+
         Ok(found)
     }
 
@@ -214,6 +223,7 @@ impl EditRules {
             .chars()
             .take_while(|c| *c != '\0')
             .filter(move |c| !(self.is_protobuf && *c == '_'));
+
         significant
             .map(|c| {
                 Some(c.to_uppercase())
@@ -253,6 +263,7 @@ impl Editor<'_> {
         out.push_str(&text[self.copied..range.start]);
         out.push_str(with);
         self.copied = range.end;
+
         if out.len() > self.rules.size_max {
             Err(JsonError::TooLarge)
         } else {
@@ -309,6 +320,7 @@ impl Editor<'_> {
                         self.filter(&inner, keeps)?;
                     }
                 }
+
                 Ok(())
             }
             _ => self.scanner.skip().map(drop),
@@ -325,8 +337,10 @@ impl Editor<'_> {
                 open.extend((!keeps || *first == JsonStep::AnyDepth).then_some((steps, false)));
                 steps = rest;
             }
+
             open.push((steps, false));
         }
+
         let (mut object, mut has_kept, mut inner) = (self.scanner.open()?, false, OpenPaths::new());
         while let Some(member) = self.scanner.next(&mut object)? {
             let (name, mut is_named) = (self.scanner.name(&member)?, false);
@@ -340,19 +354,23 @@ impl Editor<'_> {
                 }) {
                     continue;
                 }
+
                 if matches!(step, JsonStep::Name(wanted) if **wanted == *name) {
                     once(is_seen, &member)?;
                 }
+
                 let rest = if *step == JsonStep::AnyDepth {
                     *steps
                 } else {
                     &steps[1..]
                 };
+
                 is_named |= rest.is_empty();
                 if !rest.is_empty() && !inner.iter().any(|known| std::ptr::eq(*known, rest)) {
                     inner.push(rest);
                 }
             }
+
             if if keeps {
                 !is_named && (inner.is_empty() || self.is_at_scalar())
             } else {
@@ -361,6 +379,7 @@ impl Editor<'_> {
                 self.drop_entry(&member)?;
                 continue;
             }
+
             self.keep_entry(&member, &mut has_kept)?;
             if is_named || inner.is_empty() {
                 self.scanner.skip().map(drop)
@@ -368,6 +387,7 @@ impl Editor<'_> {
                 self.filter(&inner, keeps)
             }?;
         }
+
         Ok(())
     }
 
@@ -383,6 +403,7 @@ impl Editor<'_> {
             first @ (b'{' | b'[') => first == b'[',
             _ => return self.scanner.skip().map(drop),
         };
+
         let mut container = self.scanner.open()?;
         while let Some(entry) = self.scanner.next(&mut container)? {
             if is_list {
@@ -393,6 +414,7 @@ impl Editor<'_> {
                 self.scanner.skip()?;
             }
         }
+
         Ok(())
     }
 
@@ -412,6 +434,7 @@ impl Editor<'_> {
             if is_same {
                 once(&mut is_seen, &member)?;
             }
+
             let has_fields = !rest.is_empty() && matches!(self.scanner.peek(), b'{' | b'[');
             if is_alike && !is_same && !has_fields {
                 self.drop_entry(&member)?;
@@ -423,8 +446,10 @@ impl Editor<'_> {
                     (true, false) => self.replace_value(&nested(rest, value)),
                 }?;
             }
+
             end = self.scanner.at;
         }
+
         if is_seen {
             Ok(())
         } else {
@@ -459,6 +484,7 @@ impl Editor<'_> {
         {
             return self.scanner.skip().map(drop);
         }
+
         let (mut object, mut has_kept) = (self.scanner.open()?, false);
         while let Some(member) = self.scanner.next(&mut object)? {
             let name = self.scanner.name(&member)?;
@@ -467,12 +493,14 @@ impl Editor<'_> {
                 self.drop_entry(&member)?;
                 continue;
             }
+
             self.keep_entry(&member, &mut has_kept)?;
             if is_renamed {
                 self.replace(member.name, &quoted(to))?;
             }
             self.scanner.skip()?;
         }
+
         Ok(())
     }
 
@@ -482,6 +510,7 @@ impl Editor<'_> {
         let Some(value) = self.rules.find(object, from)? else {
             return Ok(());
         };
+
         let without = self
             .rules
             .pass(object, &|editor| editor.filter(&[from], false))?;

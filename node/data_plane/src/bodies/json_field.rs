@@ -17,8 +17,10 @@ pub(crate) fn text(body: &[u8], path: &str) -> Option<String> {
             scanner.skip().ok()?;
         }
     }
+
     let first = scanner.peek();
     let place = scanner.skip().ok()?;
+
     match first {
         b'"' => serde_json::from_str(&scanner.text[place]).ok(),
         b'-' | b'0'..=b'9' => Some(scanner.text[place].into()),

@@ -16,12 +16,14 @@ pub(super) fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
         if rest.starts_with([']', '}']) {
             return Some(parts);
         }
+
         let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
         values.next()?.ok()?;
         let (part, after) = rest.split_at(values.byte_offset());
         parts.push(part);
         rest = after;
     }
+
     None
 }
 

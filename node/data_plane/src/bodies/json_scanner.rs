@@ -98,6 +98,7 @@ impl<'t> JsonScanner<'t> {
         if self.depth == DEPTH_MAX {
             return Err(JsonError::TooDeep);
         }
+
         let close = if self.byte() == b'{' { b'}' } else { b']' };
         (self.at, self.depth) = (self.at + 1, self.depth + 1);
         Ok(Container {
@@ -115,16 +116,19 @@ impl<'t> JsonScanner<'t> {
             (self.at, self.depth) = (self.at + 1, self.depth - 1);
             return Ok(None);
         }
+
         if std::mem::take(&mut container.is_first) {
             before = self.at;
         } else {
             self.expect(b',')?;
         }
+
         let mut entry = Entry {
             separator: before..self.at,
             name: self.at..self.at,
             has_escapes: false,
         };
+
         if container.close == b'}' {
             if self.byte() != b'"' {
                 return self.malformed();
@@ -133,6 +137,7 @@ impl<'t> JsonScanner<'t> {
             entry.name.end = self.at;
             self.expect(b':')?;
         }
+
         Ok(Some(entry))
     }
 
@@ -145,6 +150,7 @@ impl<'t> JsonScanner<'t> {
                 &self.text[member.name.start + 1..member.name.end - 1],
             ));
         }
+
         serde_json::from_str(&self.text[member.name.clone()])
             .map(Cow::Owned)
             .map_err(|_| JsonError::Malformed(member.name.start))
@@ -166,6 +172,7 @@ impl<'t> JsonScanner<'t> {
             b'n' => self.word("null")?,
             _ => self.number()?,
         }
+
         Ok(start..self.at)
     }
 
@@ -185,15 +192,18 @@ impl<'t> JsonScanner<'t> {
         } else {
             self.digits()?;
         }
+
         if self.byte() == b'.' {
             self.at += 1;
             self.digits()?;
         }
+
         if matches!(self.byte(), b'e' | b'E') {
             self.at += 1;
             self.at += usize::from(matches!(self.byte(), b'+' | b'-'));
             self.digits()?;
         }
+
         Ok(())
     }
 
@@ -212,6 +222,7 @@ impl<'t> JsonScanner<'t> {
     fn string(&mut self) -> Result<bool, JsonError> {
         let (bytes, mut has_escapes) = (self.text.as_bytes(), false);
         self.at += 1;
+
         loop {
             self.at += plain_length(&bytes[self.at..]);
             self.at += match bytes[self.at..] {
@@ -229,6 +240,7 @@ impl<'t> JsonScanner<'t> {
                 }
                 _ => return self.malformed(),
             };
+
             has_escapes = true;
         }
     }
@@ -239,6 +251,7 @@ impl<'t> JsonScanner<'t> {
         if !matches!(self.byte(), b'{' | b'[') {
             return self.skip().map(|_| 1);
         }
+
         let (mut container, mut values, own) = (self.open()?, 1, names.len());
         while let Some(entry) = self.next(&mut container)? {
             if !entry.name.is_empty() {
@@ -246,11 +259,13 @@ impl<'t> JsonScanner<'t> {
             }
             values += self.count(names)?;
         }
+
         names[own..].sort_unstable();
         if let Some(pair) = names[own..].windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(JsonError::Duplicate(pair[1].1));
         }
         names.truncate(own);
+
         Ok(values)
     }
 }
@@ -268,6 +283,7 @@ pub(super) fn count_values(text: &str) -> Result<usize, JsonError> {
 #[inline(always)]
 fn plain_length(bytes: &[u8]) -> usize {
     const ONES: u64 = u64::MAX / 0xff;
+
     // The lowest byte below `bound` gets its top bit set. Bytes after it may be wrong, and are not
     // looked at.
     let below = |word: u64, bound: u8| word.wrapping_sub(ONES * u64::from(bound)) & !word;
@@ -284,6 +300,7 @@ fn plain_length(bytes: &[u8]) -> usize {
             return index * 8 + (found & (ONES << 7)).trailing_zeros() as usize / 8;
         }
     }
+
     words.len() * 8
         + rest
             .iter()

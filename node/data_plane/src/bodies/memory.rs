@@ -79,6 +79,7 @@ impl ReservedMemory {
         } else {
             total
         };
+
         let is_free = more == 0
             || self
                 .budget
@@ -88,6 +89,7 @@ impl ReservedMemory {
                 })
                 .is_ok();
         self.size += if is_free { more } else { 0 };
+
         is_free
     }
 
@@ -136,6 +138,7 @@ mod tests {
             memory.reserve_for_body(1, 1 << 20).is_none()
                 && memory.reserve_for_body(SMALL_MAX, SMALL_MAX).is_some()
         );
+
         drop(rest);
         assert_eq!(memory.used(), 0);
     }

@@ -23,6 +23,7 @@ pub(crate) fn filtered<'n>(
     if models.is_empty() && !items.is_empty() {
         return None;
     }
+
     // A list in pages may have the others elsewhere, and one without `object` may not be of models.
     if member(&members, "has_more").is_none() && member(&members, "object") == Some(r#""list""#) {
         for id in own {
@@ -35,10 +36,12 @@ pub(crate) fn filtered<'n>(
             }
         }
     }
+
     let shown: Vec<_> = models
         .into_iter()
         .filter(|(id, _)| is_shown(id))
         .map(|(_, model)| model)
         .collect();
+
     Some(replaced(json, list, &format!("[{}]", shown.join(","))))
 }

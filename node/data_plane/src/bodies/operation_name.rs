@@ -78,17 +78,20 @@ pub(crate) fn mcp_message(body: &[u8]) -> Result<McpMessage, UnclearBody> {
             within: Some(("params", "name")),
         },
     )?;
+
     if method
         .as_deref()
         .is_some_and(|method| has_lookalike(method, ["tools/call", "tools/list"].into_iter()))
     {
         return Err(UnclearBody::OtherCase);
     }
+
     // Only for a call does it matter how `params` can be read.
     let tool = match (method.as_deref(), within) {
         (Some("tools/call"), name) => Some(name.transpose()?.flatten().ok_or(UnclearBody::NoTool)?),
         _ => None,
     };
+
     Ok(McpMessage { method, tool })
 }
 
@@ -127,6 +130,7 @@ fn read(body: &[u8], wanted: Wanted<'_>) -> Result<Found, UnclearBody> {
         Some(b'[') => return Err(UnclearBody::Batch),
         _ => {}
     }
+
     let mut json = serde_json::Deserializer::from_slice(body);
     let found = json
         .deserialize_map(wanted)
@@ -168,6 +172,7 @@ impl<'de> Visitor<'de> for Wanted<'_> {
             } else if wanted.any(|wanted| is_same_name(&name, wanted) && name != wanted) {
                 fault = fault.or(Some(UnclearBody::OtherCase));
             }
+
             match self.within {
                 _ if name == self.text => {
                     found.text = members.next_value_seed(Text)?;
@@ -180,6 +185,7 @@ impl<'de> Visitor<'de> for Wanted<'_> {
                 _ => _ = members.next_value::<IgnoredAny>()?,
             }
         }
+
         Ok(fault.map_or(Ok(found), Err))
     }
 }

@@ -51,6 +51,7 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
             parameter.name.replace('~', "~0").replace('/', "~1")
         )
     };
+
     let mut report = |pointer: &str, detail: &str| {
         violations.push(Violation::new(
             parameter.place.as_str(),
@@ -58,6 +59,7 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
             detail,
         ))
     };
+
     let readings = match sent {
         // Browsers send a cookie once for each path and domain that it was set for. Whichever an
         // endpoint takes has to fit.
@@ -77,6 +79,7 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
         }
         Sent::Query(query) => of_query(parameter, query),
     };
+
     let readings = match readings {
         Ok(readings) if readings.is_empty() && parameter.is_required => {
             return report("", "is required");
@@ -84,9 +87,11 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
         Ok(readings) => readings,
         Err(why) => return report("", why),
     };
+
     let Some(schema) = &parameter.schema else {
         return;
     };
+
     let mut first = None;
     for (reading, is_typed) in readings
         .iter()
@@ -103,9 +108,11 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
                 },
             ),
         };
+
         if super::json_scanner::count_values(&json).is_err() {
             return report("", "is not JSON, or has a name twice");
         }
+
         let found = schema.violations(
             json.as_bytes(),
             if first.is_none() { VIOLATIONS_MAX } else { 1 },
@@ -115,6 +122,7 @@ pub(crate) fn check(parameter: &ApiParameter, sent: &Sent<'_>, violations: &mut 
         }
         first.get_or_insert(found);
     }
+
     for found in first.into_iter().flatten() {
         report(&found.pointer, &found.detail);
     }
@@ -151,6 +159,7 @@ fn of_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, 
                     .unwrap_or(part)
                     .to_string()
             };
+
             (
                 text.split(';').map(bare).collect::<Vec<_>>().join(";"),
                 if parameter.explodes { ';' } else { ',' },
@@ -159,10 +168,12 @@ fn of_texts(parameter: &ApiParameter, texts: &[String]) -> Result<Vec<Reading>, 
         ParameterStyle::Delimited(separator) => (joined, separator),
         ParameterStyle::DeepObject => (joined, ','),
     };
+
     let parts = text
         .split(separator)
         .map(|part| part.trim().to_string())
         .collect();
+
     let whole = (shape.may_be_scalar() && texts.len() == 1).then(|| Reading::Text(text.clone()));
     Ok(whole
         .into_iter()
@@ -193,6 +204,7 @@ fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Rea
                     .collect()
             }),
         };
+
         readings.extend(pairs.map(|pairs| {
             Reading::of_fields(
                 pairs
@@ -201,12 +213,14 @@ fn of_parts(shape: &ValueShape, parts: Vec<String>, has_equals: bool) -> Vec<Rea
             )
         }));
     }
+
     if shape.items.is_some() {
         readings.extend(is_empty.then(|| Reading::List(Vec::new())));
         readings.push(Reading::List(
             parts.into_iter().map(Reading::Text).collect(),
         ));
     }
+
     readings
 }
 
@@ -231,6 +245,7 @@ fn of_query(
             })
             .collect(),
     };
+
     if !fields.is_empty() {
         return if values.is_empty() {
             Ok(vec![Reading::of_fields(fields.into_iter())])
@@ -238,11 +253,13 @@ fn of_query(
             Err(REPEATED)
         };
     }
+
     let separator = if let ParameterStyle::Delimited(separator) = parameter.style {
         separator
     } else {
         ','
     };
+
     let explodes = parameter.explodes || parameter.style == ParameterStyle::DeepObject;
     match &values[..] {
         [] if explodes
@@ -255,6 +272,7 @@ fn of_query(
                 .filter(|(name, _)| shape.fields.contains_key(name))
                 .map(|(name, value)| (vec![&**name], plain(value)));
             let own: Vec<_> = own.collect();
+
             // An object whose fields have any names cannot be told from the other parameters.
             Ok(Vec::from_iter(
                 (!own.is_empty() || parameter.is_required)
@@ -271,6 +289,7 @@ fn of_query(
                 (shape.may_be_scalar() && values.len() == 1)
                     .then(|| Reading::Text(plain(values[0]))),
             );
+
             if explodes {
                 readings.extend(shape.items.as_ref().map(|_| {
                     Reading::List(
@@ -302,6 +321,7 @@ fn of_query(
                     false,
                 ));
             }
+
             readings.extend(text_if_object(shape, plain(values[0])));
             Ok(readings)
         }

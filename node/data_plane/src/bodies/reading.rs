@@ -60,6 +60,7 @@ impl Reading {
                 Self::of_fields([(names.to_vec(), value)].into_iter())
             }
         };
+
         match (&mut *self, names) {
             (Self::Fields(fields), [name, rest @ ..]) => {
                 let name = if name.is_empty() {
@@ -67,6 +68,7 @@ impl Reading {
                 } else {
                     name.to_string()
                 };
+
                 match fields.get_mut(&name) {
                     Some(field) => field.insert(rest, value),
                     None => drop(fields.insert(name, fresh(rest, value))),
@@ -94,6 +96,7 @@ impl Reading {
                     .join(",")
             )
         };
+
         match self {
             Self::Text(text)
                 if typing.reads_json
@@ -131,6 +134,7 @@ impl Reading {
                         .or(shape.other_fields.as_deref())
                         .unwrap_or(&unknown)
                 };
+
                 let members = fields.iter().map(|(name, field)| {
                     format!("{}:{}", json!(name), field.json(of(name), typing))
                 });
@@ -158,20 +162,24 @@ fn typed(text: &str, shape: &ValueShape, typing: Typing) -> Option<String> {
     {
         return Some(format!("{sign}{:0>1}", digits.trim_start_matches('0')));
     }
+
     let number = if typing.is_lenient && digits.starts_with('.') {
         format!("{sign}0{digits}")
     } else {
         text.to_string()
     };
+
     if shape.has_number && text.trim() == text && serde_json::from_str::<f64>(&number).is_ok() {
         return Some(number);
     }
+
     // Python's libraries write `True`.
     let is = |words: [&str; 3]| {
         words[..if typing.is_lenient { 3 } else { 1 }]
             .iter()
             .any(|word| text.eq_ignore_ascii_case(word))
     };
+
     match text {
         "" | "null" if shape.has_null => Some("null".into()),
         _ if shape.has_boolean && is(["true", "on", "1"]) => Some("true".into()),

@@ -37,11 +37,13 @@ pub(crate) fn of(body: Bytes, head: &ContentHead, salt: u64) -> Option<BodyShape
             else {
                 return Some(BodyShape::Malformed);
             };
+
             of_json(&serde_json::from_str(config::strip_bom(text)).ok()?, salt)
         }
         Some(BodyFormat::Form) => of_form(&form::of_urlencoded(&body), salt)?,
         _ => of_form(&form::of_multipart(&body, head.boundary.as_ref()?)?, salt)?,
     };
+
     (shape.size() <= PARTS_MAX).then_some(BodyShape::Of(shape))
 }
 

@@ -17,6 +17,7 @@ const LINE_MAX: usize = 16 << 10;
 pub(crate) fn asking_for_usage(body: &[u8]) -> Option<String> {
     let json = str::from_utf8(body).ok()?;
     let members = parts(config::strip_bom(json), '{')?;
+
     // Some servers take `1` or `"true"`, too.
     let stream =
         member(&members, "stream").filter(|value| !matches!(*value, "false" | "null" | "0"))?;
@@ -28,11 +29,13 @@ pub(crate) fn asking_for_usage(body: &[u8]) -> Option<String> {
             &format!("{stream},\"{OPTIONS}\":{asking}}}"),
         ));
     };
+
     let given = if options == "null" {
         Vec::new()
     } else {
         parts(options, '{')?
     };
+
     Some(match member(&given, INCLUDE) {
         Some("true") => return None,
         Some(other) => replaced(json, other, "true"),
@@ -64,9 +67,11 @@ impl UsageFilter {
                 self.end_line(&mut passed);
             }
         }
+
         if is_last {
             self.end_line(&mut passed);
         }
+
         passed.into()
     }
 
@@ -109,6 +114,7 @@ mod tests {
         ] {
             assert_eq!(asking(members), None, "{members}");
         }
+
         for options in [
             "",
             r#","stream_options":null"#,
@@ -121,6 +127,7 @@ mod tests {
                 Some(r#"{"n": 1e400, "stream":true,"stream_options":{"include_usage":true}}"#)
             );
         }
+
         let with_other = asking(r#""stream_options":{"a":1},"stream":1"#);
         assert_eq!(
             with_other.as_deref(),
@@ -139,6 +146,7 @@ mod tests {
             usage,
             "[DONE]",
         ];
+
         for (end, size) in [
             ("\n\n", 1),
             ("\r\n\r\n", 1),
@@ -153,6 +161,7 @@ mod tests {
                 .flat_map(|piece| filter.pass(piece, false))
                 .collect();
             passed.extend(filter.pass(&[], true));
+
             assert!(
                 passed
                     == stream

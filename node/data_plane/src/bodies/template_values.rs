@@ -24,12 +24,14 @@ fn value(scanner: &mut JsonScanner<'_>) -> Result<Value, JsonError> {
                 members.push((Value::from(&*scanner.name(&entry)?), value(scanner)?));
             }
         }
+
         return Ok(if first == b'[' {
             Value::from(items)
         } else {
             Value::from_pairs(members)
         });
     }
+
     let place = scanner.skip()?;
     let text = &scanner.text[place.clone()];
     Ok(match first {
@@ -54,6 +56,7 @@ fn number(text: &str) -> Value {
     let is_exact = |number: &f64| {
         number.is_finite() && (digits <= EXACT_DIGITS_MAX || number.to_string() == text)
     };
+
     let fraction = || {
         if text.contains(['.', 'e', 'E']) {
             text.parse().ok().filter(is_exact).map(Value::from)
@@ -61,10 +64,12 @@ fn number(text: &str) -> Value {
             None
         }
     };
+
     let whole = text
         .parse::<i64>()
         .map(Value::from)
         .or_else(|_| text.parse::<i128>().map(Value::from));
+
     whole
         .ok()
         .or_else(fraction)
@@ -92,6 +97,7 @@ pub(crate) fn of_form(text: &str) -> Option<Value> {
         });
         fields[position].2.push(Value::from(value));
     }
+
     let field = |(name, is_list, mut values): (String, bool, Vec<Value>)| {
         (
             name,
@@ -102,5 +108,6 @@ pub(crate) fn of_form(text: &str) -> Option<Value> {
             },
         )
     };
+
     Some(Value::from_pairs(fields.into_iter().map(field)))
 }

@@ -10,6 +10,7 @@ pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<St
     else {
         return Some(json.into());
     };
+
     let mut replacements = Vec::new();
     if let Some(list) = member(&result, "tools") {
         let name =
@@ -18,6 +19,7 @@ pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<St
         tools.retain(|tool| name(tool).is_some_and(|name| is_shown(&name)));
         replacements.push((list, format!("[{}]", tools.join(","))));
     }
+
     if let Some(scope) = member(&result, "cacheScope") {
         replacements.push((scope, "\"private\"".into()));
     }
@@ -30,11 +32,13 @@ pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<St
     {
         replacements.reverse();
     }
+
     let mut message = json.to_owned();
     for (part, replacement) in replacements {
         let start = part.as_ptr().addr() - json.as_ptr().addr();
         message.replace_range(start..start + part.len(), &replacement);
     }
+
     Some(message)
 }
 

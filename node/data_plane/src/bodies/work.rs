@@ -153,6 +153,7 @@ impl BodyRules {
                 .as_ref()
                 .map(|it| (Check::Schema(&it.schema), it.mode))
         };
+
         let operation = self
             .route
             .operation
@@ -180,6 +181,7 @@ impl BodyRules {
         {
             return BodyReading::Refuse(fault);
         }
+
         let mut is_read = !self.steps().is_empty();
         let mut shadow = None;
         for (check, mode) in self.checks(false) {
@@ -189,6 +191,7 @@ impl BodyRules {
                 Err(fault) => shadow = shadow.or(Some(fault)),
             }
         }
+
         if is_read {
             BodyReading::Whole
         } else {
@@ -214,6 +217,7 @@ impl BodyRules {
                     .map(|(schema, _)| schema.clone()),
             ),
         };
+
         self.checks(are_after)
             .filter(|(_, mode)| *mode == LimitMode::Enforce)
             .flat_map(of)
@@ -224,6 +228,7 @@ impl BodyRules {
         // The fields of a JSON Patch are in its values, where no edit finds them.
         let is_patch = head.media_type == "application/json-patch+json"
             && matches!(self.side, BodySide::Request { .. });
+
         match step {
             BodyStep::Json(_) if !head.is(BodyFormat::Json) || is_patch => {
                 Err(BodyFault::MediaType(JSON.into()))
@@ -254,20 +259,24 @@ impl<'r> Check<'r> {
                         .collect::<Vec<_>>()
                         .join(" or ")
                 };
+
                 let body = if head.media_type.is_empty() {
                     None
                 } else {
                     operation.body(&head.media_type)
                 };
+
                 let body = body.ok_or_else(|| BodyFault::MediaType(listed()))?;
                 let schema = if head.format == Some(BodyFormat::Json) || body.form.is_some() {
                     body.schema.as_ref()
                 } else {
                     None
                 };
+
                 schema.map(|schema| (schema, body.form.as_ref()))
             }
         };
+
         match schema {
             Some((_, None)) if !head.is(BodyFormat::Json) => Err(BodyFault::MediaType(JSON.into())),
             Some(_) if !head.has_usable_charset => Err(BodyFault::MediaType(format!(
@@ -309,6 +318,7 @@ impl BodyWork {
                 .rules
                 .checks(false)
                 .all(|(_, mode)| mode == LimitMode::Shadow);
+
         let mut content = match self.unpacked() {
             Err(fault) if only_observes => {
                 return Ok(WorkedBody {
@@ -318,6 +328,7 @@ impl BodyWork {
             }
             content => content?,
         };
+
         self.check_all(false, &mut content, &mut worked)?;
         let mut set_values = &self.set_values[..];
         for step in self.rules.steps() {
@@ -330,6 +341,7 @@ impl BodyWork {
                     },
                 )
                 .unwrap_or_default();
+
             if let Some((bytes, content_type)) = self.change(step, values, fuel, &mut content)? {
                 let head = content_type.as_ref().map_or(content.head, |it| {
                     ContentHead::of_type(it.to_str().unwrap_or_default())
@@ -339,9 +351,11 @@ impl BodyWork {
                     head,
                     values: None,
                 };
+
                 worked.content_type = content_type.or(worked.content_type);
             }
         }
+
         self.check_all(true, &mut content, &mut worked)?;
         let is_same = content.bytes.as_ptr_range() == self.body.as_ptr_range();
         Ok(WorkedBody {
@@ -359,6 +373,7 @@ impl BodyWork {
                 .memory
                 .reserve_for_body(max, max)
                 .ok_or(BodyFault::NoMemory)?;
+
             let unpacked = head.coding.ok_or(BodyFault::Coding)?.unpack(bytes, max);
             let unpacked = unpacked.map_err(|error| {
                 if error == FrameError::TooLarge {
@@ -370,6 +385,7 @@ impl BodyWork {
             drop(room);
             bytes = self.hold(unpacked.into())?;
         }
+
         Ok(Content {
             bytes,
             head: head.clone(),
@@ -390,6 +406,7 @@ impl BodyWork {
         if values > VALUES_MAX {
             return Err(BodyFault::TooManyValues);
         }
+
         self.memory
             .reserve_for_body(
                 values * VALUE_SIZE + content.bytes.len(),
@@ -410,6 +427,7 @@ impl BodyWork {
                 checked => checked?,
             }
         }
+
         Ok(())
     }
 
@@ -419,6 +437,7 @@ impl BodyWork {
                 Check::Schema(_) => self.rules.side == BodySide::Request { has_body: true },
                 Check::Operation(operation) => operation.is_body_required,
             };
+
             return if is_required {
                 Err(BodyFault::Invalid(vec![Violation::new(
                     "body",
@@ -429,9 +448,11 @@ impl BodyWork {
                 Ok(())
             };
         }
+
         let Some((schema, form)) = check.schema(&content.head)? else {
             return Ok(());
         };
+
         let values = match form {
             // Each value of a form comes with one of these.
             Some(_) => content
@@ -441,12 +462,14 @@ impl BodyWork {
                 .count(),
             None => content.count_values()?,
         };
+
         let _room = self.room_for(content, values)?;
         let max = if values > ALL_VIOLATIONS_UP_TO {
             1
         } else {
             VIOLATIONS_MAX
         };
+
         let found = match form {
             Some(form) if content.head.media_type == MULTIPART_FORM => {
                 let fields = content
@@ -459,6 +482,7 @@ impl BodyWork {
             Some(form) => form::violations(&form::of_urlencoded(&content.bytes), form, schema, max),
             None => schema.violations(config::strip_bom(content.text()?).as_bytes(), max),
         };
+
         if found.is_empty() {
             Ok(())
         } else {
@@ -490,6 +514,7 @@ impl BodyWork {
         } else if !is_empty {
             self.rules.can_read(step, &content.head)?;
         }
+
         let size_max = (GROWTH_MAX * self.rules.size_max()).max(QUICK_SIZE_MAX);
         let (text, content_type) = match step {
             BodyStep::Json(edits) => {
@@ -498,6 +523,7 @@ impl BodyWork {
                 if !is_empty && matches!(self.rules.side, BodySide::Request { .. }) {
                     content.count_values()?;
                 }
+
                 let rules = EditRules {
                     is_protobuf: self.is_protobuf,
                     is_error: self.rules.side == BodySide::Response { is_error: true },
@@ -525,6 +551,7 @@ impl BodyWork {
                 Some(template.content_type.clone()),
             ),
         };
+
         if text.len() > size_max {
             Err(BodyFault::TooLarge)
         } else {
@@ -544,6 +571,7 @@ impl BodyWork {
         } else {
             content.count_values()?
         };
+
         let _room = self.room_for(content, values)?;
         let body = match content.text() {
             Ok("") => Value::from(()),
@@ -553,12 +581,14 @@ impl BodyWork {
                 .ok_or(BodyFault::Form)?,
             text => template_values::of_json(text?)?,
         };
+
         let variables = Value::from_pairs(
             self.variables
                 .iter()
                 .cloned()
                 .chain([("body".to_string(), body)]),
         );
+
         for fuel in fuel {
             let _room = self
                 .memory
@@ -567,11 +597,13 @@ impl BodyWork {
                     if *fuel > QUICK_FUEL { usize::MAX } else { 0 },
                 )
                 .ok_or(BodyFault::NoMemory)?;
+
             match render_checked(template, variables.clone(), *fuel) {
                 Err(TemplateFailure::OutOfFuel) => {}
                 rendered => return rendered.map_err(BodyFault::Template),
             }
         }
+
         Err(BodyFault::Template(TemplateFailure::OutOfFuel))
     }
 }

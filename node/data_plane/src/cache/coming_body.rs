@@ -60,9 +60,11 @@ impl ComingBody {
         let Some(begun) = &mut *self.state() else {
             return false;
         };
+
         for data in begun.pieces.iter() {
             let _ = reader.send(BodyPiece::Data(data.clone()));
         }
+
         begun.readers.push(reader);
         true
     }

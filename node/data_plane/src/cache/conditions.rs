@@ -47,6 +47,7 @@ impl Conditions {
         ] {
             headers.remove(name);
         }
+
         if headers.get(header::RANGE).is_some_and(is_of_bytes) {
             headers.remove(header::RANGE);
         }
@@ -74,18 +75,21 @@ impl Conditions {
         if self.has_current_copy(headers) {
             return Selection::NotModified;
         }
+
         let is_same = |held: &HeaderValue| {
             !held.as_bytes().starts_with(b"W/")
                 && [header::ETAG, header::LAST_MODIFIED]
                     .iter()
                     .any(|name| headers.get(name) == Some(held))
         };
+
         let (Some(range), Some(length)) = (&self.range, length) else {
             return Selection::Whole;
         };
         if !self.if_range.as_ref().is_none_or(is_same) {
             return Selection::Whole;
         }
+
         range
             .to_str()
             .ok()
@@ -102,6 +106,7 @@ impl Conditions {
                 .flat_map(|line| tags(line.as_bytes()))
                 .any(|held| held == b"*" || Some(opaque(held)) == own);
         }
+
         let changed = || {
             date(
                 headers
@@ -109,6 +114,7 @@ impl Conditions {
                     .or(headers.get(header::DATE))?,
             )
         };
+
         self.if_modified_since
             .as_ref()
             .and_then(date)
@@ -148,16 +154,19 @@ fn part(range: &str, length: usize) -> Option<Selection> {
     if !unit.eq_ignore_ascii_case("bytes") || length == 0 {
         return None;
     }
+
     let number = |text: &str| {
         (!text.is_empty() && text.bytes().all(|it| it.is_ascii_digit()))
             .then(|| text.parse().unwrap_or(usize::MAX))
     };
+
     let part = match (first, last) {
         ("", suffix) => length.saturating_sub(number(suffix)?)..length,
         (first, "") => number(first)?..length,
         (first, last) if number(first)? > number(last)? => return None,
         (first, last) => number(first)?..number(last)?.min(length - 1) + 1,
     };
+
     Some(if part.is_empty() {
         Selection::Unsatisfiable
     } else {

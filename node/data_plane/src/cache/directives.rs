@@ -59,6 +59,7 @@ impl ResponseDirectives {
             is_targeted,
             ..Self::default()
         };
+
         for directive in directives(
             headers,
             &if is_targeted {
@@ -76,6 +77,7 @@ impl ResponseDirectives {
                         .min(known.unwrap_or(Duration::MAX)),
                 )
             };
+
             match &*directive.name {
                 b"no-store" => read.no_store = true,
                 // With the names of headers, these two could be followed for those alone. All of
@@ -92,6 +94,7 @@ impl ResponseDirectives {
                 _ => {}
             }
         }
+
         read
     }
 }
@@ -111,6 +114,7 @@ impl RequestDirectives {
                 _ => {}
             }
         }
+
         read
     }
 }
@@ -155,9 +159,11 @@ fn take_directive<'a>(rest: &mut &'a [u8]) -> Option<Directive<'a>> {
         *rest = after;
         taken.trim_ascii()
     };
+
     *rest = &rest[rest
         .iter()
         .position(|byte| !is_separator(byte) && !byte.is_ascii_whitespace())?..];
+
     let whole = *rest;
     let name = take_until(rest, &|byte| is_separator(byte) || *byte == b'=');
     let name = if name.iter().any(u8::is_ascii_uppercase) {
@@ -165,6 +171,7 @@ fn take_directive<'a>(rest: &mut &'a [u8]) -> Option<Directive<'a>> {
     } else {
         Cow::Borrowed(name)
     };
+
     let (mut value, mut is_quoted) = (None, false);
     if let Some(after) = rest.strip_prefix(b"=") {
         *rest = after;
@@ -173,6 +180,7 @@ fn take_directive<'a>(rest: &mut &'a [u8]) -> Option<Directive<'a>> {
         is_quoted = quoted.is_some();
         value = Some(quoted.map_or(Cow::Borrowed(plain), Cow::Owned));
     }
+
     Some(Directive {
         name,
         value,
@@ -191,6 +199,7 @@ pub(super) fn take_quoted(text: &mut &[u8]) -> Option<Vec<u8>> {
             byte => content.push(*byte),
         }
     }
+
     *text = bytes.as_slice();
     Some(content)
 }
@@ -229,6 +238,7 @@ pub(crate) fn date(value: &HeaderValue) -> Option<SystemTime> {
                 letter.to_ascii_uppercase()
             }
         };
+
         httpdate::parse_http_date(
             &text
                 .chars()

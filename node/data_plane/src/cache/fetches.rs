@@ -131,6 +131,7 @@ impl Fetches {
         if let Some(fetch) = running.get(&key).filter(|fetch| fetch.began >= newer_than) {
             return Turn::Wait(AwaitedFetch(fetch.progress.subscribe()));
         }
+
         let progress = watch::Sender::default();
         running.insert(
             key,
@@ -140,6 +141,7 @@ impl Fetches {
                 progress: progress.clone(),
             },
         );
+
         Turn::Fetch(FetchLead {
             fetches: self.clone(),
             key,
@@ -158,6 +160,7 @@ impl Fetches {
             .get_mut(&key)
             .filter(|it| now >= it.last_began + STALLED_AFTER.max(it.last_began - it.began))?;
         fetch.last_began = now;
+
         Some(FetchLead {
             fetches: self.clone(),
             key,
@@ -191,6 +194,7 @@ impl Fetches {
                 .insert(key.number(), (failure, now + failure.remembered_for())),
             None => _ = self.failures.remove(&key.number()),
         }
+
         if let Some(mut lead) = lead
             .filter(|lead| !lead.is_spare || matches!(failure, Some(FetchFailure::Unstorable(_))))
         {
@@ -230,6 +234,7 @@ impl Drop for FetchLead {
         if self.is_spare {
             return;
         }
+
         let mut running = self.fetches.running();
         if running
             .get(&self.key)
@@ -237,6 +242,7 @@ impl Drop for FetchLead {
         {
             running.remove(&self.key);
         }
+
         // After it has left the table, so that no request joins one that has ended.
         self.progress
             .send_modify(|progress| progress.is_ended = true);

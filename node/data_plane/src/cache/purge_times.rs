@@ -68,6 +68,7 @@ impl PurgeTimes {
             all: 0.into(),
             latest: 0.into(),
         };
+
         Self {
             start,
             hard: table(HARD_BITS),
@@ -113,16 +114,19 @@ impl PurgeTimes {
         let Some(buckets) = self.hard.buckets.get() else {
             return 0.0;
         };
+
         let since = self
             .time(now)
             .saturating_sub(Duration::from_secs(60).as_micros() as u64)
             .max(1);
+
         let sample = &buckets[..buckets.len() / 8];
         let overrun = sample
             .iter()
             .filter(|bucket| bucket.forgotten.load(SeqCst) >= since)
             .count() as f64
             / sample.len() as f64;
+
         1.0 - (1.0 - overrun).powi(USUAL_TAGS)
     }
 
@@ -143,6 +147,7 @@ impl TimeTable {
             self.all.fetch_max(time, SeqCst);
             return;
         }
+
         let (place, mark) = self.place(tag);
         let bucket = &self
             .buckets
@@ -157,12 +162,14 @@ impl TimeTable {
                     .iter()
                     .min_by_key(|slot| slot.load(SeqCst))
                     .expect("a bucket has slots");
+
                 // Written first and read last, so that no reader misses the purge on its way.
                 bucket
                     .forgotten
                     .fetch_max(oldest.load(SeqCst) >> MARK_BITS, SeqCst);
                 oldest
             });
+
         slot.store(
             time.max(slot.load(SeqCst) >> MARK_BITS) << MARK_BITS | u64::from(mark),
             SeqCst,
@@ -175,6 +182,7 @@ impl TimeTable {
         if self.latest.load(SeqCst) < since {
             return None;
         }
+
         let of_tag = |buckets: &[Bucket], tag| {
             let (place, mark) = self.place(tag);
             let own = buckets[place]
@@ -184,10 +192,12 @@ impl TimeTable {
                 .find(|slot| *slot as u16 == mark);
             (own.unwrap_or_default() >> MARK_BITS).max(buckets[place].forgotten.load(SeqCst))
         };
+
         let of_tags = self
             .buckets
             .get()
             .and_then(|buckets| tags.iter().map(|tag| of_tag(buckets, *tag)).max());
+
         of_tags
             .max(Some(self.all.load(SeqCst)))
             .filter(|time| *time >= since)
@@ -224,6 +234,7 @@ mod tests {
             times.is_purged(&tags[..1], start - SECOND),
             "the node knows no purges from before its start"
         );
+
         times.record(&[Tag::ALL.purge(false)], start + 3 * SECOND);
         assert!(times.is_purged(&[], start + 2 * SECOND));
     }
@@ -246,6 +257,7 @@ mod tests {
     #[test]
     fn purges_remove_almost_nothing_else_and_beyond_the_table_say_how_much() {
         let (times, start) = table();
+
         // Products alone would fill the buckets more evenly than hashes do.
         let mixed = |bits: u64| (bits ^ bits >> 29).wrapping_mul(0xd6e8_feb8_6659_fd93);
         let purged = |number: u64| Tag(mixed(mixed(mixed(number))) & !1);
@@ -257,6 +269,7 @@ mod tests {
                 start + SECOND,
             )
         };
+
         let tags = |number| [0, 1, 2, 3].map(|part| Tag::named(format!("{number} {part}")));
         let removed = || {
             (0..10_000)
@@ -264,8 +277,10 @@ mod tests {
                 .count() as f64
                 / 10_000.0
         };
+
         purge(1..200_000);
         assert!(removed() < 0.002, "{}", removed());
+
         purge(200_000..700_000);
         assert!(
             removed() > 0.05 && (removed() - times.collisions(start + SECOND)).abs() < 0.05,

@@ -40,6 +40,7 @@ impl RepeatedPurges {
             }
             *after <= LAST_AFTER
         });
+
         due
     }
 
@@ -58,6 +59,7 @@ mod tests {
         let mut repeated = RepeatedPurges::default();
         let start = Instant::now();
         repeated.add(&[Tag::named("a")], start);
+
         let steps =
             (0..1000).filter(|step| !repeated.take_due(start + FIRST_AFTER * *step).is_empty());
         assert_eq!(

@@ -56,6 +56,7 @@ impl ResponseAge {
         } = self.freshness;
         let is_too_old = asked.max_age.is_some_and(|max| self.age >= max)
             || asked.min_fresh.is_some_and(|min| self.age + min > lifetime);
+
         match self.stale_for {
             _ if asked.no_cache || is_too_old => Reuse::Validate,
             None => Reuse::Fresh,
@@ -103,6 +104,7 @@ mod tests {
             stale_if_error,
             ..Freshness::default()
         };
+
         ResponseAge::new(
             freshness,
             Duration::from_secs(seconds),
@@ -118,6 +120,7 @@ mod tests {
                 at(seconds, None).may_replace_error(),
             )
         };
+
         assert_eq!(
             [9, 10, 15, 30].map(state),
             [

@@ -95,6 +95,7 @@ impl Store {
             << (memory / 16 / config.body_max.0)
                 .clamp(1, SHARDS_MAX)
                 .ilog2();
+
         let store = Self {
             items: keyed_cache(shards, memory as usize / USUAL_ITEM, memory, ItemWeight),
             sizing: Mutex::new(Sizing {
@@ -131,6 +132,7 @@ impl Store {
     fn resize(&self, change: impl FnOnce(&mut Sizing)) {
         let mut sizing = lock(&self.sizing);
         change(&mut sizing);
+
         let memory = sizing.config.memory_within(sizing.node_bound) as usize
             / if sizing.shrunk_until.is_some() { 4 } else { 1 };
         self.body_max.store(
@@ -201,6 +203,7 @@ impl Store {
         ) {
             return;
         }
+
         self.insert(response.variant, Item::Response(response.clone()));
         if !response.vary.is_empty() {
             self.insert(response.key, Item::Varies(response.vary.clone()));
@@ -230,6 +233,7 @@ impl Store {
                 Item::Varies(_) | Item::Compressed(..) => beside.push(key),
             }
         }
+
         for key in beside {
             self.items.remove_if(&key, |item| match item {
                 Item::Response(_) => false,
@@ -299,6 +303,7 @@ pub(crate) fn keyed_cache<V: Clone, W: Weighter<CacheKey, V> + Clone>(
         .estimated_items_capacity(items)
         .weight_capacity(weight)
         .hot_allocation(HOT_SHARE);
+
     KeyedCache::with_options(
         options.build().expect("both sizes are set"),
         weighter,
@@ -377,15 +382,18 @@ mod tests {
                     )
                         .1
             };
+
             let often = || {
                 (0..500)
                     .filter(|number| ask(format!("often {number}"), 1000))
                     .count()
             };
             assert_eq!([often(), often(), often()], [0, 500, 500]);
+
             for number in 0..count {
                 ask(format!("once {number}"), size);
             }
+
             assert_eq!(often(), 500, "after bodies of {size} bytes");
             assert!(store.used() <= 16 * MIB);
         }
@@ -405,6 +413,7 @@ mod tests {
                 );
             }
         }
+
         assert!(
             (12..=20).contains(&held.len()) && store.used() <= 20 * MIB,
             "{} bodies, {} bytes",
@@ -412,6 +421,7 @@ mod tests {
             store.used()
         );
         assert!(store.may_keep(1000) && !store.may_keep(MIB));
+
         held.clear();
         assert!(store.may_keep(MIB) && store.lent.count() == 0);
     }
@@ -427,6 +437,7 @@ mod tests {
             )
                 .1
         };
+
         assert_eq!(store.memory() / MIB, 256);
         assert_eq!(
             [

@@ -76,6 +76,7 @@ impl StoredHead {
                 HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?,
             ));
         }
+
         Some(Self {
             fields: fields.into(),
             block,
@@ -111,12 +112,15 @@ impl StoredHead {
                 .contains(name)
             })
         };
+
         for (name, _) in newer() {
             headers.remove(name);
         }
+
         for (name, value) in newer() {
             headers.append(name, value.clone());
         }
+
         headers
     }
 }
@@ -131,6 +135,7 @@ impl StoredResponse {
     /// Returns the bytes of all allocations of this response.
     pub(super) fn weight(&self) -> usize {
         let StoredHead { block, fields } = &self.head;
+
         // A name that is no standard one has an allocation and a count of references.
         let names: usize = fields
             .iter()
@@ -138,6 +143,7 @@ impl StoredResponse {
             .chain(&*self.vary)
             .map(|name| name.as_str().len() + 40)
             .sum();
+
         let parts = [
             size_of::<Self>() + 16,
             block.len(),

@@ -68,6 +68,7 @@ pub(crate) fn judge(
     if terms.needs_public && !is_public {
         return Err(NotStored::Credentials);
     }
+
     // The time on the way counts only if the response comes from another cache: an endpoint makes
     // it just before it sends it.
     let mut initial_age = directives::age(headers).map_or(Duration::ZERO, |age| age + terms.delay);
@@ -94,7 +95,9 @@ pub(crate) fn judge(
     } else {
         return Err(NotStored::Status);
     };
+
     let forbids_stale = said.must_revalidate || said.no_cache;
+
     // `s-maxage` forbids stale responses, too, but beside it an endpoint may allow them (section
     // 4.2.4).
     let must_revalidate = forbids_stale || said.s_maxage.is_some();
@@ -103,6 +106,7 @@ pub(crate) fn judge(
         _ if must_revalidate => Duration::ZERO,
         _ => of_route,
     };
+
     let freshness = Freshness {
         initial_age,
         lifetime: if said.no_cache {
@@ -115,6 +119,7 @@ pub(crate) fn judge(
         must_revalidate,
         is_public: is_public && !said.private,
     };
+
     let has_validator =
         headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
     let is_usable = initial_age
@@ -122,6 +127,7 @@ pub(crate) fn judge(
             + freshness
                 .stale_while_revalidate
                 .max(freshness.stale_if_error);
+
     if is_usable || has_validator {
         Ok(freshness)
     } else {
@@ -148,6 +154,7 @@ fn check_permitted(
             .get(..17)
             .is_some_and(|it| it.eq_ignore_ascii_case(b"text/event-stream"))
     };
+
     if matches!(status.as_u16(), 206 | 304) {
         Err(NotStored::Partial)
     } else if status.is_informational()
@@ -202,6 +209,7 @@ mod tests {
             delay: Duration::from_secs(2),
             wall,
         };
+
         judge(
             StatusCode::from_u16(status).expect("a status"),
             &headers(lines),
@@ -300,6 +308,7 @@ mod tests {
                 .ok()
                 .map(|fresh| fresh.lifetime.as_secs())
         };
+
         assert_eq!(
             [200, 302, 410, 404, 500].map(lifetime),
             [Some(9), Some(5), Some(2), None, None]
@@ -329,6 +338,7 @@ mod tests {
             ttl: Some(Duration::from_secs(9)),
             ..CachePolicy::default()
         };
+
         for (value, is_stored) in [
             ("public", true),
             ("s-maxage=9", true),
@@ -367,6 +377,7 @@ mod tests {
             stale_if_error: Duration::from_secs(9),
             ..CachePolicy::default()
         };
+
         for (value, expected) in [
             ("max-age=1", 9),
             ("max-age=1, stale-if-error=5", 5),

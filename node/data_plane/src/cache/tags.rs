@@ -102,12 +102,14 @@ impl Tag {
     /// stands for its path with any query.
     pub fn of_written_url(written: &str) -> Result<Vec<Self>, &'static str> {
         const EXPECTED: &str = "write https://host/path, or /path for all hosts";
+
         let written = written.split('#').next().unwrap_or_default();
         let (target, query) = written.split_once('?').unwrap_or((written, ""));
         let (host, path) = split_url(target).ok_or(EXPECTED)?;
         if path.ends_with('*') {
             return Err("a URL has no wildcards; purge its route or a tag instead");
         }
+
         let path = request_target::normalise(path).map_err(|_| "no request can have this path")?;
         let host = host.as_deref().unwrap_or_default();
         let path = path.match_text();
@@ -134,6 +136,7 @@ pub fn split_url(url: &str) -> Option<(Option<String>, &str)> {
     if url.starts_with('/') {
         return Some((None, url));
     }
+
     let (_, rest) = url.split_once("://")?;
     let (authority, path) = rest
         .find('/')
@@ -183,6 +186,7 @@ fn names(mut line: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
     std::iter::from_fn(move || {
         line = &line[line.iter().position(|byte| !is_separator(byte))?..];
         let quoted = super::directives::take_quoted(&mut line);
+
         // After a quoted name, these are its parameters.
         let (word, rest) = line.split_at(line.iter().position(is_separator).unwrap_or(line.len()));
         line = rest;
@@ -219,6 +223,7 @@ mod tests {
             let purged = Tag::of_written_url(written).expect("a URL");
             Tag::of_request([host].into_iter(), "/a/b", query).any(|tag| purged.contains(&tag))
         };
+
         assert!(purges(
             "https://Shop.Test:8443/a//./b#top",
             "shop.test",

@@ -96,6 +96,7 @@ impl SharedItem {
                     must_revalidate,
                     is_public,
                 } = response.freshness;
+
                 SharedResponse {
                     vary: names(&response.vary),
                     key: key_bytes(response.key),
@@ -114,6 +115,7 @@ impl SharedItem {
                 }
             }
         };
+
         message.encode_to_vec().into()
     }
 
@@ -124,6 +126,7 @@ impl SharedItem {
         if message.vary.len() > vary::NAMES_MAX || message.tags.len() > TAGS_MAX {
             return None;
         }
+
         let vary = message
             .vary
             .iter()
@@ -132,6 +135,7 @@ impl SharedItem {
         if message.status == 0 {
             return Some(Self::Varies(vary));
         }
+
         let time = Duration::from_micros;
         Some(Self::Response(Arc::new(StoredResponse {
             key: read_key(&message.key)?,

@@ -14,6 +14,7 @@ pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
         line.as_bytes()
             .split(|byte| matches!(byte, b',' | b' ' | b'\t'))
     });
+
     let name = |text: &[u8]| {
         if text == b"*" {
             None
@@ -21,10 +22,12 @@ pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
             HeaderName::from_bytes(text).ok()
         }
     };
+
     let mut names: Vec<HeaderName> = listed
         .filter(|text| !text.is_empty())
         .map(name)
         .collect::<Option<_>>()?;
+
     // Endpoints often forget this one.
     names.extend(
         response
@@ -33,6 +36,7 @@ pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
     );
     names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
     names.dedup();
+
     (names.len() <= NAMES_MAX).then_some(names)
 }
 
@@ -47,6 +51,7 @@ pub(crate) fn variant(
     if names.is_empty() {
         return key;
     }
+
     writer.add(key.to_le_bytes());
     for name in names {
         let lines = request
@@ -54,6 +59,7 @@ pub(crate) fn variant(
             .into_iter()
             .map(|line| line.as_bytes());
         writer.add(name);
+
         if *name == header::ACCEPT_ENCODING || *name == header::ACCEPT_LANGUAGE {
             let entries = lines.flat_map(|line| line.split(|byte| *byte == b','));
             let normal = |entry: &[u8]| {
@@ -63,7 +69,9 @@ pub(crate) fn variant(
                     .map(u8::to_ascii_lowercase)
                     .collect()
             };
+
             let mut entries: SmallVec<[SmallVec<[u8; 24]>; 8]> = entries.map(normal).collect();
+
             // Endpoints take the first of equally weighted languages, so their order stays.
             if *name == header::ACCEPT_ENCODING {
                 entries.sort_unstable();
@@ -78,6 +86,7 @@ pub(crate) fn variant(
             }));
         }
     }
+
     // An endpoint may read `X_Shop` as `X-Shop`, or the other way round.
     let letters = |name: &HeaderName| {
         name.as_str()
@@ -85,6 +94,7 @@ pub(crate) fn variant(
             .map(|it| if it.is_ascii_alphanumeric() { it } else { b'-' })
             .collect::<SmallVec<[u8; 32]>>()
     };
+
     for (other, value) in request {
         if names.iter().any(|name| {
             name != other
@@ -94,6 +104,7 @@ pub(crate) fn variant(
             writer.add(other).add(value);
         }
     }
+
     writer.finish()
 }
 

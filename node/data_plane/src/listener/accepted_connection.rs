@@ -72,6 +72,7 @@ impl AcceptedConnection {
             prepared = boxed(|| self.prepare(stream)) => prepared,
             () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
         };
+
         match prepared {
             Err(refused) => live.metrics.count_refusal(refused),
             Ok(None) => {}
@@ -96,20 +97,24 @@ impl AcceptedConnection {
             _ = &mut lost => Err(ConnectionRefusal::Overloaded),
             () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
         };
+
         let Ok(Some((io, caller, h2))) =
             prepared.map_err(|refused| live.metrics.count_refusal(refused))
         else {
             return;
         };
+
         caller.requests.store(
             caller.settings.listener.bounds.requests_per_connection,
             Relaxed,
         );
+
         let mut serving = if h2 {
             h2::serve(io, caller.clone()).boxed()
         } else {
             h1::serve(io, caller.clone()).boxed()
         };
+
         let ended = tokio::select! {
             biased;
             ended = &mut serving => ended,
@@ -120,6 +125,7 @@ impl AcceptedConnection {
                 serving.await
             }
         };
+
         count_end(ended, &caller, h2);
     }
 
@@ -142,12 +148,14 @@ impl AcceptedConnection {
                 );
                 return Err(ConnectionRefusal::ProxyHeader);
             }
+
             let is_missing = || {
                 self.count_failure(
                     self.peer,
                     "the connection does not begin with a valid PROXY header",
                 )
             };
+
             let proxied = tokio::time::timeout(
                 PROXY_WAIT,
                 read_proxy_header(&mut stream, &mut head, is_missing),
@@ -157,6 +165,7 @@ impl AcceptedConnection {
                 .map_err(|_elapsed| ConnectionRefusal::Slow)??
                 .unwrap_or(self.peer);
         }
+
         if !address.ip().to_canonical().is_loopback() && !self.environment.is_trusted(address.ip())
         {
             let limit = self.environment.connection_limits().per_address;
@@ -167,11 +176,13 @@ impl AcceptedConnection {
                 self.count_failure(address, "one address has too many connections")
             })?;
         }
+
         let mut tls = None;
         let mut alpn_h2 = None;
         if let Some(server) = &settings.tls {
             let rewound: BoxStream =
                 Box::new(PrefixedStream::new(std::mem::take(&mut head), stream));
+
             // Health checks of load balancers connect and close. Some callers that distrust the
             // certificate close, too, but after their hello.
             let mut has_begun = false;
@@ -184,6 +195,7 @@ impl AcceptedConnection {
                     )
                     .await
             };
+
             let within = settings.listener.bounds.tls_handshake;
             let accepted = match tokio::time::timeout(within, Box::pin(accepting)).await {
                 Ok(Ok(accepted)) => accepted,
@@ -192,6 +204,7 @@ impl AcceptedConnection {
                         error.kind(),
                         io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
                     );
+
                     let reason = describe_caller_handshake_error(&error);
                     if has_begun || !has_left {
                         self.count_failure(address, &format!("the TLS handshake fails: {reason}"));
@@ -199,6 +212,7 @@ impl AcceptedConnection {
                     if !has_left {
                         self.log_failed_handshake(address, &reason);
                     }
+
                     self.keep_failed_handshake(address, reason);
                     return Err(ConnectionRefusal::TlsHandshake);
                 }
@@ -206,6 +220,7 @@ impl AcceptedConnection {
                     if has_begun {
                         self.count_failure(address, "the TLS handshake takes too long");
                     }
+
                     self.keep_failed_handshake(
                         address,
                         "it took longer than `bounds.tls_handshake`".to_owned(),
@@ -213,6 +228,7 @@ impl AcceptedConnection {
                     return Err(ConnectionRefusal::Slow);
                 }
             };
+
             let session = accepted.get_ref().1;
             alpn_h2 = Some(session.alpn_protocol() == Some(b"h2"));
             tls = Some(TlsSession {
@@ -230,12 +246,15 @@ impl AcceptedConnection {
                     _ => "1.3",
                 },
             });
+
             stream = Box::new(accepted);
         }
+
         let listener = &settings.listener;
         let timer = Arc::new(ConnectionTimer::new(self.environment.world.clone()));
         let mut io = GuardedStream::new(stream, head, timer.clone());
         io.guard_memory(self.environment.pressure.clone());
+
         let h2 = match (alpn_h2, listener.http1, listener.http2) {
             // Over TLS the protocol was negotiated by ALPN, and no other one is accepted.
             (Some(true), _, true) => true,
@@ -248,6 +267,7 @@ impl AcceptedConnection {
                     self.keep_failed_handshake(address, reason.to_owned());
                     return Err(ConnectionRefusal::TlsHandshake);
                 }
+
                 false
             }
             (None, false, true) => true,
@@ -259,6 +279,7 @@ impl AcceptedConnection {
                     self.listener.drain.wait_for(DrainStage::Closed).await;
                     tokio::time::sleep(FIRST_BYTE_WAIT).await;
                 };
+
                 tokio::select! {
                     biased;
                     sniffed = tokio::time::timeout(within, sniffing) => match sniffed {
@@ -271,6 +292,7 @@ impl AcceptedConnection {
                 }
             }
         };
+
         if PROXY_SIGNATURES
             .iter()
             .any(|signature| io.peeked().starts_with(signature))
@@ -280,6 +302,7 @@ impl AcceptedConnection {
                 "the connection begins with a PROXY header that the listener does not expect",
             );
         }
+
         let caller = Arc::new(ConnectionContext {
             environment: self.environment,
             listener: self.listener,
@@ -295,6 +318,7 @@ impl AcceptedConnection {
             private: Default::default(),
             _counted: self.counted,
         });
+
         Ok(Some((io, caller, h2)))
     }
 
@@ -356,6 +380,7 @@ fn unreadable_cause(ended: ConnectionEnd, timer: &ConnectionTimer) -> Option<Unr
         ),
         _ => return None,
     };
+
     Some(UnreadableCause {
         status: None,
         code,
@@ -379,6 +404,7 @@ async fn read_proxy_header(
         if read == 0 {
             return Err(ConnectionRefusal::ProxyHeader);
         }
+
         match decoder.feed(&buffer[..read]) {
             ProxyHeaderProgress::NeedMore => {}
             ProxyHeaderProgress::Done { header, consumed } => {

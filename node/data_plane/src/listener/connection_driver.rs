@@ -75,6 +75,7 @@ pub(super) async fn drive<C: DrivenConnection>(
     let bounds = caller.settings.listener.bounds;
     let drain = &caller.listener.drain;
     let activity = &caller.timer;
+
     // A connection that arrives while the listener drains is served, and its first response says
     // that it is the last. If it were told at once, its request would be refused.
     let mut stage = drain.stage().min(DrainStage::Announced);
@@ -86,6 +87,7 @@ pub(super) async fn drive<C: DrivenConnection>(
     let mut timer = pin!(tokio::time::sleep(
         bounds.head_timeout.min(bounds.keep_alive)
     ));
+
     let node_pressure = &*caller.environment.pressure;
     let mut swept = pin!(node_pressure.swept());
     let mut sweep = node_pressure.load().sweep;
@@ -95,12 +97,14 @@ pub(super) async fn drive<C: DrivenConnection>(
         activity.set_cut_off();
         Poll::Ready(Err(ConnectionEnd::Memory))
     };
+
     poll_fn(|cx| {
         if !registered {
             registered = true;
             let _ = changed.as_mut().poll(cx);
             let _ = swept.as_mut().poll(cx);
         }
+
         loop {
             // `changed` is registered again only after a change, which suffices because a task
             // keeps its waker. It is registered before the stage is read again, so that no stage is
@@ -112,6 +116,7 @@ pub(super) async fn drive<C: DrivenConnection>(
                 if stage >= DrainStage::Aborted {
                     return Poll::Ready(Ok(()));
                 }
+
                 if C::ANNOUNCES_SHUTDOWN || (stage >= DrainStage::Closed && !activity.awaits_head())
                 {
                     shutting_down = true;
@@ -126,6 +131,7 @@ pub(super) async fn drive<C: DrivenConnection>(
                         .reset((activity.now() + FIRST_BYTE_WAIT).into());
                 }
             }
+
             if let Poll::Ready(ended) = connection.poll(cx) {
                 return Poll::Ready(match ended {
                     Ok(()) if idle => Err(ConnectionEnd::Idle),
@@ -133,15 +139,18 @@ pub(super) async fn drive<C: DrivenConnection>(
                     ended => ended,
                 });
             }
+
             let pressure = node_pressure.load();
             let is_buffering = || {
                 activity.is_cut_off()
                     || activity.is_write_blocked()
                     || (!C::IS_MULTIPLEXED && activity.is_in_head())
             };
+
             if pressure.is_out_of_memory() && is_buffering() {
                 return cut_off();
             }
+
             if std::mem::replace(&mut sweep, pressure.sweep) != pressure.sweep {
                 swept.set(node_pressure.swept());
                 let _ = swept.as_mut().poll(cx);
@@ -149,6 +158,7 @@ pub(super) async fn drive<C: DrivenConnection>(
                 {
                     return cut_off();
                 }
+
                 let wait = activity.waits_for_caller(WAIT_UNDER_PRESSURE);
                 if pressure.memory >= PressureStep::NORMAL {
                     match wait {
@@ -157,20 +167,24 @@ pub(super) async fn drive<C: DrivenConnection>(
                         None => {}
                     }
                 }
+
                 // A sweep since `pressure` was read has woken nothing.
                 cx.waker().wake_by_ref();
             }
+
             let mut poll_again = !shutting_down && activity.is_shutdown_requested();
             if poll_again {
                 shutting_down = true;
                 connection.begin_shutdown();
             }
+
             while is_due(timer.as_mut(), &mut awaited, cx) {
                 if std::mem::take(&mut awaits_last_request) && activity.awaits_first_byte() {
                     shutting_down = true;
                     connection.begin_shutdown();
                     poll_again = true;
                 }
+
                 match activity.check(&bounds, &mut stall) {
                     TimerCheck::Until(then) => timer.as_mut().reset(then.into()),
                     // The request that waits for the response handles this.
@@ -184,6 +198,7 @@ pub(super) async fn drive<C: DrivenConnection>(
                             connection.suspend();
                             poll_again = true;
                         }
+
                         timer
                             .as_mut()
                             .reset((activity.now() + CLOSE_TIMEOUT).into());
@@ -207,14 +222,17 @@ pub(super) async fn drive<C: DrivenConnection>(
                     }
                 }
             }
+
             if !idle
                 && let Some(sooner) =
                     activity.earlier_deadline(&bounds, timer.deadline().into_std())
             {
                 timer.as_mut().reset(sooner.into());
+
                 // A timer has to be polled after it was reset, or it does not wake the task.
                 poll_again |= is_due(timer.as_mut(), &mut awaited, cx);
             }
+
             if !poll_again {
                 return Poll::Pending;
             }

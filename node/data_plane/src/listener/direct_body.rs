@@ -72,9 +72,11 @@ pub(super) async fn send(
     } else {
         Stage::Chunks
     };
+
     if stage == Stage::File {
         io.allow_large_parts(true);
     }
+
     let mut writer = BodyWriter {
         direct,
         io,
@@ -85,6 +87,7 @@ pub(super) async fn send(
         retry: None,
     };
     drive(&mut writer, caller).await?;
+
     Ok(writer.stage == Stage::Sent && !writer.direct.is_last)
 }
 
@@ -152,11 +155,13 @@ impl BodyWriter<'_> {
             .direct
             .body
             .poll_send_file(cx, |cx, file, part| self.io.poll_send_file(cx, file, part))?;
+
         if self.direct.body.is_end_stream() {
             self.io.allow_large_parts(false);
             self.stage = Stage::Sent;
             return Poll::Ready(Ok(()));
         }
+
         let pause = || {
             Box::pin(tokio::time::sleep(
                 self.caller
@@ -165,10 +170,12 @@ impl BodyWriter<'_> {
                     / TRIES_BEFORE_STALL,
             ))
         };
+
         if sent.is_ready() || has_fired(self.retry.get_or_insert_with(pause).as_mut(), cx) {
             self.retry = None;
             cx.waker().wake_by_ref();
         }
+
         Poll::Pending
     }
 
@@ -190,11 +197,13 @@ impl BodyWriter<'_> {
                 self.unsent.extend_from_slice(data);
                 self.unsent.extend_from_slice(b"\r\n");
             }
+
             if frame.is_none() || self.direct.body.is_end_stream() {
                 self.unsent.extend_from_slice(b"0\r\n\r\n");
                 self.stage = Stage::Ending;
             }
         }
+
         Poll::Ready(Ok(()))
     }
 
@@ -206,6 +215,7 @@ impl BodyWriter<'_> {
                 count => self.written += count,
             }
         }
+
         (self.unsent, self.written) = (Vec::new(), 0);
         Pin::new(&mut *self.io).poll_flush(cx)
     }

@@ -106,6 +106,7 @@ impl InboundFrames {
         let now = LazyCell::new(now);
         let mut rest = bytes;
         self.read_trailers(rest, streams);
+
         while let Some((frame, behind)) = self.frames.next(rest) {
             rest = behind;
             match frame.kind {
@@ -119,10 +120,12 @@ impl InboundFrames {
                 FrameType::RST_STREAM => streams.stream_ended(frame.stream),
                 _ => {}
             }
+
             if let Some(flood) = self.observe(frame, &now) {
                 return FrameVerdict::Close(flood);
             }
         }
+
         FrameVerdict::Pass
     }
 
@@ -153,6 +156,7 @@ impl InboundFrames {
         let Some((stream, start)) = &mut self.trailers else {
             return;
         };
+
         let payload = &bytes[..bytes.len().min(self.frames.payload_left())];
         if let Some(pseudo) = payload.iter().find_map(|byte| start.take(*byte)) {
             if pseudo {
@@ -193,6 +197,7 @@ impl InboundFrames {
             }
             _ => {}
         }
+
         self.count(**now)
     }
 
@@ -204,6 +209,7 @@ impl InboundFrames {
             self.since = Some(now);
             self.control_frames = 0;
         }
+
         self.control_frames += 1;
         (self.control_frames > self.control_frames_max).then_some(FloodKind::ControlFrames)
     }
@@ -234,6 +240,7 @@ impl OutboundFrames {
                 FrameType::DATA | FrameType::HEADERS => streams.stream_progressed(frame.stream),
                 _ => {}
             }
+
             match frame.kind {
                 FrameType::DATA if frame.length > 0 => data += 1,
                 FrameType::HEADERS | FrameType::PUSH_PROMISE | FrameType::CONTINUATION => {
@@ -242,6 +249,7 @@ impl OutboundFrames {
                 _ => {}
             }
         }
+
         data
     }
 
@@ -255,6 +263,7 @@ impl OutboundFrames {
 /// A GOAWAY frame with the error ENHANCE_YOUR_CALM. Streams after `last_stream` were not processed.
 pub fn goaway_enhance_your_calm(last_stream: u32) -> [u8; 17] {
     const ENHANCE_YOUR_CALM: u8 = 0x0b;
+
     let [a, b, c, d] = (last_stream & STREAM).to_be_bytes();
     [
         0,
@@ -299,6 +308,7 @@ impl PseudoHeaderDetector {
     fn of(flags: u8) -> Self {
         const PADDED: u8 = 0x8;
         const PRIORITY: u8 = 0x20;
+
         let before = u8::from(flags & PADDED != 0) + if flags & PRIORITY != 0 { 5 } else { 0 };
         Self {
             before,
@@ -312,10 +322,12 @@ impl PseudoHeaderDetector {
         /// The index of the last pseudo-header field in HPACK's static table, which begins with
         /// those fields.
         const PSEUDO_LAST: u8 = 14;
+
         if self.before > 0 {
             self.before -= 1;
             return None;
         }
+
         let index = match self.name {
             HeaderBlockPart::Field if byte & 0x80 != 0 => byte & 0x7f,
             HeaderBlockPart::Field if byte & 0x40 != 0 => byte & 0x3f,
@@ -332,10 +344,12 @@ impl PseudoHeaderDetector {
             HeaderBlockPart::Text { huffman: true } => return Some(byte >> 1 == 0b101_1100),
             HeaderBlockPart::Text { huffman: false } => return Some(byte == b':'),
         };
+
         if index == 0 {
             self.name = HeaderBlockPart::Length;
             return None;
         }
+
         Some(index <= PSEUDO_LAST)
     }
 }
@@ -381,6 +395,7 @@ mod tests {
             )),
             FrameVerdict::Pass
         );
+
         guard
     }
 
@@ -412,6 +427,7 @@ mod tests {
                 "{kind}"
             );
         }
+
         for kind in [
             FrameType::DATA,
             FrameType::CONTINUATION,
@@ -462,12 +478,14 @@ mod tests {
             for size in [1, 3, 100] {
                 let mut trailers = frame(FrameType::HEADERS.0, flags | END_HEADERS, 1, block.len());
                 trailers.splice(HEADER.., block.iter().copied());
+
                 let bytes = [
                     frame(FrameType::HEADERS.0, END_HEADERS, 1, 3),
                     trailers,
                     frame(FrameType::DATA.0, 0, 3, 0x84),
                 ]
                 .concat();
+
                 let mut guard = guard(5);
                 let mut streams = OpenStreams::default();
                 for piece in bytes.chunks(size) {
@@ -487,8 +505,10 @@ mod tests {
             guard.feed(&ping(0).repeat(times), &mut OpenStreams::default(), || at)
         };
         assert_eq!(feed(&mut guard, 20, now), FrameVerdict::Pass);
+
         guard.stream_completed();
         assert_eq!(feed(&mut guard, 20, now), FrameVerdict::Pass);
+
         let later = now + WINDOW + Duration::from_millis(1);
         assert_eq!(feed(&mut guard, 20, later), FrameVerdict::Pass);
         assert_eq!(
@@ -511,13 +531,16 @@ mod tests {
                 FrameVerdict::Pass
             );
         }
+
         // Only frames that respond to data are permitted in addition.
         assert_eq!(
             passed(&mut guard, start(), |_| frame(SETTINGS, 0, 0, 0)),
             Some(20)
         );
+
         let mut idle = InboundFrames::new(20);
         idle.data_sent(u32::MAX);
+
         let verdict = idle.feed(
             &[
                 preface(),
@@ -545,6 +568,7 @@ mod tests {
                 ),
                 FrameVerdict::Pass
             );
+
             if n % nth == 0 {
                 match guard.feed(
                     &frame(FrameType::RST_STREAM.0, 0, stream, 4),
@@ -558,8 +582,10 @@ mod tests {
                     }
                 }
             }
+
             guard.stream_completed();
         }
+
         resets
     }
 
@@ -584,6 +610,7 @@ mod tests {
             }
         );
         assert_eq!(payload, [0, 0, 0, 7, 0, 0, 0, 0x0b]);
+
         let mut outbound = OutboundFrames::default();
         assert_eq!(outbound.feed(&goaway, &mut OpenStreams::default()), 0);
         assert!(outbound.at_boundary());

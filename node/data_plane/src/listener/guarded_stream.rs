@@ -110,6 +110,7 @@ impl GuardedStream {
         if guard.read <= READ_WITHOUT_MEMORY_MAX {
             return Ok(());
         }
+
         guard.read = 0;
         let completed = self.timer.completed_requests();
         let has_completed = std::mem::replace(&mut guard.completed, completed) != completed;
@@ -117,6 +118,7 @@ impl GuardedStream {
             return Ok(());
         }
         self.timer.set_cut_off();
+
         Err(io::ErrorKind::OutOfMemory.into())
     }
 
@@ -176,6 +178,7 @@ impl GuardedStream {
             let _ = Pin::new(&mut self.io).poll_write(cx, &goaway);
             let _ = Pin::new(&mut self.io).poll_flush(cx);
         }
+
         io::Error::other("too many control frames")
     }
 
@@ -183,19 +186,23 @@ impl GuardedStream {
         if bytes.is_empty() {
             return Ok(());
         }
+
         let timer = &self.timer;
         let Some(guard) = &mut self.frames else {
             return Ok(());
         };
+
         let completed = timer.completed_requests();
         if completed != guard.completed {
             guard.completed = completed;
             guard.inbound.stream_completed();
         }
+
         let newest = guard.inbound.last_stream();
         let verdict = guard
             .inbound
             .feed(bytes, &mut timer.streams(), || timer.now());
+
         match verdict {
             FrameVerdict::Pass => {
                 // Only a new stream begins a request; a PING does not.
@@ -217,11 +224,13 @@ impl GuardedStream {
         let Some(linger) = &mut self.linger else {
             return Poll::Ready(());
         };
+
         let mut discarded = [0; DISCARD_BUFFER];
         loop {
             if linger.until.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(());
             }
+
             let mut buf = ReadBuf::new(&mut discarded);
             let read = ready!(Pin::new(&mut self.io).poll_read(cx, &mut buf));
             let count = buf.filled().len();
@@ -255,25 +264,30 @@ impl AsyncRead for GuardedStream {
         if this.timer.is_expired() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
+
         let before = buf.filled().len();
         if this.frames.is_none() {
             ready!(this.poll_message(cx, buf))?;
+
             // A tunnel has buffers of a fixed size.
             let count = if this.is_tunnel() {
                 0
             } else {
                 buf.filled().len() - before
             };
+
             return Poll::Ready(
                 this.count_read(count)
                     .inspect_err(|_| buf.set_filled(before)),
             );
         }
+
         if this.ahead.is_empty() {
             ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
         } else {
             this.read_ahead(buf, this.ahead_len(buf));
         }
+
         this.count_read(buf.filled().len() - before)
             .inspect_err(|_| buf.set_filled(before))?;
         let inspected = this.inspect(cx, &buf.filled()[before..]);
@@ -291,11 +305,13 @@ impl AsyncWrite for GuardedStream {
         if this.frames.is_none() && this.is_codec_response() {
             return Poll::Ready(Ok(buf.len()));
         }
+
         let written = Pin::new(&mut this.io).poll_write(cx, buf);
         this.note_write(&written);
         if let (Some(guard), Poll::Ready(Ok(count))) = (&mut this.frames, &written) {
             guard.wrote(&buf[..*count], &this.timer);
         }
+
         written
     }
 
@@ -308,6 +324,7 @@ impl AsyncWrite for GuardedStream {
         if this.frames.is_none() && this.is_codec_response() {
             return Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()));
         }
+
         let written = Pin::new(&mut this.io).poll_write_vectored(cx, bufs);
         this.note_write(&written);
         if let (Some(guard), Poll::Ready(Ok(count))) = (&mut this.frames, &written) {
@@ -318,6 +335,7 @@ impl AsyncWrite for GuardedStream {
                 left -= part;
             }
         }
+
         written
     }
 
@@ -327,6 +345,7 @@ impl AsyncWrite for GuardedStream {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+
         // TLS buffers bytes for which the socket has no room, so only the flush shows whether they
         // are sent.
         let flushed = Pin::new(&mut this.io).poll_flush(cx);
@@ -342,8 +361,10 @@ impl AsyncWrite for GuardedStream {
         if this.keeps_connection() {
             return Poll::Ready(Ok(()));
         }
+
         if this.linger.is_none() {
             ready!(Pin::new(&mut this.io).poll_shutdown(cx))?;
+
             // HTTP/2 resets each stream that need not go on.
             if this.frames.is_none() && this.timer.may_still_receive() {
                 this.timer.set_ending();
@@ -353,6 +374,7 @@ impl AsyncWrite for GuardedStream {
                 });
             }
         }
+
         this.poll_linger(cx).map(Ok)
     }
 }
@@ -381,6 +403,7 @@ impl AsyncRead for PrefixedStream {
         if left.is_empty() {
             return Pin::new(&mut this.io).poll_read(cx, buf);
         }
+
         let taken = left.len().min(buf.remaining());
         buf.put_slice(&left[..taken]);
         this.read += taken;

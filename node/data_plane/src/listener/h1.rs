@@ -42,6 +42,7 @@ pub(super) async fn serve(
     caller: Arc<ConnectionContext>,
 ) -> Result<(), ConnectionEnd> {
     caller.timer.allow_suspend();
+
     loop {
         // Boxed, so that this memory is used only while requests are served.
         match request::boxed(|| serve_requests(io, &caller)).await {
@@ -60,6 +61,7 @@ pub(super) async fn serve(
                 continue;
             }
         }
+
         if let Some(ended) = wait_for_request(&mut io, &caller).await {
             return ended;
         }
@@ -81,22 +83,27 @@ async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) 
     let (handover, takes_files) = (&Handover::default(), io.takes_files());
     let service = service_fn(|request: Request<Incoming>| {
         let (mut parts, body) = request.into_parts();
+
         // Set before hyper reads on, so that it gets no bytes after this message.
         caller.timer.set_body_length(
             body.size_hint()
                 .exact()
                 .map_or(BodyLength::Chunked, BodyLength::Known),
         );
+
         if let Some(target) = caller.timer.take_sent_target() {
             parts.extensions.insert(RawTarget(target.into()));
         }
+
         async move { Ok::<_, Infallible>(answer(caller, &mut parts, body, handover, takes_files).await) }
     });
+
     let connection = builder(caller)
         .serve_connection(TokioIo::new(io), service)
         .with_upgrades();
     let mut connection = DownstreamH1::of(connection, handover, &caller.timer);
     let ended = drive(&mut connection, caller).await;
+
     let DownstreamH1 {
         connection,
         is_suspended,
@@ -107,6 +114,7 @@ async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) 
     let Some(parts) = connection.into_parts() else {
         return CodecEnd::Closed(ended);
     };
+
     let mut io = parts.io.into_inner();
     if is_head_sent
         && ended.is_ok()
@@ -115,12 +123,14 @@ async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) 
         body.is_last |= !io.is_between_requests();
         return CodecEnd::HeadSent(io, body);
     }
+
     let rejection = match (ended, rejection) {
         (Err(ConnectionEnd::HeadTimeout), _) if caller.timer.is_in_head() => {
             Some(Rejection::HeadTooSlow)
         }
         (_, rejection) => rejection.or_else(|| io.malformed().map(malformed)),
     };
+
     match rejection {
         Some(why) => CodecEnd::UnreadHead(io, why, ended.err().unwrap_or(ConnectionEnd::Malformed)),
         None if is_suspended && ended.is_ok() => {
@@ -141,6 +151,7 @@ async fn answer(
     if caller.count_request() {
         caller.timer.close_after_response();
     }
+
     let (version, is_last) = (parts.version, asks_to_close(parts));
     let mut response = request::serve(caller, parts, IncomingBody::H1(body), None).await;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -155,6 +166,7 @@ async fn answer(
     {
         handover.set(DirectBody { body, is_last });
     }
+
     response
 }
 
@@ -163,6 +175,7 @@ fn asks_to_close(request: &Parts) -> bool {
     let has_close = |line: &HeaderValue| {
         line != "keep-alive" && line.as_bytes().split(|byte| *byte == b',').any(is_close)
     };
+
     request.headers.contains_key(header::CONNECTION)
         && request
             .headers
@@ -182,10 +195,12 @@ fn builder(caller: &ConnectionContext) -> http1::Builder {
             .clamp(64 * 1024, 1024 * 1024)
             .max(largest),
     );
+
     // 100 is also hyper's default, and only the default keeps the table of fields on the stack.
     if bounds.head_count != 100 {
         builder.max_headers(bounds.head_count);
     }
+
     // A caller that closes its sending side may still wait for the response. One that has gone
     // completely resets its connection.
     builder.half_close(true);
@@ -196,6 +211,7 @@ fn builder(caller: &ConnectionContext) -> http1::Builder {
 async fn refuse(mut io: GuardedStream, caller: &Arc<ConnectionContext>, why: Rejection) {
     io.prepare_rejection();
     caller.timer.restart_for_rejection();
+
     let service = service_fn(|request: Request<Incoming>| {
         caller.timer.set_body_length(BodyLength::Known(0));
         let response = request::reject_unread(caller, &request.into_parts().0, why.clone());
@@ -204,6 +220,7 @@ async fn refuse(mut io: GuardedStream, caller: &Arc<ConnectionContext>, why: Rej
     let connection = builder(caller)
         .serve_connection(TokioIo::new(io), service)
         .with_upgrades();
+
     // The caller of this function already knows why the connection ends.
     let _ = drive(
         &mut DownstreamH1::of(connection, &Handover::default(), &caller.timer),
@@ -231,6 +248,7 @@ async fn wait_for_request(
         () = caller.listener.drain.wait_for(DrainStage::Closed) => Ok(()),
         () = tokio::time::sleep_until(until.into()) => Err(ConnectionEnd::Idle),
     };
+
     let _ = tokio::time::timeout(CLOSE_TIMEOUT, io.shutdown()).await;
     Some(ended)
 }
@@ -278,6 +296,7 @@ where
             self.is_head_sent = true;
             return Poll::Ready(Ok(()));
         }
+
         polled.map_err(|error| {
             self.rejection = rejection(&error);
             match &self.rejection {
@@ -313,6 +332,7 @@ fn rejection(error: &hyper::Error) -> Option<Rejection> {
     if !error.is_parse() && !error.is_parse_too_large() {
         return None;
     }
+
     // hyper distinguishes these errors only by their text.
     Some(match error.to_string().as_str() {
         "message head is too large" => Rejection::HeadTooLarge,

@@ -79,6 +79,7 @@ pub(super) async fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .data_frame_budget(FRAMES_BUDGET)
         .max_send_buffer_size(64 * 1024);
+
     let connection = DownstreamH2 {
         state: DownstreamH2State::Handshaking(builder.handshake(io)),
         bodies: BodyReceiver::new(caller.environment.world.clone(), STREAM_WINDOW),
@@ -91,6 +92,7 @@ pub(super) async fn serve(
         shutdown_requested: false,
         caller: caller.clone(),
     };
+
     drive(connection, &caller).await
 }
 
@@ -120,6 +122,7 @@ impl DrivenConnection for DownstreamH2 {
                 .environment
                 .log_unread(self.caller.address.ip(), REFUSED, None);
         }
+
         // Also after an error, for its GOAWAY.
         match self.writes.poll_send(cx) {
             Poll::Pending => self.caller.timer.write_blocked(),
@@ -128,6 +131,7 @@ impl DrivenConnection for DownstreamH2 {
             }
             Poll::Ready(_) => {}
         }
+
         ended.map_err(|error| match error {
             _ if self.caller.timer.is_flooded() => ConnectionEnd::Flood,
             error if error.is_library() => ConnectionEnd::Malformed,
@@ -152,9 +156,11 @@ impl DownstreamH2 {
             }
             self.state = DownstreamH2State::Serving(connection);
         }
+
         let DownstreamH2State::Serving(connection) = &mut self.state else {
             return Poll::Pending;
         };
+
         loop {
             while let Poll::Ready(accepted) = connection.poll_accept(cx) {
                 let Some(accepted) = accepted else {
@@ -163,9 +169,11 @@ impl DownstreamH2 {
                 let (request, respond) = accepted?;
                 start_request(&self.caller, &self.bodies, request, respond);
             }
+
             if !self.bodies.take_window_limited() || !self.windows.grow(UPLOADS) {
                 break;
             }
+
             // This fails while the caller has not acknowledged the last change. It is tried again
             // when a stream next fills its window.
             if connection
@@ -174,9 +182,11 @@ impl DownstreamH2 {
             {
                 self.bodies.set_window(self.windows.stream);
             }
+
             // The new windows are sent by the next poll.
             connection.set_target_window_size(self.windows.connection);
         }
+
         self.bodies.buffer_received();
         Poll::Pending
     }
@@ -193,6 +203,7 @@ fn start_request(
     if let Some(protocol) = parts.extensions.remove::<h2::ext::Protocol>() {
         parts.extensions.insert(ExtendedConnect(protocol));
     }
+
     let (body, rest) = if stream.is_end_stream() {
         (IncomingBody::Empty, None)
     } else {
@@ -201,6 +212,7 @@ fn start_request(
             .headers
             .get(header::EXPECT)
             .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+
         let (rest, stream) = (received.second_reader(), respond.stream_id().as_u32());
         let expects = waits.then(|| interims.clone());
         (
@@ -213,7 +225,9 @@ fn start_request(
             Some(rest),
         )
     };
+
     let caller = caller.clone();
+
     // Boxed, because tokio copies a task's future several times, and this one has some KiB.
     tokio::spawn(request::boxed(|| async move {
         answer(&caller, &mut parts, body, interims, &mut respond, rest).await
@@ -234,22 +248,27 @@ async fn answer(
     if caller.count_request() {
         caller.timer.request_shutdown();
     }
+
     let response = {
         let for_request = Some(interims.clone());
+
         // Boxed, because a task is copied several times when it is spawned, and a response may go
         // on long after its head.
         let mut serving = request::boxed(|| request::serve(caller, parts, body, for_request));
         let mut is_registered = false;
         poll_fn(|cx| {
             let served = serving.as_mut().poll(cx);
+
             // A task keeps its waker, so once is enough.
             if !std::mem::replace(&mut is_registered, true) {
                 interims.register(cx);
             }
+
             for interim in interims.take(cx) {
                 // An interim response that cannot be sent is dropped.
                 let _ = respond.send_informational(interim);
             }
+
             match served {
                 Poll::Ready(response) => Poll::Ready(Some(response)),
                 // If the caller resets the stream, its request is cancelled.
@@ -258,17 +277,20 @@ async fn answer(
         })
         .await
     };
+
     let Some(response) = response else { return };
     if rest.is_some() && caller.timer.is_malformed(respond.stream_id().as_u32()) {
         respond.send_reset(Reason::PROTOCOL_ERROR);
         return;
     }
+
     let (mut head, body) = response.into_parts();
     http2::remove_connection_headers(&mut head.headers);
     if !head.headers.contains_key(header::DATE) {
         head.headers
             .insert(header::DATE, date(caller.environment.world.wall_time()));
     }
+
     http2::keep_out_of_table(head.headers.get_mut(&X_REQUEST_ID));
     if body.is_end_stream() {
         if respond
@@ -283,9 +305,11 @@ async fn answer(
                 .entry(header::CONTENT_LENGTH)
                 .or_insert_with(|| length.into());
         }
+
         let Ok(stream) = respond.send_response(Response::from_parts(head, ()), false) else {
             return;
         };
+
         let mut sender = BodySender::for_response(body, stream);
         let is_sent = poll_fn(|cx| {
             match sender.poll_send(cx, || caller.environment.pressure.load().is_out_of_memory()) {
@@ -295,10 +319,12 @@ async fn answer(
                 sent => sent.map(|sent| sent.is_ok()),
             }
         });
+
         if !is_sent.await {
             return;
         }
     }
+
     if let Some(rest) = rest {
         discard_rest(rest).await;
     }
@@ -315,6 +341,7 @@ async fn discard_rest(mut rest: ReceivedBody) {
             }
         }
     };
+
     let _ = tokio::time::timeout(LINGER, reading).await;
 }
 
@@ -324,6 +351,7 @@ fn date(now: SystemTime) -> HeaderValue {
         static WRITTEN: RefCell<(u64, HeaderValue)> =
             const { RefCell::new((u64::MAX, HeaderValue::from_static(""))) };
     }
+
     let second = unix_seconds(now);
     WRITTEN.with_borrow_mut(|(at, value)| {
         if *at != second {
@@ -333,6 +361,7 @@ fn date(now: SystemTime) -> HeaderValue {
                 HeaderValue::try_from(text).expect("a date is visible ASCII"),
             );
         }
+
         value.clone()
     })
 }

@@ -120,6 +120,7 @@ impl ProxyHeaderDecoder {
             let Some((byte, behind)) = rest.split_first() else {
                 return ProxyHeaderProgress::NeedMore;
             };
+
             rest = behind;
             self.kept[self.length] = *byte;
             self.length += 1;
@@ -128,6 +129,7 @@ impl ProxyHeaderDecoder {
                 Err(error) => return ProxyHeaderProgress::Bad(error),
             }
         }
+
         match &mut self.found {
             Some(found) if found.skip > rest.len() => {
                 found.skip -= rest.len();
@@ -153,6 +155,7 @@ fn parse(header: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
 
 fn line(line: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
     check_prefix(line, LINE_BEGIN)?;
+
     match line {
         [text @ .., b'\r', b'\n'] => {
             let text = str::from_utf8(&text[LINE_BEGIN.len()..]).map_err(|_| ProxyError::Line)?;
@@ -175,6 +178,7 @@ fn line_addresses(text: &str) -> Result<Option<ProxyAddresses>, ProxyError> {
     if family == Some("UNKNOWN") {
         return Ok(None);
     }
+
     let mut address = || {
         let word = words.next()?;
         match family? {
@@ -183,6 +187,7 @@ fn line_addresses(text: &str) -> Result<Option<ProxyAddresses>, ProxyError> {
             _ => None,
         }
     };
+
     let (source, destination) = address().zip(address()).ok_or(ProxyError::Line)?;
     let mut port = || {
         let word = words.next()?;
@@ -194,6 +199,7 @@ fn line_addresses(text: &str) -> Result<Option<ProxyAddresses>, ProxyError> {
             None
         }
     };
+
     let (source_port, destination_port) = port().zip(port()).ok_or(ProxyError::Line)?;
     match words.next() {
         Some(_) => Err(ProxyError::Line),
@@ -209,6 +215,7 @@ fn binary(header: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
     let Some((fixed, addresses)) = header.split_first_chunk::<FIXED>() else {
         return Ok(None);
     };
+
     let [.., command, family, high, low] = *fixed;
     let length = usize::from(u16::from_be_bytes([high, low]));
     let (kept, described) = match (command, family) {
@@ -220,6 +227,7 @@ fn binary(header: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
         (0x21, _) => return Err(ProxyError::Family),
         _ => return Err(ProxyError::Version),
     };
+
     if length < described {
         return Err(ProxyError::Short);
     }
@@ -229,6 +237,7 @@ fn binary(header: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
     if addresses.len() < kept {
         return Ok(None);
     }
+
     Ok(Some(ParsedProxyHeader {
         header: binary_addresses(addresses),
         skip: length - kept,
@@ -247,9 +256,11 @@ fn binary_addresses(addresses: &[u8]) -> Option<ProxyAddresses> {
             destination: (destination, to).into(),
         }
     };
+
     if let Ok(&[a, b, c, d, e, f, g, h, ref ports @ ..]) = <&[u8; 12]>::try_from(addresses) {
         return Some(pair([a, b, c, d].into(), [e, f, g, h].into(), *ports));
     }
+
     let (source, rest) = addresses.split_first_chunk::<16>()?;
     let (destination, ports) = rest.split_first_chunk::<16>()?;
     Some(pair(
@@ -377,6 +388,7 @@ mod tests {
         ] {
             check(line, "Line");
         }
+
         let filled =
             |length: usize| [b"PROXY UNKNOWN ", &*vec![b'x'; length - 16], b"\r\n"].concat();
         check(&filled(107), "- 107");
@@ -466,6 +478,7 @@ mod tests {
                 0,
                 ProxyHeaderProgress::NeedMore,
             );
+
             for cut in cuts {
                 answer = match decoder.feed(&bytes[from..cut]) {
                     ProxyHeaderProgress::Done { header, consumed } => ProxyHeaderProgress::Done {
@@ -474,11 +487,13 @@ mod tests {
                     },
                     other => other,
                 };
+
                 from = cut;
                 if answer != ProxyHeaderProgress::NeedMore {
                     break;
                 }
             }
+
             prop_assert_eq!(answer, whole);
         }
     }

@@ -17,6 +17,7 @@ static ENDS_SEARCH: [bool; 256] = {
         table[byte] = is_escaped(byte as u8) || matches!(byte as u8, b'#' | b'\n');
         byte += 1;
     }
+
     table
 };
 
@@ -41,6 +42,7 @@ impl RequestLineEscaper {
         if self.0.is_none() && (!begins || !needs_change(bytes)) {
             return Ok(None);
         }
+
         let mut line = self.0.take().unwrap_or_default();
         let changed = line.read(bytes)?;
         if line.at != RequestLinePart::End {
@@ -48,6 +50,7 @@ impl RequestLineEscaper {
         } else if line.changed {
             timer.set_sent_target(line.target);
         }
+
         Ok(changed)
     }
 }
@@ -60,6 +63,7 @@ fn needs_change(bytes: &[u8]) -> bool {
         return true;
     }
     let ends_search = |byte: &u8| ENDS_SEARCH[usize::from(*byte)];
+
     // One branch for eight bytes.
     let plain = bytes
         .as_chunks::<8>()
@@ -71,6 +75,7 @@ fn needs_change(bytes: &[u8]) -> bool {
                 .fold(false, |ends, byte| ends | ends_search(byte))
         })
         .count();
+
     bytes[8 * plain..]
         .iter()
         .find(|byte| ends_search(byte))
@@ -126,6 +131,7 @@ impl PartialRequestLine {
                             room
                         });
                         const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+
                         escaped.extend_from_slice(&[
                             b'%',
                             DIGITS[usize::from(byte >> 4)],
@@ -136,10 +142,12 @@ impl PartialRequestLine {
                 }
                 (RequestLinePart::Version | RequestLinePart::End, _) => {}
             }
+
             if let Some(escaped) = &mut escaped {
                 escaped.push(byte);
             }
         }
+
         Ok(escaped)
     }
 }
@@ -163,6 +171,7 @@ mod tests {
                 read.extend(changed.unwrap_or_else(|| bytes.to_vec()));
                 Ok(())
             });
+
             let found = done.map(|()| {
                 (
                     String::from_utf8_lossy(&read).into_owned(),
@@ -174,6 +183,7 @@ mod tests {
                 expected.map(|(read, original)| (read.to_owned(), original.map(<[u8]>::to_vec)))
             );
         }
+
         let as_it_is = matches!(expected, Ok((_, None)));
         assert!(as_it_is || needs_change(sent));
     }
@@ -187,6 +197,7 @@ mod tests {
                 Some(b"/?a={\"b\":1}&c<d"),
             )),
         );
+
         check(
             b"\r\nGET /caf\xe9?\xc3\xa9>` HTTP/1.1\n\n",
             Ok((

@@ -112,6 +112,7 @@ impl Acme {
             let rank = |stored: &StoredCertificate, issued: &IssuedCertificate| {
                 (stored.directory == config.directory, issued.not_before)
             };
+
             for stored in self
                 .records
                 .acme_certificates()
@@ -123,6 +124,7 @@ impl Acme {
                     .get(&stored.host)
                     .filter(|(known, _)| *known == stored)
                     .map(|(_, issued)| issued.clone());
+
                 let open = || {
                     IssuedCertificate::new(
                         &stored.host,
@@ -132,10 +134,12 @@ impl Acme {
                     .ok()
                     .map(Arc::new)
                 };
+
                 let Some(issued) = known.or_else(open) else {
                     has_unreadable |= stored.directory == config.directory;
                     continue;
                 };
+
                 if loaded
                     .get(&stored.host)
                     .is_none_or(|other| rank(&other.0, &other.1) < rank(&stored, &issued))
@@ -143,6 +147,7 @@ impl Acme {
                     loaded.insert(stored.host.clone(), (stored, issued));
                 }
             }
+
             // One that was shown stays if its successor cannot be read.
             for (name, shown) in state
                 .loaded
@@ -152,17 +157,20 @@ impl Acme {
                 loaded.entry(name.clone()).or_insert_with(|| shown.clone());
             }
         }
+
         self.issued.store(Arc::new(
             loaded
                 .iter()
                 .map(|(name, (_, issued))| (name.clone(), issued.clone()))
                 .collect(),
         ));
+
         state.advice.retain(|name, advice| {
             loaded
                 .get(name)
                 .is_some_and(|(_, issued)| issued.id.as_ref() == Some(&advice.id))
         });
+
         (state.loaded, state.has_unreadable) = (loaded, has_unreadable);
     }
 
@@ -170,9 +178,11 @@ impl Acme {
         let (Some(config), now) = (self.config(), self.wall_seconds()) else {
             return Vec::new();
         };
+
         let status = |name: &Arc<str>| {
             let attempt = self.latest_attempt(&config, name);
             let next = self.next_attempt(&config, name, &attempt);
+
             // The other side of a partition may have got the certificate that this attempt was for.
             let is_wanted = attempt.is_requested
                 || self
@@ -183,12 +193,14 @@ impl Acme {
             } else {
                 OrderAttempt::default()
             };
+
             let state = self.state();
             let store_error = if next <= now {
                 state.store_error.clone()
             } else {
                 None
             };
+
             NameStatus {
                 name: name.clone(),
                 certificate: state
@@ -201,6 +213,7 @@ impl Acme {
                 error: store_error.or(attempt.error),
             }
         };
+
         config.names.iter().map(status).collect()
     }
 
@@ -216,11 +229,13 @@ impl Acme {
             self.records
                 .acme_edit(name_id(&config.directory, name), vec![requested.encoded()]),
         ]);
+
         if let (Ok(changed), Some(member)) = (&written, &self.member) {
             for record in changed {
                 member.send(record);
             }
         }
+
         Some(written.map(drop))
     }
 
@@ -260,6 +275,7 @@ impl Acme {
             .advice
             .get(name)
             .and_then(|advice| advice.renewal);
+
         Some(schedule::renewal_time(
             unix_seconds(issued.not_before),
             unix_seconds(issued.not_after),
@@ -288,6 +304,7 @@ impl Acme {
             member.send(record);
             member.wait_for(record).await;
         }
+
         Ok(())
     }
 
@@ -316,6 +333,7 @@ fn settings_hash(config: &AcmeConfig) -> u64 {
         .to_string()
         .as_bytes(),
     );
+
     hash.as_ref()
         .first_chunk()
         .copied()

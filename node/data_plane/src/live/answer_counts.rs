@@ -11,6 +11,7 @@ use config::RoutingTable;
 /// from zero.
 pub fn answer_counts(snapshot: &Snapshot, telemetry: &Telemetry) -> AnswerCounts {
     let mut counts = AnswerCounts::new();
+
     // The published series of requests without a route have the health probes, too.
     for (route, status, count) in telemetry.metrics.response_counts() {
         // An operation counts for its route.
@@ -19,9 +20,11 @@ pub fn answer_counts(snapshot: &Snapshot, telemetry: &Telemetry) -> AnswerCounts
             counts.entry(route.into()).or_default().add(status, count);
         }
     }
+
     for (_, status, count) in telemetry.stats.unrouted.unpublished().response_counts() {
         counts.entry(String::new()).or_default().add(status, count);
     }
+
     counts
 }
 

@@ -128,6 +128,7 @@ impl LiveAuthMethod {
                     wall,
                 )
             };
+
             let setup = IssuerSetup {
                 before,
                 records: shared.keys,
@@ -138,6 +139,7 @@ impl LiveAuthMethod {
             };
             Issuer::prepare(&provider.name, policy, &setup, tls)
         };
+
         Ok(match &provider.method {
             AuthMethod::ApiKey => Self::ApiKey,
             AuthMethod::Certificate(policy) => Self::Certificate(policy.clone()),
@@ -153,6 +155,7 @@ impl LiveAuthMethod {
                         read,
                         wall,
                     )?;
+
                     let before = unchanged.and_then(Self::introspector);
                     Self::Introspection(Arc::new(Introspector::new(
                         &provider.name,
@@ -184,10 +187,12 @@ impl LiveAuthMethod {
                 } else {
                     None
                 };
+
                 let content = read(file).map_err(|error| AuthSetupError::Unreadable {
                     file: file.clone(),
                     error,
                 })?;
+
                 match before.filter(|before| before.was_read_from(&content)) {
                     Some(before) => Self::Basic(before.clone()),
                     None => {
@@ -214,6 +219,7 @@ impl LiveAuthMethod {
                 {
                     return Ok(Self::External(service.clone()));
                 }
+
                 let tls = |protocol| load_tls(policy.ca.clone(), protocol, shared, read, wall);
                 Self::External(Arc::new(ExternalAuth::prepare(
                     &provider.name,

@@ -92,11 +92,13 @@ impl BanSettings {
             key.rule.as_ref() == Some(&rule.name)
                 && (rule.key == BanKeyKind::Client) == matches!(key.subject, BanSubject::Client(_))
         };
+
         let rule = if key.rule.is_some() {
             Some(self.rules.iter().find(is_own)?.clone())
         } else {
             None
         };
+
         Some(FoundBan {
             rule,
             subject: key.subject.clone(),
@@ -151,6 +153,7 @@ impl Bans {
                 .own
                 .find_own(settings, caller, now)
         });
+
         self.find_own(settings, caller, now)
             .into_iter()
             .chain(of_trial.flatten())
@@ -169,6 +172,7 @@ impl Bans {
             .then(|| address_subject(caller.address))
             .into_iter();
         let subjects = subjects.chain(caller.client.map(|name| BanSubject::Client(name.clone())));
+
         let applies = |found: &FoundBan| {
             found
                 .rule
@@ -177,6 +181,7 @@ impl Bans {
                 && (matches!(found.subject, BanSubject::Client(_))
                     || !self.is_exempt(settings, caller.address))
         };
+
         let found = subjects
             .flat_map(|subject| table.covering(subject, now))
             .filter_map(|(key, ban)| settings.judge(key, ban, now));
@@ -230,10 +235,12 @@ impl Bans {
                 }
                 _ => continue,
             };
+
             let key = BanKey {
                 subject,
                 rule: Some(rule.name.clone()),
             };
+
             match settings
                 .trial
                 .load()
@@ -250,6 +257,7 @@ impl Bans {
         if !self.table().counts_strikes(&key, Duration::ZERO, time.now) {
             return;
         }
+
         let is_reached = self.keeper().strike(rule, &key, time.now);
         if is_reached {
             self.change(|_, table| table.ban_by_rule(key, rule.duration, time));
@@ -282,6 +290,7 @@ impl Bans {
         if table.state() != before {
             self.unsaved.notify_one();
         }
+
         self.is_used
             .store(!table.is_empty() || self.is_on_trial.load(Relaxed), Relaxed);
         result

@@ -26,9 +26,11 @@ async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Ar
             Ok(()) = revisions.changed() => changed = world.now(),
             () = cache.purged.notified() => {}
         }
+
         if cache.store.used() == 0 {
             continue;
         }
+
         let current = snapshot.load_full();
         let cache = cache.clone();
         offload(&*world, move || {
@@ -36,6 +38,7 @@ async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Ar
                 .served_routes()
                 .filter_map(|live| live.cache.as_ref());
             let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).collect();
+
             // A route that is unknown here has been removed, or belongs to another node of the
             // region.
             cache.sweep(|response| {

@@ -72,12 +72,15 @@ impl ConnectionCounts {
             self.total.fetch_sub(1, Relaxed);
             return Err(ConnectionRefusal::NodeFull);
         }
+
         if listener.open_connections.fetch_add(1, Relaxed) >= listener_max {
             listener.open_connections.fetch_sub(1, Relaxed);
             self.total.fetch_sub(1, Relaxed);
             return Err(ConnectionRefusal::ListenerFull);
         }
+
         listener.metrics.connections.add(1);
+
         Ok(CountedConnection {
             counts: self.clone(),
             listener: listener.clone(),
@@ -102,11 +105,13 @@ impl ConnectionCounts {
         } else {
             ""
         };
+
         let others = if unlogged > 0 {
             format!(" ({unlogged} more of any address since the last such line)")
         } else {
             String::new()
         };
+
         log::write_line(format_args!(
             "connections: {network}{address} has {limit} open, and a further one was \
              refused{others}; raise max_connections_per_address of [node], or name the address in \
@@ -135,9 +140,11 @@ impl CountedConnection {
             self.counts.log_full_address(address, limit, world.now());
             return Err(ConnectionRefusal::AddressFull);
         }
+
         *count += 1;
         drop(addresses);
         self.address = Some(key);
+
         Ok(())
     }
 }
@@ -147,6 +154,7 @@ impl Drop for CountedConnection {
         self.counts.total.fetch_sub(1, Relaxed);
         self.listener.open_connections.fetch_sub(1, Relaxed);
         self.listener.metrics.connections.sub(1);
+
         let Some(address) = self.address else { return };
         let mut addresses = self.counts.addresses();
         if let Some(count) = addresses.get_mut(&address) {

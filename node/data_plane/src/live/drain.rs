@@ -89,6 +89,7 @@ mod tests {
                 drain.wait_for(DrainStage::Closed).await;
             }
         });
+
         drain.advance(DrainStage::Closed);
         waiting.await.expect("the waiting task ends");
         drain.advance(DrainStage::Announced);

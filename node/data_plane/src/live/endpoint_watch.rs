@@ -117,6 +117,7 @@ impl EndpointWatch {
                     },
                 )
             });
+
         let durations = services.iter().filter_map(|name| served.service(name));
         let durations = durations
             .map(|live| {
@@ -126,6 +127,7 @@ impl EndpointWatch {
                 )
             })
             .collect();
+
         Self {
             services,
             known: known.collect(),
@@ -157,6 +159,7 @@ impl EndpointWatch {
                 }));
                 let was_used = known.is_some_and(|known| known.was_used);
                 let in_flight_before = if was_used { before.in_flight } else { 0 };
+
                 // One that had requests then and has answered nothing since does not hang because
                 // of the draft.
                 let has_hung_before =
@@ -178,6 +181,7 @@ impl EndpointWatch {
                 }
             }
         }
+
         waiting.sort_by_key(|it| Reverse(it.sent - it.ended));
         waiting.truncate(WAITING_MAX);
         waiting
@@ -194,14 +198,17 @@ impl EndpointWatch {
             {
                 continue;
             }
+
             let count = match has_endpoint(draft, &known.service, &known.state) {
                 true => late_failures(known.before.counts, now.counts).min(known.earlier_requests),
                 false => unsuccessful(known.before, now),
             };
+
             if count > 0 {
                 *failures.entry(known.service.clone()).or_default() += count;
             }
         }
+
         failures
     }
 }

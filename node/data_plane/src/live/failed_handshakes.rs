@@ -107,6 +107,7 @@ mod tests {
                 reason,
             });
         }
+
         assert_eq!(lines, FAILURES_MAX);
         assert_eq!(failures.recent().count(), FAILURES_MAX);
         assert_eq!(

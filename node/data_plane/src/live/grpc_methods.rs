@@ -51,16 +51,19 @@ impl GrpcMethods {
         if settings.source == ProtoSource::Unknown {
             return Ok(Self::Unknown);
         }
+
         if settings.source != ProtoSource::Reflection {
             let loaded = match service.place.document() {
                 Some(document) => load_for_document(settings, document, gateway, disk, read),
                 None => Transcoder::load(settings, read),
             };
+
             return loaded.map(|transcoder| Self::Defined {
                 transcoder: Arc::new(transcoder),
                 logged: Once::new(),
             });
         }
+
         let same = before
             .and_then(Self::reflected)
             .filter(|methods| methods.fits(settings));
@@ -72,6 +75,7 @@ impl GrpcMethods {
                 read,
             ))
         };
+
         Ok(Self::Reflected(same.cloned().unwrap_or_else(prepare)))
     }
 
@@ -111,6 +115,7 @@ impl GrpcMethods {
         let Some(transcoder) = self.transcoder() else {
             return Some("unknown: the service has not described its methods yet".to_string());
         };
+
         let by_connect = ConnectForm::of(method, headers, path.query().unwrap_or_default())
             .and_then(|_| transcoder.method(path.path()));
         Some(
@@ -161,6 +166,7 @@ fn load_for_document(
                 Err(io::ErrorKind::NotFound.into())
             }
         };
+
     // All files go through `read`, which notes them, so that a change of one prepares the service
     // again.
     let read_allowed = |path: &Path| {
@@ -170,6 +176,7 @@ fn load_for_document(
             read_from_disk(&without_dots(path))
         }
     };
+
     Transcoder::load(settings, &read_allowed).map_err(|error| {
         match refusals
             .take()
@@ -214,6 +221,7 @@ mod tests {
         let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\n\
                    files = 'open'";
         std::fs::create_dir(at("open")).expect("a folder");
+
         for (name, text) in [
             ("shoal.toml", own),
             ("open/b.proto", "syntax = 'proto3'; message B {}"),
@@ -221,12 +229,14 @@ mod tests {
         ] {
             disk.replace(&at(name), text.as_bytes()).expect("a file");
         }
+
         let importing = |import: &str| {
             let main = format!(
                 "[service.a]\nendpoints = ['http://a']\n\
                  grpc = {{ proto = 'a.proto', include = {:?} }}",
                 at("open")
             );
+
             let proto = format!(
                 "syntax = 'proto3'; import '{import}'; service A {{ rpc Get(B) returns (B); }}"
             );
@@ -245,17 +255,20 @@ mod tests {
                 .gateway
                 .expect("no error");
             let settings = gateway.services[0].grpc.as_ref().expect("it is written");
+
             let read = |path: &Path| {
                 gateway
                     .carried
                     .read(path)
                     .unwrap_or_else(|| disk.read(path))
             };
+
             load_for_document(settings, "a", &gateway, &*disk, &read)
                 .err()
                 .map(|error| error.message)
         };
         assert_eq!(importing("b.proto"), None);
+
         for path in [at("secret").display().to_string(), "../secret".to_string()] {
             let message = importing(&path).expect("an error");
             assert!(!message.contains("hunter2"), "{message}");

@@ -102,6 +102,7 @@ impl ReflectedMethods {
             .as_ref()
             .and_then(|file| log::saved_copy(file, read(file)))
             .unwrap_or_default();
+
         // A damaged file is replaced once the service answers.
         let transcoder = Transcoder::from_descriptor_set(settings, &definitions);
         let file_error = if definitions.is_empty() {
@@ -109,6 +110,7 @@ impl ReflectedMethods {
         } else {
             transcoder.as_ref().err().map(|error| error.message.clone())
         };
+
         let state = ReflectionState {
             definitions,
             error: None,
@@ -147,6 +149,7 @@ impl ReflectedMethods {
         if self.state().definitions == definitions && self.transcoder.load().is_some() {
             return Ok(false);
         }
+
         let transcoder = Transcoder::from_descriptor_set(&self.settings, &definitions)
             .map_err(|error| ReflectionError::Definitions(Box::new(error)))?;
         self.transcoder.store(Some(Arc::new(transcoder)));
@@ -174,6 +177,7 @@ impl BackgroundTask for ReflectionTask {
                     self.service
                 ));
             }
+
             self.log_unmapped_paths();
             let mut retries = Backoff::new(RETRY_MIN, RETRY_MAX);
             loop {
@@ -187,10 +191,12 @@ impl BackgroundTask for ReflectionTask {
                     self.log_unmapped_paths();
                     self.keep(&*self.world).await;
                 }
+
                 match outcome {
                     Ok(_) => {
                         self.methods.state().error = None;
                         retries.reset();
+
                         // Callers that try unknown paths do not have the service asked all the
                         // time.
                         tokio::time::sleep(RETRY_MIN).await;
@@ -199,6 +205,7 @@ impl BackgroundTask for ReflectionTask {
                     Err(error) => {
                         let why = error.to_string();
                         let before = self.methods.state().error.replace(why.clone());
+
                         // A reason is logged once, and not with each attempt.
                         if before.as_ref() != Some(&why) {
                             log::write_line(format_args!(
@@ -206,6 +213,7 @@ impl BackgroundTask for ReflectionTask {
                                 self.service
                             ));
                         }
+
                         tokio::time::sleep(retries.next_delay()).await;
                     }
                 }
@@ -239,6 +247,7 @@ impl ReflectionTask {
             .ok_or(ReflectionError::NotConfigured)?;
         let upstreams = live.endpoints.load().upstreams.clone();
         let mut last = ReflectionError::NoEndpoint;
+
         for upstream in upstreams.iter().take(ENDPOINTS_MAX) {
             for path in REFLECTION_PATHS {
                 match ask_endpoint(&live, upstream, path, &*self.world).await {
@@ -251,6 +260,7 @@ impl ReflectionTask {
                 }
             }
         }
+
         Err(last)
     }
 
@@ -258,6 +268,7 @@ impl ReflectionTask {
         let Some(file) = self.methods.file.clone() else {
             return;
         };
+
         let disk = world.disk();
         let definitions = self.methods.state().definitions.clone();
         if let Err(error) = offload(world, move || disk.replace(&file, &definitions)).await {
@@ -304,6 +315,7 @@ async fn ask_endpoint(
             .as_ref()
             .map_or(&[], |grpc| &grpc.services),
     );
+
     let mut questions = Some(dialogue.begin());
     while let Some(messages) = questions {
         let request = request(live, path, messages, world.now());
@@ -316,6 +328,7 @@ async fn ask_endpoint(
             Some(status) => return Err(ReflectionError::Status(status)),
             None => return Err(ReflectionError::NotGrpc),
         }
+
         let coding = answer
             .headers
             .get("grpc-encoding")
@@ -324,6 +337,7 @@ async fn ask_endpoint(
             .answered(&answer.body, coding)
             .map_err(|why| ReflectionError::Answer { why })?;
     }
+
     Ok(dialogue.into_descriptor_set())
 }
 
@@ -336,6 +350,7 @@ fn request(
     let mut request = Request::new(Full::new(messages));
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = http::Uri::from_static(path);
+
     let headers = request.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
@@ -343,11 +358,13 @@ fn request(
     );
     headers.insert(header::TE, HeaderValue::from_static("trailers"));
     headers.insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
+
     if let Some(credentials) = &live.credentials {
         credentials.replace(headers);
         credentials
             .tokens()
             .map(|tokens| tokens.attach(headers, now));
     }
+
     request
 }

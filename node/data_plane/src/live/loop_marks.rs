@@ -34,6 +34,7 @@ impl LoopMarks {
         let mut hash = FnvHasher::default();
         hash.write(&node.to_le_bytes());
         hash.write(route.as_str().as_bytes());
+
         // A space occurs in no name, so that no two pairs of names give the same text.
         hash.write(b" ");
         Self {
@@ -50,6 +51,7 @@ impl LoopMarks {
             .get_all(CDN_LOOP)
             .iter()
             .flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+
         // Parameters may follow an id.
         ids.any(|id| {
             id.split(|byte| *byte == b';')
@@ -97,6 +99,7 @@ mod tests {
                 seen.insert(used.of(&listener).as_bytes().to_vec());
             }
         }
+
         assert_eq!(seen.len(), 9);
     }
 }

@@ -75,6 +75,7 @@ impl OtlpExporter {
                 &telemetry.stats.node.log_transfers_failed,
             ),
         };
+
         Arc::new(Self {
             queue: queue.clone(),
             snapshot: snapshot.clone(),
@@ -127,6 +128,7 @@ impl OtlpExporter {
             else {
                 return self.queue.dropped.add(batch.count);
             };
+
             let (why, after) = match transfer(&self.outbound, &collector, batch).await {
                 TransferResult::Taken => {
                     self.problems
@@ -139,6 +141,7 @@ impl OtlpExporter {
                         );
                         self.tell(&collector, "collector_back", text);
                     }
+
                     return;
                 }
                 TransferResult::TakenInPart { rejected, why } => {
@@ -152,8 +155,10 @@ impl OtlpExporter {
                 }
                 TransferResult::Again { why, after } => (why, after),
             };
+
             self.failed_transfers.add(1);
             self.report(&collector, FailureKind::Unavailable, &why);
+
             // A collector can only lengthen the pause: one that asks for none would be flooded.
             let pause = backoff(attempt, world.random_u64(), BACKOFF_MIN, BACKOFF_MAX)
                 .max(after.unwrap_or_default().min(PAUSE_MAX));
@@ -165,6 +170,7 @@ impl OtlpExporter {
                 )
                 .await;
             }
+
             if was_ending || world.now().saturating_duration_since(begun) >= GIVE_UP {
                 return self.queue.dropped.add(batch.count);
             }
@@ -179,11 +185,13 @@ impl OtlpExporter {
             format_args!("{}: {why}", collector.config.endpoint),
             Some(until),
         );
+
         if self.failures().failed(trouble, self.outbound.world.now()) {
             let (what, state) = match trouble {
                 FailureKind::Unavailable => ("collector_away", "is down or busy"),
                 FailureKind::Refuses => ("collector_refuses", "refuses them"),
             };
+
             let endpoint = &collector.config.endpoint;
             let items = self.queue.signal.items();
             let text = format!(
@@ -226,6 +234,7 @@ async fn transfer(outbound: &Outbound, collector: &Collector, batch: &Batch) -> 
             return TransferResult::Refused(format!("the request cannot be written: {error}"));
         }
     };
+
     let options = FetchOptions {
         protocol: http_version(collector.config.protocol),
         tls: collector.tls.as_ref(),

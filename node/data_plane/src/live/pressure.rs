@@ -135,6 +135,7 @@ impl NodePressure {
         if places.len() >= SPARE_CONNECTIONS_MAX {
             places.pop_front();
         }
+
         places.push_back(place);
         lost
     }
@@ -176,6 +177,7 @@ mod tests {
                 })
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(tenths(PressureStep::NONE), [0, 0, 0, 0]);
         assert_eq!(tenths(PressureStep::BACKGROUND), [10, 0, 0, 0]);
         assert_eq!(tenths(PressureStep::LOW), [10, 10, 0, 0]);
@@ -194,6 +196,7 @@ mod tests {
         places.pop();
         places.push(pressure.take_spare_slot());
         assert_eq!(places[0].try_recv(), Err(TryRecvError::Empty));
+
         places.push(pressure.take_spare_slot());
         assert_eq!(
             (places[0].try_recv(), places[1].try_recv()),

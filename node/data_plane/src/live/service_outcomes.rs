@@ -78,6 +78,7 @@ impl FailureRun {
             status,
             at: now,
         });
+
         self.has_begun.store(true, Relaxed);
     }
 

@@ -150,6 +150,7 @@ impl<'a> SharedState<'a> {
             system_roots: roots,
             ..
         } = outbound;
+
         Self {
             upstreams,
             limiter,
@@ -191,6 +192,7 @@ impl Snapshot {
         });
         let mut services = Vec::with_capacity(gateway.services.len());
         let mut problems = Vec::new();
+
         // Whether a service may be new to routes that have not changed.
         let mut has_renewed = false;
         for service in gateway.services.iter().chain(
@@ -210,6 +212,7 @@ impl Snapshot {
                     .kept_file(&service.place, path)
                     .unwrap_or_else(|| read(path))
             };
+
             let prepare = || match before.filter(|live| live.files.are_unchanged(read)) {
                 Some(live) => Ok(live.clone()),
                 None => {
@@ -221,6 +224,7 @@ impl Snapshot {
                     LiveService::prepare(service, &gateway, shared, read, wall).map(Arc::new)
                 }
             };
+
             match prepare_part(format_args!("[service.{}]", service.name), prepare) {
                 Ok(live) => services.push(live),
                 Err(error) => {
@@ -232,6 +236,7 @@ impl Snapshot {
                     } else {
                         &service.place
                     };
+
                     problems.push(StartProblem {
                         place: Some(place.clone()),
                         error: error.at(&service.place),
@@ -239,6 +244,7 @@ impl Snapshot {
                 }
             }
         }
+
         let mut providers = Vec::with_capacity(gateway.providers.len());
         for (index, provider) in (0..).zip(&gateway.providers) {
             let read = &|path: &Path| {
@@ -254,6 +260,7 @@ impl Snapshot {
                 None => LiveProvider::prepare(index, provider, &gateway, shared, read, wall)
                     .map(Arc::new),
             };
+
             match prepare_part(format_args!("[auth.{}]", provider.name), prepare) {
                 Ok(live) => providers.push(live),
                 Err(error) => problems.push(StartProblem {
@@ -262,6 +269,7 @@ impl Snapshot {
                 }),
             }
         }
+
         let otlp =
             OtlpSettings::prepare(&gateway, shared.roots, read, wall).unwrap_or_else(|error| {
                 let error = StartError::Tls {
@@ -271,9 +279,11 @@ impl Snapshot {
                 problems.push(StartProblem { place: None, error });
                 OtlpSettings::default()
             });
+
         if !problems.is_empty() {
             return Err(problems);
         }
+
         let services = ServicesByName::new(
             services,
             gateway.services.len(),
@@ -287,6 +297,7 @@ impl Snapshot {
             metrics_of_lists: &Default::default(),
             places: &Default::default(),
         };
+
         // Each route knows of all providers, whose credentials it removes. Those of objects count
         // only where they are named.
         let of_all = |all: &[Arc<LiveProvider>]| {
@@ -295,6 +306,7 @@ impl Snapshot {
                 .map(Arc::as_ptr)
                 .collect::<Vec<_>>()
         };
+
         let previous =
             previous.filter(|it| of_all(it.route_providers()) == of_all(setup.providers));
         let is_current = |live: &Arc<LiveProvider>| {
@@ -302,6 +314,7 @@ impl Snapshot {
                 .get(live.index as usize)
                 .is_some_and(|current| Arc::ptr_eq(current, live))
         };
+
         let live = |route: &Arc<Route>| match previous
             .and_then(|it| it.original_of(route))
             .filter(|it| it.providers.iter().all(is_current))
@@ -312,20 +325,24 @@ impl Snapshot {
             Some(original) => LiveRoute::take_over(original, route, &services),
             None => Arc::new(LiveRoute::prepare(route, &setup)),
         };
+
         let has_same_providers = |it: &Self| {
             it.providers
                 .iter()
                 .map(Arc::as_ptr)
                 .eq(providers.iter().map(Arc::as_ptr))
         };
+
         let has_current_seed = |it: &Self| {
             it.limits()
                 .next()
                 .is_none_or(|live| live.policy.has_current_seed())
         };
+
         let unaffected =
             previous.filter(|it| !has_renewed && has_same_providers(it) && has_current_seed(it));
         let (routes, others) = unchanged_routes::take_over(unaffected, &gateway.routes, live);
+
         // If no route had something, only those can have it that are not the same as before.
         let any = |had: fn(&Self) -> bool, has: fn(&LiveRoute) -> bool| {
             let candidates = if unaffected.is_none_or(had) {
@@ -333,23 +350,27 @@ impl Snapshot {
             } else {
                 &others
             };
+
             candidates
                 .iter()
                 .flat_map(LiveRoute::with_inner)
                 .any(|live| has(live))
         };
+
         let queue = |it: &QueueWithRoute| {
             Arc::new(LiveQueue {
                 config: it.config.clone(),
                 route: LiveRoute::prepare(&it.route, &setup),
             })
         };
+
         let queues = gateway.queues.iter().map(queue).collect();
         let processors = gateway
             .processors
             .iter()
             .map(|it| Arc::new(LiveProcessor::prepare(it, &setup)))
             .collect();
+
         let collector = gateway.telemetry.otlp.as_ref();
         let log = access_log::AccessLogPolicy::new(
             &gateway.telemetry.access_log,
@@ -357,6 +378,7 @@ impl Snapshot {
             &gateway.revision,
             collector,
         );
+
         let has_added_header = |live: &LiveRoute| {
             live.route
                 .matcher
@@ -364,24 +386,29 @@ impl Snapshot {
                 .iter()
                 .any(|(name, _)| added_names().contains(name))
         };
+
         let routes_by_added_header = any(|it| it.routes_by_added_header, has_added_header);
         let uses_cache = any(
             |it| it.uses_cache,
             |live| live.route.cache.is_some() || !live.route.purge.is_empty(),
         );
+
         let exchanges_tokens = gateway
             .services
             .iter()
             .any(|service| service.token_exchange().is_some());
+
         let uses_mcp = any(|it| it.uses_mcp, |live| live.is_mcp);
         let has_operations_at_fixed_path = any(
             |it| it.has_operations_at_fixed_path,
             |live| !live.operations.is_empty() && live.route.matcher.path.catch_all.is_none(),
         );
+
         let uses_limits = any(
             |it| it.uses_limits,
             |live| live.all_limits().next().is_some(),
         );
+
         let uses_files = any(|it| it.files.are_used(), |live| live.route.files.is_some());
         let is_any_transparent = any(|it| it.transparent.is_some(), |live| live.route.transparent);
         let uses_bodies = any(
@@ -391,6 +418,7 @@ impl Snapshot {
             .processors
             .iter()
             .any(|processor| processor.config.protocol == config::ProcessorProtocol::ExtProc);
+
         let files = Arc::new(LiveFiles::prepare(
             &gateway,
             uses_files,
@@ -398,12 +426,14 @@ impl Snapshot {
             || shared.world.disk(),
         ));
         let bans = BanSettings::new(&gateway);
+
         // Objects of Kubernetes may change during a trial.
         bans.trial.store(
             shared
                 .previous
                 .and_then(|it| it.reporting.bans.trial.load_full()),
         );
+
         Ok(Self {
             logins: LiveLogins::prepare(&gateway, route_providers(&providers)),
             transparent: is_any_transparent
@@ -459,6 +489,7 @@ impl Snapshot {
                 .map(|route| self.live_route(route))
                 .find(is_original)
         };
+
         // A limit that was prepared before the cluster agreed on its seed costs each request more.
         self.gateway
             .routes
@@ -490,6 +521,7 @@ impl Snapshot {
         for live in differing(&served.services, &self.services).1 {
             live.trial.store(random | 1, Relaxed);
         }
+
         for live in self.routes.iter().filter(|live| live.route.has_cache()) {
             let mut before = served.gateway.routes.with_id(live.route.id.as_str()).iter();
             if !before.any(|before| {
@@ -513,9 +545,11 @@ impl Snapshot {
             now: world.now(),
             wall: world.wall_time(),
         });
+
         for live in self.services.iter() {
             live.trial.store(0, Relaxed);
         }
+
         for cache in self.all_routes().flat_map(|live| &live.cache) {
             cache.trial.store(0, Relaxed);
         }
@@ -609,6 +643,7 @@ pub fn differing<'a, T>(
             .filter(|it| !other.contains(&Arc::as_ptr(it)))
             .collect()
     };
+
     (only(old, new), only(new, old))
 }
 

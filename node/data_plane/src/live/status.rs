@@ -106,6 +106,7 @@ impl NodeStatus {
                 "waiting for the usage of quotas from other nodes",
             ),
         ];
+
         all.into_iter()
             .filter_map(|(holds, phrase)| holds.then_some(phrase))
     }

@@ -153,6 +153,7 @@ impl Supervision {
             stop_within,
             ..SupervisorPolicy::default()
         };
+
         let root = SupervisorHandle::new(ActorPath::root(), within(STOP_ROOT));
         let limits = SupervisorHandle::new(root.id().child("limits"), within(STOP_GROUP));
         let services = SupervisorHandle::new(
@@ -162,6 +163,7 @@ impl Supervision {
                 ..within(STOP_GROUP)
             },
         );
+
         let add_shard = |shard| {
             let (child, shard) = limiter::child(&limits, limiter, shard, cluster.clone());
             limits
@@ -169,15 +171,18 @@ impl Supervision {
                 .expect("a new branch has room for the shards");
             shard
         };
+
         let shards = (0..limiter::SHARDS).map(add_shard).collect();
         for branch in [&limits, &services] {
             root.add(Child::supervisor(branch))
                 .expect("a new branch has room for two others");
         }
+
         let environment = ActorEnvironment {
             world: outbound.world.clone(),
             tree: Arc::new(ActorTree::new()),
         };
+
         Arc::new(Self {
             environment,
             snapshot,
@@ -222,6 +227,7 @@ impl Supervision {
             },
         );
         let added = fill(&branch).and_then(|()| self.root.add(Child::supervisor(&branch)));
+
         added
             .err()
             .map(|why| UnsupervisedActor {
@@ -258,17 +264,20 @@ impl Supervision {
             let Some(entry) = services.get_mut(&live.service.name) else {
                 continue;
             };
+
             entry.is_configured = false;
             entry.applied = Weak::new();
             if let Some(actor) = entry.service_actor.take() {
                 entry.branch.remove(actor.id());
             }
+
             if let Some((id, _)) = entry.tokens.take() {
                 entry.branch.remove(&id);
             }
             if let Some((id, _)) = entry.methods.take() {
                 entry.branch.remove(&id);
             }
+
             // Addresses that DNS dropped earlier may have up to a day left. They now end with their
             // service.
             for upstream in entry.pools.values().map(|slot| slot.upstream()) {
@@ -276,6 +285,7 @@ impl Supervision {
             }
             self.update_pools(entry, &[], None, now, &mut failed);
         }
+
         let incomplete = services
             .iter()
             .filter(|(_, entry)| entry.applied.strong_count() == 0)
@@ -287,6 +297,7 @@ impl Supervision {
                 self.activate(live);
             }
         }
+
         self.remove_unused_services(&mut services);
         failed
     }
@@ -313,6 +324,7 @@ impl Supervision {
                     why,
                 });
             }
+
             let actors = ServiceActors {
                 branch,
                 service_actor: None,
@@ -325,17 +337,20 @@ impl Supervision {
             };
             services.insert(name.clone(), actors);
         }
+
         let entry = services
             .get_mut(name)
             .expect("a service without an entry has just been given one");
         if entry.applied.as_ptr() == Arc::as_ptr(live) {
             return;
         }
+
         let failed_before = failed.len();
         entry.is_configured = true;
         self.update_endpoints(entry, live, None, now, failed);
         self.update_tokens(entry, live, failed);
         self.update_methods(entry, live, failed);
+
         match &entry.service_actor {
             // Fails only if the supervisor has stopped, with the node.
             Some(actor) => drop(actor.send(service::ServiceCommand::EndpointsChanged)),
@@ -354,6 +369,7 @@ impl Supervision {
                 }
             }
         }
+
         // What could not be added is tried again with the next revision.
         entry.applied = if failed.len() == failed_before {
             Arc::downgrade(live)
@@ -378,6 +394,7 @@ impl Supervision {
             (Some((_, tokens)), Some(wanted)) => Arc::ptr_eq(tokens, wanted),
             (before, wanted) => before.is_none() && wanted.is_none(),
         };
+
         if is_same {
             return;
         }
@@ -386,6 +403,7 @@ impl Supervision {
         }
         let Some(tokens) = wanted else { return };
         let id = entry.branch.id().child("credentials");
+
         let task = TokenTask {
             service: live.service.name.clone(),
             tokens: tokens.clone(),
@@ -397,6 +415,7 @@ impl Supervision {
                 .for_part(ConnectingPart::Service(live.service.name.clone())),
             proxy: self.outbound.proxy.clone(),
         };
+
         match entry.branch.add(background_task::child(
             &entry.branch,
             "credentials",
@@ -425,6 +444,7 @@ impl Supervision {
         {
             return;
         }
+
         if let Some((id, _)) = entry.methods.take() {
             entry.branch.remove(&id);
         }
@@ -436,6 +456,7 @@ impl Supervision {
             snapshot: self.snapshot.clone(),
             world: self.environment.world.clone(),
         };
+
         match entry.branch.add(background_task::child(
             &entry.branch,
             "methods",
@@ -463,6 +484,7 @@ impl Supervision {
         let live = snapshot
             .service(&service.name)
             .filter(|live| Arc::ptr_eq(&live.service, service));
+
         if let (Some(live), Some(entry)) = (live, services.get_mut(&service.name)) {
             live.set_endpoints(
                 located,
@@ -472,6 +494,7 @@ impl Supervision {
             );
             self.update_endpoints(entry, live, Some(REMOVED_ENDPOINT_DRAIN), now, &mut failed);
         }
+
         failed
     }
 
@@ -487,16 +510,19 @@ impl Supervision {
             .state
             .drain(endpoint, command, self.environment.world.now())?;
         self.wake([live.service.name.clone()]);
+
         if let Some(entry) = self.lock_services().get(&live.service.name) {
             // Fails only if the supervisor has stopped, with the node.
             let _ = entry
                 .service_actor
                 .as_ref()
                 .map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
+
             if let Some(slot) = entry.pools.get(endpoint) {
                 slot.wake();
             }
         }
+
         Ok(drained)
     }
 
@@ -519,8 +545,10 @@ impl Supervision {
                 &snapshot.gateway.node,
                 now,
             );
+
             if let Some(entry) = services.get_mut(&live.service.name) {
                 self.update_endpoints(entry, live, None, now, &mut failed);
+
                 // The actor decides the shares of priority levels. It is gone only if the node
                 // ends.
                 let _ = entry
@@ -531,6 +559,7 @@ impl Supervision {
                 self.activate(live);
             }
         }
+
         failed
     }
 
@@ -557,6 +586,7 @@ impl Supervision {
         let endpoints = live.endpoints.load();
         for (at, upstream) in endpoints.upstreams.iter().enumerate() {
             let pool = live.service.pool;
+
             // An endpoint without weight gets no requests, and needs no idle connections.
             let gets_requests = endpoints.balancer.level_of(at).is_some();
             upstream.reconfigure(if gets_requests {
@@ -564,6 +594,7 @@ impl Supervision {
             } else {
                 PoolPolicy { warm: 0, ..pool }
             });
+
             upstream.reinstate();
         }
     }
@@ -599,6 +630,7 @@ impl Supervision {
                 }
                 None => PoolSlot::add(self, &entry.branch, &endpoint, upstream),
             };
+
             match slot {
                 Ok(slot) => drop(entry.pools.insert(endpoint, slot)),
                 Err(why) => failed.push(UnsupervisedActor {
@@ -607,6 +639,7 @@ impl Supervision {
                 }),
             }
         }
+
         for (endpoint, slot) in others {
             let upstream = slot.upstream();
             upstream.retire(now, within.unwrap_or_else(|| upstream.policy().drain));
@@ -632,6 +665,7 @@ impl Supervision {
                 !over
             });
         }
+
         self.remove_unused_services(&mut services);
     }
 

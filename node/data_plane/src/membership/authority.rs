@@ -91,6 +91,7 @@ impl RootAuthority {
         let mut params = params(&format!("{cluster} root"), wall, ROOT_LIFE);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         let certificate = params.self_signed(&key)?;
         Ok(Self {
             pem: certificate.pem().into(),
@@ -107,6 +108,7 @@ impl RootAuthority {
         if !belongs(&key, &certificate) {
             return Err(AuthorityError::KeyMismatch);
         }
+
         Ok(Self {
             pem: pem.into(),
             certificate,
@@ -150,11 +152,13 @@ impl RootAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.use_authority_key_identifier_extension = true;
+
         let own = GeneralSubtree::DnsName(format!("{region}.{cluster}"));
         params.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![own],
             excluded_subtrees: Vec::new(),
         });
+
         let certificate = params.signed_by(&key, &issuer)?;
         let chain = format!("{}{}", certificate.pem(), self.pem);
         Ok(RegionAuthority {
@@ -176,11 +180,13 @@ impl CertificateSigner {
         let [own, root] = &chain[..] else {
             return Err(unreadable);
         };
+
         let key = KeyPair::from_pem(signer.key.reveal())
             .map_err(|_| AuthorityError::Unreadable("the key of the region's CA"))?;
         if !belongs(&key, own) {
             return Err(AuthorityError::KeyMismatch);
         }
+
         let (_, parsed) = X509Certificate::from_der(own).map_err(|_| unreadable.clone())?;
         let not_before = super::tls::from_unix_seconds(parsed.validity().not_before.timestamp());
         let not_after = super::tls::from_unix_seconds(parsed.validity().not_after.timestamp());
@@ -189,6 +195,7 @@ impl CertificateSigner {
             .rfind("-----BEGIN")
             .map(|at| Arc::from(&signer.chain[at..]))
             .ok_or(unreadable)?;
+
         Ok(Self {
             cluster: cluster.into(),
             region: signer.region.clone(),
@@ -235,10 +242,12 @@ impl CertificateSigner {
         if wall < self.not_before {
             return Err(AuthorityError::NotYetValid);
         }
+
         let left = self
             .not_after
             .duration_since(wall)
             .map_err(|_| AuthorityError::Expired)?;
+
         let mut request =
             CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request))
                 .map_err(|_| AuthorityError::Request)?;
@@ -248,6 +257,7 @@ impl CertificateSigner {
             SanType::DnsName(format!("{node}.{region}.{cluster}").try_into()?),
             SanType::URI(format!("spiffe://{cluster}/{region}/{node}").try_into()?),
         ];
+
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,

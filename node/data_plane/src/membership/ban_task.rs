@@ -60,6 +60,7 @@ impl BanTask {
                 .cluster_node
                 .as_ref()
                 .is_some_and(|cluster_node| cluster_node.send_bans(&self.bans, !rules.is_empty()));
+
             if now >= report_at {
                 if let Some(cluster_node) = &self.cluster_node {
                     self.bans.set_members(cluster_node.member_addresses());
@@ -67,11 +68,13 @@ impl BanTask {
                 self.report_begun();
                 report_at = now + REPORT_INTERVAL;
             }
+
             if now >= sweep_at {
                 self.bans.keeper().sweep(&rules, now);
                 self.bans.change(|_, table| table.sweep(now));
                 sweep_at = now + SWEEP_INTERVAL;
             }
+
             sleep(SEND_INTERVAL).await;
             let is_idle = rules.is_empty() && !self.bans.is_used();
             tokio::select! {
@@ -99,12 +102,14 @@ impl BanTask {
                 ),
             );
         };
+
         for found in first
             .iter()
             .filter_map(|(key, ban)| snapshot.reporting.bans.judge(key, ban, self.world.now()))
         {
             event(subject_text(&found.subject), begun_text(&found));
         }
+
         if count > first.len() as u64 {
             event(
                 "others".into(),
@@ -120,10 +125,12 @@ fn begun_text(found: &FoundBan) -> String {
     } else {
         ""
     };
+
     let subject = format!("{kind}{}", subject_text(&found.subject).escape_debug());
     let Some(rule) = &found.rule else {
         return format!("{subject} is banned by an operator");
     };
+
     let is_private = subject_network(&found.subject).is_some_and(|network| match network.addr() {
         IpAddr::V4(address) => address.is_private() || address.is_loopback(),
         IpAddr::V6(address) => address.is_unique_local() || address.is_unspecified(),
@@ -134,6 +141,7 @@ fn begun_text(found: &FoundBan) -> String {
     } else {
         ""
     };
+
     let verb = if rule.is_shadow() { "would be" } else { "is" };
     format!(
         "{subject} {verb} banned for {} by the rule {}{hint}",

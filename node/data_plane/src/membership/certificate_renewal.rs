@@ -16,10 +16,12 @@ pub(super) fn renewal_due(
         .duration_since(validity.not_before)
         .unwrap_or_default();
     let share = 2.0 / 3.0 * (1.0 - to_share(chance) / 10.0);
+
     // It was signed with a clock that was ahead, and no member accepts it yet.
     if wall < validity.not_before {
         return Duration::ZERO;
     }
+
     let due = validity.not_before + life.mul_f64(share);
     due.duration_since(wall).unwrap_or_default()
 }
@@ -48,6 +50,7 @@ mod tests {
                 not_before: UNIX_EPOCH,
                 not_after: UNIX_EPOCH + Duration::from_secs(life),
             };
+
             let passed = Duration::from_secs(life).mul_f64(passed);
             let due = passed + renewal_due(validity, UNIX_EPOCH + passed, chance);
             let life = Duration::from_secs(life);
@@ -59,6 +62,7 @@ mod tests {
             } else {
                 prop_assert!(due <= passed.max(life.mul_f64(0.667)));
             }
+
             let early = CertificateValidity {
                 not_before: UNIX_EPOCH + life * 2,
                 not_after: UNIX_EPOCH + life * 3,
@@ -68,6 +72,7 @@ mod tests {
                 Duration::ZERO,
                 "no member accepts it yet"
             );
+
             let again = renewal_retry_delay(validity, UNIX_EPOCH + passed);
             prop_assert!(again >= Duration::from_secs(1) && again <= Duration::from_secs(3600));
         }

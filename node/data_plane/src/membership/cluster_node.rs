@@ -280,6 +280,7 @@ impl ClusterNode {
         let (Some(cluster_config), Some(store)) = (gateway.cluster.clone(), store.cloned()) else {
             return Ok(None);
         };
+
         let node_config = gateway.node.clone();
         let (method, generation, stored_peers) = offload(&**world, {
             let world = world.clone();
@@ -300,6 +301,7 @@ impl ClusterNode {
                     read,
                     &world,
                 );
+
                 let method = method.map_err(ClusterStartError::JoinMethod)?;
                 store.peers_at_upgrade();
                 let generation = store.begin_generation(world.wall_time());
@@ -307,6 +309,7 @@ impl ClusterNode {
             }
         })
         .await?;
+
         let listener =
             world
                 .listen(cluster_config.bind)
@@ -315,6 +318,7 @@ impl ClusterNode {
                     address: cluster_config.bind,
                     error,
                 })?;
+
         let bound = listener.address();
         let mut address = cluster_config.advertise;
         if address.port() == 0 {
@@ -346,18 +350,22 @@ impl ClusterNode {
             }
             JoinMethod::Token(token) => (CertificateSource::Token(token), None),
         };
+
         let token = match certificate_source {
             CertificateSource::Cluster(_) => {
                 options.token.as_ref().or(cluster_config.token.as_ref())
             }
             _ => None,
         };
+
         let spare_token = token.and_then(|token| token.reveal().parse::<JoinToken>().ok());
+
         // A token that this node has already joined with brings nothing new.
         let spare_token = spare_token.filter(|token| {
             token.unverified_grant().region == node_config.region
                 && store.join_token_number() != Some(token.unverified_grant().number)
         });
+
         if let Some(keyring) = &keyring {
             limiter.set_cluster_seed(keyring.limit_hash_seed());
             keys.set_peppers_and_keep(keyring, &store.removed_peppers());
@@ -365,6 +373,7 @@ impl ClusterNode {
                 .secret
                 .store(Arc::new(CacheSecret::of_cluster(keyring)));
         }
+
         let me = local_node(
             &cluster_config,
             &node_config,
@@ -372,6 +381,7 @@ impl ClusterNode {
             address,
             keyring.as_ref(),
         );
+
         let info = member_info(
             &cluster_config,
             &node_config,
@@ -379,6 +389,7 @@ impl ClusterNode {
             gateway.shared_revision().0,
             MemberState::Joining,
         );
+
         Ok(Some(Arc::new_cyclic(|cluster_node: &Weak<Self>| Self {
             peers: Peers::new(
                 world.clone(),
@@ -469,6 +480,7 @@ impl ClusterNode {
             .tickets
             .set_keyring(self.keyring().map_or(0, |keyring| keyring.history_digest()));
         self.environment.get_or_init(|| environment);
+
         // A missing `state_dir` is reported by the check of the configuration.
         if let Some(trouble) = self
             .store
@@ -477,12 +489,14 @@ impl ClusterNode {
         {
             self.log("memory", &trouble.to_string());
         }
+
         for damaged in self.store.damaged() {
             self.log(
                 &format!("memory {damaged}"),
                 &format!("the stored {damaged} is damaged and is ignored"),
             );
         }
+
         self.report_missing_peppers();
         for &work in ClusterTask::VARIANTS {
             branch.add(background_task::child(
@@ -492,6 +506,7 @@ impl ClusterNode {
                 background_tasks::background_task(self, work),
             ))?;
         }
+
         Ok(())
     }
 
@@ -568,6 +583,7 @@ impl ClusterNode {
             String::new()
         };
         log::write_line(format_args!("cluster: {line}{more}"));
+
         let (kind, what) = match about {
             "certificate" => (EventKind::Certificate, "not_renewed"),
             "keyring" => (EventKind::Config, "keyring_changed"),
@@ -575,6 +591,7 @@ impl ClusterNode {
             // Members are reported one by one, and all else is for this node's log only.
             _ => return,
         };
+
         self.add_event(Event::new(
             kind,
             what,

@@ -136,6 +136,7 @@ impl EnrolmentServer {
         if signing_request.len() > REQUEST_MAX || !is_dns_name(node) {
             return Err(EnrolRefusal::Authority(AuthorityError::Request));
         }
+
         let held = || {
             let lock_outs = self
                 .store
@@ -144,6 +145,7 @@ impl EnrolmentServer {
                 .unwrap_or_default();
             valid_authorities(self.store.region_authority(region), &lock_outs).pop()
         };
+
         let known = held().or_else(|| {
             // An operator may have created it after this node was started. If the store cannot be
             // read, the request is refused below.
@@ -153,6 +155,7 @@ impl EnrolmentServer {
         let signer = known.ok_or_else(|| EnrolRefusal::NoSigner {
             region: region.clone(),
         })?;
+
         let keyring = self.store.keyring().ok_or(EnrolRefusal::NoKeyring)?;
         let authority = CertificateSigner::open(&self.cluster, &signer)?;
         let role = match &request.proof {
@@ -166,12 +169,14 @@ impl EnrolmentServer {
                         node: region.clone(),
                     });
                 }
+
                 if keyring.lock_outs().names.contains(node) {
                     return Err(EnrolRefusal::LockedOut { node: node.clone() });
                 }
                 if alive(node) {
                     return Err(EnrolRefusal::NameTaken { node: node.clone() });
                 }
+
                 grant.role
             }
             EnrolmentProof::Renewal { chain, signature } => {
@@ -184,6 +189,7 @@ impl EnrolmentServer {
                 if !keyring.lock_outs().admits(&shown) {
                     return Err(EnrolRefusal::Renewal(PeerAuthError::LockedOut));
                 }
+
                 let was_signer = keyring
                     .lock_outs()
                     .replacement_for(&shown)
@@ -195,6 +201,7 @@ impl EnrolmentServer {
                 }
             }
         };
+
         let chain = authority.sign(signing_request, node, wall)?;
         Ok(EnrolmentGrant {
             chain,
@@ -216,6 +223,7 @@ impl EnrolmentServer {
         if chain.len() > CHAIN_MAX {
             return Err(EnrolRefusal::NotOwner);
         }
+
         let names = CertificateNames::Cluster {
             cluster: self.cluster.clone(),
         };
@@ -227,8 +235,10 @@ impl EnrolmentServer {
             &ECDSA_P256_SHA256_ASN1,
             &parsed.public_key().subject_public_key.data,
         );
+
         let named =
             identity.node == request.node && identity.region.as_ref() == Some(&request.region);
+
         match key.verify(&request.signing_request, signature) {
             Ok(()) if named => Ok(()),
             _ => Err(EnrolRefusal::NotOwner),
@@ -252,6 +262,7 @@ impl EnrolmentServer {
             region: region.into(),
         })?;
         let authority = CertificateSigner::open(&self.cluster, &signer)?.hash();
+
         Ok(JoinToken::issue(
             JoinGrant {
                 number,
@@ -361,6 +372,7 @@ impl EnrolmentClient {
         node: &Arc<str>,
     ) -> Self {
         let authority = token.unverified_grant().authority;
+
         // The caller has checked that the token is for the node's region.
         let region = token.unverified_grant().region.clone();
         let request = CertificateRequest {
@@ -369,6 +381,7 @@ impl EnrolmentClient {
             signing_request: der,
             proof: EnrolmentProof::Token(token),
         };
+
         Self {
             key,
             request,
@@ -394,6 +407,7 @@ impl EnrolmentClient {
         let signature = old.sign(&der).map_err(AuthorityError::from)?;
         let root = CertificateDer::from_pem_slice(credentials.roots.as_bytes())
             .map_err(|_| EnrolError::InvalidGrant("there is no root"))?;
+
         let region = identity
             .region
             .ok_or(EnrolError::UntrustedPeer(PeerAuthError::Nameless))?;
@@ -407,6 +421,7 @@ impl EnrolmentClient {
             signing_request: der,
             proof,
         };
+
         Ok(Self {
             key,
             request,
@@ -442,6 +457,7 @@ impl EnrolmentClient {
         if AuthorityHash::of(&root) != self.authority {
             return Err(EnrolError::UntrustedPeer(PeerAuthError::OtherAuthority));
         }
+
         let (identity, certificate) = verify_chain(&grant.chain, &roots, &self.names, wall)?;
         if identity.node != self.request.node
             || identity.region.as_ref() != Some(&self.request.region)
@@ -450,24 +466,29 @@ impl EnrolmentClient {
                 "the certificate is for another node",
             ));
         }
+
         let (_, parsed) = X509Certificate::from_der(&certificate)
             .map_err(|_| EnrolError::InvalidGrant("the certificate cannot be parsed"))?;
         use rcgen::PublicKeyData;
+
         if parsed.public_key().raw != self.key.subject_public_key_info() {
             return Err(EnrolError::InvalidGrant(
                 "the certificate is for another key",
             ));
         }
+
         let keyring = grant
             .keyring
             .reveal()
             .parse()
             .map_err(EnrolError::Keyring)?;
+
         let credentials = Credentials {
             chain: grant.chain,
             key: Secret::new(self.key.serialize_pem()),
             roots,
         };
+
         Ok(EnrolledCredentials {
             credentials,
             keyring,
@@ -508,8 +529,10 @@ impl EnrolmentClient {
                         hosts.report_failure(seed, &error.to_string())
                     }
                 }
+
                 may_change = true;
             }
+
             refused_rounds += u32::from(!refusals.is_empty());
             if !may_change || refused_rounds >= REFUSED_ROUNDS_MAX {
                 if let Some((by, why)) = refusals.into_iter().next() {
@@ -520,7 +543,9 @@ impl EnrolmentClient {
                     hosts.report_failure(*seed, why);
                 }
             }
+
             let pause = pauses.next_delay();
+
             // A random pause of half to all of it, so that nodes that were started together do not
             // ask together.
             tokio::time::sleep(pause / 2 + pause.mul_f64(to_share(world.random_u64()) / 2.0)).await;

@@ -90,6 +90,7 @@ impl JoinMethod {
                 }),
             };
         }
+
         if let Some(files) = &cluster.tls {
             let text = |file: &PathBuf| -> Result<String, JoinMethodError> {
                 let unreadable = |why: String| JoinMethodError::Unreadable {
@@ -99,11 +100,13 @@ impl JoinMethod {
                 let content = read(file).map_err(|error| unreadable(error.to_string()))?;
                 String::from_utf8(content).map_err(|_| unreadable("it is not PEM".to_string()))
             };
+
             let credentials = Credentials {
                 chain: text(&files.identity.cert)?.into(),
                 key: Secret::new(text(&files.identity.key)?),
                 roots: text(&files.ca)?.into(),
             };
+
             let mut keyring = cluster
                 .secrets
                 .as_ref()
@@ -111,10 +114,12 @@ impl JoinMethod {
                 .reveal()
                 .parse()
                 .map_err(JoinMethodError::Keyring)?;
+
             if store.keyring().is_some_and(|stored| stored.has_history()) {
                 keyring = store.keyring_at_start(&keyring);
                 store.hold_keyring(&keyring);
             }
+
             return certified(
                 CertificateNames::External,
                 credentials,
@@ -123,9 +128,11 @@ impl JoinMethod {
                 world,
             );
         }
+
         let names = CertificateNames::Cluster {
             cluster: cluster.name.clone(),
         };
+
         if let Some(secret) = &cluster.authority {
             let secret = secret
                 .reveal()
@@ -139,6 +146,7 @@ impl JoinMethod {
                 world,
             );
         }
+
         let token = given.or(cluster.token.as_ref());
         let stored = store.credentials().map(|credentials| {
             let keyring = store.keyring().ok_or(JoinMethodError::NoKeyring)?;
@@ -149,6 +157,7 @@ impl JoinMethod {
                     CredentialsError::Expired | CredentialsError::NotYetValid
                 ))
             );
+
             // A node that can sign for its region creates a new certificate itself, however long it
             // was off or however wrong its clock was.
             let Some(signer) =
@@ -156,16 +165,20 @@ impl JoinMethod {
             else {
                 return method;
             };
+
             if !outdated {
                 return method;
             }
+
             let own = CertificateSigner::open(&cluster.name, &signer)
                 .and_then(|authority| authority.issue_first(&node.name, world.wall_time()));
             let own = own.map_err(JoinMethodError::Authority)?;
+
             // If it cannot be stored, the next start creates another one.
             let _ = store.keep_credentials(&own);
             certified(names, own, keyring, node, world)
         });
+
         match (stored, token) {
             (Some(Ok(method)), _) => Ok(method),
             (Some(Err(error)), None) => Err(error),
@@ -181,6 +194,7 @@ impl JoinMethod {
                         configured: node.region.clone(),
                     });
                 }
+
                 Ok(Self::Token(token))
             }
         }
@@ -206,6 +220,7 @@ fn with_region_secret(
         // Any stored keyring is of another cluster.
         store.hold_keyring(&secret.keyring);
     }
+
     let keyring = store.keyring_at_start(&secret.keyring);
     store.hold_keyring(&keyring);
     let held = store
@@ -215,6 +230,7 @@ fn with_region_secret(
     let valid = valid_authorities(held, keyring.lock_outs()).pop();
     let can_sign = valid.is_some();
     let authority = valid.unwrap_or(secret.authority);
+
     // With it the node renews its certificate, and lets others join. A failed write is repeated
     // with the next one.
     let _ = store.save_region_authority(&authority);
@@ -226,10 +242,12 @@ fn with_region_secret(
     {
         return Ok(method);
     }
+
     let own = CertificateSigner::open(cluster, &authority)
         .and_then(|signer| signer.issue_first(&node.name, world.wall_time()));
     let own = own.map_err(JoinMethodError::Authority)?;
     let _ = store.keep_credentials(&own);
+
     certified(names, own, keyring, node, world)
 }
 
@@ -244,12 +262,14 @@ fn certified(
     let tls = TlsAuthenticator::new(world.clone(), names, &credentials)
         .map_err(JoinMethodError::Credentials)?;
     tls.set_lock_outs(keyring.lock_outs());
+
     let identity = tls.identity();
     let named = |node: &str, region: &Option<Arc<str>>| {
         region
             .as_ref()
             .map_or(node.to_string(), |region| format!("{node}` in `{region}"))
     };
+
     if identity.node != node.name
         || identity
             .region
@@ -265,6 +285,7 @@ fn certified(
             configured: configured.into(),
         });
     }
+
     Ok(JoinMethod::Certificate {
         tls,
         credentials,

@@ -66,8 +66,10 @@ impl LimitUsage {
                     .clone(),
             ));
         }
+
         let mut owners = KeyOwners::new(part.node_name().clone(), part.region().clone());
         owners.apply_view(&part.membership().view(), now);
+
         Some((subject, owners.owner_in_region(subject.key)))
     }
 
@@ -86,6 +88,7 @@ impl LimitUsage {
                 account: None,
             };
         };
+
         let mut account = if owner == *part.node_name() {
             self.account(subject).await
         } else {
@@ -100,6 +103,7 @@ impl LimitUsage {
             (_, Some(held)) => Some(burst.saturating_sub(held)),
             _ => account.level.map(|level| level.max(0.0) as u64),
         };
+
         ClusterKeyUsage {
             remaining: left.map_or(remaining, |left| left.min(remaining)),
             account: Some(account),
@@ -114,6 +118,7 @@ impl LimitUsage {
         {
             return account_of_slots(part.slot_sync().account(subject));
         }
+
         if let Ok(account) = self.limiter.quota_account(&subject) {
             return account_of_quota(account.as_ref());
         }
@@ -137,6 +142,7 @@ async fn ask_owner(part: &ClusterNode, owner: &str, subject: LimitKey) -> LimitK
         path: format!("/v1/accounts/{}", format_limit_key(subject)),
         query: String::new(),
     };
+
     match part.request_member_page(&asked).await {
         MemberApiReply::Page {
             status: 200, body, ..
@@ -180,6 +186,7 @@ fn account_of_rate(status: &AccountStatus, region_names: &[Arc<str>]) -> LimitKe
         nodes: status.nodes,
         share: (status.share * 1e3).round() / 1e3,
     };
+
     let other_regions = status
         .regions
         .values()
@@ -216,6 +223,7 @@ pub fn parse_limit_key(text: &str) -> Option<LimitKey> {
             .filter(|part| part.len() <= 16)
             .and_then(|part| u64::from_str_radix(part, 16).ok())
     };
+
     let (limit, key, check) = (number()?, number()?, u32::try_from(number()?).ok()?);
     parts
         .next()
@@ -245,6 +253,7 @@ mod tests {
             limit: 0x0102,
         };
         assert_eq!(parse_limit_key(&format_limit_key(subject)), Some(subject));
+
         for text in [
             "",
             "1-2",

@@ -39,12 +39,14 @@ impl BackgroundTask for LoadTask {
             let mut revisions = self.snapshot.changes();
             let mut followed = FollowedServices::default();
             self.follow(&mut followed);
+
             loop {
                 tokio::time::sleep(TICK).await;
                 if revisions.has_changed().unwrap_or_default() {
                     revisions.mark_unchanged();
                     self.follow(&mut followed);
                 }
+
                 self.tick(if followed.with_policy > 0 {
                     self.cluster_node.as_deref()
                 } else {
@@ -75,15 +77,18 @@ impl LoadTask {
         {
             region.remove_service(&live.load);
         }
+
         for live in &new {
             region.set_service(&live.load, live.service.overload);
         }
+
         let with_policy = |services: &[&Arc<LiveService>]| {
             services
                 .iter()
                 .filter(|live| live.service.overload.is_some())
                 .count()
         };
+
         followed.with_policy = followed.with_policy + with_policy(&new) - with_policy(&gone);
         followed.all = snapshot.services.clone();
     }
@@ -97,6 +102,7 @@ impl LoadTask {
             decider: heard.first().filter(is_other).cloned(),
             count: heard.len().max(1) as u32,
         };
+
         let now = self.world.now();
         let wall = self.world.wall_time();
         let outgoing = lock(&self.region).tick(&members, now, wall);

@@ -65,6 +65,7 @@ impl<'a> LockOutPlan<'a> {
             .iter()
             .flat_map(|role| &role.signed)
             .filter(|(region, authority)| self.before.may_sign(region, authority));
+
         let is_replaced = |region: &str| {
             self.is_done()
                 && self
@@ -73,6 +74,7 @@ impl<'a> LockOutPlan<'a> {
                     .get(region)
                     .is_some_and(|it| it.locked_out == self.name)
         };
+
         // The member that had a new CA may have lost it before any other got it.
         let has_signer = |region| {
             self.others
@@ -80,15 +82,18 @@ impl<'a> LockOutPlan<'a> {
                 .filter_map(|role| role.signs.get(region))
                 .any(|it| self.before.may_sign(region, it))
         };
+
         let lost = self
             .before
             .regions
             .keys()
             .filter(|region| is_replaced(region) && !has_signer(*region));
+
         let named = named
             .iter()
             .filter(|region| !is_replaced(region))
             .map(|region| region.as_str().into());
+
         held.map(|(region, _)| region)
             .chain(lost)
             .cloned()
@@ -103,10 +108,12 @@ impl<'a> LockOutPlan<'a> {
             next.regions
                 .insert(region.clone(), self.replacement(region, successor));
         }
+
         // Otherwise the name stays free, because the next pod of a StatefulSet has it too.
         if self.own.is_empty() || self.own.iter().any(|role| next.admits(&role.certificate)) {
             next.names.insert(self.name.clone());
         }
+
         next
     }
 
@@ -117,15 +124,18 @@ impl<'a> LockOutPlan<'a> {
             .iter()
             .filter_map(|role| role.signs.get(region))
             .map(|authority| authority.made);
+
         let stolen = self
             .own
             .iter()
             .filter_map(|role| role.signed.get(region))
             .map(|it| it.made.min(successor.made + BELIEVED_AHEAD));
+
         let is_signer = |role: &NodeRole| {
             role.signs.contains_key(region)
                 || earlier.is_some_and(|it| it.signers.contains(&role.certificate.id))
         };
+
         let certificates = |signs: bool| {
             let here = self.others.iter().filter(|role| {
                 role.certificate.region.as_ref() == Some(region)
@@ -135,6 +145,7 @@ impl<'a> LockOutPlan<'a> {
                 .map(|role| role.certificate.id.clone())
                 .collect()
         };
+
         ReplacedAuthority {
             number: earlier.map_or(1, |earlier| earlier.number.saturating_add(1)),
             until: held

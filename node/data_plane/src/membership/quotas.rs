@@ -69,6 +69,7 @@ impl QuotaTask {
         let (Some(store), now) = (&self.store, self.world.now()) else {
             return;
         };
+
         for rows in store
             .quotas()
             .iter()
@@ -76,6 +77,7 @@ impl QuotaTask {
         {
             self.limiter.restore_quotas(me, &rows, now);
         }
+
         if self
             .cluster_node
             .as_deref()
@@ -121,6 +123,7 @@ impl QuotaTask {
             // Counts that are missing then are fetched when their key is used.
             let _ = tokio::time::timeout(PEER_TIMEOUT, cluster_node.join_quota_counting()).await;
         }
+
         self.limiter.finish_peer_quotas();
     }
 
@@ -129,6 +132,7 @@ impl QuotaTask {
         let Some(store) = self.store.clone().filter(|store| store.is_persistent()) else {
             return;
         };
+
         let after = progress.last_shard;
         let (last_shard, saved) = offload(&*self.world, {
             let limiter = self.limiter.clone();
@@ -143,6 +147,7 @@ impl QuotaTask {
             }
         })
         .await;
+
         let last_error = saved.err();
         if let Some(error) = last_error
             .as_ref()
@@ -153,6 +158,7 @@ impl QuotaTask {
                  node ended"
             ));
         }
+
         *progress = SaveProgress {
             last_shard,
             last_error,

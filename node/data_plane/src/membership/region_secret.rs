@@ -61,6 +61,7 @@ impl RegionSecret {
                 configured: region.clone(),
             });
         }
+
         let signer = CertificateSigner::open(cluster, &self.authority)
             .map_err(RegionSecretError::Authority)?;
         match signer.names_cluster() {
@@ -96,6 +97,7 @@ impl FromStr for RegionSecret {
         if text.len() > LENGTH_MAX {
             return Err(RegionSecretError::Malformed("it is too long"));
         }
+
         // The error of serde is not passed on, because it may quote the text.
         let read: RegionSecretJson = serde_json::from_str(text.trim())
             .map_err(|_| RegionSecretError::Malformed("it is not JSON of the expected form"))?;
@@ -104,6 +106,7 @@ impl FromStr for RegionSecret {
                 "it has an unsupported version",
             ));
         }
+
         Ok(Self {
             authority: RegionAuthority {
                 region: read.region,
@@ -159,6 +162,7 @@ mod tests {
             .store("west")
             .region_authority("west")
             .expect("its own authority");
+
         let written = RegionSecret {
             authority,
             keyring: keyring(1),
@@ -169,6 +173,7 @@ mod tests {
             .expect("what was written");
         assert_eq!(read.reveal().reveal(), written.reveal());
         assert!(read.clone().for_region("shop", &"west".into()).is_ok());
+
         let foreign = read
             .clone()
             .for_region("mall", &"west".into())
@@ -177,6 +182,7 @@ mod tests {
             foreign.to_string(),
             "it is a secret of cluster `shop`, and [cluster] name is `mall`"
         );
+
         let other = read
             .for_region("shop", &"east".into())
             .expect_err("another region");

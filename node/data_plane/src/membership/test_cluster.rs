@@ -120,6 +120,7 @@ impl TestCluster {
     /// enrol others there.
     pub(super) fn store(&self, region: &str) -> Arc<NodeStore> {
         let store = empty();
+
         // Without a disk the store returns an error, and keeps both in memory.
         let _ = store.keep_keyring(&keyring(1));
         let _ = store.save_region_authority(&self.signer(region));

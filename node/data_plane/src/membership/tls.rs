@@ -192,6 +192,7 @@ impl PeerAuthenticator for TlsAuthenticator {
                 .accept(stream)
                 .await
                 .map_err(PeerAuthError::map_handshake_error)?;
+
             let verified = stream
                 .get_ref()
                 .1
@@ -199,6 +200,7 @@ impl PeerAuthenticator for TlsAuthenticator {
                 .map(|chain| check.admit(chain))
                 .transpose();
             send_verdict(&mut stream, &verified).await?;
+
             let peer = verified?;
             check.read_verdict(&mut stream, peer.is_some()).await?;
             let Some(peer) = peer else {
@@ -322,6 +324,7 @@ impl PeerCheck<'_> {
         {
             *lock(&own.refused_at) = Some(self.world.now());
         }
+
         verdict
     }
 
@@ -378,6 +381,7 @@ pub async fn read_verdict(stream: &mut (impl AsyncReadExt + Unpin)) -> io::Resul
             byte => line.push(byte),
         }
     }
+
     let line = String::from_utf8(line).map_err(|_| PeerAuthError::NotAPeer)?;
     match line.split_once(' ') {
         None if line == "ok" => Ok(()),
@@ -406,6 +410,7 @@ impl TlsState {
             .ok()
             .and_then(|key| provider.key_provider.load_private_key(key).ok())
             .ok_or(CredentialsError::Unreadable("the key"))?;
+
         let wall = world.wall_time();
         let chain = ordered_chain(&chain, &*key, wall);
         let validity = CertificateValidity::of(&chain[0])
@@ -413,19 +418,23 @@ impl TlsState {
         if wall > validity.not_after {
             return Err(CredentialsError::Expired);
         }
+
         if wall < validity.not_before {
             return Err(CredentialsError::NotYetValid);
         }
+
         let own = chain::read(&chain, &credentials.roots, names).map_err(CredentialsError::Name)?;
         let issuer_ends = chain[1..]
             .iter()
             .filter_map(|it| Some(CertificateValidity::of(it)?.not_after))
             .min();
+
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {}
             Err(_) => return Err(CredentialsError::KeyMismatch),
         }
+
         let certificate = Arc::new(SingleCertAndKey::from(certified));
         let roots =
             Arc::new(roots(&credentials.roots).ok_or(CredentialsError::Unreadable("the CA"))?);
@@ -448,6 +457,7 @@ impl TlsState {
             algorithms: provider.signature_verification_algorithms,
         });
         let client = client(world, provider, verifier).with_client_cert_resolver(certificate);
+
         Ok(Self {
             server: Arc::new(server),
             client: Arc::new(with_peer_options(client)),
@@ -587,6 +597,7 @@ impl ServerCertVerifier for RootHashVerifier {
         {
             roots.add(certificate.clone())?;
         }
+
         verify(certificate, between, &roots, now, &self.algorithms)
     }
 

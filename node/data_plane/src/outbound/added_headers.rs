@@ -39,6 +39,7 @@ impl AddedHeaders<'_> {
                 headers.insert(X_FORWARDED_HOST, host.clone());
             }
         }
+
         headers.insert(&X_REQUEST_ID, self.request_id.header());
         if let Some(mark) = self.loop_mark {
             headers.append(CDN_LOOP, mark.clone());
@@ -55,6 +56,7 @@ impl AddedHeaders<'_> {
                 write_line(b"x-forwarded-host: ", host.as_bytes(), out);
             }
         }
+
         write_line(b"x-request-id: ", self.request_id.as_bytes(), out);
         if let Some(mark) = self.loop_mark {
             write_line(b"cdn-loop: ", mark.as_bytes(), out);
@@ -119,6 +121,7 @@ mod tests {
                 request_id,
                 loop_mark: Some(&mark),
             };
+
             let (mut early, mut late, mut written) =
                 (HeaderMap::new(), HeaderMap::new(), Vec::new());
             origin.write_headers(&mut early, host);
@@ -127,6 +130,7 @@ mod tests {
                 ..added
             }
             .insert_into(&mut early);
+
             added.insert_into(&mut late);
             added.write_lines(&mut written);
             assert_eq!(lines(&late), lines(&early));

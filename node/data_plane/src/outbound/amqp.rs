@@ -70,6 +70,7 @@ impl<'a> AmqpClient<'a> {
             config.store.amqp()?,
             matches!(config.store, QueueStore::Servicebus(_)),
         );
+
         Some(Self {
             outbound,
             queue,
@@ -87,11 +88,13 @@ impl<'a> AmqpClient<'a> {
             || self.send_messages(),
             || self.refuse_messages(),
         );
+
         let receiving = self.keep_connected(
             |status| &mut status.cannot_receive,
             || self.receive_messages(),
             pending,
         );
+
         tokio::select! {
             biased;
             never = self.fetch_tokens() => never,
@@ -110,8 +113,10 @@ impl<'a> AmqpClient<'a> {
             Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX),
             &self.outbound.world,
         );
+
         loop {
             let Ended { attached, why } = connect().await;
+
             // Service Bus ends a link that has been idle for ten minutes.
             if !why.is_forced_detach {
                 self.queue.report(format!(
@@ -119,10 +124,12 @@ impl<'a> AmqpClient<'a> {
                     self.settings.host, self.settings.port, why.message
                 ));
             }
+
             if attached.is_some_and(|since| world.now() - since >= STABLE_AFTER) {
                 retries.reset();
                 continue;
             }
+
             self.queue.update_broker(|status| *is_down(status) = true);
             tokio::select! {
                 biased;
@@ -136,6 +143,7 @@ impl<'a> AmqpClient<'a> {
         let Some(tokens) = &self.tokens else {
             return pending().await;
         };
+
         let (
             Outbound {
                 world,
@@ -152,6 +160,7 @@ impl<'a> AmqpClient<'a> {
             name_servers: &self.name_servers(),
             proxy,
         };
+
         fetcher
             .run(|| {
                 tokens.load_tls(
@@ -214,6 +223,7 @@ fn load_tls(
             world.wall_time(),
         )
     };
+
     settings.tls.as_ref().map(load).transpose()
 }
 

@@ -93,6 +93,7 @@ impl<T> Default for AnswerCache<T> {
             weight: 0,
             weight_max,
         };
+
         Self {
             tables: RwLock::new(Tables {
                 grants: table(GRANTS_MAX),
@@ -136,6 +137,7 @@ impl<T: Clone> AnswerCache<T> {
         if let Some(answer) = self.get(key, forgotten, world.wall_time()) {
             return answer;
         }
+
         let key: CallKey = (key.into(), forgotten.count());
         let call = Some(lock(&self.calls).entry(key.clone()).or_default().clone());
         let joined = JoinedCall {
@@ -143,18 +145,22 @@ impl<T: Clone> AnswerCache<T> {
             key,
             call,
         };
+
         let mut own = Some(Box::pin(own));
         let ask = async {
             let asked = world.wall_time();
+
             // Another call may have ended since the first look.
             if let Some(answer) = self.get(&joined.key.0, forgotten, asked) {
                 return (answer, false);
             }
+
             let (answer, reuse) = own.take().expect("it is taken only here").await;
             let is_private = matches!(reuse, Reuse::Private);
             self.keep(&joined.key, &answer, reuse, asked);
             (answer, is_private)
         };
+
         let (answer, is_private) = joined
             .call
             .as_ref()
@@ -163,6 +169,7 @@ impl<T: Clone> AnswerCache<T> {
             .await
             .clone();
         drop(joined);
+
         match own {
             Some(own) if is_private => own.await.0,
             _ => answer,
@@ -178,6 +185,7 @@ impl<T: Clone> AnswerCache<T> {
             Reuse::Failure | Reuse::Private => return,
         };
         other.remove(key);
+
         let (valid, weight) = (
             asked - CLOCK_SLACK..asked + ttl,
             ENTRY_WEIGHT + key.len() + weight,
@@ -210,6 +218,7 @@ impl<T> Table<T> {
         {
             self.remove(&oldest);
         }
+
         let number = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
         self.order.insert(number, key.clone());
         self.entries.insert(key.clone(), (number, entry));
@@ -254,6 +263,7 @@ mod tests {
             },
             wall,
         );
+
         for number in 0..20_000_u64 {
             cache.keep(
                 &(number.to_be_bytes().into(), 0),
@@ -262,6 +272,7 @@ mod tests {
                 wall,
             );
         }
+
         assert!(cache.tables().refusals.entries.len() <= REFUSALS_MAX / ENTRY_WEIGHT);
         assert_eq!(
             [wall - ttl, wall, wall + ttl].map(|at| cache.get(b"good", &forgotten, at)),

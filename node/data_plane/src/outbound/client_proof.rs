@@ -138,6 +138,7 @@ impl ShownProof {
                 ],
             ),
         };
+
         Self {
             authorization,
             fields,
@@ -174,6 +175,7 @@ impl ShownProof {
                 .clone()
                 .map(|value| (header::AUTHORIZATION, value)),
         );
+
         Ok(request)
     }
 
@@ -195,10 +197,12 @@ impl ShownProof {
                     .bytes()
                     .all(|byte| byte.is_ascii_lowercase() || byte == b'_')
         };
+
         let code = members["error"]
             .as_str()
             .filter(is_code)
             .map_or(String::new(), |code| format!(": {code}"));
+
         let of_entra = members["error_codes"][0]
             .as_u64()
             .map_or(String::new(), |number| format!(" (AADSTS{number})"));
@@ -212,6 +216,7 @@ impl ShownProof {
         } else {
             String::new()
         };
+
         format!("it answers {}{code}{of_entra}{advice}", status.as_u16())
     }
 }
@@ -226,10 +231,12 @@ impl AssertionSigner {
         } else {
             ("RS256", SignatureScheme::RSA_PKCS1_SHA256)
         };
+
         let signer = certified
             .key
             .choose_scheme(&[scheme])
             .ok_or(TlsError::NotRsa { file: key.into() })?;
+
         let thumbprint = BASE64URL.encode(digest::digest(&digest::SHA256, &certified.cert[0]));
         Ok(Self {
             header: BASE64URL.encode(
@@ -258,11 +265,13 @@ impl AssertionSigner {
             "nbf": now.saturating_sub(CLOCK_BEHIND_MAX),
             "exp": now + ASSERTION_LIFE,
         });
+
         let signed = format!("{}.{}", self.header, BASE64URL.encode(claims.to_string()));
         let signature = self
             .signer
             .sign(signed.as_bytes())
             .map_err(|error| format!("the certificate's key cannot sign: {error}"))?;
+
         Ok(format!("{signed}.{}", BASE64URL.encode(signature)))
     }
 }
@@ -276,9 +285,11 @@ pub(crate) async fn read_assertion(file: &Path, world: &dyn World) -> Result<Str
             file.display()
         )
     };
+
     let content = offload(world, move || disk.read(&path))
         .await
         .map_err(|error| unusable(&error.to_string()))?;
+
     match str::from_utf8(&content).map(str::trim) {
         Ok("") | Err(_) => Err(unusable("it is empty, or not text")),
         Ok(token) => Ok(token.into()),

@@ -159,6 +159,7 @@ pub(crate) async fn fetch(
         .proxy
         .for_server(&address)
         .map_err(|wrong| HttpClientError::Url(wrong.to_string()))?;
+
     let tls = if address.tls {
         let missing = || {
             HttpClientError::Connect(ConnectError::Tls(io::Error::other(
@@ -169,6 +170,7 @@ pub(crate) async fn fetch(
     } else {
         None
     };
+
     let endpoint = address.endpoint(options.protocol, options.name_servers.clone());
     let target = HttpTarget {
         proxy,
@@ -213,6 +215,7 @@ impl<'a> HttpTarget<'a> {
                 .map_err(HttpClientError::Connect)?;
             self.send_on(connection, request, limit).await
         };
+
         tokio::time::timeout(within, exchange)
             .await
             .unwrap_or(Err(HttpClientError::TimedOut))
@@ -231,12 +234,14 @@ impl<'a> HttpTarget<'a> {
                 .dial(world, self.tls, ConnectionPurpose::Requests, within)
                 .await;
         };
+
         let dialed = async {
             let tunnel = proxy.tunnel(world, self.endpoint, within).await?;
             self.endpoint
                 .secure(tunnel, self.tls, ConnectionPurpose::Requests)
                 .await
         };
+
         tokio::time::timeout(within, dialed)
             .await
             .unwrap_or(Err(ConnectError::TimedOut))
@@ -255,6 +260,7 @@ impl<'a> HttpTarget<'a> {
             *request.uri_mut() = self
                 .absolute(request.uri())
                 .map_err(HttpClientError::Request)?;
+
             let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io)
                 .await
                 .map_err(HttpClientError::Head)?;
@@ -270,9 +276,11 @@ impl<'a> HttpTarget<'a> {
             })
             .await;
         }
+
         request
             .headers_mut()
             .insert(header::HOST, self.authority.clone());
+
         let (mut sender, connection) = http1::handshake(io).await.map_err(HttpClientError::Head)?;
         drive(connection, async move {
             read_response(
@@ -293,6 +301,7 @@ impl<'a> HttpTarget<'a> {
         } else {
             Scheme::HTTP
         };
+
         let path = path.path_and_query().map_or("/", |path| path.as_str());
         Uri::builder()
             .scheme(scheme)
@@ -315,6 +324,7 @@ async fn drive(
         if is_open && connection.as_mut().poll(cx).is_ready() {
             is_open = false;
         }
+
         match exchange.as_mut().poll(cx) {
             Poll::Pending if !is_open => Poll::Ready(Err(HttpClientError::Closed)),
             polled => polled,
@@ -340,9 +350,11 @@ pub(crate) async fn read_response(
             BodyLimit::Prefix(max) if response.body.len() == max => break,
             BodyLimit::Prefix(max) | BodyLimit::Whole(max) => max - response.body.len(),
         };
+
         let Some(frame) = incoming.frame().await else {
             break;
         };
+
         match frame.map_err(HttpClientError::Body)?.into_data() {
             Ok(data) if data.len() > room && matches!(limit, BodyLimit::Whole(_)) => {
                 return Err(HttpClientError::BodyTooLong);
@@ -353,6 +365,7 @@ pub(crate) async fn read_response(
             Err(frame) => response.trailers = frame.into_trailers().ok(),
         }
     }
+
     Ok(response)
 }
 
@@ -374,17 +387,20 @@ mod tests {
         let address: HostAddress = listener.address().to_string().parse().expect("an address");
         let endpoint = address.endpoint(EndpointProtocol::H1, NameServers::default());
         let target = HttpTarget::direct(&endpoint, None, &endpoint.authority);
+
         let server = async {
             let (mut stream, _) = poll_fn(|cx| listener.poll_accept(cx))
                 .await
                 .expect("a connection");
             assert!(stream.read(&mut [0; 1_024]).await.expect("a request") > 0);
+
             stream
                 .write_all(response.as_bytes())
                 .await
                 .expect("an open connection");
             stream
         };
+
         let request = Request::get("/").body(Full::default()).expect("a request");
         tokio::join!(
             target.send(&world, request, Duration::from_secs(1), limit),
@@ -406,6 +422,7 @@ mod tests {
                 expected.as_bytes()
             );
         }
+
         assert!(matches!(
             exchange(response, BodyLimit::Whole(4)).await,
             Err(HttpClientError::BodyTooLong)

@@ -123,12 +123,14 @@ impl KeyVault {
         let mut asking = lock(&self.asking);
         let due = lock(&self.secrets).take_due(self.world.now());
         self.ask(&mut asking, &due);
+
         let Some(directory) = asking.state_dir.clone() else {
             return lock(&self.secrets).mark_kept(self.world.now());
         };
         let Some(copies) = lock(&self.secrets).copies_to_keep(self.world.now()) else {
             return;
         };
+
         let error = kept_copies::write(&*self.world.disk(), &directory, copies)
             .err()
             .map(|error| error.to_string());
@@ -141,6 +143,7 @@ impl KeyVault {
             )),
             Some(_) => {}
         }
+
         asking.write_error = error;
     }
 
@@ -150,6 +153,7 @@ impl KeyVault {
             let Some(wait) = lock(&self.secrets).wait_for_retry(secret, self.world.now()) else {
                 return;
             };
+
             // Without a thread for the pause, the next attempt finds the vault paused.
             let _ = run_apart(async move { tokio::time::sleep(wait).await });
         }
@@ -161,17 +165,20 @@ impl KeyVault {
         if wanted.is_empty() {
             return;
         }
+
         self.read_settings(asking);
         let refresh = asking
             .client
             .as_ref()
             .map_or(REFRESH_DEFAULT, VaultClient::refresh);
+
         for secret in wanted {
             let paused = lock(&self.secrets).pause_of(secret, self.world.now());
             let answer = paused.map_or_else(
                 || VaultClient::get(asking.client.as_mut(), secret, &self.world),
                 Err,
             );
+
             let now = self.world.now();
             let wall = self.world.wall_time();
             if let Some(news) = lock(&self.secrets).record(
@@ -206,6 +213,7 @@ impl KeyVault {
                 ));
             }
         }
+
         if let Some(directory) = asking.state_dir.as_deref()
             && !asking.has_read_copies
         {
@@ -226,11 +234,13 @@ impl RemoteFiles for KeyVault {
         let secret = VaultSecret::of_path(path)?;
         if lock(&self.secrets).has_to_ask(&secret, self.world.now()) {
             let mut asking = lock(&self.asking);
+
             // Another thread may have asked meanwhile.
             if lock(&self.secrets).has_to_ask(&secret, self.world.now()) {
                 self.ask_with_retries(&mut asking, &secret);
             }
         }
+
         Some(
             lock(&self.secrets)
                 .value(&secret, self.world.now())

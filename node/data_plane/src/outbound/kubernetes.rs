@@ -68,6 +68,7 @@ impl ApiServer {
         } else {
             host.clone()
         };
+
         let [token, ca] = ["token", "ca.crt"].map(|name| PathBuf::from(SERVICE_ACCOUNT).join(name));
         Some(Self {
             url: format!("https://{host}:{port}").into(),
@@ -144,6 +145,7 @@ impl KubernetesApi {
             &collection.watch_target(version, duration),
             None,
         )?;
+
         if collection.only_metadata {
             request.headers_mut().insert(
                 header::ACCEPT,
@@ -152,11 +154,13 @@ impl KubernetesApi {
                 ),
             );
         }
+
         let stream = connection
             .target()
             .open_stream(&*self.world, request, TIMEOUT)
             .await
             .map_err(ApiError::Http)?;
+
         WatchStream::begin(stream, TIMEOUT).await
     }
 
@@ -177,6 +181,7 @@ impl KubernetesApi {
                 BodyLimit::Whole(RESPONSE_MAX),
             )
             .await;
+
         answer(&sent.map_err(ApiError::Http)?)
     }
 
@@ -194,6 +199,7 @@ impl KubernetesApi {
                     file: server.token.clone(),
                     why,
                 })?;
+
             let files = EndpointTls {
                 ca: Some(server.ca.clone()),
                 ..EndpointTls::default()
@@ -207,17 +213,20 @@ impl KubernetesApi {
                     world.wall_time(),
                 )
             };
+
             let tls = is_tls.then(load).transpose().map_err(ApiError::Tls)?;
             let invalid = || ApiError::Unreadable {
                 file: server.token.clone(),
                 why: io::Error::other("it is not a token"),
             };
+
             let token = std::str::from_utf8(&token).map_err(|_| invalid())?.trim();
             let mut authorization =
                 HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid())?;
             authorization.set_sensitive(true);
             Ok((tls, authorization))
         };
+
         let (tls, authorization) = offload(&*self.world, read).await?;
         Ok(ApiConnection {
             endpoint: address.endpoint(EndpointProtocol::H1, NameServers::default()),
@@ -232,6 +241,7 @@ fn answer(response: &HttpResponse) -> Result<Value, ApiError> {
     if response.status.is_success() {
         return value.map_err(|error| ApiError::Invalid(error.to_string()));
     }
+
     Err(ApiError::refused(
         response.status,
         &value.unwrap_or_default(),
@@ -264,6 +274,7 @@ impl ApiConnection {
         } else {
             "application/json"
         };
+
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -273,11 +284,13 @@ impl ApiConnection {
                 header::USER_AGENT,
                 concat!("shoal/", env!("CARGO_PKG_VERSION")),
             );
+
         let request = if object.is_some() {
             request.header(header::CONTENT_TYPE, kind)
         } else {
             request
         };
+
         request
             .body(Full::new(body.into()))
             .map_err(|error| ApiError::Http(HttpClientError::Request(error)))

@@ -205,6 +205,7 @@ impl RedisStore {
         for LimitCheck { policy, key, cost } in takes {
             let interval = policy.interval().as_nanos() as f64 / 1e3;
             script.key(limit_key(&settings, policy.name().as_str(), *key));
+
             let flags = u8::from(!policy.is_shadow())
                 + 2 * u8::from(policy.carries_debt())
                 + 4 * u8::from(is_forced);
@@ -214,6 +215,7 @@ impl RedisStore {
                 .arg(*cost)
                 .arg(flags);
         }
+
         let before = connection.misses.load(Relaxed);
         let mut link = connection.link.clone();
         let reply = timeout(settings.wait, script.invoke_async::<Vec<i64>>(&mut link)).await;
@@ -228,6 +230,7 @@ impl RedisStore {
                 settings.wait
             )),
         };
+
         match answers {
             Ok(answers) => {
                 connection.misses.store(0, Relaxed);
@@ -262,6 +265,7 @@ impl RedisStore {
         else {
             return false;
         };
+
         let name = limit_key(&settings, limit, key);
         let reply = timeout(
             PROBE_TIMEOUT,
@@ -270,6 +274,7 @@ impl RedisStore {
                 .query_async::<i64>(&mut connection.link.clone()),
         )
         .await;
+
         reply.is_ok_and(|reply| reply.is_ok())
     }
 }
@@ -325,6 +330,7 @@ pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
             .map_or("", |password| password.reveal())
             .as_bytes(),
     );
+
     let digest = hash.finish();
     std::array::from_fn(|at| digest.as_ref()[at])
 }
@@ -351,6 +357,7 @@ fn parse_reply(reply: &[i64], count: usize) -> Option<Vec<RemoteVerdict>> {
         }),
         _ => None,
     };
+
     if reply.len() == 2 * count {
         reply.chunks(2).map(read).collect()
     } else {
@@ -375,6 +382,7 @@ mod tests {
                 "{to}"
             )
         };
+
         check("10.0.0.2:6380", Some("10.0.0.2:6380"));
         check("redis-2.internal:6379", Some("redis-2.internal:6379"));
         check("[::1]:6379", Some("[::1]:6379"));

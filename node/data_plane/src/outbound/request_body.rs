@@ -118,6 +118,7 @@ impl UploadStatus {
 
     fn complete(&self, now: Instant) {
         self.end_code.store(COMPLETE, Relaxed);
+
         // The end of a body may be reported more than once.
         let _ = self.completed_at.set(now);
     }
@@ -267,6 +268,7 @@ impl LimitedUpload {
         if !self.unsent.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.unsent)))));
         }
+
         if self.translation.is_some() {
             self.poll_translated(cx)
         } else {
@@ -284,6 +286,7 @@ impl LimitedUpload {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
+
             match translation.messages.next() {
                 Ok(Some(messages)) => {
                     translation.batches += 1;
@@ -300,11 +303,13 @@ impl LimitedUpload {
                 Ok(None) => translation.batches = 0,
                 Err(why) => return Poll::Ready(Some(Err(self.refuse(why)))),
             }
+
             let frame = ready!(self.poll_incoming(cx)).transpose()?;
             if let Some(translation) = &mut self.translation {
                 translation.take(frame);
             }
         }
+
         self.poll_incoming(cx)
     }
 
@@ -316,10 +321,12 @@ impl LimitedUpload {
             Poll::Ready(frame) => frame,
             Poll::Pending => return self.poll_idle(cx),
         };
+
         if let Some(since) = self.waiting_since.take() {
             self.status.is_waiting_for_caller.store(false, Relaxed);
             self.waited += self.world.now().saturating_duration_since(since);
         }
+
         Poll::Ready(self.filter(frame.transpose().map_err(|_| UploadFailure::Broken)))
     }
 
@@ -338,6 +345,7 @@ impl LimitedUpload {
             }
             Err(failure) => Some(Err(self.status.fail(failure))),
         };
+
         match passed.as_ref().map(Result::as_ref).transpose() {
             Ok(frame) => {
                 for watcher in &mut self.watchers {
@@ -346,6 +354,7 @@ impl LimitedUpload {
             }
             Err(_) => self.watchers.clear(),
         }
+
         passed
     }
 
@@ -364,6 +373,7 @@ impl LimitedUpload {
         if self.translation.is_some() {
             return SizeHint::default();
         }
+
         let hint = self.incoming.size_hint();
         hint.exact().map_or(hint, |length| {
             SizeHint::with_exact(length + self.unsent.len() as u64)
@@ -380,6 +390,7 @@ impl LimitedUpload {
             }
             Err(frame) => frame,
         };
+
         let Some(data) = frame.data_ref() else {
             return Ok(frame);
         };
@@ -387,6 +398,7 @@ impl LimitedUpload {
         if total > self.limits.size_max {
             return Err(self.status.fail(UploadFailure::TooLarge));
         }
+
         let due = (self.limits.rate_min as f64 * self.waited.as_secs_f64()) as u64;
         if self.waited > RATE_GRACE && total < due && !self.status.may_pause() {
             return Err(self.status.fail(UploadFailure::TooSlow));
@@ -394,6 +406,7 @@ impl LimitedUpload {
         if self.incoming.is_end_stream() {
             self.status.complete(self.world.now());
         }
+
         Ok(frame)
     }
 
@@ -416,14 +429,17 @@ impl LimitedUpload {
                 None => self.idle = Some(Box::pin(tokio::time::sleep(idle))),
             }
         }
+
         let sleep = self
             .idle
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(idle)));
+
         loop {
             ready!(sleep.as_mut().poll(cx));
             if !self.status.may_pause() {
                 return Poll::Ready(Some(Err(self.status.fail(UploadFailure::TooSlow))));
             }
+
             // Checks again later: another attempt ends the permission to pause.
             sleep
                 .as_mut()
@@ -535,16 +551,19 @@ impl ReplayState {
             // Only an attempt that began although `is_complete` was false comes here.
             return Poll::Ready(Some(Err(UploadError(UploadFailure::Broken))));
         }
+
         if let Some(data) = self.frames.get(*next - self.lost) {
             *next += 1;
             return Poll::Ready(Some(Ok(Frame::data(data.clone()))));
         }
+
         let Some(rest) = &mut self.rest else {
             let first = *next == self.lost + self.frames.len();
             *next += usize::from(first);
             let trailers = if first { self.trailers.clone() } else { None };
             return Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))));
         };
+
         let frame = ready!(rest.poll_frame(cx));
         match &frame {
             None => self.rest = None,
@@ -558,6 +577,7 @@ impl ReplayState {
             }
             Some(Err(_)) => {}
         }
+
         Poll::Ready(frame)
     }
 
@@ -568,6 +588,7 @@ impl ReplayState {
             self.frames = VecDeque::new();
             return;
         }
+
         // A copy, because a frame of one byte would keep the whole read buffer alive.
         self.frames.push_back(Bytes::copy_from_slice(data));
     }
@@ -645,8 +666,10 @@ mod tests {
         for _ in 0..100 {
             state.remember(&read_buffer.slice(..1));
         }
+
         assert!(read_buffer.is_unique());
         assert_eq!((state.frames.len(), state.lost), (100, 0));
+
         // Each frame counts with its overhead, so that small ones reach the bound, too.
         for _ in 0..KEPT_MAX {
             state.remember(&read_buffer.slice(..1));

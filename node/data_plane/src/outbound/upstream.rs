@@ -143,6 +143,7 @@ impl Upstreams {
             proxy_protocol: service.proxy_protocol,
         };
         let mut known = lock(&self.known);
+
         // Only before the table would grow: a pass for each new endpoint would take the square of
         // their number.
         if known.len() == known.capacity() {
@@ -150,12 +151,14 @@ impl Upstreams {
             let kept = known.len();
             known.reserve(kept);
         }
+
         // A service that was removed and added again has a new breaker, which an old upstream does
         // not report to.
         let same = |upstream: &Arc<Upstream>| Arc::ptr_eq(upstream.load.breaker(), breaker);
         if let Some(upstream) = known.get(&key).and_then(Weak::upgrade).filter(same) {
             return upstream;
         }
+
         let mut target = ConnectTarget::new(
             located,
             service.protocol,
@@ -163,6 +166,7 @@ impl Upstreams {
                 .for_part(ConnectingPart::Service(service.name.clone())),
         );
         target.proxy_protocol = service.proxy_protocol;
+
         let load = Arc::new(EndpointState::with_breaker(breaker.clone(), now));
         let upstream = Arc::new(Upstream::new(
             target,
@@ -172,6 +176,7 @@ impl Upstreams {
             self,
         ));
         known.insert(Box::new(key), Arc::downgrade(&upstream));
+
         upstream
     }
 
@@ -190,6 +195,7 @@ impl Upstreams {
             windows: self.windows.clone(),
             ..Self::default()
         };
+
         Arc::new(Upstream::new(
             target,
             tls.map(Arc::new),

@@ -83,6 +83,7 @@ impl ServiceCredentials {
             | UpstreamCredentials::AzureManagedIdentity(_)
             | UpstreamCredentials::AzureWorkloadIdentity(_) => {}
         }
+
         let tokens = TokenKeeper::of(credentials, before.and_then(Self::tokens), now)
             .expect("all other types have tokens");
         let tls = tokens.load_tls(roots, read, wall)?;

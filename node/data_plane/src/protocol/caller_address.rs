@@ -113,6 +113,7 @@ impl RequestOrigin {
         } else {
             Scheme::Http
         };
+
         let mut origin = Self {
             client_ip: hop,
             scheme,
@@ -125,6 +126,7 @@ impl RequestOrigin {
             origin.hop_trusted = true;
             origin.read_headers(headers, trusted);
         }
+
         origin
     }
 
@@ -139,6 +141,7 @@ impl RequestOrigin {
                 trusted,
             );
             self.chain = ForwardedChain::Forwarded(believed);
+
             // If the last address is a trusted proxy's, that proxy wrote the next element, although
             // it may hide its caller's address there.
             let written = elements
@@ -152,9 +155,11 @@ impl RequestOrigin {
                 self.host = first.host.and_then(|host| HeaderValue::from_str(host).ok());
             }
         }
+
         if let Some(scheme) = nearest(headers, &X_FORWARDED_PROTO).and_then(Scheme::read) {
             self.scheme = scheme;
         }
+
         if let Some(value) = headers.get_all(X_FORWARDED_HOST).iter().next_back()
             && value
                 .to_str()
@@ -172,6 +177,7 @@ impl RequestOrigin {
         let Some(name) = names.iter().find(|name| headers.contains_key(*name)) else {
             return;
         };
+
         if *name == X_FORWARDED_FOR {
             self.chain = ForwardedChain::XForwardedFor(self.walk(addresses(headers), trusted));
         } else if *name == FORWARDED {
@@ -199,6 +205,7 @@ impl RequestOrigin {
                 break;
             }
         }
+
         believed
     }
 
@@ -225,6 +232,7 @@ impl RequestOrigin {
             },
         );
         headers.insert(X_FORWARDED_PROTO, self.scheme.header_value());
+
         if self.hop_trusted && headers.contains_key(X_REAL_IP) {
             // A trusted proxy may pass on its caller's `X-Real-IP`. Its last line counts only if it
             // sends no other header about its caller.
@@ -234,16 +242,19 @@ impl RequestOrigin {
             } else {
                 nearest(headers, &X_REAL_IP).and_then(address)
             };
+
             headers.insert(
                 X_REAL_IP,
                 address_text(real_ip.unwrap_or(self.client_ip)).value(),
             );
         }
+
         let host = self.host.as_ref().or(host);
         match host {
             Some(host) => headers.insert(X_FORWARDED_HOST, host.clone()),
             None => headers.remove(X_FORWARDED_HOST),
         };
+
         if rewrite_forwarded {
             headers.insert(FORWARDED, self.forwarded(&chain, host));
         } else if has_forwarded {
@@ -273,6 +284,7 @@ impl RequestOrigin {
                 }
             }
         }
+
         chain.reverse();
         chain
     }
@@ -286,10 +298,12 @@ impl RequestOrigin {
                 IpAddr::V4(_) => text.push("for="),
                 IpAddr::V6(_) => text.push("for=\"["),
             }
+
             text.push_address(*address);
             if address.is_ipv6() {
                 text.push("]\"");
             }
+
             if at == 0 {
                 text.push(";proto=");
                 text.push(self.scheme.as_str());
@@ -300,6 +314,7 @@ impl RequestOrigin {
                 }
             }
         }
+
         text.value()
     }
 }
@@ -353,6 +368,7 @@ fn address(text: &str) -> Option<IpAddr> {
             _ => text.parse().ok()?,
         },
     };
+
     Some(read.to_canonical())
 }
 
@@ -378,6 +394,7 @@ fn is_trusted(address: IpAddr, trusted: &[IpNet]) -> bool {
 /// IPv6 address, because a caller usually has at least that many.
 pub fn address_key(address: IpAddr) -> [u8; 17] {
     let mut key = [0; 17];
+
     // A NAT64 translator maps all IPv4 addresses into one IPv6 network (RFC 6052, section 2.1), so
     // they are counted as IPv4.
     let translated = |address: IpAddr| match address {
@@ -391,6 +408,7 @@ pub fn address_key(address: IpAddr) -> [u8; 17] {
         }
         _ => address,
     };
+
     match translated(address.to_canonical()) {
         IpAddr::V4(address) => {
             key[0] = 4;
@@ -401,6 +419,7 @@ pub fn address_key(address: IpAddr) -> [u8; 17] {
             key[1..9].copy_from_slice(&address.octets()[..8]);
         }
     }
+
     key
 }
 

@@ -18,6 +18,7 @@ pub(crate) fn retry_after(headers: &HeaderMap, wall: Option<SystemTime>) -> Opti
         .parse()
         .ok()
         .map(Duration::from_secs);
+
     seconds.or_else(|| {
         date(header::RETRY_AFTER)?
             .duration_since(date(header::DATE).or(wall)?)
@@ -37,6 +38,7 @@ pub(crate) fn quoted_string(name: &str) -> String {
             _ => quoted.push('?'),
         }
     }
+
     quoted.push('"');
     quoted
 }

@@ -203,6 +203,7 @@ pub fn check_head(
         Method::TRACE => return Err(RequestHeadError::MethodTrace),
         _ => {}
     }
+
     let target_size = check_target(parts, bounds)?;
     if parts.headers.len() > bounds.head_count {
         return Err(RequestHeadError::HeadCount);
@@ -223,14 +224,17 @@ pub fn check_head(
                 _ => _ = found.fields.insert(FieldKind::Underscored),
             }
         }
+
         if h2 && is_padded(value.as_bytes()) {
             return Err(RequestHeadError::Value);
         }
         found.take(FieldKind::of(name), value, h2)?;
     }
+
     if size as u64 > bounds.head_size.0 {
         return Err(RequestHeadError::HeadSize);
     }
+
     found.conclude(parts, extended)
 }
 
@@ -244,6 +248,7 @@ pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
         !is_ordinary(name.as_str())
             || !field::is_plain(name.as_str()) && is_reserved(&hyphened(name))
     };
+
     let odd: Vec<HeaderName> = trailers.keys().filter(is_odd).cloned().collect();
     for name in odd.iter() {
         trailers.remove(name);
@@ -267,6 +272,7 @@ fn check_target(parts: &Parts, bounds: &ListenerBounds) -> Result<usize, Request
         (None, Some(_)) => return Err(RequestHeadError::TargetForm),
         (None, None) => 0,
     };
+
     // An HTTP/2 request's `:path` lacks the origin. It is counted all the same, so that the limit
     // is the same in both versions.
     let length = origin + path;
@@ -308,6 +314,7 @@ impl<'a> HeadScan<'a> {
         if h2 && field.is_connection_specific() {
             return Err(RequestHeadError::ConnectionSpecific);
         }
+
         let repeated = self.fields.insert(field);
         match field {
             FieldKind::Host if repeated => return Err(RequestHeadError::HostRepeated),
@@ -344,6 +351,7 @@ impl<'a> HeadScan<'a> {
             }
             _ => {}
         }
+
         Ok(())
     }
 
@@ -360,6 +368,7 @@ impl<'a> HeadScan<'a> {
                 return Err(RequestHeadError::BothLengths);
             }
         }
+
         let wants_websocket = self.upgrade_websocket && self.upgrade_nominated;
         let upgrade =
             (wants_websocket && parts.version == Version::HTTP_11 && parts.method == Method::GET)
@@ -371,11 +380,13 @@ impl<'a> HeadScan<'a> {
         {
             self.fields.insert(FieldKind::OtherUpgrade);
         }
+
         let only_field = if parts.uri.authority().is_none() {
             self.host
         } else {
             None
         };
+
         let (authority, name_length, port) =
             match only_field.and_then(|field| request_target::scan_normal_host(field.as_bytes())) {
                 Some((name_length, port)) => (only_field.cloned(), name_length, port),
@@ -384,6 +395,7 @@ impl<'a> HeadScan<'a> {
                         (Some(value), name_length, port)
                     }),
             };
+
         Ok(CheckedHead {
             authority,
             name_length,
@@ -408,6 +420,7 @@ fn authority(
                 .map_err(|_| RequestHeadError::Host(TargetError::HostName))
         })
         .transpose()?;
+
     let Some(raw) = targeted.or(written) else {
         return if parts.version >= Version::HTTP_11 {
             Err(RequestHeadError::HostMissing)
@@ -415,10 +428,12 @@ fn authority(
             Ok(None)
         };
     };
+
     // HTTP/1.1 requires `Host` also if the target is in absolute form (RFC 9112, section 3.2).
     if parts.version == Version::HTTP_11 && field.is_none() {
         return Err(RequestHeadError::HostMissing);
     }
+
     // HTTP/2 has the host in its target.
     if let (None, Some((name_length, port))) =
         (field, request_target::scan_normal_host(raw.as_bytes()))
@@ -429,6 +444,7 @@ fn authority(
             port,
         )));
     }
+
     let host = request_target::parse_host(raw)?;
     if let (Some(_), Some(written)) = (targeted, written)
         && written != raw
@@ -438,6 +454,7 @@ fn authority(
         } else {
             80
         };
+
         let other = request_target::parse_host(written)?;
         if other.name != host.name || other.port.unwrap_or(default) != host.port.unwrap_or(default)
         {
@@ -460,6 +477,7 @@ fn authority(
         (false, _, Some(port)) => HeaderValue::try_from(format!("{}:{port}", host.name))
             .expect("a host in normal form is ASCII"),
     };
+
     Ok(Some((value, name_length, host.port)))
 }
 
@@ -509,10 +527,12 @@ pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
     if head.accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
+
     let fields = &head.fields;
     if fields.contains(FieldKind::Trailer) {
         headers.remove(TRAILER);
     }
+
     if fields.contains(FieldKind::SplitCookies) {
         let crumbs: Vec<&[u8]> = headers
             .get_all(COOKIE)
@@ -523,6 +543,7 @@ pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
             .expect("values joined by a semicolon are a value");
         headers.insert(COOKIE, cookie);
     }
+
     // A header that carried an API key may be left.
     if fields.contains(FieldKind::Identity) {
         remove_all(headers, |name| {
@@ -541,6 +562,7 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
         return false;
     }
     let headers = response.headers();
+
     // hyper reads a list of equal lengths as one length, and the caller might not.
     if !headers
         .get_all(CONTENT_LENGTH)
@@ -549,6 +571,7 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
     {
         return false;
     }
+
     let mut encodings = headers.get_all(TRANSFER_ENCODING).iter();
     match (encodings.next(), encodings.next()) {
         (None, _) => true,
@@ -569,6 +592,7 @@ pub fn strip_response(headers: &mut HeaderMap) {
     for name in headers.keys() {
         fields.insert(FieldKind::of(name.as_str()));
     }
+
     if fields.has_hop_by_hop() {
         if headers
             .get_all(CONNECTION)
@@ -577,6 +601,7 @@ pub fn strip_response(headers: &mut HeaderMap) {
         {
             fields.insert(FieldKind::NamedByConnection);
         }
+
         strip_connection(headers, &fields, connection::may_nominate);
     }
 }
@@ -598,6 +623,7 @@ fn strip_connection(
             }
         }
     }
+
     for (field, name) in field::HOP_BY_HOP {
         if fields.contains(field) {
             headers.remove(name);

@@ -77,6 +77,7 @@ impl Body for IncomingBody {
                 {
                     interims.send(interim(StatusCode::CONTINUE));
                 }
+
                 if matches!(&frame, Poll::Ready(Some(Ok(frame))) if frame.is_trailers())
                     && trailers.is_malformed(*stream)
                 {
@@ -84,6 +85,7 @@ impl Body for IncomingBody {
                         Err("its trailers have a pseudo-header field".into()),
                     ));
                 }
+
                 frame.map_err(Into::into)
             }
         }

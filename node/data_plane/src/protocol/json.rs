@@ -16,6 +16,7 @@ pub fn write_string(out: &mut Vec<u8>, text: &[u8], max: usize) {
         }
         None => write_escaped(out, text),
     }
+
     out.push(b'"');
 }
 
@@ -25,6 +26,7 @@ fn truncate(text: &[u8], max: usize) -> Option<&[u8]> {
     if text.len() <= max {
         return None;
     }
+
     let continues = |at: usize| text[at] & 0b1100_0000 == 0b1000_0000;
     let end = (max.saturating_sub(3)..=max)
         .rev()
@@ -42,6 +44,7 @@ const PLAIN: [bool; 256] = {
         plain[byte] = byte != b'"' as usize && byte != b'\\' as usize;
         byte += 1;
     }
+
     plain
 };
 
@@ -78,6 +81,7 @@ fn write_escaped(out: &mut Vec<u8>, mut text: &[u8]) {
             .unwrap_or(text.len());
         let (start, rest) = text.split_at(plain);
         out.extend_from_slice(start);
+
         let Some(byte) = rest.first() else { return };
         if byte.is_ascii() {
             write_escaped_ascii(out, *byte);
@@ -115,6 +119,7 @@ fn write_non_ascii(out: &mut Vec<u8>, text: &[u8]) {
                 _ => out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
+
         if !chunk.invalid().is_empty() {
             out.extend_from_slice("\u{fffd}".as_bytes());
         }

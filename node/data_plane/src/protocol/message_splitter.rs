@@ -155,6 +155,7 @@ impl MessageSplitter {
         } else {
             Self::Head(line_end(before, bytes))
         };
+
         end.unwrap_or(bytes.len())
     }
 }
@@ -175,9 +176,11 @@ fn head_end(before: LineEnd, bytes: &[u8]) -> Option<usize> {
         (LineEnd::Lf, [b'\r', b'\n', ..]) => return Some(2),
         _ => {}
     }
+
     // Two searches through the whole head cost less than one for each of its lines.
     static ENDS: LazyLock<[Finder<'static>; 2]> =
         LazyLock::new(|| [Finder::new(b"\n\r\n"), Finder::new(b"\n\n")]);
+
     let [crlf, lf] = &*ENDS;
     let end = crlf.find(bytes).map(|at| at + 3);
     lf.find(&bytes[..end.unwrap_or(bytes.len())])
@@ -230,6 +233,7 @@ impl ChunkScanner {
                 }
                 continue;
             }
+
             let byte = bytes[at];
             at += 1;
             if self.at == ChunkPart::LastLf && byte == b'\n' {
@@ -237,6 +241,7 @@ impl ChunkScanner {
             }
             self.at = self.framing(byte)?;
         }
+
         Ok(None)
     }
 

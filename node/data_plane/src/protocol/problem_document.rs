@@ -52,10 +52,12 @@ impl ProblemDocument<'_> {
         text(&mut out, b",\"detail\":", self.detail);
         text(&mut out, b",\"request_id\":", Some(self.request_id));
         text(&mut out, b",\"trace_id\":", self.trace_id);
+
         for (name, value) in self.extra {
             member(&mut out, name, *value);
         }
         out.extend_from_slice(b"}\n");
+
         Bytes::from(out)
     }
 }
@@ -73,6 +75,7 @@ fn member(out: &mut Vec<u8>, name: &str, value: ProblemValue<'_>) {
     out.push(b',');
     json::write_string(out, name.as_bytes(), TEXT_MAX);
     out.push(b':');
+
     match value {
         ProblemValue::Text(text) => json::write_string(out, text.as_bytes(), TEXT_MAX),
         ProblemValue::Number(number) => json::write_number(out, number),
@@ -86,6 +89,7 @@ fn member(out: &mut Vec<u8>, name: &str, value: ProblemValue<'_>) {
                 }
                 json::write_string(out, text.as_bytes(), TEXT_MAX);
             }
+
             out.push(b']');
         }
     }
@@ -136,6 +140,7 @@ mod tests {
             };
             let read: serde_json::Value = serde_json::from_slice(&problem.to_json()).expect("JSON");
             prop_assert_eq!(read.as_object().expect("an object").len(), 6);
+
             if detail.len() <= TEXT_MAX {
                 prop_assert_eq!(&read["detail"], &detail);
             }

@@ -78,6 +78,7 @@ impl<'a> NormalPath<'a> {
         if self.unescaped.is_none() || rest == "/" {
             return Some(rest);
         }
+
         // Both texts have the same slashes, and the rest begins with one.
         let slashes = rest.bytes().filter(|byte| *byte == b'/').count();
         self.text
@@ -211,6 +212,7 @@ pub fn render_template<'a>(
             }
         }
     }
+
     match scan_normal(path.as_bytes()) {
         Some(_) => Ok(path),
         None => Ok(normalise_path(
@@ -325,6 +327,7 @@ mod tests {
         check("/50%off", "/50%25off");
         check("/%4/%zz/%+1", "/%254/%25zz/%25+1");
         check("/%%41", "/%25A");
+
         // An endpoint that unescapes twice would see a slash.
         check("/%%32F", "/%252F 2");
     }
@@ -334,6 +337,7 @@ mod tests {
         check("/caf%E9", "/caf%E9");
         check("/%e9t%e9/%ff", "/%E9t%E9/%FF");
         check("/%c3/%a9", "/%C3/%A9");
+
         // GBK and Shift-JIS.
         check("/%c0%b4/%83%5C%83%5c", "/%C0%B4/%83%5C%83%5C S");
     }
@@ -508,6 +512,7 @@ mod tests {
             .prop_map(String::from),
             1 => any::<char>().prop_map(String::from),
         ];
+
         prop::collection::vec(piece, 0..24).prop_map(|pieces| format!("/{}", pieces.concat()))
     }
 
@@ -517,6 +522,7 @@ mod tests {
             if let Ok(once) = normalise(&path) {
                 let text = once.text.clone();
                 let twice = normalise(&text).expect("a normal form is not refused");
+
                 // Merged slashes are not visible any more.
                 prop_assert_eq!(
                     NormalPath {
@@ -542,6 +548,7 @@ mod tests {
                     text.bytes().all(|byte| byte.is_ascii_alphanumeric()
                         || b"/-._~!$&'()*+,;=:@%".contains(&byte))
                 );
+
                 let foreign = path
                     .bytes()
                     .filter(|byte| {

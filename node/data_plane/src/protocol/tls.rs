@@ -108,12 +108,14 @@ impl ServerTls {
                     .find(|suite| u16::from(suite.suite()) == code)
                     .copied()
             };
+
             provider.cipher_suites = tls
                 .ciphers
                 .iter()
                 .filter_map(|suite| known(suite.code))
                 .collect();
         }
+
         let provider = Arc::new(provider);
         let certificates = Arc::new(ServerCertificates::load(
             tls,
@@ -125,10 +127,12 @@ impl ServerTls {
         if tls.version_min == TlsVersion::Tls12 && !tls.ciphers.is_empty() {
             certificates.check_ciphers(&provider)?;
         }
+
         let versions: &[&SupportedProtocolVersion] = match tls.version_min {
             TlsVersion::Tls12 => &[&TLS13, &TLS12],
             TlsVersion::Tls13 => &[&TLS13],
         };
+
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(versions)?;
         let mut rules = digest::Context::new(&digest::SHA256);
@@ -138,6 +142,7 @@ impl ServerTls {
             Some(verifier) => builder.with_client_cert_verifier(verifier),
             None => builder.with_no_client_auth(),
         };
+
         let mut config = builder.with_cert_resolver(certificates.clone());
         config.alpn_protocols = [(http2, H2), (http1, H1)]
             .into_iter()
@@ -147,6 +152,7 @@ impl ServerTls {
         config.ignore_client_order = !tls.ciphers.is_empty();
         config.ticketer = aws_lc_rs::Ticketer::new()?;
         config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
+
         Ok(Self {
             config: Arc::new(config),
             certificates,
@@ -174,6 +180,7 @@ impl ServerTls {
             config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
             Arc::new(config)
         };
+
         lock(&self.of_listeners)
             .entry(listener.clone())
             .or_insert_with(new)
@@ -239,6 +246,7 @@ pub fn certificate_names(certificate: &[u8], key: &[u8]) -> Vec<String> {
         }
         .to_vec())
     };
+
     pem::identity_at(
         "certificate".as_ref(),
         "key".as_ref(),
@@ -272,9 +280,11 @@ fn client_verifier(
     if tls.client_auth == ClientAuth::None {
         return Ok(None);
     }
+
     let file = tls.client_ca.as_deref().ok_or(TlsError::NoClientCa)?;
     let roots = Arc::new(pem::roots(file, read)?);
     rules.update(&[u8::from(tls.client_auth == ClientAuth::Required)]);
+
     for root in &roots.roots {
         for part in [&root.subject, &root.subject_public_key_info]
             .into_iter()
@@ -283,6 +293,7 @@ fn client_verifier(
             rules.update(part);
         }
     }
+
     let lists = tls
         .client_crl
         .as_ref()
@@ -292,6 +303,7 @@ fn client_verifier(
     for list in &lists {
         rules.update(list);
     }
+
     status.ignored_in = (lists.is_empty()
         && read(file).is_ok_and(|pem| revocations::has_list(&pem)))
     .then(|| file.to_owned());
@@ -300,6 +312,7 @@ fn client_verifier(
         ClientAuth::Required => builder,
         ClientAuth::Optional | ClientAuth::None => builder.allow_unauthenticated(),
     };
+
     let verifier = builder
         .build()
         .map_err(|error| match (error, &tls.client_crl) {
@@ -310,6 +323,7 @@ fn client_verifier(
                 file: file.to_owned(),
             },
         })?;
+
     Ok(Some(verifier))
 }
 

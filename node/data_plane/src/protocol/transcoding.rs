@@ -175,11 +175,13 @@ impl Transcoder {
                 }
             }
         }
+
         let methods = bindings
             .iter()
             .filter(|binding| binding.is_implicit)
             .map(|binding| (binding.pattern.clone(), binding.clone()))
             .collect();
+
         let message_max = message_max(settings);
         let write = WriteOptions {
             length_max: message_max.saturating_mul(JSON_GROWTH_MAX),
@@ -195,6 +197,7 @@ impl Transcoder {
             unknown_fields: settings.unknown_fields,
             message_max,
         };
+
         Ok(Self {
             table,
             bindings,
@@ -237,6 +240,7 @@ impl Transcoder {
                     NotFound::Path => CallRefusal::Path,
                     NotFound::Method(others) => CallRefusal::Method(others),
                 })?;
+
         let captured = binding
             .captures
             .iter()
@@ -260,6 +264,7 @@ impl Transcoder {
         let Ok((binding, _)) = self.table.find(method, target.path()) else {
             return Ok(None);
         };
+
         let mut path = target.path().to_string();
         for (capture, _) in &binding.captures {
             let names: Vec<&str> = capture.field.split('.').collect();
@@ -268,31 +273,37 @@ impl Transcoder {
             let Some(value) = wanted(&names[usize::from(is_in_body)..]) else {
                 continue;
             };
+
             let has_value = |path: &String| {
                 let found = self.table.find(method, path);
                 found.is_ok_and(|(found, segments)| {
                     Arc::ptr_eq(found, binding) && capture.value(&segments) == value
                 })
             };
+
             let replace = |value: &String| {
                 capture.replaced(&path, &self.table.find(method, &path).ok()?.1, value)
             };
+
             let unfit = || {
                 CallRefusal::Content(format!(
                     "the route sets `{}`, and has no value for it that fits this path",
                     capture.field
                 ))
             };
+
             path = value
                 .as_ref()
                 .and_then(replace)
                 .filter(has_value)
                 .ok_or_else(unfit)?;
         }
+
         let query = target
             .query()
             .map(|query| format!("?{query}"))
             .unwrap_or_default();
+
         (path != target.path())
             .then(|| PathAndQuery::try_from(path + &query).map_err(|_| CallRefusal::Path))
             .transpose()
@@ -402,6 +413,7 @@ impl GrpcCall {
             to: &mut *to,
             ignores_unknown: self.ignores_unknown(),
         };
+
         let has_body = body.iter().any(|byte| !byte.is_ascii_whitespace());
         match (&binding.body, binding.is_request_raw()) {
             (BoundBody::None, _) => {}
@@ -425,7 +437,9 @@ impl GrpcCall {
             }
             _ => {}
         }
+
         to.extend_from_slice(&fields.encoded);
+
         if framing::end(begin, message_max, to) {
             Ok(())
         } else {
@@ -447,6 +461,7 @@ impl GrpcCall {
                 StreamForm::accepted(headers)
             }
         };
+
         self.binding.method.is_server_streaming().then(form)
     }
 }

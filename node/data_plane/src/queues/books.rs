@@ -48,6 +48,7 @@ pub(super) fn reconciled((books, before): Balance, found: [RecordCounts; 2]) -> 
     };
     let lost = books.lost + lacking(before[0], found[0]) + lacking(before[1], found[1]);
     let undelivered = found[0].waiting + found[1].waiting + books.discarded + lost;
+
     // The last messages may have been stored after the last write of the books.
     let taken = (books.taken + lacking(found[0], before[0])).max(undelivered);
     Books {
@@ -77,9 +78,11 @@ impl BooksFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
+
         if bytes.is_empty() {
             return Ok(None);
         }
+
         let mut rest = &bytes[..];
         let mut next = || rest.try_get_u64_le().unwrap_or_default();
         let books = Books {
@@ -95,12 +98,14 @@ impl BooksFile {
                 waiting: next(),
             }),
         );
+
         if !bytes.starts_with(&encode(balance)) {
             return Err(io::Error::other(format!(
                 "{} is damaged",
                 self.path.display()
             )));
         }
+
         self.written = balance;
         Ok(Some(balance))
     }
@@ -114,11 +119,13 @@ impl BooksFile {
         if balance == self.written && !is_synced {
             return Ok(());
         }
+
         let file = self.file.take().map_or_else(|| disk.open(&self.path), Ok)?;
         file.write_at(0, &encode(balance))?;
         if is_synced {
             file.sync()?;
         }
+
         (self.file, self.written) = (Some(file), balance);
         Ok(())
     }
@@ -140,6 +147,7 @@ fn encode((books, logs): Balance) -> Vec<u8> {
     {
         bytes.put_u64_le(number);
     }
+
     bytes.put_u32_le(crc32fast::hash(&bytes));
     bytes
 }
@@ -161,6 +169,7 @@ mod tests {
             },
             counts(10, 6),
         );
+
         for (found, [taken, delivered, lost], after) in [
             (counts(10, 6), [10, 4, 0], "an orderly stop"),
             (

@@ -75,6 +75,7 @@ impl SigningKeys {
                 b"shoal queue messages",
             )
         };
+
         Self(
             secrets
                 .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, derived(secret).as_ref()))
@@ -109,6 +110,7 @@ impl BrokerMessage {
             body,
             failure: _,
         } = message;
+
         let texts = [
             (METHOD, Some(method.to_string())),
             (TARGET, Some(target.to_string())),
@@ -119,6 +121,7 @@ impl BrokerMessage {
             .filter_map(|(name, text)| Some((name.to_string(), text?.into())))
             .collect();
         properties.extend(raw_query.map(|query| (RAW_QUERY.to_string(), query)));
+
         for name in headers.keys() {
             let values: Vec<_> = headers
                 .get_all(name)
@@ -127,6 +130,7 @@ impl BrokerMessage {
                 .collect();
             properties.insert(format!("{HEADER}{name}"), values.join(&b'\n').into());
         }
+
         let group = group.map(|value| {
             match (1..=GROUP_LENGTH_MAX).contains(&value.len())
                 && value.iter().all(u8::is_ascii_graphic)
@@ -135,6 +139,7 @@ impl BrokerMessage {
                 false => format!("{:016x}", stable_hash(&[value])),
             }
         });
+
         let content_type = headers
             .get(header::CONTENT_TYPE)
             .and_then(|value| value.to_str().ok())
@@ -147,6 +152,7 @@ impl BrokerMessage {
             properties,
             body,
         };
+
         let signature = keys
             .0
             .first()
@@ -165,6 +171,7 @@ impl BrokerMessage {
             .next()
             .filter(|start| start.len() == 32)
             .and_then(|start| u128::from_str_radix(start, 16).ok());
+
         let hash = || digest::digest(&digest::SHA256, self.id.as_bytes());
         MessageId(own.unwrap_or_else(|| {
             hash()
@@ -180,6 +187,7 @@ impl BrokerMessage {
     fn digest(&self) -> digest::Digest {
         let mut context = digest::Context::new(&digest::SHA256);
         context.update(&self.message_id().0.to_le_bytes());
+
         let request = self
             .properties
             .iter()
@@ -191,6 +199,7 @@ impl BrokerMessage {
             context.update(&(part.len() as u64).to_le_bytes());
             context.update(part);
         }
+
         context.finish()
     }
 
@@ -217,6 +226,7 @@ impl BrokerMessage {
                 && !Enqueue::is_credential(name)
                 && (is_signed == Some(true) || !(reader.names_caller)(name))
         };
+
         let mut headers = HeaderMap::new();
         for (name, values) in &self.properties {
             let Some(name) = name
@@ -226,6 +236,7 @@ impl BrokerMessage {
             else {
                 continue;
             };
+
             let values = values
                 .split(|byte| *byte == b'\n')
                 .filter_map(|value| HeaderValue::from_bytes(value).ok());
@@ -233,6 +244,7 @@ impl BrokerMessage {
                 let _ = headers.try_append(&name, value);
             }
         }
+
         if is_signed != Some(true)
             && let Some(value) = self
                 .content_type
@@ -241,12 +253,14 @@ impl BrokerMessage {
         {
             _ = headers.try_insert(header::CONTENT_TYPE, value);
         }
+
         if !self.id.is_empty()
             && !self.id.starts_with(&self.message_id().to_string())
             && let Ok(id) = self.id.parse()
         {
             _ = headers.try_insert("x-shoal-broker-id", id);
         }
+
         let envelope = Envelope {
             id: self.message_id(),
             stored: self.created.unwrap_or(reader.wall),
@@ -257,6 +271,7 @@ impl BrokerMessage {
             affinity: property(AFFINITY).and_then(|text| str::from_utf8(text).ok()?.parse().ok()),
             fingerprint: None,
         };
+
         let method = property(METHOD)
             .and_then(|text| Method::from_bytes(text).ok())
             .filter(|method| method != Method::CONNECT);
@@ -266,6 +281,7 @@ impl BrokerMessage {
         let target = target
             .or_else(|| reader.path.parse().ok())
             .unwrap_or(const { PathAndQuery::from_static("/") });
+
         let raw_query = property(RAW_QUERY)
             .filter(|query| query.iter().all(|byte| *byte > b' ' && *byte != 0x7f))
             .cloned();
@@ -318,6 +334,7 @@ mod tests {
             sent.headers
                 .append("x-caller", HeaderValue::from_bytes(value).expect("a value"));
         }
+
         let stored = BrokerMessage::of(
             sent.clone(),
             None,
@@ -334,6 +351,7 @@ mod tests {
             ),
             (sent, false)
         );
+
         let with = |name: &str, value: &'static str| BrokerMessage {
             properties: stored
                 .properties
@@ -344,6 +362,7 @@ mod tests {
             ..stored.clone()
         };
         assert!(!read(with("DeadLetterReason", "a"), &["old"]).1);
+
         for changed in [
             with(TARGET, "/b"),
             with("http.header.a", "b"),
@@ -376,6 +395,7 @@ mod tests {
                 .collect(),
             ..Default::default()
         };
+
         let (
             Message {
                 method,

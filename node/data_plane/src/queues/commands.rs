@@ -107,6 +107,7 @@ impl QueueCommand {
                 .await;
             return json!(result);
         }
+
         self.answer(queue)
             .await
             .unwrap_or_else(|error| json!(QueueOrderResult::failed(error)))
@@ -121,6 +122,7 @@ impl QueueCommand {
         if !queue.has_files() {
             return Ok(());
         }
+
         let end = queue
             .with_files(move |files| Ok(files.end(!removes)))
             .await?;
@@ -130,11 +132,13 @@ impl QueueCommand {
                 true => files.remove_waiting((at, end), id),
                 false => files.take_dead((at, end), id, replays),
             };
+
             let (taken, next) = queue.with_files(taking).await?;
             from = Some(next).filter(|next| *next > at);
             count.add(taken);
             queue.changed.notify_one();
         }
+
         Ok(())
     }
 
@@ -146,6 +150,7 @@ impl QueueCommand {
                 if queue.has_files() && !queue.status().is_open {
                     queue.with_files(|_| Ok(())).await?;
                 }
+
                 let states = queue.states();
                 let ticket = u128::from_str_radix(ticket, 16).unwrap_or_default();
                 return Ok(json!({
@@ -176,6 +181,7 @@ impl QueueCommand {
             }
             _ => Ok(json!({})),
         };
+
         queue.changed.notify_one();
         done
     }
@@ -213,6 +219,7 @@ async fn list_dead(queue: &Arc<Queue>) -> io::Result<QueueOrderResult> {
         );
         from = Some(next).filter(|next| *next > at);
     }
+
     Ok(QueueOrderResult {
         count: Some(count),
         dead: Some(listed),

@@ -148,6 +148,7 @@ impl QueueFiles {
                 recent.add(&envelope, file);
             }
         };
+
         let (waiting, damage) =
             MessageLog::open(world.clone(), path("waiting"), &present, remember)?;
         let (dead, more) = MessageLog::open(world.clone(), path("dead"), &present, |_, _| {})?;
@@ -155,16 +156,19 @@ impl QueueFiles {
         let restore = |_, record: &[u8]| restored.extend(StateRecord::try_from(record));
         let (mut states, _) = MessageLog::open(world.clone(), path("states"), &present, restore)?;
         states.is_synced = false;
+
         let owner = present
             .contains(&path(OWNER))
             .then(|| disk.read(&path(OWNER)))
             .transpose()?;
+
         let mut trouble = [damage, more].concat();
         let mut books_file = BooksFile::new(directory, name);
         let cause = trouble
             .first()
             .cloned()
             .unwrap_or_else(|| format!("a file in {} was deleted or emptied", directory.display()));
+
         let before = books_file.read(&*disk).unwrap_or_else(|error| {
             trouble.push(format!(
                 "its message counts were reset, so it is unknown whether messages were lost: \
@@ -174,6 +178,7 @@ impl QueueFiles {
         });
         let books = books::reconciled(before.unwrap_or_default(), [waiting.counts, dead.counts]);
         let lost = books.lost - before.unwrap_or_default().0.lost;
+
         Ok(Self {
             world,
             stem: directory.join(name),
@@ -224,9 +229,11 @@ impl QueueFiles {
         } else {
             FILES_KEPT
         });
+
         if self.used() + needed > size && self.waiting.bytes > size / 4 {
             self.copy_forward_if_few();
         }
+
         // A request counts as stored only while its file is there.
         if messages
             .iter()
@@ -236,9 +243,11 @@ impl QueueFiles {
             self.note("its files cannot be checked", checked);
             self.book_losses();
         }
+
         let mut room = size.saturating_sub(self.used());
         let mut taken = Vec::new();
         let mut in_batch = HashMap::new();
+
         // Each with whether it holds only if this write succeeds.
         let mut results = Vec::with_capacity(messages.len());
         for message in messages {
@@ -262,11 +271,13 @@ impl QueueFiles {
                 }
             });
         }
+
         let failure = if taken.is_empty() {
             None
         } else {
             self.append_waiting(&taken).err()
         };
+
         let refusal = failure.map(|failure| {
             let refusal = if matches!(failure, AppendError::NotStored(_)) {
                 QueueRefusal::Unavailable
@@ -274,12 +285,14 @@ impl QueueFiles {
                 QueueRefusal::Unconfirmed
             };
             self.note("messages cannot be stored", Err(failure.into()));
+
             // That may make room on a full disk.
             self.delete_finished(0);
             self.lacks_room = true;
             refusal
         });
         self.books.taken += refusal.map_or(taken.len() as u64, |_| 0);
+
         results
             .into_iter()
             .map(|(result, needs_write)| match refusal {
@@ -302,6 +315,7 @@ impl QueueFiles {
             Some(fingerprint?),
             message.former.map(|former| former.fingerprint),
         ];
+
         let mut ids = [id]
             .into_iter()
             .chain(message.former.map(|former| former.id));
@@ -322,9 +336,11 @@ impl QueueFiles {
                 .collect::<Vec<_>>(),
             self.file_size,
         )?;
+
         for (envelope, _) in messages.iter() {
             self.recent.add(envelope, first.file);
         }
+
         Ok(first)
     }
 
@@ -353,6 +369,7 @@ impl QueueFiles {
             );
             from = if chunk.next > from { chunk.next } else { end };
         }
+
         self.waiting.close_file();
         let mut to = self.waiting.append(
             &records
@@ -361,6 +378,7 @@ impl QueueFiles {
                 .collect::<Vec<_>>(),
             self.file_size,
         )?;
+
         for (at, attempts, message) in records {
             self.moves.moved(at, to);
             if self.waiting.held.contains(&at) {
@@ -369,6 +387,7 @@ impl QueueFiles {
             if let Some(envelope) = Envelope::read(&mut &message[..]) {
                 self.recent.add(&envelope, to.file);
             }
+
             let marked = self
                 .waiting
                 .finish(at)
@@ -376,6 +395,7 @@ impl QueueFiles {
             self.note("a message may be delivered twice", marked);
             to.offset += (RECORD_HEAD + message.len()) as u64;
         }
+
         self.delete_finished(0);
         Ok(())
     }
@@ -399,6 +419,7 @@ impl QueueFiles {
             let Some(at) = self.still_held(*read_at) else {
                 continue;
             };
+
             match progress {
                 Progress::FailedAttempts(count) => {
                     let written = self.waiting.set_attempts(at, *count);
@@ -418,8 +439,10 @@ impl QueueFiles {
                     });
                 }
             }
+
             self.finish(*read_at);
         }
+
         self.delete_finished(FILES_KEPT);
     }
 
@@ -442,6 +465,7 @@ impl QueueFiles {
             (self.moves, self.unburied, self.withdrawn) = Default::default();
             self.waiting.release_held()?;
         }
+
         let mut chunk = self.waiting.read(from)?;
         chunk
             .records
@@ -450,6 +474,7 @@ impl QueueFiles {
             .held
             .extend(chunk.records.iter().map(|record| record.at));
         self.moves.read_up_to = chunk.next;
+
         Ok(chunk)
     }
 
@@ -464,6 +489,7 @@ impl QueueFiles {
         if self.still_held(at).is_none() {
             return Ok(());
         }
+
         match self.dead.append(&[&letter.encode()], self.file_size) {
             Ok(_) => self.finish(at),
             Err(error) if self.unburied.len() >= UNBURIED_MAX => return Err(error.into()),
@@ -472,6 +498,7 @@ impl QueueFiles {
                 self.unburied.insert(at, letter.failure);
             }
         }
+
         self.delete_finished(FILES_KEPT);
         Ok(())
     }
@@ -496,11 +523,13 @@ impl QueueFiles {
                 })
             })?;
         }
+
         self.waiting.check()?;
         self.dead.check()?;
         if std::mem::take(&mut self.lacks_room) || !self.unburied.is_empty() {
             self.waiting.give_up_an_end()?;
             self.delete_finished(0);
+
             // The last first, because the end of a file is what can be freed.
             while let Some((at, failure)) = self.unburied.pop_last() {
                 let read = self
@@ -510,13 +539,16 @@ impl QueueFiles {
                     Some(message) => self.bury(at, Message { failure, ..message })?,
                     None => self.record(&[(at, Progress::Lost)]),
                 }
+
                 if self.unburied.contains_key(&at) {
                     return Ok(());
                 }
             }
+
             self.delete_finished(0);
             self.copy_forward_if_few();
         }
+
         Ok(())
     }
 
@@ -533,6 +565,7 @@ impl QueueFiles {
         for file in files {
             self.recent.forget_file(file);
         }
+
         for Loss {
             messages, cause, ..
         } in of_waiting.into_iter().chain(of_dead)
@@ -543,6 +576,7 @@ impl QueueFiles {
                 cause,
             ));
         }
+
         has_lost
     }
 
@@ -557,6 +591,7 @@ impl QueueFiles {
             is_synced,
         );
         self.note("its message counts cannot be saved", written);
+
         let freed = self.waiting.free_spare().and(self.dead.free_spare());
         self.note("a file cannot be deleted", freed);
     }
@@ -598,6 +633,7 @@ impl QueueFiles {
             self.owner = Some(document.into());
             return Ok(true);
         }
+
         if let Some(owner) = self.owner.as_ref()
             && !is_own
         {
@@ -606,6 +642,7 @@ impl QueueFiles {
                  deliver under this name"
             ));
         }
+
         Ok(is_own)
     }
 

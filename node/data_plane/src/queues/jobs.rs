@@ -73,12 +73,14 @@ impl Jobs {
                 watch::channel(Some("shoal has failed; report this as a bug".to_string()));
             let working = work(count.clone());
             tokio::spawn(async move { ended.send_replace(working.await.err()) });
+
             let job = Job { id, count, error };
             let mut jobs = self.jobs();
             jobs.truncate(KEPT_MAX - 1);
             jobs.push_front(job.clone());
             job
         });
+
         let end = async { while job.error.changed().await.is_ok() {} };
         let running = timeout(id.map_or(Duration::MAX, |_| ANSWER_WITHIN), end)
             .await
@@ -88,6 +90,7 @@ impl Jobs {
         } else {
             job.error.borrow().clone()
         };
+
         QueueOrderResult {
             count: Some(job.count.get()),
             dead: None,

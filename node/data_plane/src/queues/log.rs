@@ -115,6 +115,7 @@ impl MessageLog {
                 None
             }
         };
+
         let numbers: BTreeMap<_, _> = present
             .iter()
             .filter_map(|path| Some((number(path)?, path)))
@@ -122,6 +123,7 @@ impl MessageLog {
         let last_number = numbers.keys().last().copied().unwrap_or_default();
         let (files, open, counts, held, losses, spare) = Default::default();
         let growing = None;
+
         let unchecked = 0;
         let bytes = 0;
         let is_synced = true;
@@ -140,6 +142,7 @@ impl MessageLog {
             losses,
             spare,
         };
+
         let mut damage = Vec::new();
         for (number, path) in numbers {
             let found = log.adopt(number, &mut seen).map_err(|error| {
@@ -147,6 +150,7 @@ impl MessageLog {
             })?;
             damage.extend(found.map(|found| format!("{}: {found}", path.display())));
         }
+
         Ok((log, damage))
     }
 
@@ -162,6 +166,7 @@ impl MessageLog {
                 format!("{bytes} bytes are skipped: a write that was not confirmed, or damage")
             })
         };
+
         let file = self.file(number)?;
         let mut start = [0; FILE_HEAD + size_of::<Marker>()];
         let length = file.length()?;
@@ -169,10 +174,13 @@ impl MessageLog {
             self.files.insert(number, LogFile::default());
             return Ok(skipped(length % FILE_HEAD as u64));
         }
+
         file.read_at(0, &mut start)?;
+
         // A killed process may have left messages that are not synced, and a caller that sends one
         // again is told that it is stored.
         file.sync()?;
+
         for marker in segment::markers_of(&start).map_err(io::Error::other)? {
             self.files.insert(
                 number,
@@ -182,6 +190,7 @@ impl MessageLog {
                     ..LogFile::default()
                 },
             );
+
             let file = self.count(number, length, |record| seen(number, &record.message))?;
             if file.counts.records > 0 || start.starts_with(&segment::file_head(marker)) {
                 let damaged = file
@@ -193,6 +202,7 @@ impl MessageLog {
                 return Ok(skipped(damaged));
             }
         }
+
         self.files.remove(&number);
         Ok(Some(
             "its beginning is damaged, so none of its messages can be found; it stays as it is \
@@ -218,6 +228,7 @@ impl MessageLog {
             file: number,
             offset: FILE_HEAD as u64,
         };
+
         while from.offset < length {
             let chunk = self.read_at(from, length, CHUNK)?;
             for record in chunk
@@ -229,6 +240,7 @@ impl MessageLog {
                 file.counts.records += 1;
                 file.counts.waiting += u64::from(!record.is_finished);
             }
+
             for range in chunk.damage {
                 let start = file
                     .damage
@@ -236,8 +248,10 @@ impl MessageLog {
                     .map_or(range.start, |last| last.start);
                 file.damage.push(start..range.end);
             }
+
             from = chunk.next;
         }
+
         let held = self
             .held
             .range(
@@ -252,6 +266,7 @@ impl MessageLog {
             .count() as u64;
         (file.counts.records, file.counts.waiting) =
             (file.counts.records + held, file.counts.waiting + held);
+
         Ok(file)
     }
 
@@ -270,6 +285,7 @@ impl MessageLog {
     fn recount(&mut self, number: u64) -> io::Result<()> {
         self.open.retain(|(open, ..)| *open != number);
         self.growing.take_if(|growing| *growing == number);
+
         let path = self.path(number);
         let &LogFile { counts, length, .. } = &self.files[&number];
         let (left, what) = match self.world.disk().stamp(&path) {
@@ -278,17 +294,20 @@ impl MessageLog {
             stamp => stamp.map(|_| (length, "is damaged"))?,
         };
         let mut file = self.count(number, left, |_| {})?;
+
         // A message is finished also if that could not be written.
         file.counts.waiting = file.counts.waiting.min(counts.waiting);
         if left < length {
             file.damage.push(left..length);
         }
+
         let messages = counts.waiting - file.counts.waiting;
         self.losses.extend((messages > 0).then(|| Loss {
             file: number,
             messages,
             cause: format!("{} {what}", path.display()),
         }));
+
         self.set_file(number, file, (counts, length));
         Ok(())
     }
@@ -301,6 +320,7 @@ impl MessageLog {
                 .iter()
                 .all(|(open, known, _)| *open != number || *known == identity)
         };
+
         match self.world.disk().stamp(&self.path(number)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Ok(self.files[&number].length == 0)
@@ -320,6 +340,7 @@ impl MessageLog {
             .map(|(number, _)| *number)
             .collect();
         self.unchecked = numbers.get(CHECKED_MAX - 1).map_or(0, |last| last + 1);
+
         numbers.into_iter().try_for_each(|number| {
             if self.is_in_place(number)? {
                 Ok(())
@@ -344,6 +365,7 @@ impl MessageLog {
                     .is_some_and(|it| !it.damage.is_empty())
             })
             .collect();
+
         damaged
             .into_iter()
             .try_for_each(|number| self.recount(number))
@@ -370,8 +392,10 @@ impl MessageLog {
                 self.world.disk().open(&self.path(number))?,
             ),
         };
+
         self.open.truncate(OPEN_FILES_MAX - 1);
         self.open.push_front(entry);
+
         Ok(&*self.open[0].2)
     }
 
@@ -387,6 +411,7 @@ impl MessageLog {
         {
             self.recount(number).map_err(AppendError::NotStored)?;
         }
+
         let number = match self
             .growing
             .filter(|number| self.files[number].length < file_size)
@@ -394,6 +419,7 @@ impl MessageLog {
             Some(number) => number,
             None => self.begin_file().map_err(AppendError::NotStored)?,
         };
+
         let LogFile { marker, length, .. } = self.files[&number];
         let mut records = Vec::with_capacity(
             messages
@@ -401,21 +427,25 @@ impl MessageLog {
                 .map(|message| RECORD_HEAD + message.len())
                 .sum(),
         );
+
         for message in messages.iter() {
             segment::write_record(marker, message, &mut records);
         }
+
         let is_synced = self.is_synced;
         let file = self.file(number).map_err(AppendError::NotStored)?;
         let synced = match file.write_at(length, &records) {
             Err(error) if file.resize(length).is_ok() => return Err(AppendError::NotStored(error)),
             written => written.and_then(|()| if is_synced { file.sync() } else { Ok(()) }),
         };
+
         let is_gone = || {
             io::Error::other(format!(
                 "{} has been deleted during a write",
                 self.path(number).display()
             ))
         };
+
         if let Err(error) = synced.and_then(|()| {
             if self.is_in_place(number)? {
                 Ok(())
@@ -428,12 +458,14 @@ impl MessageLog {
             self.growing = None;
             return Err(AppendError::Unconfirmed(error));
         }
+
         let count = messages.len() as u64;
         let bytes = records.len() as u64;
         let file = self.files.get_mut(&number).expect("it is growing");
         for counts in [&mut file.counts, &mut self.counts] {
             (counts.records, counts.waiting) = (counts.records + count, counts.waiting + count);
         }
+
         (file.length, self.bytes) = (length + bytes, self.bytes + bytes);
         Ok(Position {
             file: number,
@@ -444,12 +476,14 @@ impl MessageLog {
     fn begin_file(&mut self) -> io::Result<u64> {
         let number = self.last_number + 1;
         let marker = self.world.random_u64().to_le_bytes();
+
         // This also syncs the folder.
         cluster::replace_in_directory(
             &*self.world.disk(),
             &self.path(number),
             &segment::file_head(marker),
         )?;
+
         self.files.insert(
             number,
             LogFile {
@@ -458,8 +492,10 @@ impl MessageLog {
                 ..LogFile::default()
             },
         );
+
         (self.last_number, self.growing, self.bytes) =
             (number, Some(number), self.bytes + FILE_HEAD as u64);
+
         Ok(number)
     }
 
@@ -491,6 +527,7 @@ impl MessageLog {
             let Some(at) = self.next_bytes(from) else {
                 break;
             };
+
             match self.read_at(at, self.files[&at.file].length, CHUNK) {
                 Err(error) if is_missing(&error) => self.recount(at.file)?,
                 read => {
@@ -501,14 +538,17 @@ impl MessageLog {
                             .last()
                             .is_some_and(|it| it.end >= new.end)
                     };
+
                     if !chunk.damage.iter().all(is_known) {
                         self.recount(at.file)?;
                     }
+
                     chunk.records.retain(|record| !record.is_finished);
                     return Ok(chunk);
                 }
             }
         }
+
         Ok(Chunk {
             records: Vec::new(),
             next: self.next_bytes(from).unwrap_or(from.max(self.end())),
@@ -526,6 +566,7 @@ impl MessageLog {
         else {
             return Ok(None);
         };
+
         match self.read_at(at, length, RECORD_HEAD) {
             Err(error) if is_missing(&error) => Ok(None),
             read => Ok(read?
@@ -546,6 +587,7 @@ impl MessageLog {
             next: from,
             damage: Vec::new(),
         };
+
         while !bytes.is_empty() {
             let used = match segment::find(marker, &bytes, length - chunk.next.offset) {
                 Found::Short(needed) if chunk.next == from => {
@@ -569,12 +611,15 @@ impl MessageLog {
                         is_finished,
                         message: bytes.slice(message.clone()),
                     });
+
                     message.end
                 }
             };
+
             chunk.next.offset += used as u64;
             bytes = bytes.slice(used.min(bytes.len())..);
         }
+
         Ok(chunk)
     }
 
@@ -589,6 +634,7 @@ impl MessageLog {
         else {
             return Ok(());
         };
+
         (file.counts.waiting, self.counts.waiting) =
             (file.counts.waiting - 1, self.counts.waiting - 1);
         self.mark(at, STATE_AT, FINISHED)
@@ -639,10 +685,12 @@ impl MessageLog {
             .rev()
             .skip(kept)
             .filter(|(_, file)| file.counts.waiting == 0);
+
         for number in finished.map(|(number, _)| *number).collect::<Vec<_>>() {
             let Some(file) = self.files.remove(&number) else {
                 continue;
             };
+
             self.open.retain(|(open, ..)| *open != number);
             self.growing.take_if(|growing| *growing == number);
             self.counts.records -= file.counts.records;
@@ -656,6 +704,7 @@ impl MessageLog {
         let may_have_one = |file: &LogFile| {
             ![file.counts.records, file.trimmed_with, 0].contains(&file.counts.waiting)
         };
+
         let candidates = self
             .files
             .iter()
@@ -665,8 +714,10 @@ impl MessageLog {
         else {
             return Ok(());
         };
+
         let mut end = FILE_HEAD as u64;
         let mut after = 0;
+
         // Apart, so that held messages are seen, too.
         let held = std::mem::take(&mut self.held);
         let counted = self.count(number, length, |record| match record.is_finished {
@@ -678,10 +729,12 @@ impl MessageLog {
                 )
             }
         });
+
         self.held = held;
         if !counted?.damage.is_empty() {
             return self.recount(number);
         }
+
         let file = self.files.get_mut(&number).expect("it was counted");
         (file.length, file.trimmed_with, file.counts.records) =
             (end, counts.waiting, counts.records - after);
@@ -691,6 +744,7 @@ impl MessageLog {
             self.growing.take_if(|growing| *growing == number);
             self.spare.push((number, length - end));
         }
+
         Ok(())
     }
 
@@ -706,6 +760,7 @@ impl MessageLog {
                 Some(length) => self.file(number).and_then(|file| file.resize(length)),
                 None => self.world.disk().remove(&self.path(number)),
             };
+
             freed.or_else(|error| {
                 if is_missing(&error) {
                     Ok(())
@@ -713,9 +768,11 @@ impl MessageLog {
                     Err(error)
                 }
             })?;
+
             self.bytes -= bytes;
             self.spare.pop();
         }
+
         Ok(())
     }
 }

@@ -85,18 +85,21 @@ impl Message {
             affinity,
             fingerprint,
         } = self.envelope;
+
         let mut out = Vec::with_capacity(self.body.len() + 512);
         out.put_u128_le(id.0);
         out.put_u64_le(unix_time(stored).as_millis() as u64);
         for hash in [group, affinity] {
             out.put_u64_le(hash.map_or(0, NonZeroU64::get));
         }
+
         out.put_u32_le(fingerprint.map_or(0, NonZeroU32::get));
         let head = [&*self.failure, self.method.as_str(), self.target.as_str()].map(str::as_bytes);
         let headers = self
             .headers
             .iter()
             .flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+
         for text in head
             .into_iter()
             .chain([self.raw_query.as_deref().unwrap_or_default()])
@@ -106,6 +109,7 @@ impl Message {
             out.put_u32_le(text.len() as u32);
             out.put_slice(text);
         }
+
         out.put_slice(&self.body);
         out
     }
@@ -117,6 +121,7 @@ impl Message {
             let length = rest.try_get_u32_le().ok()?;
             rest.split_off(..length as usize)
         };
+
         let failure = String::from_utf8_lossy(text()?).into();
         let method = text()?.try_into().ok()?;
         let target = text()?.try_into().ok()?;
@@ -130,6 +135,7 @@ impl Message {
                 )
                 .ok()?;
         }
+
         Some(Self {
             envelope,
             failure,

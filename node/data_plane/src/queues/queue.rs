@@ -210,6 +210,7 @@ impl Queue {
             .status()
             .broker
             .is_some_and(|broker| broker.cannot_send);
+
         if is_down
             || self
                 .broker
@@ -219,6 +220,7 @@ impl Queue {
         {
             return Err(QueueRefusal::Unavailable);
         }
+
         replied
             .await
             .unwrap_or(Err(QueueRefusal::Unconfirmed))
@@ -255,11 +257,13 @@ impl Queue {
         if encoded.len() as u64 > size / 2 {
             return Err(QueueRefusal::TooLarge);
         }
+
         {
             let mut pending = self.pending();
             if pending.bytes > PENDING_BYTES_MAX {
                 return Err(QueueRefusal::Unavailable);
             }
+
             (pending.bytes, pending.size) = (pending.bytes + encoded.len(), size);
             pending.messages.push((
                 NewMessage {
@@ -270,8 +274,10 @@ impl Queue {
                 reply,
             ));
         }
+
         drop(message);
         self.has_pending.notify_one();
+
         replied.await.unwrap_or(Err(QueueRefusal::Unconfirmed))
     }
 
@@ -283,9 +289,11 @@ impl Queue {
             let _ = timeout(UPKEEP_INTERVAL, self.has_pending.notified()).await;
             if self.world.now() >= upkeep_at && self.status().needs_upkeep {
                 upkeep_at = self.world.now() + UPKEEP_INTERVAL;
+
                 // An error is reported.
                 let _ = self.with_files(QueueFiles::upkeep).await;
             }
+
             let Pending { messages, size, .. } = std::mem::take(&mut *self.pending());
             let (messages, replies): (Vec<_>, Vec<_>) = messages
                 .into_iter()
@@ -294,6 +302,7 @@ impl Queue {
             if messages.is_empty() && self.states().unsaved.is_empty() {
                 continue;
             }
+
             let results = self
                 .with_files(move |files| {
                     Ok(if messages.is_empty() {
@@ -303,6 +312,7 @@ impl Queue {
                     })
                 })
                 .await;
+
             let results =
                 results.unwrap_or_else(|_| vec![Err(QueueRefusal::Unavailable); replies.len()]);
             for (reply, result) in replies.into_iter().zip(results) {
@@ -334,6 +344,7 @@ impl Queue {
         if let Some(files) = files {
             return Ok(files);
         }
+
         let directory = self
             .directory
             .as_ref()
@@ -342,6 +353,7 @@ impl Queue {
         for record in std::mem::take(&mut files.restored) {
             self.states().restore(record);
         }
+
         Ok(files)
     }
 
@@ -350,6 +362,7 @@ impl Queue {
         for text in files.trouble.drain(..) {
             self.report(text);
         }
+
         let lost_at = self.status().lost_at;
         let now = self.world.now();
         if let Some((messages, cause)) = files
@@ -358,11 +371,13 @@ impl Queue {
         {
             self.report_loss(messages, &cause);
         }
+
         let mut status = self.status();
         status.is_open = true;
         status.is_paused = files.is_paused;
         status.end = files.waiting.end();
         status.owner.clone_from(&files.owner);
+
         (status.waiting, status.dead, status.used) = (
             files.waiting.counts.waiting,
             files.dead.counts.waiting,
@@ -385,6 +400,7 @@ impl Queue {
         };
         let text = format!("{messages} confirmed {are} lost: {cause}");
         self.count("damaged", messages as usize);
+
         let event = Event::new(
             EventKind::Node,
             "messages_lost",
@@ -406,6 +422,7 @@ impl Queue {
             .chars()
             .take(ERROR_LENGTH_MAX)
             .collect();
+
         let mut status = self.status();
         if status.error_log.admit(self.world.now()).is_some() {
             log::write_line(format_args!("queue {}: {text}", self.name));

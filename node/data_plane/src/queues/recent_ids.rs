@@ -24,6 +24,7 @@ impl RecentIds {
         let Some(fingerprint) = envelope.fingerprint else {
             return;
         };
+
         if self
             .fingerprints
             .insert(envelope.id, (fingerprint, file))
@@ -31,6 +32,7 @@ impl RecentIds {
         {
             self.order.push_back((envelope.id, envelope.stored));
         }
+
         if self.order.len() > IDS_MAX {
             self.forget_oldest();
         }
@@ -46,6 +48,7 @@ impl RecentIds {
         {
             self.forget_oldest();
         }
+
         self.fingerprints
             .get(&id)
             .map(|(fingerprint, _)| *fingerprint)

@@ -45,6 +45,7 @@ impl RequestStates {
             RequestState::Failed(status) => (1, status.unwrap_or_default()),
             RequestState::Done(status) => (2, status),
         };
+
         if is_saved && self.unsaved.len() < ENTRIES_MAX {
             let mut record = [kind; size_of::<StateRecord>()];
             record[..16].copy_from_slice(&key.to_le_bytes());
@@ -67,6 +68,7 @@ impl RequestStates {
         if self.by_key.insert(key, state).is_none() {
             self.order.push_back(key);
         }
+
         if self.order.len() > ENTRIES_MAX
             && let Some(oldest) = self.order.pop_front()
         {

@@ -146,6 +146,7 @@ impl Schedule {
         let Some(envelope) = Envelope::read(&mut &record.message[..]) else {
             return;
         };
+
         // Copied, because a slice would keep its whole chunk.
         let message = (self.kept_bytes + record.message.len() <= KEPT_BYTES_MAX)
             .then(|| Bytes::copy_from_slice(&record.message));
@@ -164,6 +165,7 @@ impl Schedule {
         } else {
             (at_once.min(ASKED_MAX), at_once + HELD_MAX)
         };
+
         // The first message shows how large they are.
         let fitting =
             HELD_BYTES_MAX
@@ -195,9 +197,11 @@ impl Schedule {
                 .into_iter()
                 .filter(|at| self.stored.contains_key(at)),
         );
+
         if self.withdrawn.is_empty() {
             return;
         }
+
         let withdrawn = &self.withdrawn;
         let mut behind = Vec::new();
         for group in self.groups.values_mut() {
@@ -207,10 +211,12 @@ impl Schedule {
             behind.extend(gone);
             *group = staying;
         }
+
         let mut first: Vec<Entry> = withdrawn
             .iter()
             .filter_map(|at| self.ready.remove(at))
             .collect();
+
         let (gone, staying): (BTreeMap<_, _>, _) = std::mem::take(&mut self.delayed)
             .into_iter()
             .partition(|((_, at), _)| withdrawn.contains(at));
@@ -219,6 +225,7 @@ impl Schedule {
         for group in first.iter().filter_map(|entry| entry.envelope.group) {
             self.release(group);
         }
+
         for entry in first.into_iter().chain(behind) {
             self.kept_bytes -= entry.message.map_or(0, |message| message.len());
             self.stored.remove(&entry.at);
@@ -238,6 +245,7 @@ impl Schedule {
             }
             self.stored.remove(&entry.at);
         }
+
         for entry in behind {
             self.stored.remove(&entry.at);
         }
@@ -248,6 +256,7 @@ impl Schedule {
         let envelope = entry.envelope;
         self.kept_bytes += entry.message.as_ref().map_or(0, Bytes::len);
         self.stored.insert(entry.at, envelope.stored);
+
         match envelope.group.and_then(|group| self.groups.get_mut(&group)) {
             Some(behind) => behind.push_back(entry),
             None => {
@@ -265,12 +274,14 @@ impl Schedule {
             let entry = due.remove();
             self.ready.insert(entry.at, entry);
         }
+
         if self
             .hold
             .is_some_and(|hold| hold.until > now || self.taken != 0)
         {
             return None;
         }
+
         self.ready.values().next()
     }
 
@@ -293,6 +304,7 @@ impl Schedule {
     ) -> Option<Progress> {
         self.taken -= 1;
         entry.message.take_if(|_| !entry.is_of_broker);
+
         // A request that began before the hold says nothing about its end.
         let ended = self.hold.take_if(|hold| hold.until <= now);
         let (due, progress) = match if self.withdrawn.remove(&entry.at) {
@@ -306,6 +318,7 @@ impl Schedule {
                 if let Some(group) = entry.envelope.group {
                     self.release(group);
                 }
+
                 return (outcome != Outcome::Gone).then_some(if outcome == Outcome::Lost {
                     Progress::Lost
                 } else {
@@ -332,11 +345,13 @@ impl Schedule {
                 let wait = retry_after
                     .unwrap_or_else(|| backoff(trials, chance, HOLD_MIN, HOLD_MAX))
                     .clamp(HOLD_MIN, RETRY_AFTER_MAX);
+
                 let is_alone = before.is_none()
                     && retry_after.is_some()
                     && entry.postponed > 0
                     && entry.finished_before < self.finished;
                 let asked_until = before.map_or(now, |hold| hold.asked_until).max(now + wait);
+
                 // One answer may be about its message alone, so all wait for `Retry-After` only
                 // when a second one is postponed.
                 let until = if only.is_some() && retry_after.is_some() {
@@ -344,13 +359,16 @@ impl Schedule {
                 } else {
                     asked_until
                 };
+
                 self.hold = (!is_alone).then_some(Hold {
                     until,
                     trials,
                     only,
                     asked_until,
                 });
+
                 (entry.postponed, entry.finished_before) = (entry.postponed + 1, self.finished);
+
                 // Later than the others, so that a message that alone is refused does not hold up
                 // the queue.
                 (
@@ -359,8 +377,10 @@ impl Schedule {
                 )
             }
         };
+
         self.kept_bytes += entry.message.as_ref().map_or(0, Bytes::len);
         self.delayed.insert((due, entry.at), entry);
+
         progress
     }
 

@@ -54,6 +54,7 @@ pub(super) fn markers_of(
         [8, FILE_HEAD].map(|from| std::array::from_fn(|at| start[from + at]));
     let head = &start[..FILE_HEAD];
     let version = u16::from_le_bytes([start[6], start[7]]);
+
     match file_head(of_head) == head {
         true => Ok(vec![of_head]),
         false if head.starts_with(MAGIC) && version > VERSION => Err(format!(
@@ -85,12 +86,14 @@ pub(super) fn find(marker: Marker, bytes: &[u8], left: u64) -> Found {
             Found::Short(RECORD_HEAD)
         };
     };
+
     let number = |at: usize| u32::from_le_bytes(std::array::from_fn(|index| head[at + index]));
     let end = RECORD_HEAD + number(8) as usize;
     if head.starts_with(&marker) && end > RECORD_HEAD && end as u64 <= left {
         let Some(message) = bytes.get(RECORD_HEAD..end) else {
             return Found::Short(end);
         };
+
         if crc32fast::hash(message) == number(12) {
             let is_finished = head[STATE_AT as usize] == FINISHED;
             let attempts = head[ATTEMPTS_AT as usize];
@@ -101,6 +104,7 @@ pub(super) fn find(marker: Marker, bytes: &[u8], left: u64) -> Found {
             };
         }
     }
+
     // A marker may begin in the last bytes.
     Found::Damage(
         1 + memchr::memmem::find(&bytes[1..], &marker).unwrap_or(bytes.len() - marker.len()),

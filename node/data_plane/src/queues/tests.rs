@@ -77,8 +77,10 @@ fn waiting(files: &mut QueueFiles) -> Vec<(Position, u128)> {
                     .0,
             )
         }));
+
         from = chunk.next;
     }
+
     found
 }
 
@@ -93,6 +95,7 @@ fn a_file_of_format_1_is_read_and_one_of_a_later_format_is_left_alone() {
         Message::decode(&Bytes::from(encoded.clone())),
         Some(message(1, 2))
     );
+
     let checksum = |bytes: &[u8]| crc32fast::hash(bytes).to_le_bytes();
     let head = b"shoalq\x01\0markmark";
     let length = (encoded.len() as u32).to_le_bytes();
@@ -106,9 +109,11 @@ fn a_file_of_format_1_is_read_and_one_of_a_later_format_is_left_alone() {
         &encoded,
     ]
     .concat();
+
     let directory = tempfile::tempdir().expect("a folder");
     let path = waiting_file(directory.path(), 1);
     fs::write(&path, &content).expect("a file");
+
     let chunk = open(directory.path())
         .and_then(|mut files| files.read(Position::default()))
         .expect("it is read");
@@ -130,6 +135,7 @@ fn damage_costs_only_the_message_in_which_it_is() {
         &mut open(directory.path()).expect("it opens"),
         (1..=3).map(|id| message(id, 5)),
     );
+
     let path = waiting_file(directory.path(), 1);
     let whole = fs::read(&path).expect("a file");
     let record = segment::RECORD_HEAD + message(1, 5).encode().len();
@@ -140,9 +146,11 @@ fn damage_costs_only_the_message_in_which_it_is() {
             .map(|(_, id)| id)
             .collect::<Vec<_>>()
     };
+
     for offset in 0..record {
         let mut damaged = whole.clone();
         damaged[segment::FILE_HEAD + record + offset] ^= 0x10;
+
         let is_harmless = [segment::STATE_AT, segment::ATTEMPTS_AT].contains(&(offset as u64));
         assert_eq!(
             ids_with(&damaged),
@@ -159,7 +167,9 @@ fn damage_costs_only_the_message_in_which_it_is() {
             "torn by {offset}"
         );
     }
+
     assert_eq!(ids_with(&[&whole[..], &[0; 300_000]].concat()), [1, 2, 3]);
+
     // The two bytes of the version aside.
     for offset in (0..6).chain(8..segment::FILE_HEAD) {
         let mut damaged = whole.clone();
@@ -182,6 +192,7 @@ fn a_full_queue_has_room_again_once_its_messages_are_finished() {
             Err(QueueRefusal::Full)
         ]
     );
+
     let finished: Vec<_> = waiting(&mut files)
         .into_iter()
         .map(|(at, _)| (at, Progress::Finished))
@@ -212,12 +223,14 @@ fn a_few_messages_that_wait_for_a_retry_do_not_fill_the_queue_and_are_not_read_t
                 .all(Result::is_ok),
             "round {round}"
         );
+
         let mut read = Vec::new();
         while from < files.waiting.end() {
             let chunk = files.read(from).expect("it can be read");
             read.extend(chunk.records.iter().map(|record| record.at));
             from = chunk.next;
         }
+
         assert_eq!(read.len(), 50);
         retried.push((read.remove(0), ids.start));
         files.record(
@@ -227,6 +240,7 @@ fn a_few_messages_that_wait_for_a_retry_do_not_fill_the_queue_and_are_not_read_t
                 .collect::<Vec<_>>(),
         );
     }
+
     for (at, id) in retried.drain(..30) {
         assert_eq!(
             files
@@ -236,8 +250,10 @@ fn a_few_messages_that_wait_for_a_retry_do_not_fill_the_queue_and_are_not_read_t
                 .and_then(|it| Message::decode(&it)),
             Some(message(id, 1_500))
         );
+
         files.record(&[(at, Progress::Finished)]);
     }
+
     drop(files);
     fs::write(waiting_file(directory.path(), 9_999), "").expect("an empty file");
     let left = waiting(&mut open(directory.path()).expect("it opens"));
@@ -259,6 +275,7 @@ fn a_key_counts_once_within_a_write_and_after_a_restart() {
         },
         ..message(1, 0)
     };
+
     let mut files = open(directory.path()).expect("it opens");
     assert_eq!(
         store(&mut files, [message(1, 0), message(1, 0), other]),
@@ -268,9 +285,11 @@ fn a_key_counts_once_within_a_write_and_after_a_restart() {
             Err(QueueRefusal::IdTaken)
         ]
     );
+
     let at = waiting(&mut files)[0].0;
     files.record(&[(at, Progress::Finished)]);
     drop(files);
+
     let mut files = open(directory.path()).expect("it opens");
     assert_eq!(
         (
@@ -291,6 +310,7 @@ fn three_files(directory: &Path) -> QueueFiles {
                 .all(Result::is_ok)
         );
     }
+
     files
 }
 
@@ -313,6 +333,7 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
         fs::write(path, content)
     };
     type Accident<'a> = &'a dyn Fn(&Path) -> std::io::Result<()>;
+
     let accidents: [(Accident<'_>, [u64; 2]); 5] = [
         (&|path| fs::remove_file(path), [10, 10]),
         (&|path| fs::write(path, ""), [10, 10]),
@@ -330,9 +351,11 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
             if is_stopped {
                 running = None;
             }
+
             accident(&waiting_file(directory.path(), 2)).expect("it happens");
             let mut files = running.unwrap_or_else(|| open(directory.path()).expect("it opens"));
             files.upkeep().expect("it can be checked");
+
             let books = Books {
                 taken: 30,
                 delivered: deliver(&mut files),
@@ -349,6 +372,7 @@ fn the_books_have_each_accident_once_whether_the_node_runs_or_not() {
                 "accident {number}, {is_stopped}"
             );
             assert_eq!(files.untold_loss.take().map(|(count, _)| count), Some(lost));
+
             drop(files);
             let files = open(directory.path()).expect("it opens");
             assert_eq!(
@@ -368,9 +392,11 @@ fn what_delivery_has_in_memory_is_not_lost_with_its_file() {
         .read(Position::default())
         .expect("it can be read")
         .records;
+
     fs::remove_file(waiting_file(directory.path(), 1)).expect("it is there");
     files.upkeep().expect("it can be checked");
     assert_eq!(files.read_one(read[0].at).ok(), Some(None));
+
     files.record(&[
         (read[0].at, Progress::Lost),
         (read[1].at, Progress::Finished),
@@ -399,6 +425,7 @@ fn nothing_is_confirmed_for_a_file_that_is_gone() {
             store(&mut files, [message(1, 5), message(2, 5)]),
             [Ok(Stored::Now); 2]
         );
+
         drop(files);
         assert_eq!(
             waiting(&mut open(directory.path()).expect("it opens")).len(),
@@ -417,13 +444,16 @@ fn delivered_messages_at_the_end_of_a_file_make_room_without_a_copy() {
         .map(|(at, _)| (at, Progress::Finished))
         .collect();
     files.record(&finished);
+
     for _ in 0..3 {
         files.waiting.give_up_an_end().expect("it can be read");
     }
+
     files.settle();
     assert!((1..=3).all(|number| {
         fs::metadata(waiting_file(directory.path(), number)).is_ok_and(|file| file.len() < 15_000)
     }));
+
     drop(files);
     let mut files = open(directory.path()).expect("it opens");
     assert_eq!(
@@ -443,11 +473,13 @@ fn a_key_of_the_release_before_counts_for_the_same_request_only() {
     let directory = tempfile::tempdir().expect("a folder");
     let mut files = open(directory.path()).expect("it opens");
     store(&mut files, [message(1, 0)]);
+
     let again = |fingerprint| {
         let former = NonZeroU32::new(fingerprint).map(|fingerprint| FormerKey {
             id: MessageId(1),
             fingerprint,
         });
+
         NewMessage {
             envelope: Envelope {
                 fingerprint: NonZeroU32::new(9),
@@ -457,6 +489,7 @@ fn a_key_of_the_release_before_counts_for_the_same_request_only() {
             encoded: message(2, 0).encode(),
         }
     };
+
     assert_eq!(
         files.store(&[again(7), again(8)], SIZE),
         [

@@ -106,6 +106,7 @@ pub(crate) fn find_tail(replica: &Replica, node: &str, wall: SystemTime) -> Audi
         let entry: AuditEntry = from_json(Some(&group.content))?;
         Some((entry.life, entry.number, hash(&group.content)))
     });
+
     let (_, number, hash) = own.max().unwrap_or_default();
     AuditTail {
         life: unix_millis(wall),
@@ -136,6 +137,7 @@ pub fn record_event(
     .to_string();
     line.push('\n');
     log.write_audit(records.wall(), &line);
+
     records.append_audit(|last| {
         let number = last.number + 1;
         let entry = AuditEntry {
@@ -150,6 +152,7 @@ pub fn record_event(
             changed: event.changed,
             status: event.status,
         };
+
         let content = to_json(&entry);
         let next = AuditTail {
             life: last.life,
@@ -191,15 +194,18 @@ pub fn page(
             if after.is_none_or(|after| *sort_key > *after) {
                 selected.insert(sort_key, record.id);
             }
+
             // There may be hundreds of thousands of entries.
             if selected.len() > most {
                 selected.pop_last();
             }
+
             lists
                 .entry(node.clone())
                 .or_default()
                 .insert((entry.life, entry.number), HashLink::of(&entry, content));
         }
+
         let entries = selected.into_iter().filter_map(|(sort_key, id)| {
             let record = replica.get(id)?;
             read_entry(&record).map(|(node, entry, _)| (sort_key, shown_entry(node, entry)))
@@ -312,6 +318,7 @@ mod tests {
                 );
             }
         }
+
         list
     }
 
@@ -335,15 +342,18 @@ mod tests {
     fn a_changed_or_missing_entry_is_detected() {
         let mut list = list(&[(1, 4..8, None)]);
         assert!(is_unbroken(&list));
+
         let mut incomplete = list.clone();
         incomplete.remove(&(1, 5));
         assert!(!is_unbroken(&incomplete));
+
         let before = format!("{:032x}", list[&(1, 5)].own);
         let same = entry(1, 6, before.clone());
         assert_eq!(
             list.insert((1, 6), HashLink::of(&same, &to_json(&same))),
             Some(HashLink::of(&same, &to_json(&same)))
         );
+
         let changed = AuditEntry {
             status: 200,
             ..same
@@ -361,6 +371,7 @@ mod tests {
             (4, 1..3, None),
         ]);
         assert_eq!((whole.len(), is_unbroken(&whole)), (9, true));
+
         let mut incomplete = whole;
         incomplete.remove(&(1, 3));
         assert!(

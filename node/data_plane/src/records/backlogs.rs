@@ -68,6 +68,7 @@ impl ReplicatedRecords {
         if backlog == self.backlog_of(&backlog.node) {
             return Ok(Vec::new());
         }
+
         let id = RecordId::of(RecordKind::BACKLOG, backlog.node.as_bytes());
         let content = serde_json::json!(backlog).to_string();
         let groups = vec![(GROUP, content.into())];

@@ -92,6 +92,7 @@ pub fn find_client(replica: &Replica, name: &str) -> Option<Record> {
             break;
         }
     }
+
     last
 }
 
@@ -172,22 +173,26 @@ pub fn make(
         && env
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+
     if !plain || env == OPERATOR_ENV {
         return Err(ChangeError::Invalid(format!(
             "`env` is up to {ENV_MAX} lower-case letters and digits, as in \"live\" or \"test\", \
              and not `{OPERATOR_ENV}`"
         )));
     }
+
     let terms = changes::changed_terms(command.into_change(), ApiKeyTerms::default(), wall)?;
     let (id, wish) = new_key_id(records, body, context)?;
     if let Some(before) = made_before(records, id, wish.as_ref())? {
         return Ok(before);
     }
+
     let (client_edit, owner) = client_for(records, &client, context)?;
     let generated = records
         .keys
         .generate(&env, id, &records.chance())
         .ok_or_else(unready)?;
+
     let proof = ApiKeyProof {
         wish,
         ..generated.to_proof(client, owner, env.into(), wall)
@@ -196,6 +201,7 @@ pub fn make(
         .into_iter()
         .chain([first(&generated, &proof, &terms, context.author)])
         .collect();
+
     store_key(records, edits, &generated)
 }
 
@@ -210,6 +216,7 @@ fn new_key_id(
     let Some(idempotency_key) = context.idempotency_key else {
         return Ok((ApiKeyId::new(u128::from_be_bytes(records.chance())), None));
     };
+
     // Different operators may use the same `Idempotency-Key`.
     let hashes = records
         .keys
@@ -273,6 +280,7 @@ fn apply_edits<T: Serialize>(
         .with_replica(|replica| replica.get(of))
         .as_ref()
         .and_then(&describe);
+
     let changed = records.write(edits)?;
     let record = changed
         .iter()
@@ -281,6 +289,7 @@ fn apply_edits<T: Serialize>(
         .ok_or_else(unready)?;
     let reply = describe(&record).ok_or_else(unready)?;
     let changes = AuditChanges::between(&json!(before), &json!(reply), &AUDITED);
+
     Ok(AppliedChange {
         record,
         reply,
@@ -392,6 +401,7 @@ fn client_name_status(replica: &Replica, name: &str) -> ClientNameStatus {
             Some(_) => {}
         }
     }
+
     ClientNameStatus::Exhausted
 }
 
@@ -416,6 +426,7 @@ pub fn rotate(
         format!("rotate {id} {}", overlap.as_millis()).as_bytes(),
         context,
     )?;
+
     if let Some(mut done) = made_before(records, new, wish.as_ref())? {
         let old: Option<ApiKeyTerms> = find_key(records, id, false)
             .and_then(|record| from_json(record.content(API_KEY_TERMS_GROUP)));
@@ -425,6 +436,7 @@ pub fn rotate(
         });
         return Ok(done);
     }
+
     let before = key_record(records, id, context)?;
     let (proof, terms): (Option<ApiKeyProof>, Option<ApiKeyTerms>) = (
         from_json(before.content(API_KEY_PROOF_GROUP)),
@@ -437,6 +449,7 @@ pub fn rotate(
         .keys
         .generate(&proof.env, new, &records.chance())
         .ok_or_else(unready)?;
+
     let ends = unix_millis(wall + overlap);
     let old = ApiKeyTerms {
         retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))),
@@ -446,6 +459,7 @@ pub fn rotate(
         retires: None,
         ..terms
     };
+
     let retire = RecordEdit {
         id: before.id,
         kind: RecordKind::API_KEY,
@@ -459,6 +473,7 @@ pub fn rotate(
         is_secret: proof.is_secret,
         ..generated.to_proof(proof.client, owner, proof.env, wall)
     };
+
     let mut done = store_key(
         records,
         vec![retire, first(&generated, &proof, &terms, context.author)],
@@ -468,6 +483,7 @@ pub fn rotate(
         id: id.into(),
         expires: old.expires_at().map(format_date),
     });
+
     Ok(done)
 }
 
@@ -488,6 +504,7 @@ pub fn change_key(
         (API_KEY_TERMS_GROUP, to_json(&terms)),
         context,
     )];
+
     apply_edits(records, edits, before.id, |record| {
         changed_key(records, record)
     })
@@ -502,6 +519,7 @@ pub fn revoke_key(
         return unchanged(over, |record| changed_key(records, record));
     }
     let before = key_record(records, id, context)?;
+
     // A later import looks for the key under its alias, which is known only as long as the key's
     // content is kept.
     let alias = ApiKeyId::parse(id)
@@ -511,6 +529,7 @@ pub fn revoke_key(
         id,
         ..end_of(&before, context)
     });
+
     apply_edits(records, ends.collect(), before.id, |record| {
         changed_key(records, record)
     })
@@ -527,6 +546,7 @@ pub fn change_client(
         change,
         from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default(),
     )?;
+
     apply_edits(
         records,
         vec![edit_of(
@@ -551,6 +571,7 @@ pub fn create_client(
     let Some(mut edit) = edit else {
         return Err(ChangeError::PreconditionFailed);
     };
+
     let profile = changes::changed_profile(
         change,
         ClientProfile {
@@ -574,18 +595,21 @@ pub fn revoke_client(
     if let Some(over) = records.with_replica(|replica| last_revoked(replica, name)) {
         return unchanged(over, changed_client);
     }
+
     let before = client_record_of(records, name, context)?;
     let owner = before.id.to_string();
     let is_theirs = |key: &Record| {
         from_json::<ApiKeyProof>(key.content(API_KEY_PROOF_GROUP))
             .is_some_and(|proof| *proof.owner == *owner)
     };
+
     let mut client = end_of(&before, context);
     if before.content(USER_PASSWORD_GROUP).is_some() {
         client
             .groups
             .push((USER_PASSWORD_GROUP, to_json(&UserPassword::default())));
     }
+
     let mut edits = vec![client];
     records.with_replica(|replica| {
         let keys = replica
@@ -593,6 +617,7 @@ pub fn revoke_client(
             .filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
         edits.extend(keys.filter(is_theirs).map(|key| end_of(&key, context)));
     });
+
     apply_edits(records, edits, before.id, changed_client)
 }
 
@@ -686,6 +711,7 @@ fn current(
     if record.end.is_some() {
         return Err(ChangeError::Revoked(called.into()));
     }
+
     match context.expected_state {
         Some(state) if !state(&etag_content(&record)) => Err(ChangeError::PreconditionFailed),
         _ => Ok(record),

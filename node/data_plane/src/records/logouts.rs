@@ -34,6 +34,7 @@ impl ReplicatedRecords {
             )],
             end: false,
         };
+
         self.write(names.iter().map(edit).collect())
     }
 
@@ -55,6 +56,7 @@ impl ReplicatedRecords {
             Some(user) => SessionMark::User(user),
             None => return Err(RecordWriteError::Refused(RecordRefusal::Full)),
         };
+
         // Only the record's stamp is read. Equal content would not be written, and a second logout
         // would leave the stamp of the first.
         let at = unix_time(self.wall()).as_millis();

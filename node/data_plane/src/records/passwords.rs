@@ -134,12 +134,14 @@ impl PasswordChecks {
             clients,
             throttle,
         } = context;
+
         let counted = format!("user:{name}");
         let may_try = || {
             throttle
                 .check(&counted, from, world.now())
                 .map_err(PasswordError::Throttled)
         };
+
         may_try()?;
         if let Some(user) = find_user(clients, name)
             && self.is_remembered(self.fingerprint(world, &user, password), world.now())
@@ -153,17 +155,20 @@ impl PasswordChecks {
             .clone()
             .try_acquire_owned()
             .map_err(|_| PasswordError::Busy)?;
+
         let core = self
             .cores
             .clone()
             .acquire_owned()
             .await
             .expect("it is never closed");
+
         // Others of the same name may have been wrong while this one waited.
         may_try()?;
         let user = find_user(clients, name);
         let hash = user.as_ref().map(|user| user.user.password_hash.clone());
         let given = password.to_vec();
+
         // The next password is hashed once this one is counted. If the caller leaves, hashing goes
         // on and keeps its place for as long.
         let (is_right, _held) = offload(world, move || {
@@ -200,6 +205,7 @@ impl PasswordChecks {
             hasher.write_usize(part.len());
             hasher.write(part);
         }
+
         hasher.finish128().as_u128()
     }
 

@@ -44,6 +44,7 @@ impl ReplicatedRecords {
                 rotated,
             ))
         };
+
         self.merge_moved(&moves.into_iter().filter_map(moved).collect::<Vec<_>>())
     }
 
@@ -59,6 +60,7 @@ impl ReplicatedRecords {
             );
             Some(with_content(record, group, to_json(&content), rotated))
         };
+
         self.merge_moved(
             &self
                 .private_keys_needing(peppers)
@@ -85,6 +87,7 @@ impl ReplicatedRecords {
                 found.extend(key.map(|key| (record.clone(), *number, key)));
             }
         }
+
         found
     }
 
@@ -148,6 +151,7 @@ pub fn describe_dependents(keys: &[Arc<ApiKey>]) -> Vec<DependentCredential> {
         }
         .into(),
     };
+
     let mut described: Vec<_> = keys.iter().map(describe).collect();
     described.sort_by(|a, b| (&a.owner, &a.id).cmp(&(&b.owner, &b.id)));
     described

@@ -52,6 +52,7 @@ impl BackgroundTask for RecordWriter {
                         records.write_batch()
                     }
                 }));
+
                 let more = match timeout(HANGS_AFTER, &mut writing).await {
                     Ok(more) => more,
                     Err(_elapsed) => {
@@ -59,6 +60,7 @@ impl BackgroundTask for RecordWriter {
                         writing.await
                     }
                 };
+
                 // This also resets the flag if an earlier run of this task ended during a write
                 // that hung.
                 records.set_hanging(false);
@@ -102,12 +104,14 @@ impl RecordState {
                 forgotten: VecDeque::new(),
             };
         }
+
         let some: Vec<RecordId> = self
             .unwritten
             .iter()
             .copied()
             .take(WRITTEN_AT_ONCE)
             .collect();
+
         WriteBatch {
             records: self.encode_records(&some),
             lost: take(&mut self.unwritten_lost),
@@ -160,6 +164,7 @@ impl ReplicatedRecords {
         if records.is_empty() && lost.is_empty() && forgotten.is_empty() {
             return false;
         }
+
         let stored = self.store.write(
             records.iter().map(|(id, written)| (*id, written.clone())),
             &lost,
@@ -167,28 +172,33 @@ impl ReplicatedRecords {
         let stored = stored.and_then(|()| self.store.forget(forgotten.make_contiguous()));
         let now = self.world.now();
         let mut state = self.state();
+
         // A backup uses the file for a moment, which is not reported as an error.
         state.in_use = if matches!(stored, Err(StoreError::InUse { .. })) {
             state.in_use.or(Some(now))
         } else {
             None
         };
+
         if state
             .in_use
             .is_none_or(|since| now.saturating_duration_since(since) >= RETRY_INTERVAL)
         {
             self.set_error(stored.as_ref().err().cloned());
         }
+
         let taken = matches!(stored, Ok(()) | Err(StoreError::NoStateDir));
         if taken {
             state.mark_written(&records)
         } else {
             state.restore_batch(lost, forgotten)
         }
+
         let more = taken && !state.unwritten.is_empty();
         self.update_counts(&state);
         drop(state);
         self.write_tried.notify_waiters();
+
         more
     }
 
@@ -228,9 +238,11 @@ impl ReplicatedRecords {
                 {
                     return;
                 }
+
                 tried.await;
             }
         };
+
         // Other nodes and the access log have the entry, so a disk that hangs does not block admin
         // commands.
         let _ = timeout(AUDIT_WAIT_MAX, stored).await;
@@ -252,6 +264,7 @@ impl ReplicatedRecords {
         let (changed, forgotten) = state
             .replica
             .remove_expired(self.world.wall_time(), is_clock_steady);
+
         // The next entry shows whether that made enough space.
         self.is_audit_full
             .fetch_and(changed.iter().all(|(_, left)| left.is_some()), Relaxed);
@@ -259,6 +272,7 @@ impl ReplicatedRecords {
         state.unwritten.extend(ids());
         state.smaller.extend(ids());
         state.add_dropped_edits(forgotten);
+
         // A record without groups stands for a key that was removed from the registry.
         let empty = |(id, _): &(RecordId, _)| Record {
             id: *id,
@@ -266,6 +280,7 @@ impl ReplicatedRecords {
             groups: BTreeMap::new(),
             end: None,
         };
+
         self.publish(&state, &changed.iter().map(empty).collect::<Vec<_>>());
     }
 }

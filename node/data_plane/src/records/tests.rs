@@ -31,6 +31,7 @@ impl KeyValueStore for TestStore {
         for (name, content) in stored.iter().take(self.most()) {
             take(name, content);
         }
+
         if stored.len() > self.most() {
             Err(StoreError::Damaged {
                 file: "records".into(),
@@ -46,17 +47,20 @@ impl KeyValueStore for TestStore {
                 file: "records".into(),
             });
         }
+
         let mut stored = self.0.lock().expect("no test panics");
         if stored.len() + changes.len() > self.most() {
             return Err(StoreError::Full {
                 file: "records".into(),
             });
         }
+
         stored.extend(
             changes
                 .iter()
                 .filter_map(|(name, content)| Some(((*name).into(), content.as_ref()?.to_vec()))),
         );
+
         Ok(())
     }
 }
@@ -80,11 +84,13 @@ fn partly_readable_records_grant_no_access() {
         .keys
         .generate("live", ApiKeyId::new(1), &[1; 32])
         .expect("there is a pepper");
+
     let profile = ClientProfile {
         name: "acme".into(),
         ..ClientProfile::default()
     };
     let owner = client_record_id("acme", 0);
+
     let edit = |id, kind, groups| RecordEdit {
         id,
         kind,
@@ -92,11 +98,13 @@ fn partly_readable_records_grant_no_access() {
         groups,
         end: false,
     };
+
     let client = edit(
         owner,
         RecordKind::CLIENT,
         vec![(CLIENT_PROFILE_GROUP, to_json(&profile))],
     );
+
     let proof = made.to_proof("acme".into(), owner, "live".into(), wall);
     let key = edit(
         made.id.record_id(),
@@ -104,6 +112,7 @@ fn partly_readable_records_grant_no_access() {
         vec![(API_KEY_PROOF_GROUP, to_json(&proof))],
     );
     records.write(vec![client, key]).expect("there is room");
+
     let good = |records: &ReplicatedRecords| {
         records
             .keys
@@ -111,6 +120,7 @@ fn partly_readable_records_grant_no_access() {
             .is_ok()
     };
     assert!(good(&records) && good(&records_on(&store)));
+
     for most in 0..2 {
         let partly = records_on(&TestStore(store.0.clone(), Some(most), Arc::default()));
         assert!(matches!(
@@ -137,6 +147,7 @@ fn records_of_other_nodes_are_stored_until_the_disk_is_full() {
             end: false,
         }
     };
+
     let sent = records_on(&TestStore::default())
         .write((0..10_000).map(edit).collect())
         .expect("there is room");
@@ -145,12 +156,14 @@ fn records_of_other_nodes_are_stored_until_the_disk_is_full() {
     for batch in batches(&sent, usize::MAX) {
         assert_eq!(records.merge_batch(&batch).changed.len(), sent.len());
     }
+
     while records.write_batch() {}
     assert!(matches!(
         records.last_error(),
         Some(StoreError::Full { .. })
     ));
     assert_eq!(small.read().map(|stored| stored.len()), Ok(WRITTEN_AT_ONCE));
+
     let kept = sent
         .iter()
         .filter(|record| records.is_durable(record.id, record.stamp()))
@@ -174,6 +187,7 @@ fn a_slow_disk_delays_no_read_and_no_merge_and_loses_no_record() {
             end: false,
         }
     };
+
     let store = TestStore::default();
     let records = records_on(&store);
     let other = records_on(&TestStore::default());
@@ -181,6 +195,7 @@ fn a_slow_disk_delays_no_read_and_no_merge_and_loses_no_record() {
     for batch in batches(&first, usize::MAX).iter() {
         other.merge_batch(batch);
     }
+
     let sent = other.write(vec![edit(2, "two")]).expect("there is room");
     thread::scope(|scope| {
         let disk = store.0.lock().expect("no test panics");
@@ -188,21 +203,25 @@ fn a_slow_disk_delays_no_read_and_no_merge_and_loses_no_record() {
         while records.write_lock.try_lock().is_ok() {
             thread::yield_now();
         }
+
         for batch in &batches(&sent, usize::MAX) {
             assert_eq!(records.merge_batch(batch).changed.len(), 1);
         }
+
         let second = |replica: &Replica| {
             replica
                 .iter()
                 .next()
                 .is_some_and(|record| record.groups.contains_key(&2))
         };
+
         assert!(records.with_replica(second) && !records.is_durable(sent[0].id, sent[0].stamp()));
         records.set_hanging(true);
         assert!(matches!(
             records.write(vec![edit(4, "four")]),
             Err(RecordWriteError::Disk(_))
         ));
+
         records.set_hanging(false);
         drop(disk);
         let written = writing.join().expect("it ends").expect("there is room");
@@ -212,6 +231,7 @@ fn a_slow_disk_delays_no_read_and_no_merge_and_loses_no_record() {
             "the record that was merged during the write stays"
         );
     });
+
     while records.write_batch() {}
     assert!(records.is_durable(sent[0].id, sent[0].stamp()));
     assert_eq!(records_on(&store).root(), records.root());
@@ -229,9 +249,11 @@ fn an_edit_that_lost_is_stored_after_a_backup_has_released_the_file() {
             end: false,
         }
     };
+
     let store = TestStore::default();
     let records = records_on(&store);
     records.write(vec![edit("one")]).expect("there is room");
+
     let sent = records_on(&TestStore::default())
         .write(vec![edit("other")])
         .expect("there is room");
@@ -239,6 +261,7 @@ fn an_edit_that_lost_is_stored_after_a_backup_has_released_the_file() {
     for batch in batches(&sent, usize::MAX).iter() {
         records.merge_batch(batch);
     }
+
     assert!(!records.write_batch(), "it tries again later");
     assert_eq!(
         (
@@ -247,6 +270,7 @@ fn an_edit_that_lost_is_stored_after_a_backup_has_released_the_file() {
         ),
         (1, None)
     );
+
     store.2.store(false, Relaxed);
     records.write_batch();
     assert_eq!(

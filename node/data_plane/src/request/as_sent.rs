@@ -53,6 +53,7 @@ impl SentRequest {
         } else {
             parts.extensions.remove()
         };
+
         Box::new(Self {
             headers: Some(headers),
             replaced: replaced.unwrap_or_default(),
@@ -67,6 +68,7 @@ impl SentRequest {
         let is_written = |name: &&HeaderName| {
             config::is_identity_header(name.as_str()) || added_names().contains(name)
         };
+
         let written = edits
             .set
             .iter()
@@ -76,6 +78,7 @@ impl SentRequest {
         let Some(headers) = &mut self.headers else {
             return;
         };
+
         for name in written {
             headers.remove(name);
             headers.extend(
@@ -131,10 +134,12 @@ impl PreparedForward<'_> {
         let Some(sent) = self.sent.as_ref().and_then(|sent| sent.headers.as_ref()) else {
             return;
         };
+
         let is_lost = |name: &&HeaderName| {
             (name.as_str().starts_with("connect-") || *name == "accept")
                 && !self.request.headers.contains_key(*name)
         };
+
         let lost: Vec<_> = sent
             .keys()
             .filter(is_lost)

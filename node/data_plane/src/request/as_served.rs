@@ -77,6 +77,7 @@ pub(super) fn as_condition_writes<'p>(path: &'p str, condition: &Expression) -> 
     if !path.contains('%') || !condition.has_unescaped_text() {
         return path.into();
     }
+
     let mut pieces = path.split('%');
     let mut text = pieces.next().unwrap_or_default().as_bytes().to_vec();
     for piece in pieces {
@@ -90,6 +91,7 @@ pub(super) fn as_condition_writes<'p>(path: &'p str, condition: &Expression) -> 
             _ => text.extend(b"%".iter().chain(piece.as_bytes())),
         }
     }
+
     String::from_utf8_lossy(&text).into_owned().into()
 }
 
@@ -109,6 +111,7 @@ pub(super) fn paths_of_file(route: &Route, path: &str, added: &str) -> Vec<Strin
     } else {
         None
     };
+
     original
         .into_iter()
         .chain((!added.is_empty()).then_some(own))
@@ -157,12 +160,14 @@ impl FieldNames {
                 .find(live.route.request.method_for(method), &path)
                 .ok()
         };
+
         let calls: Vec<_> = live
             .sides()
             .iter()
             .filter_map(|to| to.service.methods.as_ref())
             .map(call)
             .collect();
+
         (!calls.is_empty()).then_some(Self(calls))
     }
 
@@ -203,6 +208,7 @@ impl FieldNames {
             let name = String::from_utf8_lossy(name);
             !edited.contains(&&*name) && edited.iter().any(|own| self.are_same(own, &name))
         };
+
         let kept =
             request_target::filter_query(target.query().unwrap_or_default(), is_other_name, &[]);
         let mark = if kept.is_empty() { "" } else { "?" };

@@ -124,12 +124,14 @@ pub(super) fn fill(
         .iter()
         .rposition(|part| matches!(part, PathTemplatePart::Identity(_)))
         .unwrap_or_default();
+
     // A capture must neither lead out of the caller's segment, nor move that segment to another
     // place.
     let is_safe = |name: &str, at: usize| {
         let capture = route.matcher.path.capture(path, name).unwrap_or_default();
         !may_climb(capture) && (at >= last_value || is_one_segment(capture, route))
     };
+
     let filled = template
         .0
         .iter()
@@ -151,6 +153,7 @@ pub(super) fn fill(
             }
             _ => Ok(part.clone()),
         });
+
     filled.collect::<Result<_, _>>().map(PathTemplate)
 }
 
@@ -165,6 +168,7 @@ fn segment(value: &str, route: &Route) -> Option<String> {
             .trim_matches(['.', ' '])
             .is_empty()
     };
+
     let decoded = percent::decode(value.as_bytes());
     let has_only_names = String::from_utf8_lossy(&decoded)
         .replace("://", ":")
@@ -173,9 +177,11 @@ fn segment(value: &str, route: &Route) -> Option<String> {
     if value.len() > SEGMENT_MAX || value.contains(char::is_control) || !has_only_names {
         return None;
     }
+
     let encoded = percent::encode(value);
     let path = format!("/{encoded}");
     let spelling = request_target::normalise(&path).ok()?;
+
     // `transparent` turns these keys on for callers' paths, whose readings it compares with the
     // routes.
     let is_allowed = |has: bool, is_kept: bool| !has || is_kept && !route.transparent;

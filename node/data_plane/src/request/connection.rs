@@ -120,6 +120,7 @@ impl ConnectionContext {
             .transparent
             .as_ref()
             .is_some_and(|routes| routes.are_at(&listener.name));
+
         if has_transparent {
             listener.transparent.bounds.head_size.0
         } else {
@@ -154,6 +155,7 @@ impl ConnectionContext {
                 per_address: usize::MAX,
             },
         );
+
         Arc::new(Self {
             environment: environment.clone(),
             listener: listener.clone(),

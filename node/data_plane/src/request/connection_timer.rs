@@ -219,6 +219,7 @@ impl ConnectionTimer {
         if stored == 0 {
             return None;
         }
+
         self.body.store(0, Relaxed);
         Some(match stored {
             CHUNKED => BodyLength::Chunked,
@@ -331,6 +332,7 @@ impl ConnectionTimer {
             answers.retain(|answer| answer.strong_count() > 0);
             *most = WATCHED_RESPONSES_MIN.max(2 * answers.len());
         }
+
         answers.push(answer);
     }
 
@@ -476,6 +478,7 @@ impl ConnectionTimer {
         if self.has_stuck_response(now, PAUSED_RESPONSE_FACTOR * self.write_stall(bounds)) {
             self.request_shutdown();
         }
+
         match self.next_deadline(bounds) {
             None if self.is_stalled(now, bounds, stall) => {
                 TimerCheck::Expired(ConnectionTimeout::Write)
@@ -500,6 +503,7 @@ impl ConnectionTimer {
         if held == 0 || held < self.active.load(Relaxed) || moved != stall.moved {
             *stall = ResponseStall { moved, since: None };
         }
+
         let since = *stall.since.get_or_insert(now);
         now.saturating_duration_since(since) >= self.write_stall(bounds)
     }
@@ -524,6 +528,7 @@ impl ConnectionTimer {
                 ConnectionTimeout::Write,
             ));
         }
+
         if self.active.load(Relaxed) > 0 {
             let due = self.response_due.load(Relaxed);
             let half_closed = self.half_closed.load(Relaxed);
@@ -535,12 +540,15 @@ impl ConnectionTimer {
                     ConnectionTimeout::HalfClosed,
                 ));
             }
+
             return (due != 0).then(|| (self.at(due), ConnectionTimeout::Response));
         }
+
         if self.ending.load(Relaxed) {
             return None;
         }
         let since = self.at(self.since.load(Relaxed));
+
         // Before its first request, a connection has only the time for a head, not the longer
         // keep-alive time.
         if self.in_head.load(Relaxed) || self.completed_requests() == 0 {
@@ -549,6 +557,7 @@ impl ConnectionTimer {
         if SUSPEND_AFTER < bounds.keep_alive && self.may_suspend.load(Relaxed) {
             return Some((since + SUSPEND_AFTER, ConnectionTimeout::Suspend));
         }
+
         Some((since + bounds.keep_alive, ConnectionTimeout::Idle))
     }
 

@@ -89,6 +89,7 @@ impl RequestContext {
         connection.listener.metrics.active_requests.add(1);
         let snapshot = connection.environment.snapshot.load_for_request();
         let is_grpc = is_grpc(request.version, &request.method, &request.headers);
+
         // With the memory at hand, and no call after the report that may unwind, the fields are
         // written into it and not copied there.
         Box::write(
@@ -178,6 +179,7 @@ impl RequestContext {
         {
             self.report.trace_call(&prepared.request.path);
         }
+
         let Self {
             connection,
             report,
@@ -186,6 +188,7 @@ impl RequestContext {
             caller_tokens,
             ..
         } = self;
+
         ForwardContext {
             world: &connection.environment.world,
             started: report.started,
@@ -226,6 +229,7 @@ impl RequestContext {
             .target
             .take()
             .map(|target| target.as_str().parse().unwrap_or(target));
+
         for value in report
             .logged
             .values_mut()
@@ -274,6 +278,7 @@ impl RequestContext {
                     self.report.route_config(),
                     &self.connection.settings.listener,
                 ));
+
                 // The endpoint is not the cause.
                 self.attempts.broken_off = Some(None);
             }
@@ -300,6 +305,7 @@ impl Drop for RequestContext {
         if let Some(write) = write {
             cache::abandon(write, attempts, &connection.environment);
         }
+
         if let Some(cost) = cost {
             report.cost = Some(cost.settle(
                 report.status.is_none(),
@@ -308,26 +314,31 @@ impl Drop for RequestContext {
                 now,
             ));
         }
+
         // The response is over, so an upload that goes on may not pause any more.
         if let Some(upload) = &attempts.upload {
             upload.forbid_pauses();
         }
+
         // Without a status no response was begun: the caller closed its connection first.
         let status = report.status.unwrap_or_else(|| {
             connection.environment.connections.count_if_panicking();
             report.error_code = Some(ErrorCode::CallerGone);
             rejection::caller_gone_status()
         });
+
         let failure = attempts
             .broken_off
             .flatten()
             .filter(|failure| !connection.excuses(*failure));
+
         // Does nothing if the attempt has ended already.
         attempts.end(
             now,
             status.is_server_error() || attempts.broken_off.is_some(),
             failure,
         );
+
         if report.rules.is_some() || attempts.fault.is_some() {
             report.settle_hint(
                 attempts.fault,
@@ -335,6 +346,7 @@ impl Drop for RequestContext {
                 &connection.environment.telemetry.stats.hints,
             );
         }
+
         let settings = snapshot.report_settings();
         let duration = now.saturating_duration_since(report.started);
         report.submit(
@@ -361,6 +373,7 @@ fn added_headers<'a>(
     } else {
         Scheme::Http
     };
+
     AddedHeaders {
         host: report.authority.as_ref(),
         caller: (!checked.is_origin_written)

@@ -39,6 +39,7 @@ pub(super) fn take_cookies(
     if taken.is_empty() {
         return taken;
     }
+
     let is_removed = |pair: &[u8]| split(pair).is_some_and(|(name, _)| is_taken(name));
     let others = pairs(headers)
         .filter(|pair| !pair.is_empty() && !is_removed(pair))
@@ -48,6 +49,7 @@ pub(super) fn take_cookies(
         Ok(others) if !others.is_empty() => headers.insert(header::COOKIE, others),
         _ => headers.remove(header::COOKIE),
     };
+
     taken
 }
 

@@ -168,6 +168,7 @@ impl RequestEnvironment {
             }
             (RegionTier::None, _) | (_, None) => None,
         };
+
         answer
             .inspect(|answer| self.cache.metrics.count_question(answer.as_str()))
             .unwrap_or(TierAnswer::Nothing)

@@ -40,6 +40,7 @@ pub(super) fn remember(
     if snapshot.reporting.requests.memory.0 == 0 {
         return;
     }
+
     environment.telemetry.recent_requests.add_connection(|| {
         let mut time = Vec::new();
         timestamp(&mut time, environment.world.wall_time());

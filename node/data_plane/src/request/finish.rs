@@ -62,6 +62,7 @@ fn adapt(
             identity: admitted.identity.as_deref(),
             request_id: context.request_id(),
         };
+
         // A path with two slashes in front would name another host.
         let within_host = |url: String| {
             if url.starts_with('/') {
@@ -70,11 +71,13 @@ fn adapt(
                 url
             }
         };
+
         links::edit_redirects(response.headers_mut(), |url| {
             edit.apply(url, |template| values.render(template))
                 .map(within_host)
         });
     }
+
     if let Some(links) = LinkMap::of(admitted) {
         links.rewrite(response.headers_mut());
     }
@@ -84,6 +87,7 @@ fn adapt(
     if let Some(flags) = &route.response.cookies {
         set_cookie::add_flags(response.headers_mut(), flags);
     }
+
     // Callers of methods read the error from the body, also with JSON or Connect.
     let is_call = context.is_grpc
         || matches!(
@@ -119,6 +123,7 @@ pub(super) fn edit_response(
         request_id: context.request_id(),
     };
     limit_result.add_headers(response.headers_mut(), context.wall_time());
+
     // After everything that shoal writes, so that the route's edits win.
     transform::edit_response(response, &template, context.is_h1());
     if live.has_private_responses {
@@ -140,10 +145,12 @@ pub(super) fn rejection_response(
     } else {
         rejection
     };
+
     context
         .report
         .set_rejection(&rejection, &context.connection.settings.listener);
     context.is_guessing = identify::is_guessing(&rejection, &context.connection);
+
     let is_of_processor = matches!(rejection, Rejection::Processor(_));
     let mut response = match grpc_call::connect_form(parts, context.report.route.as_deref()) {
         Some(form) => rejection.into_connect_response(context, form),
@@ -157,9 +164,11 @@ pub(super) fn rejection_response(
             response
         }
     };
+
     if is_of_processor {
         privacy::mark_answer_of_processor(response.headers_mut(), context);
     }
+
     own_answer(response, context)
 }
 
@@ -173,6 +182,7 @@ pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut
             std::mem::take(&mut context.service_edits),
         );
     }
+
     if let Some(live) = &context.report.route {
         cors::add_headers(
             live,
@@ -182,12 +192,14 @@ pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut
         );
         api_version::announce(&live.route.announcements, response.headers_mut());
     }
+
     if context.is_grpc {
         context.report.read_grpc_status(response.headers());
     }
     if response.status().is_redirection() && context.attempts.last.is_some() {
         context.report.note_redirect(response.headers());
     }
+
     context.head_ready(response.status());
     if context.has_unread_upload() {
         context.connection.timer.close_after_response();

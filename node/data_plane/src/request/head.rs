@@ -126,6 +126,7 @@ impl CheckedRequest<'_> {
             .evaluated
             .as_ref()
             .map_or(&[][..], |evaluated| &evaluated.exempt);
+
         KeyInputs {
             client_ip: self.origin.client_ip,
             headers,
@@ -158,6 +159,7 @@ pub(super) fn check<'a>(
         Ok(head) => head,
         Err(error) => transparency::check_head(error, parts, arrival, &mut set_aside)?,
     };
+
     let node = &snapshot.gateway.node;
     let mut origin =
         RequestOrigin::determine(connection.facts, &parts.headers, &node.trusted_proxies);
@@ -168,11 +170,13 @@ pub(super) fn check<'a>(
             &node.trusted_proxies,
         );
     }
+
     // Routes, limits and balancers read headers, so untrusted ones are removed before anything is
     // decided.
     if head.has_underscores() {
         transparency::take_underscored(&mut parts.headers, underscores, &mut set_aside);
     }
+
     let shows_key = |name: &HeaderName| {
         snapshot
             .gateway
@@ -181,18 +185,21 @@ pub(super) fn check<'a>(
             .iter()
             .any(|provider| provider.header == name)
     };
+
     head_checks::remove_untrusted_headers(
         &mut parts.headers,
         &head,
         origin.is_from_trusted_proxy(),
         shows_key,
     );
+
     // `OPTIONS *` concerns everything that the host serves, and is routed like `/`.
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";
     let path = match request_target::normalise(if is_whole_host { "/" } else { uri.path() }) {
         Ok(path) => path,
         Err(error) => transparency::read_path(error, arrival, &mut set_aside)?,
     };
+
     let query = request_target::escape_query(uri.query().unwrap_or_default());
     let mut checked = CheckedRequest {
         head,
@@ -209,20 +216,24 @@ pub(super) fn check<'a>(
         login_cookies: None,
         cache_result: None,
     };
+
     if checked.origin.is_from_trusted_proxy() || snapshot.routes_by_added_header {
         checked.write_origin(&mut parts.headers);
     }
     if checked.set_aside.is_some() {
         transparency::require_route(&checked, parts, arrival)?;
     }
+
     hooks.head_checked(&checked);
     if hooks.is_certificate_revoked() {
         return Err(Rejection::revoked_certificate());
     }
+
     // A trusted proxy shares its connections among callers, so its TLS server name is not that of
     // the request's host.
     if !checked.origin.is_from_trusted_proxy() {
         connection.check_host(&checked.head)?;
     }
+
     Ok(checked)
 }

@@ -54,6 +54,7 @@ pub fn of_rejection(
             route,
         )
     };
+
     Some(match why {
         Rejection::Path(why) => of_path(why, route)?,
         Rejection::BodyTooLarge => of_large_body(route?)?,
@@ -240,6 +241,7 @@ fn of_path(why: &PathRefusal, route: Option<&Route>) -> Option<Hint> {
             _ => or_transparent(key, &text, route),
         }
     };
+
     let own_route = "a host of its own for the application lets such paths pass";
     Some(match why {
         PathRefusal::EncodedSlash => keep("encoded_slash", "an encoded slash"),
@@ -371,6 +373,7 @@ pub(crate) fn of_dropped_header(name: &HeaderName, imitates: bool, route: &Route
             ),
         );
     }
+
     let text = format!(
         "{dropped} for its underscore: write `underscores_in_headers = \"keep\"` into the listener"
     );

@@ -98,6 +98,7 @@ impl OpenStreams {
             let since = *stream.stalled_since.get_or_insert(now);
             stalled += usize::from(now.saturating_duration_since(since) >= most);
         }
+
         stalled
     }
 }
@@ -114,16 +115,20 @@ mod tests {
         for number in [1, 3, 5] {
             streams.stream_opened(number);
         }
+
         let stalled = |streams: &mut OpenStreams, second| {
             streams.count_stalled(start + Duration::from_secs(second), most)
         };
         assert_eq!(stalled(&mut streams, 0), 0);
+
         streams.stream_progressed(3);
         assert_eq!(stalled(&mut streams, 9), 0);
         assert_eq!(stalled(&mut streams, 10), 2);
+
         streams.stream_ended(1);
         streams.stream_ended(7);
         assert_eq!(stalled(&mut streams, 19), 2);
+
         streams.stream_progressed(3);
         streams.stream_progressed(5);
         assert_eq!(stalled(&mut streams, 60), 0);

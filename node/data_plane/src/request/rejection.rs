@@ -334,6 +334,7 @@ impl Rejection {
             Self::NoMethods => "try again later",
             Self::Answer(why) => why.as_str(),
         };
+
         detail.into()
     }
 
@@ -394,6 +395,7 @@ impl Rejection {
         if let (Self::External(refused) | Self::Processor(refused), false) = (&self, grpc) {
             return Response::clone(refused).map(ResponseBody::whole);
         }
+
         let response = match self {
             _ if grpc => self.grpc(context),
             Self::Login(why) => why.page(context),
@@ -416,6 +418,7 @@ impl Rejection {
                 HeaderValue::from(seconds_rounded_up(wait)),
             );
         }
+
         match self {
             Self::Limited(limited) => {
                 if let Some(fields) = &limited.fields {
@@ -476,9 +479,11 @@ impl Rejection {
             }
             _ => {}
         }
+
         if self.closes_connection() && context.is_h1() {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
+
         response
     }
 
@@ -490,6 +495,7 @@ impl Rejection {
         } else {
             ProblemType::Code
         };
+
         let (policies, errors): ([&str; 1], serde_json::Value);
         let extra: &[(&str, ProblemValue<'_>)] = match self {
             Self::Limited(limited) => {
@@ -512,11 +518,13 @@ impl Rejection {
             }
             _ => &[],
         };
+
         let client = context
             .report
             .route
             .as_deref()
             .and_then(|live| client_form::of(live, shape.title, &self.detail(), shape.code));
+
         let with_client: Option<Vec<_>> = client
             .as_ref()
             .map(|it| it.members().chain(extra.iter().copied()).collect());
@@ -532,6 +540,7 @@ impl Rejection {
             extra,
         }
         .to_json();
+
         let head_only = context.method() == Method::HEAD;
         let length = body.len();
         let mut response = Response::new(ResponseBody::whole(if head_only {
@@ -541,6 +550,7 @@ impl Rejection {
         }));
         *response.status_mut() = shape.status;
         let headers = response.headers_mut();
+
         // With the advice and the request id, the map would have to grow.
         headers.reserve(8);
         let content_type = client
@@ -548,6 +558,7 @@ impl Rejection {
             .unwrap_or(problem_document::CONTENT_TYPE);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+
         response
     }
 }

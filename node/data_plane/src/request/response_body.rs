@@ -134,11 +134,13 @@ impl StreamedBody {
         if let Some(error) = self.failed.take() {
             return Poll::Ready(Some(Err(*error)));
         }
+
         match ready!(self.poll_next(cx)) {
             Some(Err(error)) => {
                 if let Some(call) = self.upstream_body.call() {
                     call.broken_off(&error);
                 }
+
                 let error = match self.upstream_body.translation() {
                     Some(translation) => match translation.break_off(error) {
                         Ok(told) => return Poll::Ready(Some(Ok(told))),
@@ -146,6 +148,7 @@ impl StreamedBody {
                     },
                     None => error,
                 };
+
                 self.upstream_body = UpstreamBody::Ended;
                 self.failed = Some(Box::new(error));
                 cx.waker().wake_by_ref();
@@ -166,13 +169,16 @@ impl StreamedBody {
         {
             return Poll::Ready(Some(Err(ResponseError::Deadline)));
         }
+
         let Poll::Ready(frame) = Pin::new(&mut self.upstream_body).poll_frame(cx) else {
             return self.poll_idle(cx);
         };
+
         self.has_progressed = true;
         if self.upstream_body.is_end_stream() {
             self.upstream_body.release();
         }
+
         Poll::Ready(frame)
     }
 
@@ -183,6 +189,7 @@ impl StreamedBody {
         let idle = self
             .idle
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.idle_max)));
+
         // An endpoint that still receives the upload need not send anything.
         let uploaded = self.upload.as_ref().map_or(0, |upload| upload.bytes());
         if std::mem::take(&mut self.has_progressed)
@@ -191,11 +198,13 @@ impl StreamedBody {
             let fresh = tokio::time::sleep(self.idle_max).deadline();
             idle.as_mut().reset(fresh);
         }
+
         // `has_fired` also works where the task's cooperative budget is used up by an endpoint that
         // sends empty frames.
         if !has_fired(idle.as_mut(), cx) {
             return Poll::Pending;
         }
+
         Poll::Ready(Some(Err(ResponseError::Idle)))
     }
 }
@@ -223,6 +232,7 @@ impl ResponseBody {
             streamed.upstream_body.release();
             return Self::whole(Bytes::new());
         }
+
         Self {
             source: ResponseSource::Streamed(streamed),
             context: None,
@@ -254,6 +264,7 @@ impl ResponseBody {
                 unreachable!("a body is shared or taken after its head is complete")
             }
         }
+
         self
     }
 
@@ -279,6 +290,7 @@ impl ResponseBody {
                 )
             }
         }
+
         self
     }
 
@@ -321,6 +333,7 @@ impl ResponseBody {
         if context.report.has_unknown_length {
             self.end_with_logout(&context);
         }
+
         if !context.is_h1() && matches!(self.source, ResponseSource::Streamed(_)) {
             self.source = match std::mem::replace(&mut self.source, ResponseSource::Whole(None)) {
                 ResponseSource::Streamed(streamed) => {
@@ -332,9 +345,11 @@ impl ResponseBody {
                 source => source,
             };
         }
+
         if !matches!(self.source, ResponseSource::Whole(_)) {
             context.snapshot.keep_only_for_report();
         }
+
         self.context = Some(context);
         if self.is_end_stream() {
             self.finish(None);
@@ -365,6 +380,7 @@ impl ResponseBody {
             self.release();
             self.finish(Some(&ResponseError::Deadline));
         }
+
         is_late
     }
 
@@ -409,6 +425,7 @@ impl ResponseBody {
                         context.report.read_trailers(trailers);
                     }
                 }
+
                 if self.is_end_stream() {
                     self.finish(None);
                 }
@@ -417,6 +434,7 @@ impl ResponseBody {
             Some(Err(error)) => self.finish(Some(error)),
             None => self.finish(None),
         }
+
         frame
     }
 
@@ -446,6 +464,7 @@ impl ResponseSource {
             UpstreamBody::H2 { body, .. } => body.take_arrived(),
             _ => None,
         };
+
         if let Some(body) = arrived {
             upstream_body.release();
             *self = Self::Whole(Some(body));

@@ -70,6 +70,7 @@ pub(super) fn keep(
         .telemetry
         .request_sample
         .add(slot, is_wanted.then(|| copy(context, weight, request)));
+
     let may_fit = request
         .arrival
         .declared_length
@@ -121,6 +122,7 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
     let gateway = &*arrival.snapshot.gateway;
     let headers = kept_headers(&parts.headers, checked, gateway);
     let mut connection = arrival.connection.facts;
+
     if checked.origin.is_from_trusted_proxy()
         && [X_FORWARDED_FOR, X_FORWARDED_PROTO]
             .iter()
@@ -133,6 +135,7 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
             tls: checked.origin.scheme == Scheme::Https,
         };
     }
+
     let mut sampled = SampledRequest {
         at: context.started(),
         weight,
@@ -149,6 +152,7 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
         hidden_matches: Vec::new(),
         answers: identify::answers_of_all_providers(parts, checked, route, context),
     };
+
     let routing = checked.routing_request(
         &gateway.routes,
         arrival.connection.listener,
@@ -170,6 +174,7 @@ fn kept_headers(
         .authority
         .as_ref()
         .map(|authority| (&header::HOST, authority));
+
     let others = headers
         .iter()
         .filter(|(name, _)| *name != header::HOST && name.as_str() != "cdn-loop");
@@ -181,12 +186,14 @@ fn kept_headers(
                 || has_credential(value, gateway));
         (name, (!is_hidden).then_some(value))
     });
+
     // The route decides whether these pass. They may be credentials in another spelling.
     let underscored = checked
         .set_aside
         .iter()
         .flat_map(|aside| &aside.underscored)
         .map(|(name, _)| (name, None));
+
     KeptHeaders::new(&kept.chain(underscored).collect::<SmallVec<[_; 16]>>())
 }
 
@@ -199,6 +206,7 @@ fn is_secret_header(name: &HeaderName, gateway: &GatewayConfig) -> bool {
             AuthMethod::External(policy) if policy.request_headers.contains(name)
         )
     };
+
     // shoal writes the caller's host and address into `Forwarded`, and the host into
     // `X-Forwarded-Host`.
     let repeats_redacted = match name.as_str() {
@@ -208,6 +216,7 @@ fn is_secret_header(name: &HeaderName, gateway: &GatewayConfig) -> bool {
         "x-forwarded-host" => redact.contains(&header::HOST),
         _ => false,
     };
+
     redact.contains(name)
         || name == header::PROXY_AUTHORIZATION
         || repeats_redacted
@@ -233,6 +242,7 @@ fn is_secret_parameter(pair: &str, gateway: &GatewayConfig) -> bool {
     let Some((_, value)) = pair.split_once('=').filter(|(_, value)| !value.is_empty()) else {
         return false;
     };
+
     let mut names = gateway
         .providers
         .iter()
@@ -247,6 +257,7 @@ fn kept_target(uri: &Uri, gateway: &GatewayConfig) -> Box<str> {
     };
     let mut target = String::with_capacity(uri.path().len() + 1 + query.len());
     target.push_str(uri.path());
+
     for (index, pair) in query.split('&').enumerate() {
         target.push(if index == 0 { '?' } else { '&' });
         match pair.split_once('=') {
@@ -256,6 +267,7 @@ fn kept_target(uri: &Uri, gateway: &GatewayConfig) -> Box<str> {
             _ => target.push_str(pair),
         }
     }
+
     // A copy, because shrinking may leave the longer allocation in place.
     target.as_str().into()
 }
@@ -272,6 +284,7 @@ fn hidden_matches(
     if !hides_parameter && sampled.headers.iter().all(|(_, value)| value.is_some()) {
         return Vec::new();
     }
+
     let mut found = HiddenMatches {
         sampled,
         matches: Vec::new(),
@@ -283,6 +296,7 @@ fn hidden_matches(
     {
         found.add(route, true);
     }
+
     found.matches
 }
 
@@ -334,6 +348,7 @@ pub fn hidden_condition(
 ) -> Option<String> {
     let reads_value =
         |wanted: &ValueMatch| matches!(wanted, ValueMatch::Exact(_) | ValueMatch::Regex(_));
+
     match condition {
         RouteMismatch::Header(index) => {
             let (name, wanted) = &route.matcher.headers[index];

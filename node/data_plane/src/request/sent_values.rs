@@ -91,6 +91,7 @@ fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> 
                 .map(|line| line.as_bytes())
                 .filter(|line| !line.is_empty())
                 .collect();
+
             // HTTP/2 may send each cookie in a line of its own.
             if &**name == "cookie" {
                 (all.iter().take(1).count(), lines.join(&b"; "[..]))
@@ -103,6 +104,7 @@ fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> 
             count_and_first(request_target::query_values(&checked.query, name))
         }
     };
+
     (count > 0).then(|| SentText {
         text: String::from_utf8(value).ok(),
         is_repeated: count > 1,
@@ -122,12 +124,14 @@ pub(super) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -
     let SentValue::Header(name) = sent else {
         return false;
     };
+
     let sets = |method: &AuthMethod| {
         matches!(
             method,
             AuthMethod::External(policy) if policy.endpoint_headers.iter().any(|own| own == &**name)
         )
     };
+
     providers.iter().any(|provider| sets(&provider.method))
 }
 

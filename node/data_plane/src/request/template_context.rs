@@ -39,6 +39,7 @@ impl TemplateContext<'_> {
                 sensitive,
             } => {
                 let mut text = self.render(template)?;
+
                 // HTTP/2 forbids white space at the ends of a value, and callers can put it into
                 // parameters.
                 if text.trim_ascii().len() < text.len() {
@@ -47,6 +48,7 @@ impl TemplateContext<'_> {
                     }
                     text = text.trim_ascii().to_string();
                 }
+
                 let mut value = HeaderValue::try_from(text.into_bytes()).ok()?;
                 value.set_sensitive(
                     *sensitive
@@ -95,6 +97,7 @@ impl TemplateContext<'_> {
                 _ => request_target::push_encoded(&mut text, &piece),
             }
         }
+
         Some(text)
     }
 
@@ -181,6 +184,7 @@ pub(super) fn edit_headers(
     for name in &edits.remove {
         headers.remove(name);
     }
+
     for (name, value) in &edits.set {
         match render(value) {
             Some(value) => headers.insert(name, value),
@@ -188,6 +192,7 @@ pub(super) fn edit_headers(
             None => headers.remove(name),
         };
     }
+
     for (name, value) in &edits.add {
         if let Some(value) = render(value) {
             headers.append(name, value);
@@ -218,6 +223,7 @@ pub(super) fn render_path(
         route.matcher.path.capture(path, name)
     })
     .map_err(|_| Rejection::BadTarget("the path cannot be written into the route's template"))?;
+
     // An empty capture at the end would leave the template's slash before it, which the caller did
     // not send.
     let ends_in_capture = matches!(template.0.last(), Some(PathTemplatePart::Capture(_)));
@@ -229,5 +235,6 @@ pub(super) fn render_path(
     {
         rendered.pop();
     }
+
     Ok(rendered)
 }

@@ -69,6 +69,7 @@ pub(crate) fn upstream_path(
         (&checked.path.text, &checked.query),
         (Cow::Borrowed(_), Cow::Borrowed(_))
     );
+
     if rewrite.path.is_none()
         && !edits_query
         && unchanged
@@ -79,6 +80,7 @@ pub(crate) fn upstream_path(
     {
         return Ok(original.clone());
     }
+
     let mut text = match checked
         .sent_path
         .as_ref()
@@ -89,6 +91,7 @@ pub(crate) fn upstream_path(
             rewritten_path(route, &checked.path, PathOwner::Caller(template.identity))?.into_owned()
         }
     };
+
     let edited;
     let query = if edits_query {
         edited = edit_query(template);
@@ -96,10 +99,12 @@ pub(crate) fn upstream_path(
     } else {
         &*checked.query
     };
+
     if !query.is_empty() {
         text.push('?');
         text.push_str(query);
     }
+
     PathAndQuery::try_from(text)
         .map_err(|_| Rejection::BadTarget("the rewritten path is not valid"))
 }
@@ -129,6 +134,7 @@ pub(super) fn rewritten_path<'c>(
             } else {
                 None
             };
+
             path.strip_prefix(as_sent.unwrap_or(prefix))
                 .unwrap_or(normalised)
                 .into()
@@ -139,12 +145,14 @@ pub(super) fn rewritten_path<'c>(
 /// The query after the route's edits.
 fn edit_query(template: &TemplateContext<'_>) -> String {
     let rewrite = &template.route.request;
+
     // The caller's parameters are removed even if the template for their name has no value.
     let mut query = request_target::filter_query(
         &template.checked.query,
         |name| rewrite.removes_parameter(name),
         &rewrite.query_set,
     );
+
     for (name, value) in &rewrite.query_templates {
         let Some(value) = template.render_parameter(value) else {
             continue;
@@ -152,10 +160,12 @@ fn edit_query(template: &TemplateContext<'_>) -> String {
         if !query.is_empty() {
             query.push('&');
         }
+
         request_target::push_encoded(&mut query, name);
         query.push('=');
         query.push_str(&value);
     }
+
     query
 }
 
@@ -179,12 +189,14 @@ pub(super) fn keep_listed_headers(
     let Some(listed) = &live.route.request.keep else {
         return;
     };
+
     let is_kept = |name: &HeaderName| {
         let names = |pattern: &str| {
             pattern
                 .strip_suffix('*')
                 .map_or(name == pattern, |start| name.as_str().starts_with(start))
         };
+
         listed
             .iter()
             .map(|pattern| &**pattern)
@@ -204,6 +216,7 @@ pub(super) fn keep_listed_headers(
                 it.headers.contains(name) || name == "prefer" || name == "idempotency-key"
             })
     };
+
     let others: Vec<HeaderName> = headers
         .keys()
         .filter(|name| !is_kept(name))
@@ -232,15 +245,18 @@ pub(crate) fn edit_response(
     } else {
         head_checks::strip_response(headers);
     }
+
     if !(template.route.transparent && has_own_request_id(headers, template.checked)) {
         headers.insert(&X_REQUEST_ID, template.request_id.header());
     }
+
     template.edit_headers(headers, &template.route.response.headers);
     if let Some(edits) = template.route.response.on_success.as_deref()
         && status.as_u16() < 400
     {
         template.edit_headers(headers, edits);
     }
+
     // The version is a property of the caller's connection, not of the endpoint's response.
     *response.version_mut() = Version::HTTP_11;
 }
@@ -292,6 +308,7 @@ pub(crate) fn fixed_response(respond: &DirectResponse, method: &Method) -> Respo
     } else {
         Bytes::copy_from_slice(respond.body.as_bytes())
     };
+
     let mut response = Response::new(ResponseBody::whole(body));
     *response.status_mut() = status;
     if !bodiless {
@@ -302,5 +319,6 @@ pub(crate) fn fixed_response(respond: &DirectResponse, method: &Method) -> Respo
             HeaderValue::from(respond.body.len()),
         );
     }
+
     response
 }

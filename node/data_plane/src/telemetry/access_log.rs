@@ -138,6 +138,7 @@ impl AccessLog {
                     self.dropped.add(1);
                 }
             }
+
             if policy.has_other_forms {
                 self.write_other_forms(policy, line, home, &mut scratch.text);
             }
@@ -160,6 +161,7 @@ impl AccessLog {
                 self.dropped.add(1);
             }
         }
+
         if policy.is_exported {
             text.clear();
             encode_line(policy, line, text);
@@ -177,6 +179,7 @@ impl AccessLog {
             policy.encode_unreadable(line, &mut text);
             self.append(&text);
         }
+
         if policy.is_exported {
             text.clear();
             encode_unreadable_line(policy, line, &mut text);
@@ -209,6 +212,7 @@ impl AccessLog {
         if before + text.len() > BUFFER_MAX {
             return false;
         }
+
         buffer.extend_from_slice(text);
         drop(buffer);
         if before == 0 {
@@ -217,6 +221,7 @@ impl AccessLog {
         if before < FLUSH_SIZE && before + text.len() >= FLUSH_SIZE {
             self.enough.notify_one();
         }
+
         true
     }
 
@@ -231,8 +236,10 @@ impl AccessLog {
         {
             self.work_available.notify_one();
         }
+
         loop {
             self.work_available.notified().await;
+
             // The timeout and enough lines are handled alike.
             let _ = tokio::time::timeout(FLUSH_INTERVAL, self.enough.notified()).await;
             let error = self.flush(world).await.err();
@@ -263,11 +270,13 @@ impl AccessLog {
         if taken.is_empty() {
             return Ok(());
         }
+
         let (disk, target, dropped) = (
             world.disk(),
             lock(&self.target).clone(),
             self.dropped.clone(),
         );
+
         offload_in_order(world, WorkQueue::AccessLog, move || {
             let mut outcome = Ok(());
             for lines in taken {
@@ -276,6 +285,7 @@ impl AccessLog {
                     outcome = Err(error);
                 }
             }
+
             outcome
         })
         .await
@@ -285,6 +295,7 @@ impl AccessLog {
 impl LineBuffer {
     fn take(&self) -> Vec<u8> {
         let mut lines = lock(&self.0);
+
         // The next lines will need about as much space. With exactly as much, every second buffer
         // would be copied to grow.
         let next = Vec::with_capacity(lines.len() + lines.len() / 2);

@@ -35,6 +35,7 @@ impl DescriptorShortage {
             Some(Errno::NFILE) => ShortageScope::Machine,
             _ => return,
         };
+
         if self.begins(now) {
             log::write_line(scope);
         }
@@ -63,6 +64,7 @@ impl fmt::Display for ShortageScope {
                 "raise the sysctl fs.file-max",
             ),
         };
+
         write!(
             f,
             "connections: {what} are in use, and new connections wait until others end; {help}"

@@ -145,10 +145,13 @@ impl EventLog {
             event.text.truncate(end);
             event.text.push('…');
         }
+
         let mut parts = self.parts();
+
         // Ids begin with the time, so that those of a restarted node are new.
         let micros = unix_time(event.at).as_micros();
         parts.last_id = (parts.last_id + 1).max(u64::try_from(micros).unwrap_or_default());
+
         let id = parts.last_id;
         let part = &mut parts.by_kind[event.kind as usize];
         part.bytes += event.bytes();
@@ -184,6 +187,7 @@ impl EventLog {
                 .map(|(_, event)| event)
                 .find(is_change)
         };
+
         [EventKind::Node, EventKind::Certificate, EventKind::Config]
             .into_iter()
             .filter_map(last)
@@ -230,6 +234,7 @@ mod tests {
         for second in 2..5_000 {
             log.add(event(EventKind::Endpoint, second, "ejected"));
         }
+
         let all = log.all();
         assert_eq!(
             all.iter()
@@ -247,6 +252,7 @@ mod tests {
             all.last().map(|(_, event)| event.at),
             Some(UNIX_EPOCH + Duration::from_secs(4_999))
         );
+
         let oldest = all
             .iter()
             .find(|(_, event)| event.kind == EventKind::Endpoint)
@@ -265,11 +271,13 @@ mod tests {
             log.add(event(EventKind::Node, second, ""));
             log.add(event(EventKind::Member, second, &"é".repeat(100_000)));
         }
+
         let parts = log.parts();
         assert_eq!(
             parts.by_kind[EventKind::Node as usize].events.len(),
             EVENTS_MAX
         );
+
         let long = &parts.by_kind[EventKind::Member as usize];
         assert!(
             long.bytes <= BYTES_MAX && long.events.len() > 50,

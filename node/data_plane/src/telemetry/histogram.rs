@@ -174,9 +174,11 @@ mod tests {
             for nanos in &nanos {
                 histogram.record(Duration::from_nanos(*nanos));
             }
+
             let snapshot = histogram.snapshot();
             prop_assert_eq!(snapshot.count(), nanos.len() as u64);
             prop_assert_eq!(snapshot.sum, nanos.iter().sum::<u64>());
+
             for (index, bound) in REQUEST_BOUNDS.iter().enumerate() {
                 prop_assert_eq!(
                     snapshot.cumulative[index],

@@ -49,6 +49,7 @@ pub fn saved_copy(file: &std::path::Path, content: io::Result<Vec<u8>>) -> Optio
             file.display()
         ));
     }
+
     content.ok()
 }
 
@@ -64,9 +65,11 @@ mod tests {
             "shoal\n  main  http://127.0.0.1:1"
         )
         .expect("a vector takes everything");
+
         let text = String::from_utf8(written).expect("text");
         let (stamp, rest) = text.split_once(' ').expect("a stamp");
         assert_eq!(rest, "shoal\n  main  http://127.0.0.1:1\n");
+
         let shape: String = stamp
             .chars()
             .map(|character| {

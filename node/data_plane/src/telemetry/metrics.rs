@@ -164,6 +164,7 @@ impl Metrics {
                 !matches!(object, ConfigObject::Route | ConfigObject::Service)
             }),
         );
+
         for (series, (at, object)) in self
             .families
             .iter()
@@ -179,6 +180,7 @@ impl Metrics {
             } else {
                 series.remove(|values| names.contains(&*values[at]))
             };
+
             self.series
                 .fetch_sub(removed * series.family.kind.weight(), Relaxed);
         }
@@ -224,6 +226,7 @@ impl Metrics {
             "{} has a value for each label",
             family.name
         );
+
         let weight = family.kind.weight();
         let mut is_new = false;
         let reserve = || {
@@ -233,6 +236,7 @@ impl Metrics {
             self.series.fetch_add(weight, Relaxed);
             true
         };
+
         let cell = self
             .family_series(family)
             .cell(values, reserve, &mut is_new);
@@ -241,6 +245,7 @@ impl Metrics {
                 self.check_again(object, values[at]);
             }
         }
+
         cell.unwrap_or_else(|shared| {
             self.dropped.add(1);
             shared

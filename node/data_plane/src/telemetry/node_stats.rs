@@ -50,6 +50,7 @@ impl NodeStats {
         tls: impl Iterator<Item = &'a ServerTls>,
     ) {
         self.node.set_config(env!("CARGO_PKG_VERSION"), &revision.0);
+
         // Files in different folders may have the same name: the metric has the one that ends
         // first.
         let mut ends: BTreeMap<String, SystemTime> = BTreeMap::new();
@@ -62,6 +63,7 @@ impl NodeStats {
             let first = ends.entry(name).or_insert(not_after);
             *first = not_after.min(*first);
         }
+
         for (name, not_after) in &ends {
             self.node.set_certificate_expiry(name, *not_after);
         }

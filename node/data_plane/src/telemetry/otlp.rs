@@ -101,6 +101,7 @@ impl OtlpSettings {
         let Some(config) = &gateway.telemetry.otlp else {
             return Ok(Self::default());
         };
+
         let resource = resource(gateway, config);
         let prepare =
             |signal: Signal, collector: &OtlpCollector| -> Result<Arc<Collector>, TlsError> {
@@ -115,6 +116,7 @@ impl OtlpSettings {
                 } else {
                     None
                 };
+
                 Ok(Arc::new(Collector::new(
                     signal,
                     collector,
@@ -122,6 +124,7 @@ impl OtlpSettings {
                     resource.clone(),
                 )))
             };
+
         let redact = &gateway.telemetry.access_log.redact;
         let traces = match &config.traces {
             Some(collector) => Some(TraceSettings {
@@ -133,11 +136,13 @@ impl OtlpSettings {
             }),
             None => None,
         };
+
         let logs = config
             .logs
             .as_ref()
             .map(|collector| prepare(Signal::Logs, collector))
             .transpose()?;
+
         Ok(Self { traces, logs })
     }
 
@@ -171,6 +176,7 @@ impl Collector {
                 "application/grpc",
             ),
         };
+
         let mut headers = HeaderMap::new();
         for (name, value) in &config.headers {
             let mut value = HeaderValue::from_str(value.reveal())
@@ -178,16 +184,20 @@ impl Collector {
             value.set_sensitive(true);
             headers.insert(name, value);
         }
+
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
         headers.insert(
             header::USER_AGENT,
             HeaderValue::from_static(concat!("shoal/", env!("CARGO_PKG_VERSION"))),
         );
+
         if config.protocol == OtlpProtocol::Grpc {
             headers.insert(header::TE, HeaderValue::from_static("trailers"));
         }
+
         let mut scope = Vec::new();
         message(&mut scope, 1, |out| bytes(out, 1, b"shoal"));
+
         Self {
             config: config.clone(),
             tls,
@@ -212,6 +222,7 @@ impl Collector {
                     .expect("a batch is bounded"),
             );
         }
+
         let body = [
             &head,
             &resource_head,
@@ -221,11 +232,13 @@ impl Collector {
             items,
         ]
         .concat();
+
         let mut request = Request::builder()
             .method(Method::POST)
             .uri(&self.url)
             .body(Full::new(body.into()))?;
         *request.headers_mut() = self.headers.clone();
+
         Ok(request)
     }
 }
@@ -246,18 +259,21 @@ fn resource(gateway: &GatewayConfig, config: &OtlpConfig) -> Vec<u8> {
         ("service.instance.id", &node.name),
         ("shoal.region", &node.region),
     ];
+
     let is_missing =
         |(name, _): &(&str, &str)| !config.resource.iter().any(|(known, _)| **known == **name);
     let set = config
         .resource
         .iter()
         .map(|(name, value)| (&**name, &**value));
+
     let mut out = Vec::new();
     message(&mut out, 1, |out| {
         for (name, value) in set.chain(own.into_iter().filter(is_missing)) {
             attribute(out, 1, name, AttributeValue::Text(value));
         }
     });
+
     out
 }
 

@@ -108,6 +108,7 @@ impl Subjects {
             *has_new = true;
             Arc::new(OutcomeCounter::within(outer))
         };
+
         all.entry((kind, name.into())).or_insert_with(new).clone()
     }
 
@@ -124,6 +125,7 @@ impl Subjects {
         counters
             .all
             .retain(|key, counter| Arc::strong_count(counter) > 1 || exists(key));
+
         let all = counters.all.clone();
         drop(counters);
         for (key, counter) in all.into_iter().filter(|(key, _)| exists(key)) {
@@ -152,6 +154,7 @@ impl Subjects {
             if history.advance(counter.totals(), counter.longest_wait(), now, minute) {
                 counter.begin_step();
             }
+
             if *kind == SubjectKind::Listener {
                 readings.silent.extend(
                     history
@@ -160,12 +163,14 @@ impl Subjects {
                 );
             }
         }
+
         let mut at_failing_service = BTreeMap::new();
         let is_mended = |route: Arc<str>, since| {
             histories
                 .get(&(SubjectKind::Route, route))
                 .is_none_or(|(_, it)| it.has_served_after(since))
         };
+
         for ((kind, name), (counter, history)) in histories
             .iter()
             .filter(|(_, (_, history))| history.has_had_trouble())
@@ -183,9 +188,11 @@ impl Subjects {
                     verdict::commonest(&counter.reasons(Outcome::Failed, true)).into(),
                 ));
             }
+
             let Some(numbers) = history.numbers(counter.failed_in_a_row(), now) else {
                 continue;
             };
+
             let last = history.last_request();
             let can_be_replaced = matches!(kind, SubjectKind::Provider | SubjectKind::Service)
                 && now >= last + REPLACED_AFTER;
@@ -201,6 +208,7 @@ impl Subjects {
                             .map(|route| (route, numbers.interruption.usually_unserved)),
                     );
                 }
+
                 let failure_reasons = counter.reasons(Outcome::Failed, true);
                 let refusal_reasons = counter.reasons(
                     Outcome::Refused,
@@ -215,6 +223,7 @@ impl Subjects {
                 });
             }
         }
+
         // The callers that a route always refuses itself do not explain what its service now
         // refuses.
         for route in readings
@@ -227,6 +236,7 @@ impl Subjects {
                     route.interruption.usually_unserved.min(*usual);
             }
         }
+
         readings
     }
 
@@ -243,6 +253,7 @@ impl Subjects {
         let routes = histories.iter().filter(|(key, (counter, _))| {
             key.0 == SubjectKind::Route && refused.iter().any(|path| counter.knows(*path))
         });
+
         routes
             .filter_map(|((_, name), (_, history))| {
                 history.lost_callers(now).map(|time| (name.clone(), time))
@@ -262,6 +273,7 @@ impl Subjects {
             let Some(rest) = other.strip_prefix(name) else {
                 break;
             };
+
             if rest.is_empty() || kind == SubjectKind::Route && rest.starts_with([':', '@']) {
                 for (ago, counts) in history.minutes(minute) {
                     // The route's own counter has the successes already.
@@ -276,6 +288,7 @@ impl Subjects {
                 }
             }
         }
+
         minutes
     }
 

@@ -153,6 +153,7 @@ impl ProblemList {
             found.causes.remove(&(*kind, subject.clone()));
             found.add(*kind, subject, &raised.cause);
         }
+
         drop(raised);
 
         let mut current = lock(&self.current);
@@ -166,6 +167,7 @@ impl ProblemList {
                 is_announced: false,
             });
             (lasting.cause, lasting.requests) = (cause, found.requests.remove(&key));
+
             let KindFacts {
                 severity, delay, ..
             } = key.0.facts();
@@ -174,8 +176,10 @@ impl ProblemList {
                 lasting.is_announced = true;
                 changes.push(ProblemChange::Began(lasting.at(&key, now)));
             }
+
             current.insert(key, lasting);
         }
+
         let ended = before.iter().filter(|(_, lasting)| lasting.is_announced);
         changes.extend(ended.map(|(key, lasting)| ProblemChange::Ended(lasting.at(key, now))));
         changes
@@ -236,6 +240,7 @@ mod tests {
             requests: None,
             lasts: Duration::from_secs(second),
         };
+
         assert_eq!(
             list.update(found(ServiceDown, ["shop", "brief"]), at(0)),
             []
@@ -271,6 +276,7 @@ mod tests {
                 .map(|problem| problem.subject)
                 .collect::<Vec<_>>()
         };
+
         list.raise(ReloadRefused, "a", "", None);
         list.raise(
             TelemetryLost,
@@ -278,6 +284,7 @@ mod tests {
             "",
             Some(start + Duration::from_secs(60)),
         );
+
         assert_eq!(
             (subjects(59), subjects(60)),
             (
@@ -285,6 +292,7 @@ mod tests {
                 vec!["a".to_string()]
             )
         );
+
         list.clear(ReloadRefused, "a");
         assert_eq!(subjects(61), [""; 0]);
     }

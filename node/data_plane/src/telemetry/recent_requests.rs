@@ -84,6 +84,7 @@ impl RequestKind {
         if settings.memory.0 == 0 {
             return None;
         }
+
         match outcome.status {
             _ if outcome.result == Outcome::Failed => Some(Self::Failed),
             400.. => Some(Self::Refused),
@@ -113,6 +114,7 @@ impl RecentRequests {
                 return;
             }
         };
+
         part.records.push_back(record.into());
         part.bytes += record.len() as u64 + OVERHEAD;
         while part.bytes > room
@@ -145,6 +147,7 @@ impl RecentRequests {
                 .map(|record| (kind, record.clone()))
                 .collect::<Vec<_>>()
         };
+
         RequestKind::VARIANTS.iter().copied().flat_map(of).collect()
     }
 
@@ -179,6 +182,7 @@ mod tests {
             is_retried: false,
             waited: Duration::from_millis(3),
         };
+
         let kind = |outcome, chance| RequestKind::of(&outcome, &settings(1_000), chance);
         assert_eq!(
             kind(
@@ -269,6 +273,7 @@ mod tests {
                 &settings,
             );
         }
+
         let all = recent.all();
         assert_eq!(&*all[0].1, b"the failure");
         assert_eq!(&*all.last().expect("the newest refusal").1, b"refused 999");

@@ -54,12 +54,14 @@ impl RefusedCallers {
         let Ok(mut limits) = self.0.try_lock() else {
             return;
         };
+
         if !limits.contains_key(limit) && limits.len() >= LIMITS_MAX {
             limits.retain(|_, recent| now < recent.began + 2 * PERIOD);
             if limits.len() >= LIMITS_MAX {
                 return;
             }
         }
+
         let recent = limits
             .entry(limit.clone())
             .or_insert_with(|| RecentRefusals {
@@ -83,6 +85,7 @@ impl RefusedCallers {
             return Vec::new();
         };
         recent.advance(now);
+
         let mut all: BTreeMap<&Vec<String>, RefusalCount> = BTreeMap::new();
         for (
             caller,
@@ -98,6 +101,7 @@ impl RefusedCallers {
                 error_bound: sum.error_bound + error_bound,
             };
         }
+
         let mut all: Vec<(Vec<String>, RefusalCount)> = all
             .into_iter()
             .map(|(caller, count)| (caller.clone(), count))
@@ -108,6 +112,7 @@ impl RefusedCallers {
                 .cmp(&mine.refused)
                 .then_with(|| one.cmp(other))
         });
+
         all.truncate(count);
         all
     }
@@ -123,6 +128,7 @@ impl RecentRefusals {
             } else {
                 TopCallers::default()
             };
+
             self.began = now;
         }
     }
@@ -134,6 +140,7 @@ impl TopCallers {
             known.refused += 1;
             return;
         }
+
         let mut error_bound = 0;
         if self.0.len() >= CALLERS_MAX
             && let Some((least, count)) = self
@@ -145,6 +152,7 @@ impl TopCallers {
             error_bound = count.refused;
             self.0.remove(&least);
         }
+
         self.0.insert(
             caller,
             RefusalCount {
@@ -177,6 +185,7 @@ mod tests {
                 }
             }
         }
+
         let most = refused.top(&limit, 3, now);
         assert_eq!(
             most.iter()
@@ -184,6 +193,7 @@ mod tests {
                 .collect::<Vec<_>>(),
             [named(2), named(1), named(0)]
         );
+
         for (
             (
                 _,
@@ -200,6 +210,7 @@ mod tests {
                 "{really} are counted as {refused}, {error_bound} of them other callers'"
             );
         }
+
         assert_eq!(refused.top(&limit, 100, now).len(), CALLERS_MAX);
         assert_eq!(refused.top(&LimitName::from("b"), 9, now), []);
     }
@@ -212,6 +223,7 @@ mod tests {
         let at = |second| start + Duration::from_secs(second);
         refused.count(&limit, || named(1), at(0));
         refused.count(&limit, || named(2), at(70));
+
         let callers = |second| {
             refused
                 .top(&limit, 9, at(second))
@@ -219,6 +231,7 @@ mod tests {
                 .map(|(caller, _)| caller)
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(callers(71), [named(1), named(2)]);
         assert_eq!(callers(131), [named(2)]);
         assert!(callers(400).is_empty());

@@ -60,6 +60,7 @@ impl RequestId {
             &mut digits,
             &(u128::from(high) << 64 | u128::from(low)).to_be_bytes(),
         );
+
         let mut text = [b'-'; 36];
         for (to, from) in [
             (0..8, 0..8),
@@ -70,6 +71,7 @@ impl RequestId {
         ] {
             text[to].copy_from_slice(&digits[from]);
         }
+
         Self(RequestIdValue::Created(UuidText(text)))
     }
 

@@ -101,6 +101,7 @@ impl RequestSample {
         } else {
             0
         };
+
         let mut kept = self.lock();
         if let Some((_, size)) = kept
             .requests

@@ -107,6 +107,7 @@ impl RuleNotes {
         {
             self.processor_error = Some(format!("{name}: {error}"));
         }
+
         self.processors.push((name.clone(), result));
     }
 
@@ -169,5 +170,6 @@ pub(crate) fn short_place(place: &SourceLocation) -> String {
             place.line
         )
     };
+
     place.object().unwrap_or_else(in_file)
 }

@@ -86,6 +86,7 @@ mod tests {
                 });
             }
         });
+
         assert_eq!([sums.get(0), sums.get(1)], [600_000; 2]);
     }
 
@@ -94,13 +95,16 @@ mod tests {
         let sums = Sums::<1>::default();
         sums.add(0, 5);
         assert!(sums.by_worker.get().is_none());
+
         sums.add_to_own(0, 2);
         sums.add(0, 1);
         assert_eq!((sums.common.0[0].load(Relaxed), sums.get(0)), (5, 8));
+
         for (total, expected) in [(6, 8), (10, 10)] {
             sums.raise_to(0, total);
             assert_eq!(sums.get(0), expected);
         }
+
         sums.set(0, 1);
         sums.add(0, 1_u64.wrapping_neg());
         assert_eq!(sums.get(0), 0);

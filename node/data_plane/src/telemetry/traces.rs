@@ -114,12 +114,14 @@ fn caller_ids(headers: &HeaderMap) -> Option<(TraceId, SpanId)> {
     if let Some(parent) = only(&TRACEPARENT).and_then(traceparent) {
         return Some(parent);
     }
+
     if let Some(value) = only(&B3) {
         // A sampling decision and the parent span may follow. A value can also be just a sampling
         // decision.
         let mut parts = value.split(|byte| *byte == b'-');
         return b3(parts.next()?, parts.next()?);
     }
+
     b3(only(&X_B3_TRACEID)?, only(&X_B3_SPANID)?)
 }
 
@@ -167,10 +169,12 @@ fn traceparent(value: &[u8]) -> Option<(TraceId, SpanId)> {
         (_, None | Some(b'-')) => {}
         (_, Some(_)) => return None,
     }
+
     if [known[2], known[35], known[52]] != *b"---" {
         return None;
     }
     read_hex(&mut [0; 1], &known[53..])?;
+
     ids(&known[3..35], &known[36..52])
 }
 
@@ -192,6 +196,7 @@ fn ids(trace: &[u8], span: &[u8]) -> Option<(TraceId, SpanId)> {
     if trace.len() != 32 || span.len() != 16 {
         return None;
     }
+
     read_hex(&mut trace_id, trace)?;
     read_hex(&mut span_id, span)?;
     (trace_id != [0; 16] && span_id != [0; 8]).then_some((TraceId(trace_id), SpanId(span_id)))
@@ -220,6 +225,7 @@ impl<const N: usize> Deref for HexText<N> {
 /// with this, and `hex` writes only two digits at a time.
 pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     const EACH: u64 = u64::from_ne_bytes([1; 8]);
+
     for (digits, word) in text
         .as_chunks_mut::<8>()
         .0
@@ -245,6 +251,7 @@ fn read_hex(bytes: &mut [u8], text: &[u8]) -> Option<()> {
         b'a'..=b'f' => Some(digit - b'a' + 10),
         _ => None,
     };
+
     for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
         *byte = digit(pair[0])? << 4 | digit(pair[1])?;
     }
@@ -284,8 +291,10 @@ mod tests {
                 HeaderValue::from_str(value).expect("a value"),
             )
         };
+
         let trace = Trace::of(&fields.iter().map(header).collect(), 1, [2, 3]);
         assert_eq!(&*trace.span_id.text(), "0000000000000001");
+
         if trace.parent_id.is_none() {
             assert_eq!(
                 &*trace.trace_id.text(),
@@ -293,6 +302,7 @@ mod tests {
                 "{fields:?}"
             );
         }
+
         trace
             .parent_id
             .map(|parent| format!("{} {}", &*trace.trace_id.text(), &*parent.text()))
@@ -314,6 +324,7 @@ mod tests {
                 "{valid}"
             );
         }
+
         for valid in ["", "-1", "-d-05e3ac9a4f6e3b90"] {
             let value = format!("4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7{valid}");
             assert_eq!(
@@ -327,6 +338,7 @@ mod tests {
                 "{value}"
             );
         }
+
         let parts = [
             ("x-b3-traceid", "4bf92f3577b34da6a3ce929d0e0e4736"),
             ("x-b3-spanid", "00f067aa0ba902b7"),
@@ -358,6 +370,7 @@ mod tests {
         ] {
             assert_eq!(trace_of(&[("traceparent", invalid)]), None, "{invalid}");
         }
+
         for invalid in [
             "",
             "0",
@@ -368,8 +381,10 @@ mod tests {
         ] {
             assert_eq!(trace_of(&[("b3", invalid)]), None, "{invalid}");
         }
+
         assert_eq!(trace_of(&[]), None);
         assert_eq!(trace_of(&[("x-b3-traceid", "a3ce929d0e0e4736")]), None);
+
         let twice = (
             "traceparent",
             "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
@@ -398,6 +413,7 @@ mod tests {
                 (trace.chance() as f64 / u64::MAX as f64) < share
             }
         };
+
         let (few, many) = (
             (1..=10_000).filter(chosen(0.01)).count(),
             (1..=10_000).filter(chosen(0.5)).count(),

@@ -58,6 +58,7 @@ impl UnreadableCounts {
             kind.count += 1;
             return false;
         }
+
         let has_room = self.0.len() < KINDS_MAX;
         let kind = self
             .0
@@ -67,6 +68,7 @@ impl UnreadableCounts {
                 count: 0,
             });
         kind.count += u64::from(!has_room);
+
         has_room
     }
 
@@ -78,13 +80,16 @@ impl UnreadableCounts {
             if !all && now < kind.since + PERIOD {
                 return true;
             }
+
             let count = std::mem::take(&mut kind.count);
             if count > 0 {
                 taken.push((*address, *cause, count));
             }
+
             kind.since = now;
             count > 0
         });
+
         taken
     }
 }

@@ -129,6 +129,7 @@ impl UsageCounts {
         if table.names.len() < PAIRS_MAX {
             table.names.insert(name.clone());
         }
+
         self.add(
             &mut table,
             Some(UsingClient {
@@ -197,6 +198,7 @@ impl UsageCounts {
         {
             self.filling.notify_one();
         }
+
         let (key, client) = match client {
             None => (key, CountedClient::Anonymous),
             Some(it)
@@ -217,6 +219,7 @@ impl UsageCounts {
                 },
             ),
         };
+
         table.pairs.entry(key).or_insert_with(|| PairCounts {
             client,
             route: route.cloned(),
@@ -257,6 +260,7 @@ impl PairCounts {
         self.bytes_out += used.bytes_out;
         self.cost = self.cost.saturating_add(used.cost);
         self.latency_nanos = self.latency_nanos.saturating_add(nanos);
+
         // From the front, because most requests are quick.
         let bucket = REQUEST_BOUNDS
             .iter()
@@ -304,9 +308,11 @@ mod tests {
             cost: 2,
             latency: Duration::ZERO,
         };
+
         for number in 0..PAIRS_MAX + 10 {
             counts.record_named(&number.to_string(), &route, &used);
         }
+
         counts.record_named("0", &route, &used);
         counts.record(
             Some(UsingClient {
@@ -316,6 +322,7 @@ mod tests {
             Some(&route),
             &used,
         );
+
         let taken: Vec<_> = counts.take().collect();
         let cost_of = |client: CountedClient| {
             taken
@@ -324,6 +331,7 @@ mod tests {
                 .map(|pair| pair.cost)
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(
             (taken.len(), cost_of(CountedClient::Others)),
             (PAIRS_MAX + 2, vec![20])

@@ -40,6 +40,7 @@ impl VersionCalls {
             Some(callers) => callers,
             None => versions.entry(version.clone()).or_default(),
         };
+
         let is_counted = callers.len() < CALLERS_MAX || callers.contains_key(&caller);
         let caller = if is_counted { caller } else { "".into() };
         let calls = callers.entry(caller).or_insert(Calls {
@@ -78,9 +79,11 @@ mod tests {
         for second in 1..=3 {
             calls.record(&version("v1"), "acme".into(), at(second));
         }
+
         for number in 0..=CALLERS_MAX {
             calls.record(&version("v2"), number.to_string().into(), at(9));
         }
+
         let taken = calls.take();
         assert_eq!(
             taken[0],
@@ -94,6 +97,7 @@ mod tests {
                 }
             )
         );
+
         let others: Vec<_> = taken
             .iter()
             .filter(|(_, caller, _)| caller.is_empty())

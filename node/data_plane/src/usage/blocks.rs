@@ -73,13 +73,16 @@ pub(super) fn encode(unsorted: &[u8], version: FileVersion) -> Vec<u8> {
                 append_block(&mut out, std::mem::take(&mut head), &block);
                 block.clear();
             }
+
             if block.is_empty() {
                 head.first_key = key.into();
             }
+
             key.clone_into(&mut head.last_key);
             rows::append(&mut block, key, numbers);
         },
     );
+
     append_block(
         &mut out,
         BlockHead {
@@ -88,6 +91,7 @@ pub(super) fn encode(unsorted: &[u8], version: FileVersion) -> Vec<u8> {
         },
         &block,
     );
+
     out
 }
 
@@ -99,6 +103,7 @@ fn append_block(out: &mut Vec<u8>, head: BlockHead, rows: &[u8]) {
         ..head
     }
     .encode_to_vec();
+
     out.extend(
         (head.len() as u32)
             .to_le_bytes()
@@ -131,6 +136,7 @@ impl FileContent<'_> {
         if offset.saturating_add(length as u64) > self.length() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         match self {
             Self::Memory(bytes) => Ok(bytes[offset as usize..][..length].to_vec()),
             Self::Disk(file, _) => {
@@ -155,6 +161,7 @@ impl FileContent<'_> {
         if crc32fast::hash(&head) != checksum {
             return None;
         }
+
         let head = BlockHead::decode(&*head).ok()?;
         Some(Block {
             head,

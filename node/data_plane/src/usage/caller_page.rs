@@ -64,6 +64,7 @@ impl Usage {
             may_lag: true,
             ..UsageQuery::new(&written, self.now()).map_err(|_| CallerPageError::Month)?
         };
+
         let (pages, key, now) = (
             &self.caller_pages,
             (client.clone(), query.time.start),
@@ -76,15 +77,18 @@ impl Usage {
                 .filter(|(made, _)| is_fresh(made))
                 .map(|(_, page)| page.clone())
         };
+
         if let Some(page) = kept() {
             return Ok(page);
         }
+
         let _turn = timeout(TURN_TIMEOUT, pages.turn.lock())
             .await
             .map_err(|_| CallerPageError::Busy)?;
         if let Some(page) = kept() {
             return Ok(page);
         }
+
         let report = self.report(&query).await;
         let total = std::array::from_fn(|column| {
             report
@@ -92,6 +96,7 @@ impl Usage {
                 .iter()
                 .fold(0_u64, |sum, row| sum.saturating_add(row.numbers[column]))
         });
+
         let days = report.rows.iter().map(|row| {
             let day = row.time.map(|time| {
                 time_text(time)
@@ -104,6 +109,7 @@ impl Usage {
                 counts: named_counts(row.numbers),
             }
         });
+
         let page = json!({
             "client": client,
             "since": time_text(query.time.start),
@@ -112,6 +118,7 @@ impl Usage {
             "total": named_counts(total),
             "days": days.collect::<Vec<_>>(),
         });
+
         let (page, mut kept) = (Bytes::from(format!("{page:#}\n")), lock(&pages.kept));
         if kept.len() >= KEPT_MAX {
             kept.retain(|_, (made, _)| is_fresh(made));
@@ -119,6 +126,7 @@ impl Usage {
         if kept.len() < KEPT_MAX {
             kept.insert(key, (now, page.clone()));
         }
+
         Ok(page)
     }
 }

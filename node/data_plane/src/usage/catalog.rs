@@ -85,12 +85,14 @@ impl Catalog {
             .path
             .as_ref()
             .and_then(|path| serde_json::from_slice(&world.disk().read(path).ok()?).ok());
+
         let began = store
             .files
             .values()
             .map(|file| file.name.begins)
             .min()
             .unwrap_or(now);
+
         self.history = stored
             .inspect(|stored: &History| self.saved = stored.clone())
             .unwrap_or(History {
@@ -114,6 +116,7 @@ impl Catalog {
                 file.version.number.try_into().unwrap_or(u32::MAX),
             );
         }
+
         // The store's own bound goes slowly, so that a wrong clock takes little with it.
         let days_since = Resolution::Day
             .kept_since(now)
@@ -137,6 +140,7 @@ impl Catalog {
         if is_whole {
             self.files.save(world);
         }
+
         if let Some(path) = &self.path
             && self.history != self.saved
             && cluster::replace_in_directory(
@@ -176,12 +180,14 @@ impl Usage {
         known: &ChangePosition,
     ) -> ChangedValues {
         catalog.update(store, self.now());
+
         // A node that cannot read its folder can vouch for nothing.
         let history = if store.unopened.is_some() {
             String::new()
         } else {
             serde_json::json!(catalog.history).to_string()
         };
+
         ChangedValues {
             history,
             now: self.now(),
@@ -202,6 +208,7 @@ impl Usage {
                     "it does not respond in time".into(),
                 ))
             })?;
+
             let member = Arc::<str>::from(member);
             let has_more = changes.has_more;
             self.with_state(
@@ -218,6 +225,7 @@ impl Usage {
                                 .add(Doubt::of_day(own_name, DoubtCause::Clock, time));
                         }
                     }
+
                     if let Ok(history) = serde_json::from_str(&changes.history)
                         && !changes.has_more
                     {
@@ -228,10 +236,12 @@ impl Usage {
                 },
             )
             .await;
+
             if !has_more {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -241,6 +251,7 @@ impl Usage {
         if self.environment.peers.is_none() {
             return;
         }
+
         self.meet_first_members().await;
         for round in 0_usize.. {
             let mut members = self.members();
@@ -249,12 +260,14 @@ impl Usage {
                 .position(|member| member.name == self.environment.node)
                 .unwrap_or_default();
             members.rotate_left(me);
+
             if members.len() > 1 {
                 // The next round asks another one.
                 let _ = self
                     .fetch_catalog(&members[1 + round % (members.len() - 1)].name)
                     .await;
             }
+
             sleep(FETCH_INTERVAL).await;
         }
     }
@@ -266,6 +279,7 @@ impl Usage {
         let (Some(peers), started) = (&self.environment.peers, self.started) else {
             return;
         };
+
         // Each with when it was first seen and its generation, until it has answered.
         let mut met = BTreeMap::<Arc<str>, Option<(u64, u64)>>::new();
         for _ in 0..FIRST_LOOKS {
@@ -277,20 +291,24 @@ impl Usage {
             {
                 return;
             }
+
             for (name, generation) in &peers.linked() {
                 met.entry(name.clone())
                     .or_insert(Some((self.now(), *generation)));
             }
+
             for (name, waiting) in &mut met {
                 let Some((seen, generation)) = *waiting else {
                     continue;
                 };
+
                 let is_there = || peers.linked().get(name) == Some(&generation);
                 let is_silent = is_there()
                     && matches!(
                         self.fetch_catalog(name).await,
                         Err(AskFailure::Unreachable(_))
                     );
+
                 // An answer may have come from a node that has replaced it meanwhile, and knows
                 // nothing.
                 if !is_there() {
@@ -306,8 +324,10 @@ impl Usage {
                 } else if is_silent {
                     continue;
                 }
+
                 *waiting = None;
             }
+
             sleep(LOOK_INTERVAL).await;
         }
     }

@@ -40,6 +40,7 @@ impl Usage {
         for member in members.iter_mut().filter(|member| member.name == *me) {
             member.is_leaving |= is_leaving;
         }
+
         let held = self.with_state(|_, state| {
             let intact = state
                 .store
@@ -53,6 +54,7 @@ impl Usage {
         let mut round = plan.begin(me, members, held.await, self.environment.world.now());
         self.send_offers(plan, &mut round).await;
         lock(&self.status).files_without_copies = round.files_without_copies();
+
         let spare = plan.end(&round);
         if !spare.is_empty() {
             self.with_state(move |_, state| {
@@ -69,6 +71,7 @@ impl Usage {
             })
             .await;
         }
+
         round.copies()
     }
 
@@ -82,6 +85,7 @@ impl Usage {
                     .map(move |files| (member, files))
             })
             .collect();
+
         let from = self.environment.node.to_string();
         let questions = parts.iter().map(|(member, files)| {
             (
@@ -92,6 +96,7 @@ impl Usage {
                 }),
             )
         });
+
         let (questions, mut at) = (questions.collect(), 0);
         self.ask_each(
             questions,
@@ -106,6 +111,7 @@ impl Usage {
                     Err(AskFailure::Unknown) => plan.mark_unable(&member),
                     Err(AskFailure::Unreachable(_)) => {}
                 }
+
                 at += 1;
             },
         )
@@ -128,6 +134,7 @@ impl Usage {
                 if held.is_none() && !state.store.takes(offered.resolution(), offered.begins, now) {
                     return OfferReply::DECLINED;
                 }
+
                 let key = (
                     offered.begins.saturating_add(offered.resolution().span()),
                     offered.id,
@@ -141,8 +148,10 @@ impl Usage {
                     _ = (wanted.len() > WANTED_MAX).then(|| wanted.pop_first());
                     usage.offered.notify_one();
                 }
+
                 held.unwrap_or_default()
             });
+
             OfferReply {
                 versions: versions.collect(),
             }
@@ -160,6 +169,7 @@ impl Usage {
             if next.is_empty() {
                 self.offered.notified().await;
             }
+
             let fetched = join_all(
                 next.iter()
                     .map(|((_, id), (from, _))| self.fetch_file(from, *id)),
@@ -187,6 +197,7 @@ impl Usage {
                     .map_or(0, |file| file.intact_version())
             })
             .await;
+
         let mut whole: Piece = self
             .ask_peer(
                 from,
@@ -200,6 +211,7 @@ impl Usage {
         let Some(name) = FileName::parse(&whole.name).filter(|name| name.id == id) else {
             return Ok(());
         };
+
         while !whole.is_last {
             let piece: Piece = self
                 .ask_peer(
@@ -211,21 +223,25 @@ impl Usage {
                     }),
                 )
                 .await?;
+
             if piece.base != whole.base
                 || piece.bytes.is_empty()
                 || whole.bytes.len() > FILE_SIZE_MAX
             {
                 return Ok(());
             }
+
             whole.bytes.extend_from_slice(&piece.bytes);
             whole.is_last = piece.is_last;
         }
+
         self.with_state(move |_, state| {
             if state.store.files.get(&id).is_none_or(|file| !file.is_open) {
                 state.store.add(&name, whole.bytes);
             }
         })
         .await;
+
         Ok(())
     }
 }

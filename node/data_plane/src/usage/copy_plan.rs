@@ -87,6 +87,7 @@ pub(super) fn keepers<'m>(name: &FileName, members: &'m [UsageMember]) -> Vec<&'
             stable_hash(&[&day, name.node.as_bytes(), b"/", member.name.as_bytes()]),
         )
     });
+
     let mut chosen: Vec<&UsageMember> = Vec::new();
     while chosen.len() < COPIES && !ranked.is_empty() {
         let in_new_region = ranked
@@ -94,6 +95,7 @@ pub(super) fn keepers<'m>(name: &FileName, members: &'m [UsageMember]) -> Vec<&'
             .position(|member| chosen.iter().all(|other| other.region != member.region));
         chosen.push(ranked.remove(in_new_region.unwrap_or_default()));
     }
+
     chosen
 }
 
@@ -110,21 +112,25 @@ impl CopyPlan {
                 .iter()
                 .any(|member| member.name == *name && member.generation == *generation)
         });
+
         members.retain(|member| !member.is_leaving && !self.unable.contains_key(&member.name));
         let (mut stable_since, checked) = self.since.unwrap_or((now, now));
         if members != self.members {
             (self.members, stable_since) = (members, now);
         }
+
         let is_due = stable_since == now || now - checked >= CHECK_INTERVAL;
         if is_due {
             self.settled.clear();
         }
         self.since = Some((stable_since, if is_due { now } else { checked }));
+
         // While members come and go, a spare copy saves fetching it again.
         let removes = now - stable_since >= CHECK_INTERVAL
             && self.members.iter().any(|member| *member.name == *me);
         held.retain(|(name, version)| self.settled.get(&name.id) != Some(version));
         held.sort_by_key(|(name, _)| (std::cmp::Reverse(name.ends()), name.resolution));
+
         let mut round = OfferRound::default();
         for (name, version) in held {
             let keepers = keepers(&name, &self.members);
@@ -134,6 +140,7 @@ impl CopyPlan {
                 begins: name.begins,
                 version,
             };
+
             let others = keepers.iter().filter(|member| *member.name != *me);
             let lacking = others
                 .map(|member| {
@@ -144,6 +151,7 @@ impl CopyPlan {
                         .push(offered)
                 })
                 .count();
+
             round.files.insert(
                 name.id,
                 OfferState {
@@ -155,6 +163,7 @@ impl CopyPlan {
                 },
             );
         }
+
         round
     }
 
@@ -173,6 +182,7 @@ impl CopyPlan {
         let settled = || round.files.iter().filter(|(_, state)| state.lacking == 0);
         self.settled
             .extend(settled().map(|(id, state)| (*id, state.version)));
+
         let mut spare: Vec<_> = settled()
             .filter(|(_, state)| state.may_be_removed)
             .map(|(id, state)| (*id, state.version))
@@ -208,6 +218,7 @@ impl OfferRound {
             } => CopyState::TooFew,
             _ => CopyState::Lacking,
         };
+
         self.files
             .values()
             .map(of_file)

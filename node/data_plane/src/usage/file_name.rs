@@ -90,6 +90,7 @@ impl FileName {
             parts.next()?.parse().ok()?,
             u64::from_str_radix(parts.next()?, 16).ok()?,
         );
+
         let node = parts.next().filter(|node| is_node_name(node))?.into();
         Some(Self {
             id,

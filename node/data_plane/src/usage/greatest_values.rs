@@ -52,12 +52,14 @@ impl GreatestValues {
             .as_ref()
             .and_then(|path| world.disk().read(path).ok())
             .unwrap_or_default();
+
         if let Some((_, entries)) = stored
             .split_first_chunk()
             .filter(|(checksum, entries)| **checksum == crc32fast::hash(entries).to_le_bytes())
         {
             self.add_entries(entries);
         }
+
         self.saved_change = self.position.change;
     }
 
@@ -66,6 +68,7 @@ impl GreatestValues {
         if self.saved_change == self.position.change {
             return;
         }
+
         let entries = encode(self.values.iter());
         if cluster::replace_in_directory(
             &*world.disk(),
@@ -101,17 +104,20 @@ impl GreatestValues {
         } else {
             0
         };
+
         let mut changed: Vec<_> = self
             .values
             .iter()
             .filter(|(_, (_, change))| *change > after)
             .collect();
         changed.sort_unstable_by_key(|(_, (_, change))| *change);
+
         let left_out = changed.get(ANSWERED_MAX).map(|(_, (_, change))| *change);
         let position = ChangePosition {
             change: left_out.map_or(self.position.change, |change| change - 1),
             ..self.position
         };
+
         let entries = encode(changed.into_iter().take(ANSWERED_MAX));
         ChangedValues {
             entries,

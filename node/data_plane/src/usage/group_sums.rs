@@ -66,6 +66,7 @@ impl GroupSums {
         } else {
             self.place(key, numbers)
         };
+
         if let Some(at) = at {
             self.next = at + 1;
             rows::add(
@@ -82,14 +83,17 @@ impl GroupSums {
         if self.ends_at.as_deref().is_some_and(|end| key > end) {
             return None;
         }
+
         match self.find(key) {
             Ok(at) => return Some(at),
             Err(at) if at == self.len() => return self.push(key),
             Err(_) => rows::append_encoded(&mut self.waiting, key, numbers),
         }
+
         if self.waiting.len() > WAITING_MIN + self.keys.len() / 4 {
             self.sort();
         }
+
         None
     }
 
@@ -110,6 +114,7 @@ impl GroupSums {
                 Ordering::Greater => high = at,
             }
         }
+
         Err(low)
     }
 
@@ -121,6 +126,7 @@ impl GroupSums {
             self.end_at(&last);
             return None;
         }
+
         self.keys.extend_from_slice(key);
         self.starts.push(self.keys.len() as u32);
         self.sums.resize(self.len() * self.width, 0);
@@ -139,6 +145,7 @@ impl GroupSums {
         if self.waiting.is_empty() {
             return;
         }
+
         let (mut merged, mut at) = (
             Self {
                 ends_at: self.ends_at.take(),
@@ -151,6 +158,7 @@ impl GroupSums {
                 merged.sums[to * self.width..].copy_from_slice(&sums[..self.width]);
             }
         };
+
         // No key that waits is among the others.
         rows::sum_sorted(
             &self.waiting,
@@ -163,6 +171,7 @@ impl GroupSums {
                 append(key, sums);
             },
         );
+
         for at in at..self.len() {
             append(self.key(at), &self.sums[at * self.width..]);
         }
@@ -205,6 +214,7 @@ mod tests {
                 sums.add(&key, &[1]);
                 *expected.entry(key).or_default() += 1;
             }
+
             let (found, is_cut): (Vec<_>, _) = (
                 sums.sorted()
                     .map(|(key, sums)| (key.to_vec(), sums[0]))

@@ -84,6 +84,7 @@ impl History {
             node: node.into(),
             cause: DoubtCause::Restored(made),
         });
+
         history
     }
 
@@ -91,9 +92,11 @@ impl History {
         let is_alike = |other: &Doubt| {
             other.cause == doubt.cause && other.from <= doubt.from && doubt.until <= other.until
         };
+
         if self.doubts.iter().any(is_alike) {
             return;
         }
+
         let is_full = self.doubts.len() >= DOUBTS_MAX;
         match self.doubts.iter_mut().find(|other| {
             is_full && std::mem::discriminant(&other.cause) == std::mem::discriminant(&doubt.cause)
@@ -119,6 +122,7 @@ impl History {
             }
             DoubtCause::Clock | DoubtCause::Off => false,
         };
+
         let is_about_files =
             |own: &&Doubt| !matches!(own.cause, DoubtCause::Clock | DoubtCause::Off);
         has_begun
@@ -146,11 +150,13 @@ impl History {
             .filter(|doubt| !self.settles(own_name, time - now, doubt))
             .cloned()
             .collect();
+
         self.doubts
             .retain(|doubt| !other.settles(name, own_time - now, doubt));
         for doubt in adopted {
             self.add(doubt);
         }
+
         // A clock that is wrong takes no doubt away.
         self.doubts.retain(|doubt| {
             doubt.until >= Resolution::Day.kept_since(now) || doubt.cause == DoubtCause::Clock
@@ -204,6 +210,7 @@ mod tests {
             began: 900,
             doubts: vec![doubt],
         };
+
         // It has started at 902, and its clock is five seconds behind.
         let mut successor = History {
             began: 897,
@@ -213,6 +220,7 @@ mod tests {
             second.merge(("second", 910), ("lone", 905), &successor);
             successor.merge(("lone", 905), ("second", 910), &second);
         }
+
         assert_eq!(
             (second.doubts.len(), successor.doubts.len(), second.began),
             (1, 1, 900)
@@ -225,6 +233,7 @@ mod tests {
             began,
             doubts: Vec::new(),
         };
+
         let restored = |made| History::restored(Some(since(10)), "a", made, 900);
         for own in [restored(500), History::restored(None, "a", 500, 900)] {
             assert_eq!(
@@ -251,6 +260,7 @@ mod tests {
         for day in 0..2 * DOUBTS_MAX as u64 {
             history.add(Doubt::of_day("a", DoubtCause::Off, day * DAY));
         }
+
         assert_eq!(history.doubts.len(), DOUBTS_MAX);
         assert!((0..2 * DOUBTS_MAX as u64).all(|day| {
             history

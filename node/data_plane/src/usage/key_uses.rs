@@ -27,6 +27,7 @@ impl Usage {
             count += 1;
             key_uses.add(*id.bytes(), minute)
         });
+
         if key_uses.values.len() > count + UNKNOWN_MAX {
             key_uses.values.retain(|id, _| {
                 str::from_utf8(id)
@@ -57,6 +58,7 @@ impl Usage {
             else {
                 return;
             };
+
             let member = member.into();
             let has_more = changes.has_more;
             self.with_state(move |usage, state| {
@@ -66,6 +68,7 @@ impl Usage {
                 }
             })
             .await;
+
             if !has_more {
                 return;
             }

@@ -108,6 +108,7 @@ impl UsageQuery {
         } else {
             "client"
         };
+
         let by = dimensions(written.by.as_deref().unwrap_or(default))?;
         let has_clients = written.client.is_some() || by.contains(&Dimension::Client);
         if has_clients && by.contains(&Dimension::Minute) {
@@ -115,6 +116,7 @@ impl UsageQuery {
                 "minutes are counted by route alone: leave the client out, or ask by `hour`".into(),
             );
         }
+
         let asked = asked_time(written, &by, now)?;
         let fits = |resolution: Resolution| asked.start >= resolution.kept_since(now);
         let is_whole_days = asked.start % DAY == 0 && (asked.end % DAY == 0 || asked.end > now);
@@ -126,6 +128,7 @@ impl UsageQuery {
             () if fits(Resolution::Hour) => Resolution::Hour,
             () => Resolution::Day,
         };
+
         let (step, kept_since) = (resolution.step(), resolution.kept_since(now));
         let is_between_steps = |text: &Option<String>, time: u64| {
             text.as_ref()
@@ -133,6 +136,7 @@ impl UsageQuery {
                 && !time.is_multiple_of(step)
                 && time < now
         };
+
         let ranked_by = ranking(written)?;
         Ok(Self {
             client: written
@@ -199,6 +203,7 @@ fn dimensions(text: &str) -> Result<Vec<Dimension>, String> {
             word.chars().take(40).collect::<String>()
         ));
     }
+
     let by: Vec<_> = Dimension::VARIANTS
         .iter()
         .copied()
@@ -207,6 +212,7 @@ fn dimensions(text: &str) -> Result<Vec<Dimension>, String> {
     if by.iter().filter(|dimension| dimension.is_time()).count() > 1 {
         return Err("`by` takes only one of minute, hour, day and month".into());
     }
+
     Ok(by)
 }
 
@@ -215,15 +221,18 @@ fn asked_time(written: &QueryParameters, by: &[Dimension], now: u64) -> Result<R
         if written.since.is_some() || written.until.is_some() {
             return Err("`month` replaces `since` and `until`".into());
         }
+
         let inside = match &**month {
             "this" => Some(now),
             "last" => Some(month_of(now).start.saturating_sub(1)),
             _ => format!("{month}-01").parse().ok().and_then(seconds_of_date),
         };
+
         return inside
             .map(month_of)
             .ok_or_else(|| "`month` is `this`, `last`, or a month such as 2026-11".into());
     }
+
     let time = |name: &str, text: &Option<String>| {
         let wrong = || {
             format!(
@@ -231,10 +240,12 @@ fn asked_time(written: &QueryParameters, by: &[Dimension], now: u64) -> Result<R
                  2026-11-24T06:00:00Z"
             )
         };
+
         text.as_deref()
             .map(|text| parse_time(text, now).ok_or_else(wrong))
             .transpose()
     };
+
     let end = time("until", &written.until)?.unwrap_or(now + 1);
     let start = time("since", &written.since)?.unwrap_or_else(|| match () {
         () if by.contains(&Dimension::Minute) => end.saturating_sub(HOUR),
@@ -242,6 +253,7 @@ fn asked_time(written: &QueryParameters, by: &[Dimension], now: u64) -> Result<R
         () if by.contains(&Dimension::Month) => Resolution::Day.kept_since(now),
         () => month_of(end.saturating_sub(1)).start,
     });
+
     if start < end {
         Ok(start..end)
     } else {
@@ -253,6 +265,7 @@ fn parse_time(text: &str, now: u64) -> Option<u64> {
     if let Ok(ago) = config::parse_duration(text) {
         return Some(now.saturating_sub(ago.as_secs()));
     }
+
     match text.parse::<Timestamp>() {
         Ok(time) => u64::try_from(time.as_second()).ok(),
         // A date would also be read from a time without its offset.

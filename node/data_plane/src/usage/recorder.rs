@@ -72,6 +72,7 @@ impl Recorder {
         } else {
             "node".into()
         };
+
         Self {
             node,
             open: Default::default(),
@@ -101,6 +102,7 @@ impl Recorder {
             .filter(|before| now.abs_diff(*before) <= MINUTE)
             .unwrap_or(now);
         let had_files = self.has_files();
+
         // Other members take nothing of a damaged file, so the counts go on in a new one.
         let damaged: Vec<_> = self
             .open
@@ -117,6 +119,7 @@ impl Recorder {
             },
             now,
         );
+
         let mut routes = BTreeMap::<String, [u64; ROUTE_NUMBERS]>::new();
         for pair in pairs {
             let route = rows::stored_name(pair.route.as_ref().map_or("", |route| route.as_str()));
@@ -134,6 +137,7 @@ impl Recorder {
                     0
                 };
             }
+
             match routes.get_mut(&*route) {
                 Some(sums) => {
                     for (sum, more) in sums.iter_mut().zip(numbers) {
@@ -142,8 +146,10 @@ impl Recorder {
                 }
                 None => _ = routes.insert(route.into(), numbers),
             }
+
             yielding::step();
         }
+
         let minute = format!("{:02}", at / MINUTE % 60);
         for (route, numbers) in &routes {
             for &resolution in Resolution::VARIANTS {
@@ -152,6 +158,7 @@ impl Recorder {
                 } else {
                     ""
                 };
+
                 rows::append(
                     &mut self.file(resolution, at, &random).rows,
                     &rows::key(ROUTES, &[route, minute]),
@@ -160,16 +167,19 @@ impl Recorder {
                 yielding::step();
             }
         }
+
         for (version, caller, calls) in calls {
             self.file(Resolution::Day, at, &random)
                 .add_calls(&version, &caller, calls);
         }
+
         let goes_on = !is_last && (had_files || self.has_files());
         self.close(
             store,
             |file| is_last || file.name.begins != file.name.resolution.file_at(now),
             now,
         );
+
         if goes_on {
             // Only a file without an end tells a report that its node was killed, so the next ones
             // begin at once.
@@ -177,6 +187,7 @@ impl Recorder {
                 self.file(resolution, now, &random);
             }
         }
+
         let changed = self
             .open
             .iter_mut()
@@ -231,6 +242,7 @@ impl OpenFile {
                 numbers,
             ),
         }
+
         own.is_none()
     }
 
@@ -245,6 +257,7 @@ impl OpenFile {
                 ],
             )
         };
+
         let key = Some(key(caller))
             .filter(|own| self.has_room(2, own))
             .unwrap_or_else(|| key(""));
@@ -270,6 +283,7 @@ impl OpenFile {
         if self.keys.insert(hash) {
             (*rows, *bytes) = (*rows + 1, *bytes + key.len());
         }
+
         true
     }
 
@@ -285,6 +299,7 @@ impl OpenFile {
             &self.name,
             blocks::encode(&std::mem::take(&mut self.rows), version),
         );
+
         store
             .files
             .entry(self.name.id)
@@ -300,6 +315,7 @@ fn client_key(client: &CountedClient, route: &str) -> Option<ClientKey> {
         CountedClient::Named { name, has_record } => (&**name, Some(usize::from(!has_record))),
         CountedClient::Others => return None,
     };
+
     Some(ClientKey {
         key: rows::key(CLIENTS, &[&rows::stored_name(name), route]),
         room,
@@ -318,6 +334,7 @@ fn numbers(pair: &PairCounts) -> [u64; ROUTE_NUMBERS] {
         pair.cost,
         pair.latency_nanos / 1_000,
     ];
+
     std::array::from_fn(|at| {
         first
             .get(at)

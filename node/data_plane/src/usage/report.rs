@@ -103,6 +103,7 @@ impl Usage {
                 for (sum, more) in total.iter_mut().zip(numbers) {
                     *sum = sum.saturating_add(*more);
                 }
+
                 let rank = Reverse(numbers[column as usize]);
                 if best.len() < query.rows || best.peek().is_some_and(|(worst, _, _)| rank < *worst)
                 {
@@ -111,6 +112,7 @@ impl Usage {
                 }
             })
             .await;
+
             report.rows = best
                 .into_sorted_vec()
                 .iter()
@@ -125,19 +127,23 @@ impl Usage {
                 .collect();
             report.next = sums.ends_at;
         }
+
         report.missing = reading.plan.missing;
         report.missing.extend(
             query
                 .expired_before
                 .map(|before| MissingUsage::Expired { before }),
         );
+
         report
             .missing
             .extend(query.is_widened.then_some(MissingUsage::Widened {
                 since: query.time.start,
             }));
+
         report.missing.sort();
         report.missing.dedup();
+
         UsageReport {
             silent: reading.silent,
             ..report
@@ -159,6 +165,7 @@ impl Usage {
                 files.retain(|file| *file.node == *self.environment.node);
             }
         }
+
         let mut callers = Vec::<CallerCalls>::new();
         self.read_all(
             &mut reading,
@@ -178,6 +185,7 @@ impl Usage {
                     last: numbers[1],
                     first: rows::inverted(numbers[2]),
                 };
+
                 let is_full = callers.len() >= CALLERS_MAX;
                 match callers.last_mut().filter(|last| {
                     is_full
@@ -199,6 +207,7 @@ impl Usage {
             },
         )
         .await;
+
         VersionReport {
             callers,
             silent: reading.silent,
@@ -210,6 +219,7 @@ impl Usage {
         if !list.may_lag {
             self.record(state, false);
         }
+
         let resolution = list.resolution();
         let files = state.store.files.values();
         let files = files.filter(|file| {
@@ -217,6 +227,7 @@ impl Usage {
                 && file.name.ends() > list.from
                 && file.name.begins < list.until
         });
+
         let files = files.map(|file| ListedFile {
             id: file.name.id,
             node: file.name.node.to_string(),
@@ -225,12 +236,14 @@ impl Usage {
             is_open: file.is_open,
             is_damaged: file.is_damaged,
         });
+
         let doubts = state
             .catalog
             .history
             .doubts
             .iter()
             .filter(|doubt| doubt.overlaps(list.from, list.until));
+
         ListReply {
             files: files.collect(),
             dropped_before: state.store.dropped_before[resolution as usize],
@@ -255,6 +268,7 @@ impl Usage {
                     .map(|member| member.name)
                     .filter(|name| *name != self.environment.node),
             );
+
             silent.extend(
                 peers
                     .gone()
@@ -262,6 +276,7 @@ impl Usage {
                     .map(|(name, why)| (name, AskFailure::Unreachable(why))),
             );
         }
+
         // First, so that no file is known that the lists cannot have yet.
         let known: Vec<_> = self
             .with_state(move |_, state| {
@@ -271,6 +286,7 @@ impl Usage {
                     .collect()
             })
             .await;
+
         let mut lists = Vec::new();
         let questions = members
             .into_iter()
@@ -281,9 +297,11 @@ impl Usage {
             Err(why) => silent.push((member, why)),
         })
         .await;
+
         let doubts = report_plan::doubts(&list, &lists, &known, self.now());
         let mut plan = report_plan::plan(&list, lists);
         plan.missing.extend(doubts);
+
         Reading { plan, silent }
     }
 
@@ -297,11 +315,13 @@ impl Usage {
             groups_max: GROUPS_MAX as u32,
             ..scan
         };
+
         loop {
             let mut sums = self.read_page(reading, &scan).await;
             for (key, numbers) in sums.sorted() {
                 visit(key, numbers);
             }
+
             match sums.ends_at.filter(|key| *key > scan.after) {
                 Some(key) => scan.after = key,
                 None => return,
@@ -316,12 +336,14 @@ impl Usage {
                 .chunks(FILES_IN_SCAN)
                 .map(move |files| (member, files))
         });
+
         let question = |files: &[ListedFile]| {
             Question::Scan(Scan {
                 files: files.iter().map(|file| file.id).collect(),
                 ..scan.clone()
             })
         };
+
         let questions = parts
             .map(|(member, files)| (member.clone(), question(files)))
             .collect();
@@ -336,6 +358,7 @@ impl Usage {
                         reply,
                     ))
                 };
+
                 let unreadable = match answer.and_then(|reply| {
                     unpack(reply).ok_or(AskFailure::Unreachable("its sums cannot be read".into()))
                 }) {
@@ -343,6 +366,7 @@ impl Usage {
                         if let Some(key) = &reply.ends_at {
                             sums.end_at(key);
                         }
+
                         for (key, numbers) in rows::each(&unpacked) {
                             sums.add(key, numbers);
                         }
@@ -353,6 +377,7 @@ impl Usage {
                         None
                     }
                 };
+
                 let files = plan.files.get(&member).into_iter().flatten();
                 let lost = files
                     .filter(|file| unreadable.as_ref().is_none_or(|ids| ids.contains(&file.id)));
@@ -361,12 +386,14 @@ impl Usage {
                         node: file.node.as_str().into(),
                         begins: file.begins,
                     }));
+
                 if unreadable.is_none() {
                     plan.files.remove(&member);
                 }
             },
         )
         .await;
+
         sums
     }
 

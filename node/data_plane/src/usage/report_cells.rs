@@ -22,6 +22,7 @@ pub fn columns(report: &UsageTable) -> Vec<TableColumn> {
         .map(TableColumn::By)
         .chain(Column::VARIANTS.iter().copied().map(TableColumn::Count))
         .collect();
+
     if report.has_latency {
         columns.extend([
             TableColumn::MeanLatency,
@@ -29,6 +30,7 @@ pub fn columns(report: &UsageTable) -> Vec<TableColumn> {
             TableColumn::P99Latency,
         ]);
     }
+
     columns
 }
 
@@ -60,9 +62,11 @@ impl TableColumn {
                 .take(length)
                 .collect()
         };
+
         let latency = |text: fn(&UsageLatency) -> String| {
             row.latency_ms.as_ref().map(text).unwrap_or_default()
         };
+
         match self {
             Self::By(Dimension::Month) => time("2026-11".len()),
             Self::By(Dimension::Day) => time("2026-11-24".len()),
@@ -88,6 +92,7 @@ impl TableColumn {
             Self::By(Dimension::Version) => &row.version,
             _ => return None,
         };
+
         name.as_ref()?.as_deref()
     }
 }
@@ -125,6 +130,7 @@ fn csv_lines(rows: impl IntoIterator<Item = Vec<String>>) -> Vec<u8> {
             .write_record(row)
             .expect("all rows have the same columns");
     }
+
     writer.into_inner().expect("writing to memory cannot fail")
 }
 
@@ -147,6 +153,7 @@ fn as_text(name: String) -> String {
     const MONTHS: [&str; 12] = [
         "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
     ];
+
     let lower = name.to_lowercase();
     let word = lower.trim_end_matches(|it: char| it.is_ascii_digit() || " -/.,".contains(it));
     let is_date = word.len() < lower.len()
@@ -167,12 +174,14 @@ mod tests {
         for name in ["acme", "Müller, \"Söhne\"", "a=1", "market", "orders-v2"] {
             assert_eq!(as_text(name.into()), name);
         }
+
         for name in [
             "=1+1", "+49", "-2", "@SUM(A1)", " =1", "＝1", "007", "1e5", "1-2", "MARCH1", "sep-2",
             "TRUE", "(others)", "'a",
         ] {
             assert_eq!(as_text(name.into()), format!("'{name}"));
         }
+
         assert_eq!(as_text("a;=1".into()), "a;'=1");
     }
 }

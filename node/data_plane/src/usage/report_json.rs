@@ -76,6 +76,7 @@ fn table_row(row: &UsageRow, by: &[Dimension]) -> UsageTableRow {
         by.contains(&dimension)
             .then(|| (!text.is_empty()).then(|| text.to_string()))
     };
+
     let counts = named_counts(row.numbers);
     let latency_ms = row.latency.split_first().and_then(|(micros, buckets)| {
         let mean = micros.checked_div(counts.requests)? as f64 / 1e3;
@@ -134,6 +135,7 @@ fn gap(missing: &MissingUsage, until: u64) -> UsageGap {
             DoubtCause::Off => ("off", Some(&**node), from),
         },
     };
+
     let at = time_text(*time).replace(".000", "");
     let text = match missing {
         MissingUsage::Expired { .. } => format!("the time before {at} is older than what is kept"),
@@ -197,6 +199,7 @@ fn gap(missing: &MissingUsage, until: u64) -> UsageGap {
             DoubtCause::Off => format!("usage was turned off at {node} on the day from {at}"),
         },
     };
+
     UsageGap {
         kind: kind.into(),
         node: node.map(String::from),

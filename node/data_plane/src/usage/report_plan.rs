@@ -81,6 +81,7 @@ pub(super) fn doubts(
                     .max(held.get(&file.id).copied().unwrap_or_default()),
             );
         }
+
         missing.extend(list.unopened.clone().map(|why| MissingUsage::Unopened {
             node: node.clone(),
             why,
@@ -91,6 +92,7 @@ pub(super) fn doubts(
                 .filter_map(|doubt| serde_json::from_str(doubt).ok())
                 .map(MissingUsage::Doubted),
         );
+
         let times = list
             .now
             .filter(|own| own.abs_diff(now) > CLOCKS_APART_MAX)
@@ -101,22 +103,26 @@ pub(super) fn doubts(
             .filter(|day| day.overlaps(asked.from, asked.until));
         missing.extend(days.map(MissingUsage::Doubted));
     }
+
     let dropped_before = lists
         .iter()
         .map(|(_, list)| list.dropped_before)
         .max()
         .unwrap_or_default();
+
     // The copies of a killed node's file may lack its last version.
     let is_lost = |file: &&KnownFile| {
         held.get(&file.id)
             .is_none_or(|version| version + 1 < file.version)
     };
+
     let of_report = known
         .iter()
         .filter(|file| (dropped_before..asked.until).contains(&file.begins));
     missing.extend(of_report.filter(is_lost).map(|file| MissingUsage::Lost {
         begins: file.begins,
     }));
+
     if let Some(early) = known
         .iter()
         .find(|file| file.begins > now + CLOCKS_APART_MAX)
@@ -126,6 +132,7 @@ pub(super) fn doubts(
             begins: early.begins,
         });
     }
+
     missing
 }
 
@@ -141,6 +148,7 @@ pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPla
                 before: list.dropped_before,
             });
         }
+
         for file in list.files {
             copies
                 .entry(file.id)
@@ -148,6 +156,7 @@ pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPla
                 .push((member.clone(), file));
         }
     }
+
     for copies in copies.into_values() {
         let is_open = copies.iter().any(|(_, file)| file.is_open);
         let load =
@@ -158,6 +167,7 @@ pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPla
             .max_by_key(|(member, file)| (!file.is_damaged, file.version.number, load(member)));
         let Some((member, file)) = best else { continue };
         let node = || Arc::from(&*file.node);
+
         if Some(file.version.number) < newest {
             plan.missing.push(MissingUsage::Unreadable {
                 node: node(),
@@ -173,7 +183,9 @@ pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPla
                 after: file.version.counted_until,
             });
         }
+
         plan.files.entry(member).or_default().push(file);
     }
+
     plan
 }

@@ -50,6 +50,7 @@ pub(super) fn stored_name(name: &str) -> Cow<'_, str> {
     if name.len() <= NAME_MAX && name.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return name.into();
     }
+
     let mut stored = String::with_capacity(name.len().min(NAME_MAX));
     for character in name.chars().map(|it| {
         if it.is_control() {
@@ -63,6 +64,7 @@ pub(super) fn stored_name(name: &str) -> Cow<'_, str> {
         }
         stored.push(character);
     }
+
     stored.into()
 }
 
@@ -73,6 +75,7 @@ pub(super) fn key(table: u8, texts: &[&str]) -> Vec<u8> {
         key.extend((at > 0).then_some(0));
         key.extend_from_slice(text.as_bytes());
     }
+
     key
 }
 
@@ -88,10 +91,12 @@ pub(super) fn append(out: &mut Vec<u8>, key: &[u8], numbers: &[u64]) {
         .rposition(|number| *number > 0)
         .map_or(0, |last| last + 1)];
     append_encoded(out, key, &[]);
+
     let start = out.len();
     for number in numbers {
         put_number(*number, out);
     }
+
     // 25 numbers of ten bytes fit.
     out[start - 1] = (out.len() - start) as u8;
 }
@@ -142,6 +147,7 @@ pub(super) fn add(table: u8, sums: &mut [u64], mut numbers: &[u8]) {
         let Some(number) = take_number(&mut numbers) else {
             return;
         };
+
         *sum = if table == VERSIONS && at > 0 {
             number.max(*sum)
         } else {
@@ -162,11 +168,13 @@ pub(super) fn sum_sorted(
         offsets.push(offset as u32);
     }
     let row = |offset: &u32| take_row(&mut &rows[*offset as usize..]).unwrap_or_default();
+
     // This sort finds the runs that are sorted already.
     offsets.sort_by(|a, b| {
         yielding::step();
         row(a).0.cmp(row(b).0)
     });
+
     for same in offsets.chunk_by(|a, b| row(a).0 == row(b).0) {
         let (key, mut sums) = (row(&same[0]).0, [0; ROUTE_NUMBERS]);
         for offset in same {

@@ -30,11 +30,13 @@ pub(super) fn scan(store: &mut UsageStore, scan: &Scan) -> ScanReply {
         }
         reply.unreadable.push(*id);
     }
+
     let mut page = Vec::new();
     let full_at = sums.sorted().find_map(|(key, numbers)| {
         rows::append(&mut page, key, numbers);
         (page.len() > PAGE_SIZE_MAX - (4 << 10)).then(|| key.to_vec())
     });
+
     ScanReply {
         rows: blocks::pack(&page),
         ends_at: full_at.or(sums.ends_at),
@@ -60,18 +62,22 @@ fn scan_file(
         if !may_have_groups(&block.head, scan, sums.ends_at.as_deref()) {
             continue;
         }
+
         let Some(unpacked) = unpacker.rows(&content, &block) else {
             is_intact = false;
             continue;
         };
+
         let is_after = scan.after.is_empty()
             || is_in_order(scan)
                 && first_text(&block.head.first_key)
                     > Some((scan.table as u8, rows::split(&scan.after).0));
+
         for (key, numbers) in rows::each(unpacked) {
             let Some(texts) = key.strip_prefix(&[scan.table as u8]) else {
                 continue;
             };
+
             group.clear();
             if write_group(&mut group, texts, scan, (&file.name, &whole_file)).is_some()
                 && (is_after || group > scan.after)
@@ -80,6 +86,7 @@ fn scan_file(
             }
         }
     }
+
     Some(is_intact && end == content.length() && !file.is_damaged)
 }
 
@@ -108,6 +115,7 @@ fn may_have_groups(head: &BlockHead, scan: &Scan, ends_at: Option<&[u8]>) -> boo
         ),
         None => (&[][..], None),
     };
+
     let is_before = first_text(&head.last_key).is_none_or(|start| start < (table, first));
     let is_after =
         first_text(&head.first_key).is_none_or(|start| start > (table, last.unwrap_or(&[u8::MAX])));
@@ -131,6 +139,7 @@ fn write_group(
         (CLIENTS, (client, route)) => (client, route, &[][..]),
         (_, (route, minute)) => (&[][..], route, minute),
     };
+
     if scan
         .client
         .as_ref()
@@ -138,6 +147,7 @@ fn write_group(
     {
         return None;
     }
+
     let (mut route, mut version) = (whole_route, &[][..]);
     if (scan.route.is_some()
         || Dimension::Route.is_in(scan.by)
@@ -147,6 +157,7 @@ fn write_group(
     {
         (route, version) = (&whole_route[..at], &whole_route[at + 1..]);
     }
+
     // A route has its versions and operations.
     let is_within = |wanted: &String| {
         matches!(
@@ -154,9 +165,11 @@ fn write_group(
             Some([] | [b'@' | b':', ..])
         )
     };
+
     if !scan.route.as_ref().is_none_or(is_within) {
         return None;
     }
+
     for (dimension, text) in [
         (Dimension::Client, client),
         (Dimension::Route, route),
@@ -167,6 +180,7 @@ fn write_group(
         }
         group.push(0);
     }
+
     if minute.is_empty() {
         group.extend_from_slice(time_of_file);
     } else {
@@ -178,6 +192,7 @@ fn write_group(
                 .then(|| time_of_group(scan, time))?,
         );
     }
+
     Some(())
 }
 
@@ -195,5 +210,6 @@ fn time_of_group(scan: &Scan, time: u64) -> Vec<u8> {
         Some(_) => month_of(time).start,
         None => return Vec::new(),
     };
+
     begins.to_be_bytes().into()
 }

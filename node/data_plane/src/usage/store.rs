@@ -105,6 +105,7 @@ impl StoredFile {
         let [base, _, ..] = self.ends[..] else {
             return false;
         };
+
         let is_over = !self.is_open && now > self.name.ends() + MINUTE;
         !self.is_damaged
             && (is_over
@@ -133,6 +134,7 @@ impl UsageStore {
         if self.is_opened {
             return false;
         }
+
         let listed = self.directory.as_ref().map_or(Ok(Vec::new()), |directory| {
             self.disk.list(directory).or_else(cluster::unless_missing)
         });
@@ -146,11 +148,13 @@ impl UsageStore {
             listed.is_ok(),
             listed.as_ref().err().map(ToString::to_string),
         );
+
         for path in listed.into_iter().flatten() {
             let text = path
                 .file_name()
                 .and_then(|name| name.to_str())
                 .unwrap_or_default();
+
             if text == DROPPED_FILE {
                 // Without it, the catalog still names the files that are missing.
                 self.dropped_before = self
@@ -172,6 +176,7 @@ impl UsageStore {
                 let _ = self.disk.remove(&path);
             }
         }
+
         self.is_opened
     }
 
@@ -194,10 +199,12 @@ impl UsageStore {
             .disk
             .open(path)
             .and_then(|file| file.length().map(|length| FileContent::Disk(file, length)));
+
         for block in content.iter().flat_map(FileContent::blocks) {
             let Some(version) = block.head.completes else {
                 continue;
             };
+
             if if stored.ends.is_empty() {
                 !version.is_base
             } else {
@@ -205,6 +212,7 @@ impl UsageStore {
             } {
                 break;
             }
+
             // After a power cut, a file may have its last length without its last bytes.
             if !version.is_base
                 && content.iter().any(|content| {
@@ -213,9 +221,11 @@ impl UsageStore {
             {
                 break;
             }
+
             stored.version = version;
             stored.ends.push(block.end());
         }
+
         stored.is_damaged = stored.ends.is_empty();
         self.files.insert(stored.name.id, stored);
     }
@@ -249,6 +259,7 @@ impl UsageStore {
         let Some(versions) = whole_versions(&bytes) else {
             return false;
         };
+
         let first = versions[0].0;
         let last = versions[versions.len() - 1].0;
         let known = self.files.get(&name.id);
@@ -261,9 +272,11 @@ impl UsageStore {
             Some(file) => !file.ends.is_empty() && first.number == file.version.number + 1,
             None => first.is_base,
         };
+
         if follows {
             self.write(name, bytes, &versions);
         }
+
         follows
     }
 
@@ -272,6 +285,7 @@ impl UsageStore {
             .files
             .remove(&name.id)
             .unwrap_or_else(|| StoredFile::new(name.clone()));
+
         let replaces = versions[0].0.is_base;
         let offset = if replaces { 0 } else { file.size() };
         if replaces {
@@ -284,6 +298,7 @@ impl UsageStore {
             memory.extend_from_slice(&bytes);
         } else if let Err(error) = self.append_on_disk(name, offset, &bytes) {
             self.trouble = Some(error.to_string());
+
             // What cannot be read back is zeros, and so is found damaged.
             let before = self
                 .content(&file)
@@ -291,10 +306,12 @@ impl UsageStore {
             file.memory =
                 Some([before.unwrap_or_else(|_| vec![0; offset as usize]), bytes].concat());
         }
+
         for (version, end) in versions {
             file.version = *version;
             file.ends.push(offset + end);
         }
+
         self.files.insert(name.id, file);
     }
 
@@ -321,12 +338,14 @@ impl UsageStore {
         else {
             return Piece::default();
         };
+
         let after = fetch
             .after
             .checked_sub(file.base())
             .map_or(0, |versions| file.ends[versions as usize]);
         let offset = after.saturating_add(fetch.received).min(file.size());
         let length = PIECE_SIZE.min(file.size() - offset);
+
         match self
             .content(file)
             .and_then(|content| content.read(offset, length as usize))
@@ -370,10 +389,12 @@ impl UsageStore {
         {
             self.compact(id);
         }
+
         for id in self.ids(|file| file.memory.is_some() && self.directory.is_some()) {
             let Some(mut file) = self.files.remove(&id) else {
                 continue;
             };
+
             file.memory
                 .take_if(|bytes| self.replace_on_disk(&file.name, bytes).is_ok());
             self.files.insert(id, file);
@@ -381,6 +402,7 @@ impl UsageStore {
                 break;
             }
         }
+
         self.make_room(size);
         if let Some(directory) = &self.directory
             && dropped_before != self.dropped_before
@@ -416,16 +438,19 @@ impl UsageStore {
                 .filter(|file| file.name.resolution == Resolution::Day)
                 .map(|it| it.name.begins)
         };
+
         let oldest_day = if self.rounds >= EXPIRY_ROUNDS {
             expired.iter().filter_map(|id| day_of(self, id)).min()
         } else {
             None
         };
+
         self.rounds = if oldest_day.is_some() {
             0
         } else {
             self.rounds + 1
         };
+
         for id in expired {
             if day_of(self, &id).is_none_or(|day| Some(day) == oldest_day) {
                 self.drop_file(id);
@@ -438,6 +463,7 @@ impl UsageStore {
         let Some(file) = self.files.get(&id) else {
             return;
         };
+
         let name = file.name.clone();
         let version = FileVersion {
             is_base: true,
@@ -446,6 +472,7 @@ impl UsageStore {
         let Ok(content) = self.content(file) else {
             return;
         };
+
         let mut rows = Vec::new();
         let mut end = 0;
         let mut unpacker = Unpacker::default();
@@ -456,11 +483,13 @@ impl UsageStore {
             rows.extend_from_slice(more);
             end = block.end();
         }
+
         let is_whole = end == content.length();
         drop(content);
         if !is_whole {
             return self.mark_damaged(id);
         }
+
         let bytes = blocks::encode(&rows, version);
         let end = bytes.len() as u64;
         self.write(&name, bytes, &[(version, end)]);
@@ -480,6 +509,7 @@ impl UsageStore {
         } else {
             size.min(MEMORY_MAX)
         };
+
         self.drop_oldest(size / 2, FILES_MAX / 2, |file| {
             file.name.resolution != Resolution::Day
         });
@@ -494,11 +524,13 @@ impl UsageStore {
         if used <= size && files <= count {
             return;
         }
+
         let mut oldest: Vec<_> = meant()
             .filter(|file| !file.is_open)
             .map(|file| (file.name.clone(), file.size()))
             .collect();
         oldest.sort_by_key(|(name, _)| (name.ends(), std::cmp::Reverse(name.resolution)));
+
         for (name, freed) in oldest {
             if used <= size && files <= count {
                 break;
@@ -529,6 +561,7 @@ fn whole_versions(bytes: &[u8]) -> Option<Vec<(FileVersion, u64)>> {
         let Some(version) = block.head.completes else {
             continue;
         };
+
         let follows = versions
             .last()
             .is_none_or(|(before, _)| !version.is_base && before.number + 1 == version.number);
@@ -537,5 +570,6 @@ fn whole_versions(bytes: &[u8]) -> Option<Vec<(FileVersion, u64)>> {
                 .then_some((version, block.end()))?,
         );
     }
+
     (versions.last()?.1 == content.length()).then_some(versions)
 }

@@ -55,6 +55,7 @@ impl BackgroundTask for Usage {
                     self.keep_catalog()
                 )
             };
+
             tokio::join!(biased; self.keep_recording(&recorded), sharing).0
         })
     }
@@ -81,11 +82,13 @@ impl Usage {
         if !self.store_last().await || self.environment.peers.is_none() {
             return;
         }
+
         let mut copies = CopyState::Lacking;
         let files = async {
             let mut plan = CopyPlan::default();
             loop {
                 copies = self.offer_files(&mut plan, true).await;
+
                 // A node that has just connected is not among the members yet.
                 let members = self.members();
                 let is_joining =
@@ -95,12 +98,14 @@ impl Usage {
                     .peers
                     .iter()
                     .any(|peers| peers.linked().keys().any(is_joining));
+
                 if copies == CopyState::Complete || copies == CopyState::NoKeeper && !awaits_one {
                     break;
                 }
                 sleep(HANDOVER_INTERVAL).await;
             }
         };
+
         let me = &self.environment.node;
         let staying = self
             .members()
@@ -110,11 +115,13 @@ impl Usage {
             .take(COPIES)
             .map(|member| (member.name, Question::Leaving(me.to_string())))
             .collect();
+
         let key_uses = self.ask_each::<()>(questions, STORE_TIMEOUT, |_, _| {});
         let _ = timeout(HANDOVER_TIMEOUT, async {
             tokio::join!(biased; files, key_uses)
         })
         .await;
+
         if copies <= CopyState::Lacking {
             log::write_line(format_args!(
                 "usage: no other member has taken this node's last counts; they are only in its \
@@ -129,6 +136,7 @@ impl Usage {
         let world = &self.environment.world;
         let is_on = (self.environment.settings)().is_on;
         let now = self.now();
+
         // The counts are also taken while usage is off, which discards them.
         let pairs = telemetry.usage.take().filter(|_| is_on);
         let calls = telemetry.version_calls.take();
@@ -142,6 +150,7 @@ impl Usage {
         state
             .recorder
             .record(counted, &mut state.store, || world.random_u64());
+
         if !is_on {
             state
                 .catalog
@@ -155,6 +164,7 @@ impl Usage {
     fn save_lists(&self, state: &mut UsageState, is_whole: bool) {
         let world = &*self.environment.world;
         let keys = &self.environment.keys;
+
         // They would replace what could not be read.
         if state.store.unopened.is_some() {
             return;
@@ -162,6 +172,7 @@ impl Usage {
         if is_whole {
             state.catalog.update(&state.store, self.now());
         }
+
         state.catalog.save(world, is_whole);
         if !keys.is_empty() && (is_whole || keys.len() <= FEW_KEYS) {
             self.exchange_key_uses(state);
@@ -182,10 +193,12 @@ impl Usage {
                         .maintain((usage.environment.settings)().size_max, usage.now());
                     usage.record(state, false);
                 });
+
                 usage.save_lists(state, round % SAVE_ROUNDS == 0);
                 usage.update_status(state);
             })
             .await;
+
             recorded.notify_one();
             let wall = unix_time(self.environment.world.wall_time());
             let passed =
@@ -214,11 +227,13 @@ impl Usage {
             } else {
                 "written"
             };
+
             log::write_line(format_args!(
                 "usage: its files cannot be {used}: {why}; up to 32 MiB are kept in memory until \
                  they can"
             ));
         }
+
         (status.files, status.bytes) = (
             store.files.len(),
             store.files.values().map(StoredFile::size).sum(),
@@ -244,12 +259,14 @@ impl Usage {
                     .iter()
                     .position(|member| member.name == self.environment.node)
                     .unwrap_or_default();
+
                 if members.len() > 1 {
                     let step = 1 + (round % (members.len() as u64 - 1)) as usize;
                     self.fetch_key_uses(&members[(me + step) % members.len()].name)
                         .await;
                 }
             }
+
             sleep(KEY_USE_INTERVAL).await;
         }
     }

@@ -41,6 +41,7 @@ impl CountingNode {
             directory.map(|directory| directory.join("usage")),
         );
         store.open();
+
         let last_id = Cell::new(store.files.keys().max().copied().unwrap_or_default());
         Self {
             store,
@@ -69,6 +70,7 @@ impl CountingNode {
             latency_nanos: 0,
             latencies: Default::default(),
         });
+
         let next_id = || self.last_id.replace(self.last_id.get() + 1) + 1;
         self.recorder.record(
             Counted {
@@ -100,6 +102,7 @@ impl CountingNode {
                 && name.ends() > query.time.start
                 && name.begins < query.time.end
         };
+
         let mut asked = query.scan();
         let mut found = Vec::new();
         asked.files = self
@@ -109,6 +112,7 @@ impl CountingNode {
             .filter(|file| is_meant(&file.name))
             .map(|file| file.name.id)
             .collect();
+
         loop {
             let reply = scan::scan(&mut self.store, &asked);
             for (key, numbers) in
@@ -121,12 +125,14 @@ impl CountingNode {
                     .try_into()
                     .ok()
                     .map(|time| (u64::from_be_bytes(time) as i64 - TODAY as i64).to_string());
+
                 let texts = parts[..3]
                     .iter()
                     .filter(|text| !text.is_empty())
                     .map(|text| String::from_utf8_lossy(text).into_owned());
                 found.push((texts.chain(time).collect::<Vec<_>>().join(" "), requests[0]));
             }
+
             let Some(key) = reply.ends_at else {
                 return found;
             };
@@ -153,6 +159,7 @@ impl CountingNode {
             .files
             .get(&name.id)
             .map_or(0, |file| file.intact_version());
+
         self.store.add(
             name,
             other
@@ -176,6 +183,7 @@ fn query(written: &str, now: u64) -> Result<UsageQuery, String> {
         "client", "route", "by", "since", "until", "month", "top", "order", "limit",
     ]
     .map(|name| given.get(name).map(|it| it.to_string()));
+
     UsageQuery::new(
         &QueryParameters {
             client,
@@ -199,6 +207,7 @@ fn counts_belong_to_the_minute_hour_day_and_month_in_which_they_were_made() {
     node.count(TODAY, [("acme", "orders@v2"), ("globex", "stock")]);
     node.count(TODAY + 60, [("acme", "stock")]);
     node.count(TODAY + 65, [("acme", "stock"), ("acme", "stock")]);
+
     let now = TODAY + 70;
     node.check("", now, &[("acme", 5), ("globex", 1)]);
     node.check("client=acme", now, &[("orders", 2), ("stock", 3)]);
@@ -274,7 +283,9 @@ fn a_query_is_answered_from_the_finest_counts_that_it_needs_and_that_are_kept() 
             "{written}"
         );
     }
+
     assert!(query("since=2026-10-01T00:00:00+02:00", now).is_ok_and(|found| found.is_widened));
+
     for written in [
         "by=key",
         "by=day,hour",
@@ -298,6 +309,7 @@ fn invented_clients_fill_their_own_room_and_the_rest_is_counted_together() {
         (0..150_010).map(|number| (format!("{number:06}"), "r")),
     );
     node.count(TODAY + 5, [("000000", "r"), ("late", "r"), ("key-1", "r")]);
+
     for (client, requests) in [
         ("000000", &[("r", 2)][..]),
         ("late", &[]),
@@ -305,6 +317,7 @@ fn invented_clients_fill_their_own_room_and_the_rest_is_counted_together() {
     ] {
         node.check(&format!("client={client}"), TODAY + 9, requests);
     }
+
     node.check("by=route", TODAY + 9, &[("r", 150_013)]);
     assert_eq!(node.recorder.counted_together, 11);
 }
@@ -316,6 +329,7 @@ fn a_version_that_a_crash_has_cut_short_is_left_out_and_all_before_it_stay() {
     for step in 0..3 {
         node.count(TODAY + 5 * step, [("acme", "r")]);
     }
+
     let disk = RealWorld::new().disk();
     let path = directory
         .path()
@@ -327,6 +341,7 @@ fn a_version_that_a_crash_has_cut_short_is_left_out_and_all_before_it_stay() {
             .expect("a shorter file");
         CountingNode::new(Some(directory.path())).check("", TODAY + 20, &[("acme", requests)]);
     }
+
     disk.replace(&path, &[&whole[..whole.len() - 9], &[0; 9]].concat())
         .expect("a file without its last bytes");
     let mut node = CountingNode::new(Some(directory.path()));
@@ -342,6 +357,7 @@ fn a_damaged_copy_is_found_and_replaced_by_an_intact_one() {
     source.count(TODAY, [("acme", "r")]);
     let name = source.file(Resolution::Day);
     assert!(keeper.fetch_from(&source, &name));
+
     let disk = RealWorld::new().disk();
     let path = directory.path().join("usage").join(name.to_string());
     let mut bytes = disk.read(&path).expect("the file");
@@ -362,8 +378,10 @@ fn counts_that_the_disk_does_not_take_wait_in_memory_until_it_does() {
     for step in 0..2 {
         node.count(TODAY + 5 * step, [("acme", "r")]);
     }
+
     node.check("", TODAY + 9, &[("acme", 2)]);
     assert!(node.store.trouble.is_some());
+
     disk.remove(&in_the_way).expect("no file");
     node.store.maintain(ROOMY, TODAY + 10);
     assert_eq!(node.store.trouble, None);
@@ -376,6 +394,7 @@ fn the_oldest_files_go_for_lack_of_room_and_a_clock_that_jumps_takes_one_day_an_
     for day in 0..10 {
         node.count(TODAY + day * DAY, [("acme", "r")]);
     }
+
     let now = TODAY + 9 * DAY + 5;
     let days = |node: &CountingNode| {
         node.store
@@ -384,9 +403,11 @@ fn the_oldest_files_go_for_lack_of_room_and_a_clock_that_jumps_takes_one_day_an_
             .filter(|file| file.name.resolution == Resolution::Day)
             .count()
     };
+
     for _ in 0..4 {
         node.store.maintain(ROOMY, now);
     }
+
     assert_eq!(
         (
             days(&node),
@@ -395,13 +416,16 @@ fn the_oldest_files_go_for_lack_of_room_and_a_clock_that_jumps_takes_one_day_an_
         ),
         (10, 10 + 8 + 2, 0)
     );
+
     for left in [10, 9] {
         for _ in 0..EXPIRY_ROUNDS - 9 {
             node.store.maintain(ROOMY, now + 9_999 * DAY);
         }
         assert_eq!(days(&node), left);
     }
+
     assert_eq!(node.store.dropped_before[0], TODAY + DAY);
+
     node.store.maintain(
         node.store
             .files
@@ -411,6 +435,7 @@ fn the_oldest_files_go_for_lack_of_room_and_a_clock_that_jumps_takes_one_day_an_
             - 1,
         now,
     );
+
     assert_eq!(
         (days(&node), node.store.dropped_before[0]),
         (8, TODAY + 2 * DAY)
@@ -426,6 +451,7 @@ fn a_file_of_the_first_format_opens() {
         MQAAALSNWX4KCggBEICnk9gGIAESD2NhY21lAG9yZGVyc0B2MRoLcm9yZGVyc0B2MQAgMy1UMPdpKLUv/SAqUQEAD2NhY21lAG9yZGVyc0B2MQ\
         YBAAAABwELcm9yZGVyc0B2MQAGAQAAAAcBKwAAAOvAuMUKCAgCEIWnk9gGEg9jYWNtZQBvcmRlcnNAdjEaB3JzdG9jawAgSi012VWiKLUv/SBO\
         DQIAJAMPY2FjbWUAb3JkZXJzQHYxBgEAAAAHAQ1jZ2xvYmV4AHN0b2NrC3IAB3IABgEAAAAHAQQARAm0mZlSpRWzSQY=";
+
     let name = FileName::parse("day-1795478400-0000000000000001-eu-1.v1").expect("a name");
     let mut node = CountingNode::new(None);
     assert!(
@@ -436,6 +462,7 @@ fn a_file_of_the_first_format_opens() {
                 .expect("base64")
         )
     );
+
     node.check(
         "by=client,route,version",
         TODAY + 9,
@@ -469,6 +496,7 @@ proptest! {
                     TODAY + by_version.len() as u64,
                     clients.iter().map(|client| (client.to_string(), "r")),
                 );
+
                 for client in &clients {
                     *sums.entry(client.to_string()).or_default() += 1;
                 }
@@ -484,10 +512,12 @@ proptest! {
                         .get(&name.id)
                         .map_or(0, |file| file.version.number)
                 };
+
                 keeper.fetch_from(other, &name);
                 prop_assert!(version(keeper) >= version(other));
             }
         }
+
         let id = nodes[0].file(Resolution::Day).id;
         for node in &mut nodes {
             let version = node
@@ -543,6 +573,7 @@ fn a_spare_copy_goes_only_once_three_others_have_it_and_the_members_have_settled
         .map(|day| day_of("eu-2", day))
         .find(|name| keepers(name, &all).iter().all(|it| &*it.name != "eu-1"))
         .expect("a day");
+
     let begun = RealWorld::new().now();
     for (minutes, answers, is_removed) in [
         (11, [4, 4, 5], true),
@@ -552,15 +583,18 @@ fn a_spare_copy_goes_only_once_three_others_have_it_and_the_members_have_settled
     ] {
         let mut plan = CopyPlan::default();
         plan.begin("eu-1", all.clone(), Vec::new(), begun);
+
         let mut round = plan.begin(
             "eu-1",
             all.clone(),
             vec![(name.clone(), 4)],
             begun + Duration::from_secs(60 * minutes),
         );
+
         for version in answers {
             round.hear(name.id, version);
         }
+
         assert_eq!(
             !plan.end(&round).is_empty(),
             is_removed,
@@ -587,6 +621,7 @@ fn a_report_reads_the_newest_copy_once_and_names_what_has_no_end() {
             is_damaged: false,
         }
     };
+
     let list = |member: &str, files| {
         (
             Arc::from(member),
@@ -596,6 +631,7 @@ fn a_report_reads_the_newest_copy_once_and_names_what_has_no_end() {
             },
         )
     };
+
     let lists = vec![
         list(
             "a",
@@ -614,6 +650,7 @@ fn a_report_reads_the_newest_copy_once_and_names_what_has_no_end() {
             ],
         ),
     ];
+
     let plan = report_plan::plan(
         &List {
             resolution: 0,
@@ -623,6 +660,7 @@ fn a_report_reads_the_newest_copy_once_and_names_what_has_no_end() {
         },
         lists,
     );
+
     let read: Vec<_> = plan
         .files
         .iter()
@@ -648,11 +686,13 @@ fn a_report_names_files_that_no_member_has_and_clocks_that_are_wrong() {
         },
         ..ListedFile::default()
     };
+
     let known = |id, begins, version| super::catalog::KnownFile {
         id,
         begins,
         version,
     };
+
     let doubts = |known: &[_], now, until| {
         let list = ListReply {
             files: vec![held(1, 7)],
@@ -671,6 +711,7 @@ fn a_report_names_files_that_no_member_has_and_clocks_that_are_wrong() {
             TODAY,
         )
     };
+
     assert_eq!(
         doubts(
             &[known(1, DAY, 8), known(2, 9 * DAY, 1)],

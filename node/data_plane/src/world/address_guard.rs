@@ -67,6 +67,7 @@ impl AddressGuard {
                 removed.push_front((part, document.unwrap_or(ANY_DOCUMENT).into()));
             }
         }
+
         self.gateway.store(Some(gateway.clone()));
     }
 
@@ -103,26 +104,31 @@ impl AddressGuard {
         let (Some(part), Some(gateway)) = (&self.part, gateway.as_deref()) else {
             return Ok(());
         };
+
         let name = match part {
             ConnectingPart::Service(name) => name.as_str(),
             ConnectingPart::Provider(name) => name.as_str(),
             ConnectingPart::Queue(_) | ConnectingPart::Redis => "",
         };
+
         let of_objects = match &gateway.objects {
             Some(objects) if gateway.is_of_object(name) => Some(&objects.settings.allowances),
             _ => None,
         };
         let allowances = of_objects.unwrap_or(&gateway.config.allowances);
+
         // Nearly every address is open to all documents, and then the part need not be searched
         // for.
         if decide(allowances, ANY_DOCUMENT).is_ok() {
             return Ok(());
         }
+
         let document = self.document_of(part, gateway);
         let refused = document
             .as_deref()
             .or(of_objects.map(|_| ANY_DOCUMENT))
             .and_then(|document| decide(allowances, document).err());
+
         refused.map_or(Ok(()), |refused| {
             Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
@@ -161,18 +167,21 @@ fn parts(gateway: &GatewayConfig) -> impl Iterator<Item = (ConnectingPart, Optio
             it.place.document(),
         )
     });
+
     let providers = gateway.providers.iter().map(|it| {
         (
             ConnectingPart::Provider(it.name.clone()),
             it.place.document(),
         )
     });
+
     let queues = gateway.queues.iter().map(|it| {
         (
             ConnectingPart::Queue(it.config.name.clone()),
             it.config.place.document(),
         )
     });
+
     providers.chain(queues).chain(services)
 }
 
@@ -194,6 +203,7 @@ mod tests {
                    documents = ['a']\nfiles = 'a.sock'";
         disk.replace(&file, own.as_bytes()).expect("a file");
         disk.replace(&socket, b"").expect("a file");
+
         let documents = ["a", "b"].map(|name| {
             let files = [(
                 "a.toml".into(),
@@ -202,6 +212,7 @@ mod tests {
                     .into(),
             )]
             .into();
+
             Document {
                 name: name.into(),
                 content: Arc::new(DocumentContent {
@@ -210,6 +221,7 @@ mod tests {
                 }),
             }
         });
+
         let [before, after]: [Arc<GatewayConfig>; 2] = [&documents[..], &[]].map(|documents| {
             Assembler::default()
                 .assemble(&file, &OsSource::default(), documents)
@@ -217,9 +229,11 @@ mod tests {
                 .expect("no error")
                 .into()
         });
+
         let guard = AddressGuard::default();
         for gateway in [&before, &after] {
             guard.follow(gateway);
+
             let allowed = parts(&before).filter(|(part, _)| {
                 guard
                     .for_part(Some(part.clone()))

@@ -49,6 +49,7 @@ impl BlockingThreads {
         {
             return spare.run(work).await;
         }
+
         // tokio panics if its pool has no thread and gets none. It keeps the job all the same, and
         // runs it once it has one.
         let work = Arc::new(Mutex::new(Some(work)));
@@ -80,6 +81,7 @@ impl BlockingThreads {
             WorkQueue::Usage => &self.of_queues[3],
             WorkQueue::AccessLog => &self.of_queues[4],
         };
+
         match thread.get_or_init(|| SerialThread::start("in-turn")) {
             Some(thread) => thread.run(work).await,
             None => self.run(work).await,
@@ -95,6 +97,7 @@ impl SerialThread {
                 work();
             }
         };
+
         thread::Builder::new()
             .name(name.into())
             .spawn(work)
@@ -107,9 +110,11 @@ impl SerialThread {
         let runtime = Handle::current();
         let work = move || {
             let _entered = runtime.enter();
+
             // Fails if the caller was cancelled.
             let _ = tell.send(catch_unwind(AssertUnwindSafe(work)));
         };
+
         if self.0.send(Box::new(work)).await.is_ok()
             && let Ok(Err(panic)) = ended.await
         {
@@ -144,6 +149,7 @@ mod tests {
             .build()
             .expect("a runtime");
         let world = RealWorld::new();
+
         // The first is refused by the pool, and the second does not ask it.
         for _ in 0..2 {
             let done_by = runtime.block_on(offload(&world, || {

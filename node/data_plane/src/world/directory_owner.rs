@@ -35,10 +35,12 @@ impl DirectoryOwner {
             .create_new(true)
             .mode(mode)
             .open(path)?;
+
         let Some((directory, user, group)) = self.0.get() else {
             return Ok(file);
         };
         let meta = file.metadata()?;
+
         // Linux tells where an open file is, whatever has become of its path meanwhile.
         let real = || {
             std::fs::read_link(format!(
@@ -47,10 +49,12 @@ impl DirectoryOwner {
             ))
             .or_else(|_| path.canonicalize())
         };
+
         if meta.uid() == ROOT && real()?.starts_with(directory) {
             // Root in a container may lack the right. A node that cannot read the file says so.
             let _ = fchown(&file, Some(*user), Some(*group));
         }
+
         Ok(file)
     }
 

@@ -41,6 +41,7 @@ impl InheritedSockets {
                 None => all.unusable.push(FIRST_DESCRIPTOR + index),
             }
         }
+
         all
     }
 
@@ -65,6 +66,7 @@ impl InheritedSockets {
                     .into(),
             });
         }
+
         self.sockets.iter().find_map(|(address, socket)| {
             let takes_both = address.is_ipv6()
                 && address.ip().is_unspecified()
@@ -84,12 +86,14 @@ fn unfit(
         .clone()
         .map(|own| format!("`ListenStream={own}`"))
         .collect();
+
     if of_port
         .clone()
         .any(|own| own.is_ipv6() && own.ip().is_unspecified())
     {
         lines.push("`BindIPv6Only=ipv6-only`".into());
     }
+
     let message = match takes_both_families {
         true => format!(
             "the inherited socket {address} takes both IPv4 and IPv6, and `bind` has an address \
@@ -98,6 +102,7 @@ fn unfit(
         false if configured.contains(&address) => return None,
         false => format!("the inherited socket {address} is the `bind` of no listener"),
     };
+
     let help = match &lines[..] {
         [] if takes_both_families => {
             format!(
@@ -111,6 +116,7 @@ fn unfit(
         ),
         lines => format!("write {} into the socket unit", lines.join(" and ")),
     };
+
     Some(UnfitSocket { message, help })
 }
 

@@ -53,6 +53,7 @@ pub(super) fn real_path(path: &Path) -> io::Result<PathBuf> {
         Mode::empty(),
         ResolveFlags::CACHED,
     )?;
+
     // A missing `/proc` must not look like a missing file.
     std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).map_err(io::Error::other)
 }

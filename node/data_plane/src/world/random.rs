@@ -58,6 +58,7 @@ impl KeyStream {
     #[cold]
     fn refill(&mut self) {
         (self.batches, self.used) = (self.batches + 1, 0);
+
         // The lower half of the counter counts the blocks of a batch.
         let counter = EncryptionContext::Iv128(FixedLength::from(
             (u128::from(self.batches) << 64).to_be_bytes(),

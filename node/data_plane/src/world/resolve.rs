@@ -123,11 +123,13 @@ async fn search(
     if let Some(known) = system.local_answer(question) {
         return known;
     }
+
     let servers = if servers.is_empty() {
         &system.servers
     } else {
         servers
     };
+
     let mut servers = servers.to_vec();
     let mut failure = None;
     let mut absence = DnsNotFound::NoName;
@@ -137,10 +139,12 @@ async fn search(
             failure.get_or_insert_with(|| failed("the name is too long for DNS"));
             continue;
         };
+
         match ask_all(world, system, &mut servers, &name, question.kind).await {
             records @ DnsResponse::Records { .. } => return records,
             DnsResponse::NotFound(DnsNotFound::NoRecord) => {
                 absence = DnsNotFound::NoRecord;
+
                 // If this name has addresses of the other family, it is the right one, and later
                 // candidates must not replace it.
                 if let (Some(other), Some(_)) = (other_family(question.kind), candidates.peek())
@@ -156,6 +160,7 @@ async fn search(
             }
         }
     }
+
     failure.unwrap_or(DnsResponse::NotFound(absence))
 }
 
@@ -196,10 +201,12 @@ async fn ask_all(
                 }
             }
         }
+
         if let Some(refused) = refused {
             return refused;
         }
     }
+
     failed(silent)
 }
 
@@ -250,6 +257,7 @@ impl<'a> DnsExchange<'a> {
         } else {
             Ipv6Addr::UNSPECIFIED.into()
         };
+
         // The system picks a random port. The socket is connected, so that datagrams from other
         // addresses are dropped and an unreachable server is reported.
         let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
@@ -268,6 +276,7 @@ impl<'a> DnsExchange<'a> {
                     }
                 }
             });
+
             if let Ok(reply) = received.await {
                 return reply;
             }
@@ -283,6 +292,7 @@ impl<'a> DnsExchange<'a> {
         let length = stream.read_u16().await?;
         let mut reply = vec![0; usize::from(length)];
         stream.read_exact(&mut reply).await?;
+
         self.parse_response(&reply).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -297,6 +307,7 @@ impl<'a> DnsExchange<'a> {
         if bytes.get(..2)? != self.question.metadata.id.to_be_bytes() {
             return None;
         }
+
         let reply = Message::from_vec(bytes).ok()?;
         (reply.metadata.message_type == MessageType::Response
             && reply.queries == self.question.queries)
@@ -309,16 +320,19 @@ impl<'a> DnsExchange<'a> {
 fn is_truncated(datagram: &[u8], question: &[u8]) -> bool {
     const RESPONSE: u8 = 1 << 7;
     const TRUNCATED: u8 = 1 << 1;
+
     let (Some((header, rest)), Some((asked, section))) =
         (datagram.split_at_checked(12), question.split_at_checked(12))
     else {
         return false;
     };
+
     let fits = header[..2] == asked[..2]
         && rest
             .iter()
             .zip(section)
             .all(|(one, other)| one.eq_ignore_ascii_case(other));
+
     fits && header[2] & RESPONSE != 0
         && (header[2] & TRUNCATED != 0 || datagram.len() == DATAGRAM_MAX)
 }
@@ -344,12 +358,14 @@ fn read(reply: &Message, question: &Query) -> DnsResponse {
     if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return failed(format!("\"{code}\""));
     }
+
     let answers = || {
         reply
             .answers
             .iter()
             .filter(|record| record.dns_class == DNSClass::IN)
     };
+
     let mut owner = question.name();
     let mut ttls = Vec::new();
     for _ in 0..ALIASES_MAX {
@@ -364,6 +380,7 @@ fn read(reply: &Message, question: &Query) -> DnsResponse {
         ttls.push(ttl);
         owner = target;
     }
+
     let mut records = Vec::new();
     for record in answers()
         .filter(|record| record.name == *owner && record.record_type() == question.query_type())
@@ -371,16 +388,19 @@ fn read(reply: &Message, question: &Query) -> DnsResponse {
         ttls.push(record.ttl);
         records.extend(parse_record(&record.data));
     }
+
     if !records.is_empty() {
         let ttl = ttls.into_iter().map(ttl).min().unwrap_or_default();
         return DnsResponse::Records { records, ttl };
     }
+
     let names = |kind| {
         reply
             .authorities
             .iter()
             .any(|record| record.record_type() == kind)
     };
+
     if code == ResponseCode::NXDomain {
         DnsResponse::NotFound(DnsNotFound::NoName)
     } else if names(RecordType::NS) && !names(RecordType::SOA) {

@@ -127,10 +127,12 @@ impl<S: Socket> RealStream<S> {
                     } else {
                         usize::MAX
                     });
+
             if is_limited != (self.unanswered <= UNANSWERED_MAX) {
                 self.set_limited(!is_limited);
             }
         }
+
         written
     }
 
@@ -151,9 +153,11 @@ impl<S: Socket> RealStream<S> {
         {
             self.socket = Some(socket.register_here()?);
             self.worker = own_worker();
+
             // The task may have left its waker with the last runtime.
             cx.waker().wake_by_ref();
         }
+
         Ok(())
     }
 }
@@ -169,10 +173,12 @@ impl<S: Socket> AsyncRead for RealStream<S> {
             this.moves_at_read = false;
             this.own_socket(cx)?;
         }
+
         let read = this.socket()?.poll_read(cx, buf);
         if read.is_ready() {
             this.unanswered = 0;
         }
+
         read
     }
 }
@@ -209,6 +215,7 @@ impl<S: Socket> AsyncWrite for RealStream<S> {
             }
             _ => stream.poll_write_vectored(cx, bufs),
         };
+
         this.count_written(written)
     }
 
@@ -268,6 +275,7 @@ impl<'a> FileSocket<'a> {
             ready!(socket.poll_write_ready(cx))?;
             sent = socket.try_io(Interest::WRITABLE, send);
         }
+
         Poll::Ready(sent)
     }
 }

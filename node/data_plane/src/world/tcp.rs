@@ -37,9 +37,11 @@ pub(super) const UNSENT_MAX: u32 = 32 * 1024;
 pub(super) async fn connect_tcp(address: SocketAddr) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+
     // A firewall in between may drop an idle connection. Keep-alive detects that.
     let socket = socket2::SockRef::from(&stream);
     socket.set_tcp_keepalive(&KEEPALIVE)?;
+
     // If the kernel refuses the option, a dead connection is only detected later.
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
@@ -55,6 +57,7 @@ const NO_SYN: [socket2::SockFilter; 5] = {
     const LOAD_BYTE: u16 = 0x30;
     const JUMP_IF_SET: u16 = 0x45;
     const RETURN: u16 = 0x06;
+
     [
         SockFilter::new(LOAD_BYTE, 0, 0, 13),
         SockFilter::new(JUMP_IF_SET, 2, 0, 0x10),
@@ -88,6 +91,7 @@ impl RealListener {
         let is_inherited = given.is_some();
         let socket = given.map_or_else(|| bind(address), Ok)?;
         socket.set_nonblocking(true)?;
+
         // Accepted sockets take it over.
         limit_unsent(&socket, UNSENT_MAX);
         let listener = TcpListener::from_std(socket.into())?;
@@ -105,22 +109,26 @@ fn bind(address: SocketAddr) -> io::Result<socket2::Socket> {
         socket2::Type::STREAM,
         None,
     )?;
+
     if address.is_ipv6() {
         // `[::]` is IPv6 only. For both, the configuration lists `0.0.0.0`, too, and the start
         // reports both.
         socket.set_only_v6(true)?;
     }
+
     // Without this a restart would fail while old connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_tcp_nodelay(true)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
+
     Ok(socket)
 }
 
 impl Listener for RealListener {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(BoxStream, SocketAddr)>> {
         let (stream, peer) = std::task::ready!(self.listener.poll_accept(cx))?;
+
         // On Linux, it has the option from `bind`.
         if self.is_inherited || !cfg!(target_os = "linux") {
             stream.set_nodelay(true)?;
@@ -162,11 +170,13 @@ mod tests {
         let address = listener.address();
         let early = world.connect(address).await.expect("a listener");
         listener.stop_listening();
+
         let late = tokio::time::timeout(Duration::from_millis(100), world.connect(address)).await;
         assert!(
             late.is_err(),
             "a refused connection would not be tried again"
         );
+
         let (arrived, _) = std::future::poll_fn(|cx| listener.poll_accept(cx))
             .await
             .expect("the early one");
@@ -197,6 +207,7 @@ mod tests {
             .try_clone()
             .expect("a descriptor");
         let limit = || same.tcp_user_timeout().expect("an option that Linux has");
+
         let (mut stream, (mut endpoint, _)) = (
             RealStream::connected(stream),
             listener.accept().await.expect("a connection"),
@@ -206,10 +217,12 @@ mod tests {
             .await
             .expect("the kernel has room");
         assert_eq!(limit(), None);
+
         endpoint
             .write_all(b"answer")
             .await
             .expect("the kernel has room");
+
         stream.read_exact(&mut [0; 6]).await.expect("the answer");
         stream
             .write_all(b"next request")

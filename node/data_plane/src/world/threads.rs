@@ -60,7 +60,9 @@ impl RuntimeThread {
             runtime.shutdown_timeout(within);
             drop(is_running);
         })?;
+
         ended.recv().map_err(io::Error::other)?;
+
         Ok(Self {
             runtime: handle,
             stop,
@@ -73,6 +75,7 @@ impl RuntimeThread {
             .into_iter()
             .map(|thread| (thread.stop.send(within), thread.ended))
             .collect();
+
         // Only those that are stuck take their time, and after the first of them the others have
         // had theirs.
         let _ = ending
@@ -94,12 +97,14 @@ impl Threads {
             )
             .map(Background::One)
         };
+
         if count == 1 {
             return Ok(Self {
                 background: one("worker")?,
                 workers: Vec::new(),
             });
         }
+
         // These keep their threads for blocking work for tokio's time: a request would wait for a
         // new one to start.
         let worker = |_| {
@@ -109,6 +114,7 @@ impl Threads {
                 become_worker,
             )
         };
+
         let workers = (0..count).map(worker).collect::<io::Result<_>>()?;
         let background = match count.div_ceil(WORKERS_FOR_BACKGROUND) {
             1 => one("background")?,
@@ -118,6 +124,7 @@ impl Threads {
                     .worker_threads(threads),
             )?),
         };
+
         Ok(Self {
             background,
             workers,
@@ -180,11 +187,13 @@ mod tests {
                 tell.send(()).expect("the test waits");
                 pending::<()>().await;
             };
+
             threads.block_on(async {
                 tokio::spawn(task(tell.clone()));
                 threads.workers().serve(task(tell));
                 assert_eq!([told.recv(), told.recv()], [Ok(()); 2]);
             });
+
             threads.stop(PATIENCE);
             assert_eq!(told.recv(), Err(mpsc::RecvError), "the tasks were dropped");
         }
@@ -220,11 +229,13 @@ mod tests {
             });
             (told.recv().expect("it is served"), close)
         };
+
         let [first, second, third, fourth] = [(); 4].map(|()| open());
         assert!(
             first.0 != second.0 && second.0 != third.0 && third.0 != first.0 && fourth.0 == first.0
         );
         drop(third.1);
+
         // Its task has ended when a later one of that worker runs.
         threads.block_on(futures_util::future::join_all(
             workers.on_each(tokio::task::yield_now),
@@ -254,22 +265,26 @@ mod tests {
                     .0,
             )
         });
+
         let ((tell, told), (go_on, may_go_on)) = (mpsc::channel(), oneshot::channel::<()>());
         second.workers().serve(async move {
             while let Ok(byte) = far.read_u8().await {
                 far.write_u8(byte + 1).await.expect("it is open");
             }
         });
+
         second.workers().serve(async move {
             let mut ask = async |byte| {
                 near.write_u8(byte).await.expect("it is open");
                 tell.send(near.read_u8().await.ok())
                     .expect("the test waits");
             };
+
             ask(1).await;
             let _ = may_go_on.await;
             ask(5).await;
         });
+
         assert_eq!(told.recv_timeout(PATIENCE), Ok(Some(2)));
         first.stop(PATIENCE);
         drop(go_on);

@@ -44,9 +44,11 @@ pub(super) fn own_worker() -> Option<WorkerId> {
 /// Makes the calling thread a worker. Sockets that it uses move to its runtime.
 pub(crate) fn become_worker() {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
+
     OWN.set(Some(WorkerId(
         NonZeroUsize::MIN.saturating_add(COUNT.fetch_add(1, Relaxed)),
     )));
+
     // Before other threads take theirs, so that workers have different ones.
     cluster::per_worker::own_slot();
 }
@@ -73,8 +75,10 @@ impl WorkerSet {
         else {
             return drop(tokio::spawn(connection));
         };
+
         worker.connections.fetch_add(1, Relaxed);
         let assignment = Assignment(worker.connections.clone());
+
         // An `async` block around the connection would have room for it twice.
         worker
             .runtime

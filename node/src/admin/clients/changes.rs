@@ -62,6 +62,7 @@ impl AdminRequest<'_> {
                 detail: "`Idempotency-Key` is 1 to 255 visible characters".into(),
             })
         });
+
         let has_state =
             |content: &[u8]| EntityTag::of(content).matches_if_match(&self.head.headers);
         let guarded = self.head.headers.contains_key(header::IF_MATCH);
@@ -72,6 +73,7 @@ impl AdminRequest<'_> {
             .records()
             .check_disk()
             .map_err(ChangeError::from)?;
+
         let lock = self.backend.records().lock_changes();
         let AppliedChange {
             record,
@@ -84,6 +86,7 @@ impl AdminRequest<'_> {
             idempotency_key: idempotency_key.transpose()?,
             expected_state: state,
         })?;
+
         drop(lock);
         self.backend.replicate(&changed);
 
@@ -92,20 +95,24 @@ impl AdminRequest<'_> {
             .into_iter()
             .chain(content.notes().warning.take())
             .reduce(|one, other| format!("{one}; {other}"));
+
         let mut headers = vec![(
             header::ETAG,
             EntityTag::of(&clients::etag_content(&record)).header(),
         )];
+
         if status == StatusCode::CREATED
             && let Ok(location) = HeaderValue::try_from(content.path())
         {
             headers.push((header::LOCATION, location));
         }
+
         let status = if changed.is_empty() {
             StatusCode::OK
         } else {
             status
         };
+
         let reply = reply_when_held(wait, &[record], move |held_by| {
             content.notes().held_by = held_by;
             headers.iter().cloned().fold(
@@ -113,6 +120,7 @@ impl AdminRequest<'_> {
                 |reply, (name, value)| reply.header(name, value),
             )
         });
+
         Ok(reply.audited(changes))
     }
 
@@ -129,6 +137,7 @@ impl AdminRequest<'_> {
             );
             return done;
         }
+
         let gateway = self.backend.gateway();
         let providers = gateway
             .iter()
@@ -138,6 +147,7 @@ impl AdminRequest<'_> {
             .filter(|it| it.has_outside_names() && it.clients.is_none())
             .map(|it| it.name.as_str())
             .collect();
+
         done.reply.notes.warning = (!names.is_empty()).then(|| {
             let names = names.join(", ");
             format!(
@@ -145,6 +155,7 @@ impl AdminRequest<'_> {
                  {names}; they lack clients = \"records\""
             )
         });
+
         done
     }
 
@@ -156,6 +167,7 @@ impl AdminRequest<'_> {
             .load()
             .limits()
             .any(|live| live.limit.plan.as_deref() == Some(plan));
+
         (!is_limited).then(|| {
             format!(
                 "no limit on this node is for plan `{plan}`, so its requests are not limited by \
@@ -183,6 +195,7 @@ pub(in crate::admin) fn reply_when_held<T: 'static>(
         .iter()
         .map(|record| (record.id, record.stamp()))
         .collect();
+
     at_once.then(move |waiting| async move {
         let holders = wait_for_members(waiting.node(), &versions, wait).await;
         let is_everywhere = holders.missing.is_empty();
@@ -208,6 +221,7 @@ async fn wait_for_members(
         for (id, stamp) in versions {
             waits.push(part.wait_for_replication(*id, *stamp, wait.region, wait.within));
         }
+
         for confirmations in join_all(waits).await {
             for (member, holds) in confirmations.members {
                 *others.entry(member).or_insert(true) &= holds;
@@ -215,6 +229,7 @@ async fn wait_for_members(
             refused.extend(confirmations.refused);
         }
     }
+
     // One that has confirmed the change has been let in since.
     let refused = refused
         .into_iter()
@@ -227,6 +242,7 @@ async fn wait_for_members(
         .filter(|(_, holds)| !**holds)
         .map(|(name, _)| name.to_string())
         .collect();
+
     RecordHolders {
         nodes: 1 + others.len() - missing.len(),
         of: 1 + others.len(),
@@ -243,6 +259,7 @@ fn gone_since(node: &Node, missing: &[String]) -> BTreeMap<String, Option<String
     let Some(part) = &node.cluster_node else {
         return BTreeMap::new();
     };
+
     let (view, now, wall) = (
         part.membership().view(),
         node.world.now(),
@@ -254,6 +271,7 @@ fn gone_since(node: &Node, missing: &[String]) -> BTreeMap<String, Option<String
         )),
         MemberLiveness::Alive | MemberLiveness::Left => None,
     };
+
     missing
         .iter()
         .map(|name| (name.clone(), gone(name)))

@@ -18,6 +18,7 @@ impl AdminRequest<'_> {
     pub(in super::super) fn import_api_keys(self) -> AdminResult<KeyImportReport> {
         let (wait, batch) = (self.query.wait()?, self.body()?);
         let records = self.backend.records();
+
         // Checked before the lock, as for all changes.
         records.check_disk().map_err(ChangeError::from)?;
         let lock = records.lock_changes();
@@ -34,6 +35,7 @@ impl AdminRequest<'_> {
                 Reply::json(&report)
             },
         );
+
         Ok(reply.audited(changes))
     }
 }

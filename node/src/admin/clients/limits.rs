@@ -33,6 +33,7 @@ fn client_limits(node: &Node, name: &str) -> LimitsOfClient {
         .records
         .with_replica(|replica| clients::client_report(&clients::find_client(replica, name)?));
     let own_plan: Option<Arc<str>> = client.and_then(|client| client.plan);
+
     let of_providers: BTreeSet<Arc<str>> = snapshot
         .providers
         .iter()
@@ -45,6 +46,7 @@ fn client_limits(node: &Node, name: &str) -> LimitsOfClient {
                 .map_or_else(|| of_providers.contains(plan), |own| own == plan)
         })
     };
+
     let mut keys = registry.keys_of_client(name);
     keys.retain(|key| key.check_valid(wall).is_ok());
     keys.sort_by_key(|key| *key.id.bytes());
@@ -53,12 +55,14 @@ fn client_limits(node: &Node, name: &str) -> LimitsOfClient {
         .map(|key| key.terms.plan.as_ref())
         .chain(keys.is_empty().then_some(None))
         .collect();
+
     let row = |limit: &Limit, key: Option<String>| {
         let value = |part: &KeyPart| match part {
             KeyPart::Client => Some(name.to_string()),
             KeyPart::ApiKey => key.clone(),
             _ => None,
         };
+
         LimitOfClient {
             limit: limit.name.to_string(),
             allows: allowance(limit),
@@ -73,6 +77,7 @@ fn client_limits(node: &Node, name: &str) -> LimitsOfClient {
             key: limit.key.iter().map(value).collect(),
         }
     };
+
     let mut rows = Vec::new();
     for limit in snapshot
         .limits()
@@ -91,11 +96,14 @@ fn client_limits(node: &Node, name: &str) -> LimitsOfClient {
         } else if limit.key.contains(&KeyPart::Client) || limit.plan.is_some() {
             rows.push(row(limit, None));
         }
+
         if rows.len() > ROWS_MAX {
             break;
         }
     }
+
     let more = rows.len() > ROWS_MAX;
     rows.truncate(ROWS_MAX);
+
     LimitsOfClient { items: rows, more }
 }

@@ -44,6 +44,7 @@ impl AdminRequest<'_> {
         if !has_text(&question, "password")? {
             return Err(invalid("`password` is missing"));
         }
+
         let new: NewUser = self.body()?;
         let records = self.backend.records();
         let password = HashedPassword::of(records, &new.password)?;

@@ -66,6 +66,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "css" => "text/css; charset=utf-8",
         _ => "text/javascript; charset=utf-8",
     };
+
     FILES
         .iter()
         .find(|(known, _)| *known == path)
@@ -83,6 +84,7 @@ mod tests {
                 .lines()
                 .filter(|line| line.starts_with("import "))
                 .filter_map(|line| line.split('"').nth(1));
+
             for import in imports {
                 let mut directories: Vec<&str> = path.split('/').collect();
                 directories.pop();
@@ -93,6 +95,7 @@ mod tests {
                         name => directories.push(name),
                     }
                 }
+
                 assert!(
                     find(&directories.join("/")).is_some(),
                     "{path} imports {import}"

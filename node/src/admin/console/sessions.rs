@@ -33,6 +33,7 @@ impl Entries {
         if self.0.len() >= REMEMBERED_MAX {
             self.0.retain(|_, (_, ends)| *ends > now);
         }
+
         if self.0.len() >= REMEMBERED_MAX
             && let Some(first) = self
                 .0
@@ -42,6 +43,7 @@ impl Entries {
         {
             self.0.remove(&first);
         }
+
         self.0.insert(secret, (authorization, ends));
     }
 }
@@ -119,6 +121,7 @@ mod tests {
             Some(TOKEN)
         );
         assert_eq!(store.authorization("a", now + SESSION_LIFETIME), None);
+
         store.end("a");
         assert_eq!(store.authorization("a", now), None);
     }
@@ -133,6 +136,7 @@ mod tests {
                 now + Duration::from_millis(number as u64),
             );
         }
+
         assert_eq!(store.sessions.0.len(), REMEMBERED_MAX);
         assert_eq!(
             (store.authorization("0", now), store.authorization("1", now)),

@@ -29,6 +29,7 @@ impl AdminRequest<'_> {
         } else {
             request.confinement
         };
+
         Ok(self.pending(ChangeRequest {
             dry_run: true,
             replaces_files,
@@ -46,6 +47,7 @@ impl AdminRequest<'_> {
                 DIRECTORY_BODY_MAX >> 20
             )));
         }
+
         let form = "send {\"documents\": {\"NAME\": {\"main\": \"a.toml\", \"files\": {\"a.toml\": \
                     \"…\"}}}} with at least one document";
         let directory = super::read_object::<Directory>(self.json_within(DIRECTORY_BODY_MAX)?)
@@ -62,6 +64,7 @@ impl AdminRequest<'_> {
                 "`{name}` is both in `documents` and in `remove`"
             )));
         }
+
         for (name, files) in documents
             .into_iter()
             .map(|(name, files)| (name, Some(files)))
@@ -73,6 +76,7 @@ impl AdminRequest<'_> {
                     .decode()
                     .ok_or_else(|| invalid(format!("a file of `{name}` is not valid base64")))
             });
+
             let content = decoded.transpose()?.map(checked).transpose()?;
             let served = current.merged.list.version(&name);
             let revision = served
@@ -85,15 +89,18 @@ impl AdminRequest<'_> {
                 }
                 Some(_) => Expectation::Replaced,
             };
+
             request
                 .edits
                 .insert(name, DocumentEdit { content, expected });
         }
+
         if let Some(name) = expect.keys().next() {
             return Err(invalid(format!(
                 "`expect` names `{name}`, which is not among `documents`"
             )));
         }
+
         Ok(ChangeRequest {
             confinement: self.operator.documents.clone(),
             ..request

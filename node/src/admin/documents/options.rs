@@ -30,11 +30,13 @@ pub(super) fn read(query: AdminQuery<'_>, known: &[&str]) -> Result<ChangeReques
             String::from_utf8(decode_form(value).collect())
                 .map_err(|_| refused(format!("`{name}` is not UTF-8 text")))
         };
+
         let flag = || match value {
             "" | "1" | "true" => Ok(true),
             "0" | "false" => Ok(false),
             _ => Err(refused(format!("`{name}` is true or false"))),
         };
+
         match Some(name).filter(|name| known.contains(name)) {
             Some("message") => request.message = one_line(&text()?),
             Some("skip") => request.skip.push(text()?),
@@ -51,6 +53,7 @@ pub(super) fn read(query: AdminQuery<'_>, known: &[&str]) -> Result<ChangeReques
             }
         }
     }
+
     Ok(request)
 }
 

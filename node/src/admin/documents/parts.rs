@@ -23,10 +23,12 @@ impl AdminRequest<'_> {
             } else {
                 None
             };
+
             return Ok(Reply::prepared(
                 self.response_with_etag(&route.ok_or_else(|| missing(kind, name))?),
             ));
         };
+
         Ok(self.tagged(
             &documents
                 .part(kind, name)
@@ -50,6 +52,7 @@ impl AdminRequest<'_> {
                 )));
             }
         };
+
         Ok(self.pending(request.of(
             &kind.document(name),
             Some(Arc::new(kind.content(name, spec).map_err(invalid)?)),
@@ -71,6 +74,7 @@ impl AdminRequest<'_> {
         {
             return Err(missing(kind, name));
         }
+
         Ok(self.pending(request.of(&kind.document(name), None, expected)))
     }
 
@@ -81,6 +85,7 @@ impl AdminRequest<'_> {
     ) -> Result<(ChangeRequest, Expectation), AdminError> {
         let document = kind.document(name);
         let request = self.change_of(&document)?;
+
         // Read first, so that a change in between fails the expectation.
         let revision = self
             .documents()?
@@ -89,6 +94,7 @@ impl AdminRequest<'_> {
             .list
             .version(&document)
             .map(|served| served.revision);
+
         let part = self.documents()?.part(kind, name);
         let owner = match part.as_ref().map(|part| part.document.as_deref()) {
             Some(Some(owner)) if owner != document => {
@@ -100,11 +106,13 @@ impl AdminRequest<'_> {
             ),
             _ => None,
         };
+
         if let Some(owner) = owner {
             return Err(AdminError::Owned {
                 detail: format!("{} `{name}` belongs to {owner}", kind.word()),
             });
         }
+
         let tag = part.map(|part| EntityTag::of(&json_body(&part)));
         Ok((request, self.expectation(tag.as_ref(), revision)?))
     }

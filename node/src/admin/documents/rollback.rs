@@ -22,12 +22,14 @@ impl AdminRequest<'_> {
         };
         let RollbackTarget { revision } = read_object(self.json()?).ok_or_else(invalid)?;
         let documents = self.documents()?;
+
         // Read first, so that a change in between fails the expectation.
         let current = documents.current();
         let (contents, what) = match &revision {
             Some(revision) => self.plan_return(&*self.find_revision(name, revision)?)?,
             None => self.plan_undo(name)?,
         };
+
         for (document, content) in contents {
             self.confinement_for(&document)?;
             let content = content
@@ -38,6 +40,7 @@ impl AdminRequest<'_> {
                         .ok_or_else(|| no_revision(&document, &what))
                 })
                 .transpose()?;
+
             let served = Expectation::Revision(
                 current
                     .merged
@@ -50,15 +53,18 @@ impl AdminRequest<'_> {
             } else {
                 served
             };
+
             request
                 .edits
                 .insert(document, DocumentEdit { content, expected });
         }
+
         let message = format!(
             "rollback {what}{}{}",
             if request.message.is_empty() { "" } else { ": " },
             request.message
         );
+
         Ok(self.pending(ChangeRequest {
             named: Some(name.into()),
             message,
@@ -84,6 +90,7 @@ impl AdminRequest<'_> {
             Some(set) if is_conflict => self.set_of(name, set)?.documents,
             _ => [(name.clone(), target.revision.content)].into(),
         };
+
         Ok((contents, format!("to {}", target.id.short())))
     }
 
@@ -95,6 +102,7 @@ impl AdminRequest<'_> {
                 .library()
                 .head(current.merged.list.version(name)?.revision)
         };
+
         // Before its first revision, a document did not exist.
         let parent = |head: &Head| {
             head.revision
@@ -102,6 +110,7 @@ impl AdminRequest<'_> {
                 .map(|parent| self.find_revision(&head.revision.document, &parent.short()))
                 .transpose()
         };
+
         let last = served(name).ok_or_else(|| no_document(name))?;
         let before = parent(&last)?;
         let Some(id) = last.revision.set else {
@@ -123,6 +132,7 @@ impl AdminRequest<'_> {
                 .history(&other)
                 .into_iter()
                 .find(|head| head.revision.set == Some(id));
+
             let is_unchanged = current.contents.get(&other) == content.as_ref();
             let (Some(own), true) = (own, is_unchanged) else {
                 let alone = before.map_or(format!("shoal config remove {name}"), |head| {
@@ -136,8 +146,10 @@ impl AdminRequest<'_> {
                     "{why}; `{alone}` takes back `{name}` alone"
                 ))));
             };
+
             contents.insert(other, parent(&own)?.and_then(|head| head.revision.content));
         }
+
         Ok((contents, format!("of the change {}", id.short())))
     }
 
@@ -148,6 +160,7 @@ impl AdminRequest<'_> {
                  or at another node"
             )
         };
+
         self.documents()?
             .library()
             .set(id)

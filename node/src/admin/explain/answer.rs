@@ -19,6 +19,7 @@ pub(super) fn of(
             effect,
         })
     };
+
     if let (Some(Ok(admitted)), Some(route)) = (decision, route) {
         if let Some(directory) = &route.files {
             let then = match &directory.fallback {
@@ -26,12 +27,14 @@ pub(super) fn of(
                 None if route.has_only_files() => "404".to_string(),
                 None => "the service".to_string(),
             };
+
             let effect = match files::wanted_file(admitted) {
                 Some(file) => format!("{} for GET and HEAD; without it, {then}", file.display()),
                 None => "no file is served for this path".to_string(),
             };
             add("files", effect);
         }
+
         if let Some(cost) = &route.reported_cost {
             let limits: Vec<_> = cost
                 .limits
@@ -48,12 +51,14 @@ pub(super) fn of(
                 ),
             );
         }
+
         if let Some(links) = LinkMap::of(admitted) {
             add(
                 "links",
                 format!("{}/ of the endpoint becomes {}/", links.inner, links.outer),
             );
         }
+
         if let Some(flags) = &route.response.cookies {
             let named = [("Secure", flags.secure), ("HttpOnly", flags.http_only)]
                 .into_iter()
@@ -61,6 +66,7 @@ pub(super) fn of(
             let named = named
                 .map(|(flag, _)| flag.to_string())
                 .chain(flags.same_site.map(|rule| format!("SameSite={rule}")));
+
             let except =
                 (!flags.except.is_empty()).then(|| format!("except {}", flags.except.join(", ")));
             add(
@@ -69,6 +75,7 @@ pub(super) fn of(
             );
         }
     }
+
     match (decision, pages) {
         (Some(Err(EarlyAnswer::Rejected(why))), Some(pages)) => {
             if let Some(page) = pages.for_own(why.status().as_u16(), why.code()) {
@@ -96,5 +103,6 @@ pub(super) fn of(
         }
         _ => {}
     }
+
     all
 }

@@ -40,6 +40,7 @@ impl ExplainedBody {
                 text
             }
         };
+
         let operation = route.operation.as_ref().map(|operation| {
             let used = &operation.document.used;
             in_mode(
@@ -52,6 +53,7 @@ impl ExplainedBody {
                 used.mode,
             )
         });
+
         let own = route
             .response_template()
             .map(|template| format!("template {}", template.file));
@@ -81,6 +83,7 @@ impl ExplainedBody {
                 .flatten()
                 .map(|value| super::header_text(&value)),
         };
+
         (explained != Self::default()).then_some(explained)
     }
 
@@ -96,10 +99,12 @@ impl ExplainedBody {
             .into_iter()
             .filter(|(_, parts)| !parts.is_empty())
             .map(|(label, parts)| (label, parts.join("; ")));
+
         let errors = self
             .errors
             .iter()
             .map(|error| ("  invalid", error.to_string()));
+
         joined
             .chain(errors)
             .chain(self.shadow.iter().map(|text| ("  shadow", text.clone())))
@@ -115,6 +120,7 @@ impl ExplainedBody {
             |c: char| c.is_control() && !c.is_ascii_whitespace(),
             "\u{fffd}",
         );
+
         writeln!(
             f,
             "\nthe endpoint gets {} bytes of {}:\n{}",
@@ -130,9 +136,11 @@ fn changes(step: &BodyStep) -> Vec<String> {
         BodyStep::Json(edits) => edits,
         BodyStep::Template(template) => return vec![format!("template {}", template.file)],
     };
+
     let texts = |paths: &mut dyn Iterator<Item = &config::JsonPath>| {
         paths.map(ToString::to_string).collect::<Vec<_>>()
     };
+
     let all = [
         ("unwrap", texts(&mut edits.unwrap.iter())),
         (
@@ -161,6 +169,7 @@ fn changes(step: &BodyStep) -> Vec<String> {
         ("set", texts(&mut edits.set.iter().map(|(path, _)| path))),
         ("wrap", texts(&mut edits.wrap.iter())),
     ];
+
     all.into_iter()
         .filter(|(_, parts)| !parts.is_empty())
         .map(|(verb, parts)| format!("{verb} {}", parts.join(", ")))

@@ -48,6 +48,7 @@ pub(super) fn of(
             },
         )
     };
+
     let mut lines: Vec<_> = headers.iter().map(shown).collect();
     lines.sort_by_key(|(name, _)| (name != "host", name.clone()));
 
@@ -65,6 +66,7 @@ pub(super) fn of(
             reason(name, is_dropped, route, target, inputs),
         ));
     }
+
     ExplainedHead {
         headers: lines,
         changes,
@@ -90,6 +92,7 @@ fn endpoint_headers(
         request_id: inputs.request_id,
         loop_mark: Some(live.loop_marks.of(&inputs.listener.name)),
     };
+
     let head = UpstreamHead {
         checked,
         live,
@@ -98,11 +101,13 @@ fn endpoint_headers(
     };
     head.replace_own(&mut parts, (inputs.accepted_by, inputs.keys), || added);
     head.edit(&mut parts, inputs.request_id, true);
+
     // The rest is written together with the head.
     let mut headers = parts.headers;
     if !live.names_added_header {
         added.insert_into(&mut headers);
     }
+
     if live.route.request.headers.is_empty()
         && let Some(identity) = &identity
     {
@@ -110,6 +115,7 @@ fn endpoint_headers(
             headers.append(name, value.clone());
         }
     }
+
     let service = &target.to.service;
     if service.credentials.as_ref().is_some_and(|credentials| {
         credentials.tokens().is_some() || credentials.exchanger().is_some()
@@ -118,15 +124,18 @@ fn endpoint_headers(
         token.set_sensitive(true);
         headers.entry(header::AUTHORIZATION).or_insert(token);
     }
+
     let host = match &service.service.host {
         HostHeaderPolicy::Keep if live.names_added_header => None,
         HostHeaderPolicy::Keep => added.host,
         HostHeaderPolicy::Endpoint => inputs.endpoint,
         HostHeaderPolicy::Name(name) => Some(name),
     };
+
     if let Some(host) = host {
         headers.insert(header::HOST, host.clone());
     }
+
     headers
 }
 
@@ -158,6 +167,7 @@ fn target_changes(
             }
             false => "to its normal form; `transparent = true` passes it on as it is",
         };
+
         changes.push(change("path", "respelled", why));
     } else if route.transparent && !route.double_slash && parts.uri.path().contains("//") {
         changes.push(change(
@@ -166,6 +176,7 @@ fn target_changes(
             "`double_slash` of the route merges slashes",
         ));
     }
+
     let is_escaped = parts.extensions.get().and_then(RawTarget::query).is_some()
         && !route.has_raw_query_at(&target.to.service.service);
     if checked.is_key_removed {
@@ -180,6 +191,7 @@ fn target_changes(
             "with escapes; `query = \"raw\"` of the service passes it on as it is",
         ));
     }
+
     changes
 }
 
@@ -200,6 +212,7 @@ fn reason(
             .iter()
             .any(|provider| provider.headers().any(|own| own == name))
     };
+
     let is_named_by_connection = || {
         inputs.sent.get_all(header::CONNECTION).iter().any(|line| {
             super::header_text(line)
@@ -207,6 +220,7 @@ fn reason(
                 .contains(name.as_str())
         })
     };
+
     match name.as_str() {
         _ if edits.remove.contains(name) => "`request.remove` of the route names it",
         _ if edits

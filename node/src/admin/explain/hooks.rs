@@ -93,6 +93,7 @@ impl DecisionTrace {
             path,
             ..
         } = understood;
+
         Some(KeyInputs {
             client_ip: *client_ip,
             headers: &parts.headers,
@@ -125,6 +126,7 @@ impl AdmitHooks for ExplainHooks<'_> {
         if winner.is_none() {
             table.report_near_misses(request, &mut mismatches);
         }
+
         self.trace.left_out = outranked.len().saturating_sub(OTHERS_MAX)
             + mismatches.0.len().saturating_sub(OTHERS_MAX);
         let over = outranked.iter().take(OTHERS_MAX).map(outranked_route);
@@ -136,6 +138,7 @@ impl AdmitHooks for ExplainHooks<'_> {
             )
         });
         self.trace.others = over.chain(not).collect();
+
         winner
     }
 
@@ -203,6 +206,7 @@ impl AdmitHooks for ExplainHooks<'_> {
         self.trace
             .rules
             .retain(|rule| rule.key != "ban" || rule.text != found.name());
+
         self.trace.rules.push(ExplainedRule {
             key: "ban".into(),
             text: found.name().into(),
@@ -223,6 +227,7 @@ impl AdmitHooks for ExplainHooks<'_> {
                 seconds_rounded_up(found.left)
             )),
         });
+
         Some(found)
     }
 
@@ -298,6 +303,7 @@ impl AdmitHooks for ExplainHooks<'_> {
         if let (ExpressionUse::When(limit), Ok(false)) = (role, result) {
             self.trace.exempt.push(limit.clone());
         }
+
         let word = match (role, result) {
             (_, Err(_)) => "failed".to_string(),
             (ExpressionUse::Value(_), Ok(exists)) => {
@@ -305,6 +311,7 @@ impl AdmitHooks for ExplainHooks<'_> {
             }
             (ExpressionUse::Require | ExpressionUse::When(_), Ok(holds)) => holds.to_string(),
         };
+
         self.trace.rules.push(ExplainedRule {
             key: role.key().to_string(),
             text: expression.to_string(),

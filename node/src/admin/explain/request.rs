@@ -64,6 +64,7 @@ impl ExplainRequest {
     pub(crate) fn parse(&self) -> Result<ParsedExplainRequest, String> {
         let method = Method::from_bytes(self.method.as_bytes())
             .map_err(|_| format!("`{}` is not a method", self.method))?;
+
         // A listener escapes these, too, and keeps the target as it was sent.
         let escaped = ['"', '<', '>', '`']
             .iter()
@@ -75,12 +76,14 @@ impl ExplainRequest {
             .parse::<Uri>()
             .or_else(|_| escaped.parse())
             .map_err(|error| format!("`{}` is not a URL: {error}", self.url))?;
+
         let tls = match url.scheme_str() {
             Some("http") => Some(false),
             Some("https") => Some(true),
             None if url.authority().is_none() => None,
             _ => return Err("a URL begins with http://, https:// or a slash".to_string()),
         };
+
         let mut request = Request::builder().method(method);
         let written_host = self
             .headers
@@ -91,17 +94,20 @@ impl ExplainRequest {
         {
             request = request.header(header::HOST, authority.as_str());
         }
+
         for (name, values) in &self.headers {
             for value in values.iter() {
                 request = request.header(header_name(name)?, header_value(name, value)?);
             }
         }
+
         let target = url.path_and_query().map_or("/", |target| target.as_str());
         let (mut parts, ()) = request
             .uri(target)
             .body(())
             .map_err(|error| error.to_string())?
             .into_parts();
+
         if self.url.parse::<Uri>().is_err() {
             let origin = url
                 .scheme_str()
@@ -118,6 +124,7 @@ impl ExplainRequest {
                     .into(),
             ));
         }
+
         if let Some(body) = &self.body {
             parts
                 .headers
@@ -137,16 +144,19 @@ impl ExplainRequest {
             .map(|authority| authority.as_str())
             .or(host)
             .and_then(|host| request_target::parse_host(host).ok());
+
         let is_address = |name: &str| {
             name.trim_start_matches('[')
                 .trim_end_matches(']')
                 .parse::<IpAddr>()
                 .is_ok()
         };
+
         let declared = parts
             .headers
             .get(header::CONTENT_LENGTH)
             .and_then(|length| length.to_str().ok()?.parse().ok());
+
         Ok(ParsedExplainRequest {
             declared,
             server_name: name
@@ -206,6 +216,7 @@ mod tests {
             .iter()
             .map(|(name, value)| (name.to_string(), HeaderValues::One(value.to_string())))
             .collect();
+
         ExplainRequest {
             method: "GET".into(),
             url: url.into(),
@@ -227,6 +238,7 @@ mod tests {
                     .headers
                     .get(header::HOST)
                     .map_or("-", |host| host.to_str().expect("ASCII"));
+
                 let port = parsed.port.map_or("-".to_string(), |port| port.to_string());
                 format!(
                     "{} {host} {} {port}",

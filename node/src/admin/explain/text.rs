@@ -30,6 +30,7 @@ impl fmt::Display for Explanation {
         } else if self.understood.is_some() && self.verdict != ExplainVerdict::Health {
             table.row(["route", "-", "", "", ""]);
         }
+
         for other in &self.others {
             let how = match other.how {
                 OtherRouteReason::Over => "  over",
@@ -37,6 +38,7 @@ impl fmt::Display for Explanation {
             };
             table.row([how, &other.id, &other.place, &other.matcher, &other.reason]);
         }
+
         if self.others_left_out > 0 {
             table.row([
                 "",
@@ -46,6 +48,7 @@ impl fmt::Display for Explanation {
                 "",
             ]);
         }
+
         for AuthAttempt {
             provider,
             result,
@@ -58,6 +61,7 @@ impl fmt::Display for Explanation {
                 name.as_ref()
                     .map_or(String::new(), |name| format!("{what} {name}"))
             };
+
             table.row([
                 "auth",
                 provider,
@@ -65,10 +69,12 @@ impl fmt::Display for Explanation {
                 &named("client", client),
                 &named("key", key),
             ]);
+
             if let Some(reason) = reason {
                 reasons.push(format!("{:<LABEL$}{provider}: {reason}", ""));
             }
         }
+
         for ExplainedRule {
             key,
             text,
@@ -85,12 +91,15 @@ impl fmt::Display for Explanation {
                 reason.as_deref().unwrap_or_default(),
             ]);
         }
+
         for limit in &self.limits {
             limit.row(&mut table);
         }
+
         for (label, text) in self.body.iter().flat_map(|body| body.rows()) {
             table.row([label, &text, "", "", ""]);
         }
+
         if let Some(cache) = &self.cache {
             cache.rows(&mut table);
             reasons.extend(
@@ -99,15 +108,18 @@ impl fmt::Display for Explanation {
                     .map(|reason| format!("{:<LABEL$}cache: {reason}", "")),
             );
         }
+
         if let Some(service) = &self.service {
             service.rows(&mut table);
         }
+
         if let Some(head) = &self.head
             && !self.service.iter().any(ChosenService::is_only_queue)
         {
             for (name, value) in &head.headers {
                 table.row(["", &format!("{name}: {value}"), "", "", ""]);
             }
+
             for change in &head.changes {
                 table.row([
                     &change.how,
@@ -118,6 +130,7 @@ impl fmt::Display for Explanation {
                 ]);
             }
         }
+
         if let Some(calls) = self
             .service
             .as_ref()
@@ -125,6 +138,7 @@ impl fmt::Display for Explanation {
         {
             table.row(["calls", calls, "", "", ""]);
         }
+
         table.write(f)?;
         self.answer
             .iter()
@@ -135,16 +149,19 @@ impl fmt::Display for Explanation {
         self.hint
             .iter()
             .try_for_each(|hint| writeln!(f, "{:<LABEL$}{hint}", "hint"))?;
+
         let Self {
             config,
             node,
             elapsed_us,
             ..
         } = self;
+
         let by = match &self.understood {
             Some(understood) => format!("from {} on `{}`", understood.client_ip, self.listener),
             None => format!("on `{}`", self.listener),
         };
+
         let is_stored = self
             .cache
             .as_ref()
@@ -153,6 +170,7 @@ impl fmt::Display for Explanation {
             .service
             .as_ref()
             .is_some_and(|service| service.queue.is_some());
+
         let status = self
             .service
             .as_ref()
@@ -171,12 +189,14 @@ impl fmt::Display for Explanation {
             }
             _ => &self.verdict,
         };
+
         writeln!(f, "{:<LABEL$}{verdict}", "verdict")?;
         writeln!(
             f,
             "{:<LABEL$}{by} · config {config} · decided on {node} in {elapsed_us} µs",
             ""
         )?;
+
         self.body.iter().try_for_each(|body| body.write_sent(f))
     }
 }
@@ -223,12 +243,14 @@ impl ExplainedLimit {
             ExplainedLimitResult::Missing => "refusal: no key",
             ExplainedLimitResult::NotAsked => "not checked",
         };
+
         let mut left = self.remaining.map_or(String::new(), |left| {
             format!("{left} of {} left on this {}", self.burst, self.basis)
         });
         if let Some(seconds) = self.retry_after_s {
             left += &format!(", again in {seconds} s");
         }
+
         let key: Vec<_> = self
             .key
             .iter()
@@ -252,6 +274,7 @@ impl ExplainedCache {
                 Some(ttl) => format!("stale for {} s", -ttl - 1),
                 None => String::new(),
             };
+
             table.row([
                 "cache",
                 result,
@@ -263,6 +286,7 @@ impl ExplainedCache {
                     .map_or(String::new(), |key| format!("key {key}")),
             ]);
         }
+
         for (label, tags) in [("  tags", &self.tags), ("purges", &self.purges)]
             .into_iter()
             .filter(|(_, tags)| !tags.is_empty())
@@ -277,6 +301,7 @@ impl ExplainedCache {
         } else {
             "the last response was not stored"
         };
+
         let credential = "the request has a credential or a cookie, so only a response that says \
                           `public` is stored or used";
         self.reason
@@ -301,6 +326,7 @@ impl ChosenService {
             1 => "the only endpoint".to_string(),
             all => format!("1 of {all} endpoints, {}", self.balance),
         };
+
         let shares: Vec<_> = self
             .split
             .iter()
@@ -311,12 +337,14 @@ impl ChosenService {
             ServiceChoiceReason::Sticky => format!("sticky among {}", shares.join(", ")),
             ServiceChoiceReason::Chance => format!("at random among {}", shares.join(", ")),
         };
+
         if let Some(queue) = &self.queue {
             table.row(["queue", queue, "", "", ""]);
         }
         if self.is_only_queue() {
             return;
         }
+
         table.row(["service", &self.name, endpoint, &of, &by]);
         for ExcludedEndpoint {
             endpoint,
@@ -330,6 +358,7 @@ impl ChosenService {
             });
             table.row(["  not", endpoint, verdict, reason, &again]);
         }
+
         if self.panic {
             table.row([
                 "  panic",
@@ -339,12 +368,14 @@ impl ChosenService {
                 "",
             ]);
         }
+
         if self.buffers_upload {
             table.row(["upload", "buffered", "", "", ""]);
         }
         if let Some(importance) = &self.importance {
             table.row(["importance", importance, "", "", ""]);
         }
+
         let method = self
             .method
             .as_ref()
@@ -374,11 +405,13 @@ impl TextTable {
             if row[2..].iter().all(String::is_empty) {
                 continue;
             }
+
             for (width, cell) in widths.iter_mut().zip(row).skip(1) {
                 let length = cell.chars().count();
                 *width = (*width).max(if length > WIDTH_MAX { 0 } else { length });
             }
         }
+
         for row in &self.rows {
             let mut line = format!("{:<LABEL$}", row[0]);
             for (cell, width) in row.iter().zip(widths).skip(1) {
@@ -386,6 +419,7 @@ impl TextTable {
             }
             writeln!(f, "{}", line.trim_end())?;
         }
+
         Ok(())
     }
 }
@@ -404,6 +438,7 @@ mod tests {
             how,
             reason: reason.into(),
         };
+
         let explanation = Explanation {
             text: None,
             head: None,
@@ -489,6 +524,7 @@ mod tests {
             node: "west-1".into(),
             elapsed_us: 38,
         };
+
         let expected = "\
 route      stock          shop.toml:110:1  GET shop.example/v1/stock/{sku}           sku=42
   over     catch-all      shop.toml:40:1   shop.example/v1/**                        its path is less specific from segment 2 on
@@ -503,6 +539,7 @@ verdict    would forward
            from 127.0.0.1 on `main` · config a1f3c9 · decided on west-1 in 38 µs
 ";
         assert_eq!(explanation.to_string(), expected);
+
         let json = serde_json::to_string(&explanation).expect("JSON");
         assert_eq!(
             serde_json::from_str::<Explanation>(&json).expect("an explanation"),

@@ -49,6 +49,7 @@ impl Schemas {
         else {
             return checked;
         };
+
         checked
             .refusals
             .extend(rejection.iter().flat_map(of_rejection));
@@ -57,6 +58,7 @@ impl Schemas {
                 .iter()
                 .map(|(what, rule)| OpenRule::opaque(String::new(), what, digest_of(rule))),
         );
+
         for schema in schemas {
             match request.shape.get() {
                 Some(BodyShape::Of(shape)) => {
@@ -79,6 +81,7 @@ impl Schemas {
                 )),
             }
         }
+
         checked.refusals.sort_by(|a, b| a.reason.cmp(&b.reason));
         checked.refusals.dedup();
         checked.refusals.truncate(REASONS_MAX);
@@ -116,6 +119,7 @@ fn rule_text(OpenRule { path, keyword, .. }: &OpenRule) -> String {
     } else {
         format!("`{keyword}`")
     };
+
     if path.is_empty() {
         keyword
     } else {
@@ -167,6 +171,7 @@ fn of_rejection(rejection: &Rejection) -> Vec<Refusal> {
         Rejection::Body(fault) => fault.to_string(),
         other => other.title().to_string(),
     };
+
     vec![Refusal {
         status: rejection.status().as_u16(),
         reason,
@@ -188,6 +193,7 @@ fn of_violation(
         .map(|name| name.replace("~1", "/").replace("~0", "~"));
     let name = names.next().unwrap_or_default();
     let is_whole = names.next().is_none();
+
     match (&**part, &**detail) {
         ("body", "is required") if name.is_empty() => {
             invalid("a body is required".into(), "sends no body".into())

@@ -48,6 +48,7 @@ pub(super) fn compare(
         example: example(request, &before, after.as_ref()),
         ..JudgedRequest::default()
     };
+
     match &after {
         Some(after) => Comparison {
             request,
@@ -63,6 +64,7 @@ pub(super) fn compare(
             format!("the draft has no listener `{}`", request.listener),
         )),
     }
+
     Some(judged)
 }
 
@@ -71,6 +73,7 @@ fn example(request: &SampledRequest, before: &Replay, after: Option<&Replay>) ->
         .and_then(|after| after.steps.identity.as_ref())
         .or(before.steps.identity.as_ref())
         .or(request.identity());
+
     let shows_caller = |replay: &Replay| {
         replay
             .steps
@@ -78,6 +81,7 @@ fn example(request: &SampledRequest, before: &Replay, after: Option<&Replay>) ->
             .as_ref()
             .is_some_and(|route| route.choosing_values().next().is_some())
     };
+
     let endpoint_paths = match (&before.outcome, after.map(|after| &after.outcome)) {
         // Viewers read this report, and may not see claims.
         _ if shows_caller(before) || after.is_some_and(shows_caller) => None,
@@ -88,6 +92,7 @@ fn example(request: &SampledRequest, before: &Replay, after: Option<&Replay>) ->
         }
         _ => None,
     };
+
     ExampleRequest {
         method: request.method.to_string(),
         host: before.steps.host.clone(),
@@ -116,6 +121,7 @@ impl Comparison<'_> {
         if let Some(why) = self.why_route_is_unknown() {
             judged.findings.push((FindingKind::NotJudged, why));
             judged.new_statuses.is_any = true;
+
             let others = after
                 .steps
                 .open_routes
@@ -128,6 +134,7 @@ impl Comparison<'_> {
                 .collect();
             return;
         }
+
         // A request that is refused today is not newly admitted just because its caller is taken as
         // accepted.
         let only_seems_admitted = is_refused(before)
@@ -138,10 +145,12 @@ impl Comparison<'_> {
             judged.findings.extend(self.change());
             self.add_checks(judged);
         }
+
         for OpenQuestion(why, statuses) in self.open_questions() {
             judged.findings.push((FindingKind::NotJudged, why));
             judged.new_statuses.listed.extend(statuses);
         }
+
         let mut at_route: NewStatuses = judged.new_statuses.clone();
         let status = after.outcome.status();
         let is_new = status != before.outcome.status();
@@ -157,6 +166,7 @@ impl Comparison<'_> {
                 statuses.foretold.extend(status);
             }
         }
+
         judged.routes.push((route, at_route));
     }
 
@@ -176,6 +186,7 @@ impl Comparison<'_> {
         ) else {
             return;
         };
+
         let [before, after] =
             [self.before, self.after].map(|replay| self.schemas.check(self.request, replay));
         let was_invalid = !before.refusals.is_empty()
@@ -188,8 +199,10 @@ impl Comparison<'_> {
                 )
             })
         };
+
         let may_still_be_invalid =
             |before: &Checked| before.refusals.is_empty() && before.open_beyond(&after).is_empty();
+
         match (after.refusals.first(), was_invalid) {
             (Some(_), true) => judged.findings.clear(),
             (None, true) if is_refused(self.after) => {
@@ -250,6 +263,7 @@ impl Comparison<'_> {
             self.request.headers.hides(name)
                 || route.request.headers.set.iter().any(|(set, _)| set == name)
         };
+
         [header::CONTENT_TYPE, header::CONTENT_ENCODING]
             .iter()
             .any(is_unknown)
@@ -261,6 +275,7 @@ impl Comparison<'_> {
         if before.path.is_empty() {
             return Some("the head cannot be read without a header that is redacted".into());
         }
+
         if self.request.headers.hides(&header::HOST)
             && [self.served, self.draft]
                 .iter()
@@ -268,6 +283,7 @@ impl Comparison<'_> {
         {
             return Some("routes match by the host, which is redacted".into());
         }
+
         let is_same =
             |(old, new): (&(Arc<Route>, _), &(Arc<Route>, _))| old.0.eq_ignoring_place(&new.0);
         if before.open_routes.len() == after.open_routes.len()
@@ -279,6 +295,7 @@ impl Comparison<'_> {
         {
             return None;
         }
+
         let (route, hidden) = after.open_routes.first().or(before.open_routes.first())?;
         Some(format!(
             "route `{}` reads {hidden}, whose value is not kept",
@@ -293,6 +310,7 @@ impl Comparison<'_> {
         let [old_route, new_route] =
             [before, after].map(|replay| route_id(&replay.steps).unwrap_or("(none)"));
         let both = || format!("{} -> {}", outcome_text(before), outcome_text(after));
+
         Some(match (&before.outcome, &after.outcome) {
             (Outcome::Refused(old), Outcome::Refused(new)) if old.code() == new.code() => {
                 (old_route != new_route).then(|| {
@@ -376,6 +394,7 @@ impl Comparison<'_> {
             open.extend(self.processors(route));
             open.extend(self.limits(route));
         }
+
         open
     }
 
@@ -388,11 +407,13 @@ impl Comparison<'_> {
             .connection
             .proxied
             .unwrap_or(self.request.connection.peer);
+
         let old = &served.gateway.node;
         let new = &draft.gateway.node;
         let is_open = (old.trusted_proxies != new.trusted_proxies
             || old.client_ip_headers != new.client_ip_headers)
             && draft.is_trusted(hop);
+
         is_open.then(|| {
             OpenQuestion(
                 "`trusted_proxies` changes, and with it the caller's address".into(),
@@ -406,12 +427,14 @@ impl Comparison<'_> {
         let after = &self.after.steps;
         let is_external =
             |provider: &&Arc<AuthProvider>| matches!(provider.method, AuthMethod::External(_));
+
         if !after.is_caller_assumed {
             // The draft decides by itself what an unknown answer has decided, so it is not known
             // whom it newly admits.
             if !before.is_caller_assumed || is_refused(self.after) {
                 return None;
             }
+
             let provider = before.open_providers.first()?;
             return Some(OpenQuestion(
                 format!(
@@ -421,6 +444,7 @@ impl Comparison<'_> {
                 &[],
             ));
         }
+
         let is_changed = !self.has_same_auth()
             && route
                 .providers
@@ -436,6 +460,7 @@ impl Comparison<'_> {
                 statuses,
             ));
         }
+
         if after.open_providers.is_empty() {
             // Every provider has answered, so a session has to be renewed first.
             let why = format!(
@@ -445,9 +470,11 @@ impl Comparison<'_> {
             return (is_changed || !before.is_caller_assumed)
                 .then_some(OpenQuestion(why, &[401, 403]));
         }
+
         if before.is_caller_assumed && !is_changed {
             return None;
         }
+
         let provider = after.open_providers.first()?;
         let why = if self
             .request
@@ -459,6 +486,7 @@ impl Comparison<'_> {
         } else {
             "is new or has changed"
         };
+
         Some(OpenQuestion(
             format!(
                 "provider `{}` {why}, and credentials are not kept",
@@ -474,6 +502,7 @@ impl Comparison<'_> {
         let (Some(old), Some(new)) = (&self.before.steps.route, &self.after.steps.route) else {
             return false;
         };
+
         let is_same = |(before, after): (&Arc<AuthProvider>, &Arc<AuthProvider>)| {
             // An external service is told the route's id.
             let is_told_the_same =
@@ -482,6 +511,7 @@ impl Comparison<'_> {
                 && before.mode == after.mode
                 && is_told_the_same
         };
+
         (old.auth_rule, &old.access, old.providers.len())
             == (new.auth_rule, &new.access, new.providers.len())
             && old.providers.iter().zip(&new.providers).all(is_same)
@@ -497,6 +527,7 @@ impl Comparison<'_> {
             .route
             .as_ref()
             .and_then(|route| route.cors.as_deref());
+
         let is_open = old.map(|cors| &cors.origins)
             != route.cors.as_deref().map(|cors| &cors.origins)
             && route
@@ -506,6 +537,7 @@ impl Comparison<'_> {
             && [header::ORIGIN, header::COOKIE]
                 .iter()
                 .all(|name| self.request.headers.contains(name));
+
         is_open.then(|| {
             OpenQuestion(
                 format!(
@@ -523,6 +555,7 @@ impl Comparison<'_> {
                 .body_operations()
                 .filter(|operations| !operations.routes.is_empty() && route.is_selected_by_body())
         }
+
         let old = self.before.steps.route.as_deref().and_then(listed);
         let why = || {
             format!(
@@ -530,6 +563,7 @@ impl Comparison<'_> {
                 route.id
             )
         };
+
         (old != listed(route) && !is_refused(self.after))
             .then(|| OpenQuestion(why(), &[400, 403, 404, 415]))
     }
@@ -540,6 +574,7 @@ impl Comparison<'_> {
         else {
             return None;
         };
+
         let (before, after) = (
             &self.before.steps.underscored,
             &self.after.steps.underscored,
@@ -548,12 +583,14 @@ impl Comparison<'_> {
             .iter()
             .find(|name| !after.contains(name))
             .map(|name| (name, "drops"));
+
         let (name, what) = dropped.or_else(|| {
             Some((
                 after.iter().find(|name| !before.contains(name))?,
                 "passes on",
             ))
         })?;
+
         Some(OpenQuestion(
             format!("route `{}` now {what} their header `{name}`", route.id),
             &[],
@@ -568,6 +605,7 @@ impl Comparison<'_> {
             (Some(old), Outcome::Forward { service, .. }) => (old.max_body, service.grpc.as_ref()),
             _ => (None, None),
         };
+
         if service.grpc.is_some() && service.grpc.as_ref() != old_grpc {
             let why = format!(
                 "`grpc` of service `{}` is new to them, and bodies are not kept",
@@ -575,6 +613,7 @@ impl Comparison<'_> {
             );
             return Some(OpenQuestion(why, &[400, 404, 405, 413, 415]));
         }
+
         let is_lower = route
             .max_body
             .is_some_and(|max| old_max.is_none_or(|old| max.0 < old.0));
@@ -584,6 +623,7 @@ impl Comparison<'_> {
                 route.id
             )
         };
+
         (is_lower && self.request.declared_length.is_none()).then(|| OpenQuestion(why(), &[413]))
     }
 
@@ -602,14 +642,17 @@ impl Comparison<'_> {
                 .open_conditions
                 .iter()
                 .filter(|(condition, _)| own.contains(condition) && !other.contains(condition));
+
             let question = |(condition, input): &(_, _)| {
                 OpenQuestion(
                     format!("{input} is not kept, and {what}: {condition}"),
                     statuses,
                 )
             };
+
             open.map(question).collect::<Vec<_>>()
         };
+
         let mut open = only(
             after,
             route.conditions(),
@@ -624,6 +667,7 @@ impl Comparison<'_> {
             "a condition that is gone has read it",
             &[],
         ));
+
         open
     }
 
@@ -633,6 +677,7 @@ impl Comparison<'_> {
         if is_refused(self.after) {
             return Vec::new();
         }
+
         let [served, draft] = [self.served, self.draft].map(|replayer| &replayer.snapshot.gateway);
         let old = self
             .before
@@ -640,6 +685,7 @@ impl Comparison<'_> {
             .route
             .as_deref()
             .map_or(&[][..], Route::processors);
+
         let all = route
             .processors()
             .iter()
@@ -650,12 +696,14 @@ impl Comparison<'_> {
                     .processor(&it.name)
                     .is_some_and(|old| old.eq_ignoring_place(it)))
         });
+
         let why = |name| {
             OpenQuestion(
                 format!("processor `{name}` is new to them or has changed, and is not asked"),
                 &[400, 403, 429],
             )
         };
+
         new.filter(|processor| !processor.is_shadow())
             .map(|processor| why(&processor.name))
             .collect()
@@ -674,6 +722,7 @@ impl Comparison<'_> {
             before.limits.contains(&limit.name)
                 && old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
         };
+
         // A caller that is only taken as accepted has no plan and no claims, so any limit of the
         // route may count it.
         let counts = |limit: &Limit| after.limits.contains(&limit.name) && !is_same(limit);
@@ -681,6 +730,7 @@ impl Comparison<'_> {
             after.is_caller_assumed
                 && !old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
         };
+
         let changed = route.limits.iter().filter(|limit| {
             limit.mode == LimitMode::Enforce && (counts(limit) || may_count(limit))
         });
@@ -691,6 +741,7 @@ impl Comparison<'_> {
                 limit.rate_text()
             )
         };
+
         changed
             .map(|limit| OpenQuestion(why(limit), &[429]))
             .collect()
@@ -734,6 +785,7 @@ fn outcome_text(replay: &Replay) -> String {
                 }
                 _ => None,
             };
+
             format!(
                 "{}, {}",
                 rejection.status().as_u16(),
@@ -752,6 +804,7 @@ fn lacking(why: AccessDenial, route: &Route, identity: &Identity) -> Option<Stri
             .filter(|value| !held.contains(value))
             .map(|value| format!("`{value}`"))
             .collect();
+
         match &names[..] {
             [] => None,
             [only] => Some(format!("{noun} {only} is missing")),
@@ -759,6 +812,7 @@ fn lacking(why: AccessDenial, route: &Route, identity: &Identity) -> Option<Stri
             _ => Some(format!("{noun}s {} are missing", names.join(", "))),
         }
     };
+
     match why {
         AccessDenial::Scope => missing("scope", &route.access.scopes, &identity.scopes),
         AccessDenial::Role => missing("role", &route.access.roles, &identity.roles),

@@ -51,6 +51,7 @@ impl PreparedDraft {
             // that is served.
             previous: None,
         };
+
         let read = |path: &Path| draft.carried.read(path).unwrap_or_else(|| disk.read(path));
         let prepared = catch_panic(|| {
             Snapshot::prepare_beside(
@@ -64,6 +65,7 @@ impl PreparedDraft {
         .map_err(|why| {
             format!("shoal has failed while preparing the draft: {why}; report this as a bug")
         })?;
+
         let snapshot = prepared.map_err(|problems| {
             problems
                 .iter()
@@ -71,10 +73,12 @@ impl PreparedDraft {
                 .collect::<Vec<_>>()
                 .join("\n")
         })?;
+
         let changed = served
             .route_providers()
             .iter()
             .filter(|live| has_new_file(live, &draft, &shared, &read));
+
         Ok(Self {
             providers_with_new_files: changed.map(|live| live.provider.name.clone()).collect(),
             snapshot,
@@ -97,6 +101,7 @@ fn has_new_file(
     else {
         return false;
     };
+
     let read = &|path: &Path| {
         draft
             .kept_file(&same.place, path)
@@ -112,6 +117,7 @@ fn has_new_file(
             shared.world.wall_time(),
         )
     };
+
     match &served.method {
         LiveAuthMethod::Token(before) => {
             !matches!(prepare(), Ok(LiveAuthMethod::Token(after)) if Arc::ptr_eq(before, &after))

@@ -131,10 +131,12 @@ impl<'a> Replayer<'a> {
                 None
             }
         };
+
         let cookies: BTreeSet<String> = insisting
             .flat_map(|live| &live.limit.key)
             .filter_map(cookie)
             .collect();
+
         Self {
             snapshot,
             outdated_providers,
@@ -156,6 +158,7 @@ impl<'a> Replayer<'a> {
             .find(|listener| listener.name == request.listener)?;
         let mut parts = self.head(request)?;
         let uri = parts.uri.clone();
+
         // The certificate has covered the host when the request was sampled.
         let connection = ConnectionInfo {
             listener,
@@ -170,6 +173,7 @@ impl<'a> Replayer<'a> {
             connection,
             snapshot: self.snapshot,
         };
+
         let request_id = RequestId::new(UNIX_EPOCH, [0, 0]);
         let mut hooks = ReplayHooks {
             replayer: self,
@@ -186,6 +190,7 @@ impl<'a> Replayer<'a> {
         )
         .now_or_never()
         .expect("no hook of a replay waits");
+
         let has_body =
             request.declared_length != Some(0) && request.shape.get() != Some(&BodyShape::Empty);
         let is_known = |parameter: &ApiParameter| !hides(request, parameter);
@@ -193,12 +198,14 @@ impl<'a> Replayer<'a> {
             .as_ref()
             .ok()
             .and_then(|it| foresee_checks(it, (&parts, has_body), &hooks.request_id, &is_known));
+
         hooks.steps.underscored = parts
             .headers
             .keys()
             .filter(|name| name.as_str().contains('_'))
             .cloned()
             .collect();
+
         Some(Replay {
             outcome: Outcome::of(admission),
             steps: hooks.steps,
@@ -222,6 +229,7 @@ impl<'a> Replayer<'a> {
             forwards_key: _,
             place: _,
         } = own;
+
         (header, query, cookie, stale_ok, method)
             == (
                 &other.header,
@@ -240,6 +248,7 @@ impl<'a> Replayer<'a> {
             .version(request.version)
             .uri(&*request.target);
         let (mut parts, ()) = head.body(()).ok()?.into_parts();
+
         // Not UTF-8, so that it meets no condition on a value. It differs between requests, so that
         // a `sticky` split spreads them.
         let hidden =
@@ -256,14 +265,17 @@ impl<'a> Replayer<'a> {
                 }
                 (None, _) => hidden(),
             };
+
             parts.headers.append(name, value.ok()?);
         }
+
         if request.method == Method::CONNECT {
             // No other CONNECT gets as far as a route.
             parts
                 .extensions
                 .insert(ExtendedConnect(h2::ext::Protocol::from_static("websocket")));
         }
+
         Some(parts)
     }
 }
@@ -344,6 +356,7 @@ impl AdmitHooks for ReplayHooks<'_> {
             routes: Vec::new(),
         };
         let found = table.find(ask, &mut passed_over);
+
         for (route, hidden) in passed_over.routes {
             let conditions = HiddenMatch::fingerprint(&route.matcher);
             let is_met = self
@@ -352,17 +365,20 @@ impl AdmitHooks for ReplayHooks<'_> {
                 .iter()
                 .find(|known| known.conditions == conditions)
                 .map(|known| known.is_met);
+
             let fits_path = route
                 .matcher
                 .path_regex
                 .as_ref()
                 .is_none_or(|regex| regex.is_match(ask.path));
+
             match is_met {
                 Some(true) if fits_path => return table.as_slice().get(table.position(&route)),
                 None if fits_path => self.steps.open_routes.push((route, hidden)),
                 _ => {}
             }
         }
+
         found
     }
 
@@ -384,6 +400,7 @@ impl AdmitHooks for ReplayHooks<'_> {
             }
             VersionSource::Path => None,
         };
+
         let hidden = live
             .route
             .versions
@@ -408,9 +425,11 @@ impl AdmitHooks for ReplayHooks<'_> {
             None if may_find_credential(provider, self.request) => ProviderAnswer::Unknown,
             None => ProviderAnswer::NoCredential,
         };
+
         if matches!(answer, ProviderAnswer::Unknown) {
             self.steps.open_providers.push(provider.clone());
         }
+
         Some(answer)
     }
 
@@ -422,6 +441,7 @@ impl AdmitHooks for ReplayHooks<'_> {
         _: &mut IncomingBody,
     ) -> Result<Option<Arc<Identity>>, Rejection> {
         self.steps.is_caller_assumed = true;
+
         // Limits that count by client need one.
         let unknown = || {
             Arc::new(Identity::new(
@@ -431,6 +451,7 @@ impl AdmitHooks for ReplayHooks<'_> {
                 None,
             ))
         };
+
         Ok(Some(self.steps.identity.clone().unwrap_or_else(unknown)))
     }
 
@@ -442,6 +463,7 @@ impl AdmitHooks for ReplayHooks<'_> {
         let hides = |name: &str| {
             HeaderName::try_from(name).is_ok_and(|name| self.request.headers.hides(&name))
         };
+
         let is_unknown = |read: &&InputRead| match &read.input {
             Input::Sent(SentValue::Header(name)) => read.form != InputForm::Presence && hides(name),
             Input::Sent(SentValue::Query(name)) => {
@@ -451,10 +473,12 @@ impl AdmitHooks for ReplayHooks<'_> {
             Input::Variable(config::RequestVariable::Host) => hides("host"),
             input => input.needs_identity() && self.steps.is_caller_assumed,
         };
+
         let unknown = condition.reads().iter().find(is_unknown);
         self.steps
             .open_conditions
             .extend(unknown.map(|read| (condition.clone(), read.input.to_string())));
+
         unknown.is_none()
     }
 

@@ -103,6 +103,7 @@ impl OpenRule {
                 .is_some_and(|(own, met)| met.iter().all(|it| own.contains(it))),
             _ => false,
         };
+
         (self.part, &self.keyword) == (met.part, &met.keyword)
             && (is_wider || self.value == met.value)
     }
@@ -161,6 +162,7 @@ impl Schema {
         if walk.steps <= STEPS_MAX {
             return fit;
         }
+
         Fit {
             faults: Vec::new(),
             open: vec![OpenRule::opaque(
@@ -212,12 +214,14 @@ impl Schema {
                                     waiting.push(inner);
                                     continue;
                                 };
+
                                 // A reference that is not understood may lead anywhere.
                                 let target = target.unwrap_or(&self.root);
                                 let count = seen.len();
                                 if std::ptr::eq(target, &self.root) && seen.is_empty() {
                                     waiting.push(&self.root["$defs"]);
                                 }
+
                                 let number = seen
                                     .entry(std::ptr::from_ref(target).addr())
                                     .or_insert_with(|| {
@@ -226,6 +230,7 @@ impl Schema {
                                     });
                                 (name, *number).hash(&mut hash);
                             }
+
                             members.len().hash(&mut hash);
                         }
                         Value::Array(items) => {
@@ -235,6 +240,7 @@ impl Schema {
                         plain => plain.to_string().hash(&mut hash),
                     }
                 }
+
                 hash.finish()
             })
     }
@@ -302,19 +308,23 @@ impl Walk<'_> {
             path,
         };
         let mut fit = Fit::default();
+
         self.steps = if self.depth == DEPTH_MAX {
             usize::MAX
         } else {
             self.steps.saturating_add(1)
         };
+
         let keywords = match schema {
             Value::Bool(false) => return place.not_allowed(),
             Value::Object(keywords) if self.steps <= STEPS_MAX && !keywords.is_empty() => keywords,
             _ => return fit,
         };
+
         if *shape == Shape::Any {
             return place.open("the schema", self.schema.digest(schema).into());
         }
+
         // Before 2019, what stands beside a reference does not count.
         let is_old = self.schema.root["$schema"]
             .as_str()
@@ -326,6 +336,7 @@ impl Walk<'_> {
         {
             fit.add(self.keyword(keyword, value, place));
         }
+
         self.depth -= 1;
         fit
     }
@@ -336,10 +347,12 @@ impl Walk<'_> {
             shape,
             path,
         } = place;
+
         let list = value
             .as_array()
             .map_or(std::slice::from_ref(value), Vec::as_slice);
         let is_number = is_number(shape);
+
         match (keyword, shape) {
             ("$ref", _) if let Some(target) = self.schema.target(value) => {
                 self.fit(target, shape, path)
@@ -400,6 +413,7 @@ impl Walk<'_> {
                 .binary_search_by_key(&FieldHash::of(name, salt), |(hash, _)| *hash)
                 .ok()
         };
+
         match keyword {
             "required" => {
                 let missing = value
@@ -428,6 +442,7 @@ impl Walk<'_> {
                     .flat_map(Map::keys)
                     .filter_map(|it| find(it))
                     .collect();
+
                 for (_, (_, shape)) in fields
                     .iter()
                     .enumerate()
@@ -451,6 +466,7 @@ impl Walk<'_> {
             }
             _ => {}
         }
+
         fit
     }
 
@@ -473,6 +489,7 @@ impl Walk<'_> {
             }
             _ => {}
         }
+
         fit
     }
 
@@ -480,12 +497,14 @@ impl Walk<'_> {
         let fits = all.iter().map(|it| self.fit(it, place.shape, place.path));
         let (mut possible, failed): (Vec<Fit>, Vec<Fit>) =
             fits.partition(|fit| fit.faults.is_empty());
+
         // The alternative that the caller has most likely meant has the right type, and few faults.
         let is_other_type = |fit: &Fit| {
             fit.faults
                 .iter()
                 .any(|fault| matches!(fault, Fault::Type(path, _) if path == place.path))
         };
+
         match (
             keyword,
             possible.iter().filter(|fit| fit.is_sure()).count(),
@@ -513,6 +532,7 @@ impl Walk<'_> {
         {
             return self.fit(twice, place.shape, place.path);
         }
+
         match self.fit(negated, place.shape, place.path) {
             fit if !fit.faults.is_empty() => Fit::default(),
             fit if fit.is_sure() => place.not_allowed(),
@@ -546,6 +566,7 @@ fn listed(values: &[Value], place: Place<'_>) -> Fit {
         let own = of_json(value, 0);
         std::mem::discriminant(&own) == std::mem::discriminant(place.shape)
     };
+
     match (
         Vec::from_iter(values.iter().filter(is_like).cloned()),
         place.shape,

@@ -14,6 +14,7 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
             .map(|it| (it.name.as_str(), &**it))
             .collect::<HashMap<_, _>>()
     });
+
     for (was, is) in diff
         .services
         .changed
@@ -29,6 +30,7 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
             ("endpoints", with_endpoints != *was),
             ("settings", !with_endpoints.eq_ignoring_place(is)),
         ];
+
         changes.extend(
             parts
                 .into_iter()
@@ -36,6 +38,7 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
                 .map(|(part, _)| format!("{part} of service `{}`", is.name)),
         );
     }
+
     for (was, is) in diff
         .routes
         .changed
@@ -44,6 +47,7 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
     {
         changes.extend(route_parts(was, is).map(|part| format!("{part} of route `{}`", is.id)));
     }
+
     changes.extend(
         diff.processors
             .changed
@@ -56,6 +60,7 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
             .iter()
             .map(|name| format!("queue `{name}`")),
     );
+
     changes.extend(
         diff.bans
             .added
@@ -69,6 +74,7 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
             .filter(|(_, differs)| *differs)
             .map(|(name, _)| name.into()),
     );
+
     changes
 }
 
@@ -120,6 +126,7 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
             was.deadlines != is.deadlines || was.retry != is.retry,
         ),
     ];
+
     parts
         .into_iter()
         .filter(|(_, differs)| *differs)
@@ -137,11 +144,13 @@ fn bodies(route: &Route) -> BTreeSet<String> {
         ])
         .to_string()
     };
+
     let own = of(route);
     let inner = route
         .inner_routes()
         .map(|inner| (&inner.id, of(inner)))
         .filter(|(_, changes)| *changes != own);
+
     inner
         .map(|(id, changes)| format!("{id} {changes}"))
         .chain([own.clone()])

@@ -27,6 +27,7 @@ impl ClusterSize {
                 .values()
                 .filter(|member| member.liveness != MemberLiveness::Left)
         };
+
         let regions: BTreeSet<_> = there().map(|member| &member.info.region).collect();
         Self {
             nodes: there().count().max(1) as u64,
@@ -39,6 +40,7 @@ impl ClusterSize {
         if let Some(slots) = limit.concurrent {
             return self.worst_case_at_once(slots, limit.scope);
         }
+
         let once = (1, 1);
         let each = (nodes, 1);
         let each_region = (regions, 1);
@@ -52,6 +54,7 @@ impl ClusterSize {
                 (once, shared, each_region)
             }
         };
+
         let at_once = match limit.strict {
             Some(StrictMode {
                 within: StrictScope::Cluster,
@@ -63,6 +66,7 @@ impl ClusterSize {
             }) => regions,
             None => nodes,
         };
+
         let admitted = |factor| match limit.quota {
             _ if limit.fixed_verdict().is_some() => limit.rate_text(),
             Some(quota) => Quota {
@@ -76,12 +80,14 @@ impl ClusterSize {
             }
             .to_string(),
         };
+
         // Each separated part may use what was left of the quota.
         let (regions_apart, regions_lost) = if limit.quota.is_some() {
             (each_region, each_region)
         } else {
             (regions_apart, regions_lost)
         };
+
         LimitWorstCase {
             nodes,
             regions,
@@ -108,6 +114,7 @@ impl ClusterSize {
             };
             format!("{} at once", groups * slots + nodes - groups)
         };
+
         LimitWorstCase {
             nodes,
             regions,
@@ -140,6 +147,7 @@ mod tests {
                 scope,
                 ..Limit::new("a".into(), rate, 5)
             });
+
             let found = [
                 worst.connected,
                 worst.regions_apart,
@@ -148,6 +156,7 @@ mod tests {
             ];
             assert_eq!(found, expected, "{nodes} nodes in {regions} regions");
         };
+
         check(
             1,
             1,
@@ -160,6 +169,7 @@ mod tests {
             LimitScope::Cluster,
             ["30/min", "45/min", "60/min", "90/min"],
         );
+
         check(
             7,
             3,
@@ -188,6 +198,7 @@ mod tests {
                 10,
             )
         };
+
         let worst = ClusterSize {
             nodes: 5,
             regions: 2,
@@ -203,6 +214,7 @@ mod tests {
             count: 100,
             window: config::QuotaWindow::Day,
         });
+
         let rate = Rate {
             count: 100,
             per: Duration::from_secs(86_400),
@@ -216,6 +228,7 @@ mod tests {
             quota,
             ..Limit::new("a".into(), rate, 100)
         });
+
         let found = [
             worst.connected,
             worst.regions_apart,
@@ -232,6 +245,7 @@ mod tests {
                 within,
                 wait: Duration::from_millis(5),
             });
+
             let rate = Rate {
                 count: 30,
                 per: Duration::from_secs(60),
@@ -242,6 +256,7 @@ mod tests {
                 strict,
                 ..Limit::new("a".into(), rate, 5)
             };
+
             let worst = ClusterSize {
                 nodes: 7,
                 regions: 3,
@@ -253,6 +268,7 @@ mod tests {
                 "{partitioned:?}, {within:?}"
             );
         };
+
         check(PartitionPolicy::Keep, None, ("50/min", "50/min", 35));
         check(PartitionPolicy::Local, None, ("90/min", "90/min", 35));
         check(

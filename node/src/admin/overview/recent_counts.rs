@@ -42,6 +42,7 @@ impl<const N: usize> CountWindow<N> {
                 *sum += more;
             }
         }
+
         let age = self.newer.as_ref().map_or(Duration::MAX, |newer| {
             now.saturating_duration_since(newer.at)
         });
@@ -53,9 +54,11 @@ impl<const N: usize> CountWindow<N> {
             let replaced = self.newer.replace(Totals { at: now, by_name });
             self.older = if age <= PAUSE_MAX { replaced } else { None };
         }
+
         let Some(before) = self.older.as_ref().or(self.newer.as_ref()) else {
             return Default::default();
         };
+
         let grown = current.into_iter().map(|(name, counts)| {
             // Counters begin at zero again if their route or limit was removed and added.
             let earlier = before
@@ -71,6 +74,7 @@ impl<const N: usize> CountWindow<N> {
         });
         let mut grown: Vec<_> = grown.filter(|(_, counts)| *counts != [0; N]).collect();
         grown.sort_by_key(|(name, _)| *name);
+
         (now.saturating_duration_since(before.at), grown)
     }
 }
@@ -96,6 +100,7 @@ mod tests {
                     .collect::<Vec<_>>(),
             )
         };
+
         assert_eq!(ask(0, &[("a", 100), ("idle", 7)]), (0, vec![]));
         assert_eq!(
             ask(2, &[("a", 120), ("idle", 7), ("new", 1), ("new", 2)]),

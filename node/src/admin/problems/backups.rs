@@ -26,6 +26,7 @@ pub(super) async fn keep_reading(node: &Node) {
                 ..BackupReport::default()
             })
         });
+
         if let Some(store) = node
             .node_store
             .clone()
@@ -34,6 +35,7 @@ pub(super) async fn keep_reading(node: &Node) {
             // A failed write is repeated with the next one.
             let _ = offload(&*node.world, move || store.note_clients()).await;
         }
+
         tokio::time::sleep(READ_INTERVAL).await;
     }
 }
@@ -43,6 +45,7 @@ pub(super) fn report(node: &Node, name: &str, found: &mut FoundProblems) {
     if let Some((kind, cause)) = report.problem(node.world.wall_time()) {
         found.add(kind, name, cause);
     }
+
     let has_had_clients = node
         .node_store
         .as_ref()
@@ -52,6 +55,7 @@ pub(super) fn report(node: &Node, name: &str, found: &mut FoundProblems) {
                      away, and run `shoal restore`, or create a client";
         found.add(ProblemKind::StateLost, name, cause);
     }
+
     let has_backups = report.is_scheduled && report.made.is_some();
     let cause = match node.state_dir {
         None => "it has no `state_dir` in [node]",
@@ -61,6 +65,7 @@ pub(super) fn report(node: &Node, name: &str, found: &mut FoundProblems) {
         }
         Some(_) => return,
     };
+
     if node.records.keys.has_clients() {
         found.add(ProblemKind::RecordsInMemory, name, cause);
     }

@@ -23,6 +23,7 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
             .map_or("its order is not complete".into(), |error| {
                 error.to_string()
             });
+
         if !is_valid {
             found.add(ProblemKind::CertificateExpired, &status.name, cause);
         } else if status.failures > 0 {
@@ -36,16 +37,19 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
         .iter()
         .filter_map(|settings| settings.tls.as_deref())
         .chain(admin.as_deref());
+
     let logins = || {
         snapshot
             .providers
             .iter()
             .filter_map(|live| live.method.login())
     };
+
     let of_introspection = snapshot
         .providers
         .iter()
         .filter_map(|live| live.method.introspector()?.certificate());
+
     let of_exchanges = snapshot
         .services
         .iter()
@@ -55,6 +59,7 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
         .chain(of_introspection)
         .chain(of_exchanges);
     let for_issuers = for_issuers.map(|(file, not_after)| (file, &[][..], not_after));
+
     for lists in shown.clone().map(|tls| &tls.revocations) {
         if let Some((file, due)) = lists.next_update.as_ref().filter(|(_, due)| *due <= wall) {
             let cause = format!(
@@ -64,6 +69,7 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
             );
             found.add(ProblemKind::RevocationsOutdated, file.display(), cause);
         }
+
         if let Some(file) = &lists.ignored_in {
             found.add(
                 ProblemKind::RevocationsOutdated,
@@ -72,11 +78,13 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
             );
         }
     }
+
     for (file, names, not_after) in shown.flat_map(|tls| tls.files()).chain(for_issuers) {
         let subject = names
             .first()
             .cloned()
             .unwrap_or_else(|| file.display().to_string());
+
         let (file, end) = (file.display(), format_date(not_after));
         if not_after <= wall {
             found.add(
@@ -122,6 +130,7 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
                 cause,
             );
         }
+
         if let Some(cause) = live
             .method
             .issuer()
@@ -130,6 +139,7 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, found: &mut FoundProblems
             found.add(ProblemKind::IssuerUnreachable, &live.provider.name, cause);
         }
     }
+
     for login in logins() {
         let health = login.health();
         if let Some(cause) = health.client_refusal(node.world.now()) {

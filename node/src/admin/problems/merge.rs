@@ -39,6 +39,7 @@ pub(super) fn merge(answers: Vec<MemberAnswer>, wall: SystemTime) -> ClusterProb
         .first()
         .map(|own| own.member.to_string())
         .unwrap_or_default();
+
     let (mut pages, silent) = read_pages::<NodeProblems>(answers);
     let of_sums = judge_sums(&mut pages, wall);
     let reported = pages.iter().flat_map(|(_, page)| &page.items);
@@ -46,6 +47,7 @@ pub(super) fn merge(answers: Vec<MemberAnswer>, wall: SystemTime) -> ClusterProb
         .filter(|it| it.kind == ProblemKind::MemberGone.facts().name)
         .map(|it| it.subject.clone())
         .collect();
+
     let of_silent = silent
         .iter()
         .filter(|member| !gone.contains(&member.name))
@@ -55,6 +57,7 @@ pub(super) fn merge(answers: Vec<MemberAnswer>, wall: SystemTime) -> ClusterProb
             } else {
                 ProblemKind::MemberSilent
             };
+
             shown(
                 CurrentProblem {
                     kind,
@@ -79,6 +82,7 @@ pub(super) fn merge(answers: Vec<MemberAnswer>, wall: SystemTime) -> ClusterProb
             Entry::Occupied(mut place) => join(place.get_mut(), problem),
         }
     }
+
     for mut problem in of_sums {
         if known_kind(&problem) == Some(ProblemKind::ServerErrors) {
             let kind = ProblemKind::RecentServerError.facts().name.into();
@@ -88,6 +92,7 @@ pub(super) fn merge(answers: Vec<MemberAnswer>, wall: SystemTime) -> ClusterProb
                 ..problem.clone()
             }));
         }
+
         if let Some(known) = all.remove(&order(&problem)) {
             join(
                 &mut problem,
@@ -97,8 +102,10 @@ pub(super) fn merge(answers: Vec<MemberAnswer>, wall: SystemTime) -> ClusterProb
                 },
             );
         }
+
         all.insert(order(&problem), problem);
     }
+
     let mut all: Vec<NodeProblem> = all.into_values().collect();
     for problem in &mut all {
         // The clock of the node that reports it may be the problem.
@@ -153,6 +160,7 @@ fn judge_sums(pages: &mut [(Arc<str>, NodeProblems)], wall: SystemTime) -> Vec<N
             }
         }
     }
+
     let judged = |(sum, nodes): (SubjectOutcomes, BTreeSet<String>)| {
         let (kind, cause) = verdict::judge(&sum)?;
         let problem = CurrentProblem {
@@ -167,6 +175,7 @@ fn judge_sums(pages: &mut [(Arc<str>, NodeProblems)], wall: SystemTime) -> Vec<N
             ..shown(problem, "", wall)
         })
     };
+
     sums.into_values().filter_map(judged).collect()
 }
 
@@ -178,11 +187,13 @@ pub(super) fn sum_histories(answers: Vec<MemberAnswer>) -> OutcomeHistory {
         silent,
         ..pages.next().unwrap_or_default()
     };
+
     for page in pages {
         for (sum, more) in sum.minutes.iter_mut().zip(page.minutes) {
             *sum += more;
         }
     }
+
     sum
 }
 
@@ -199,6 +210,7 @@ fn join(known: &mut NodeProblem, other: NodeProblem) {
     } else if known.nodes.len() < CAUSES_MAX && !known.cause.contains(&other.cause) {
         known.cause += &format!("; at {}: {}", other.nodes.join(", "), other.cause);
     }
+
     for node in other.nodes {
         if let Err(place) = known.nodes.binary_search(&node) {
             known.nodes.insert(place, node);
@@ -221,13 +233,16 @@ fn finding(problems: &[NodeProblem]) -> Finding {
         } else {
             format!(" at {}", few(nodes.iter()))
         };
+
         let time = if *for_s == 0 {
             String::new()
         } else {
             format!(", for {}", rounded(Duration::from_secs(*for_s)))
         };
+
         format!("{subject}{place}{time}: {cause}")
     };
+
     let first = &problems[0];
     Finding {
         level: first.severity,
@@ -256,6 +271,7 @@ fn few<'n>(names: impl ExactSizeIterator<Item = &'n String>) -> String {
         .map(String::as_str)
         .collect::<Vec<_>>()
         .join(", ");
+
     if more == 0 {
         first
     } else {
@@ -283,6 +299,7 @@ mod tests {
                 UNIX_EPOCH + lasts,
             )
         };
+
         let page = page
             .map(|all| {
                 serde_json::json!(api::List {
@@ -290,6 +307,7 @@ mod tests {
                 })
             })
             .map_err(String::from);
+
         MemberAnswer {
             member: member.into(),
             page,
@@ -320,6 +338,7 @@ mod tests {
             answer("a", Ok(&[(ProblemKind::ServiceDown, "shop", 180)])),
             answer("c", Err("no link")),
         ];
+
         let expected = [
             "nodes that did not report their status in time: c",
             "c at b: no link",
@@ -338,6 +357,7 @@ mod tests {
             (is_well, &*said[0]),
             (true, "nodes whose release is too old to report problems: b")
         );
+
         let page = Ok(serde_json::json!({
             "items": [
                 { "kind": "new", "severity": "fatal", "title": "new things", "subject": "x" },

@@ -56,6 +56,7 @@ pub(super) fn report(
     if has_changed {
         subjects.reset_own_pages(now);
     }
+
     if subjects.has_new() || has_changed {
         last.gateway = Arc::downgrade(&snapshot.gateway);
         let names: Vec<_> = SubjectKind::VARIANTS
@@ -76,17 +77,20 @@ pub(super) fn report(
     troubled.retain(|it| {
         it.kind != SubjectKind::Service || !EXPLAINING.iter().any(|kind| found.has(*kind, &it.name))
     });
+
     troubled.sort_by_key(|it| {
         Reverse((
             it.recent.failed + it.failed_in_a_row + it.interruption.unserved,
             it.recent.refused,
         ))
     });
+
     for it in troubled.iter_mut().take(SUMMED_MAX) {
         let change = node
             .telemetry
             .events
             .last_change(node.world.wall_time() - Duration::from_secs(it.for_s));
+
         // Refusals that are only a note have no known beginning.
         let has_beginning = it.recent.failed + it.failed_in_a_row + it.interruption.unserved > 0;
         it.change = if has_beginning || is_new {
@@ -95,11 +99,13 @@ pub(super) fn report(
             None
         };
     }
+
     for it in &troubled {
         if let Some((kind, cause)) = verdict::judge(it) {
             found.add(kind, &it.name, cause);
         }
     }
+
     if troubled.iter().any(verdict::has_lost_paths) {
         for (route, silence) in subjects.deserted_routes(now) {
             // The last request is seen at the next check.
@@ -116,11 +122,13 @@ pub(super) fn report(
             }
         }
     }
+
     for (route, count, reason) in readings.lately_failed {
         if !found.has(ProblemKind::ServerErrors, &route) {
             found.add_counted(ProblemKind::RecentServerError, &route, count, &reason);
         }
     }
+
     for (listener, time) in readings.silent {
         if !found.has(ProblemKind::ListenerFailing, &listener) {
             let help = "see whether DNS, firewalls and load balancers still lead to it";
@@ -131,6 +139,7 @@ pub(super) fn report(
             );
         }
     }
+
     troubled.truncate(SUMMED_MAX);
     troubled
 }
@@ -199,10 +208,12 @@ pub(super) fn report_dropped(
             otlp.is_some_and(|otlp| otlp.logs.is_some()),
         ),
     ];
+
     for ((name, counter, is_wanted), (count, grew)) in outputs.into_iter().zip(&mut last.dropped) {
         if counter.get() > *count {
             (*count, *grew) = (counter.get(), Some(now));
         }
+
         if is_wanted && grew.is_some_and(|grew| now < grew + LOST_FOR) {
             found.add(
                 ProblemKind::TelemetryLost,

@@ -22,6 +22,7 @@ pub(super) fn report(node: &Node, found: &mut FoundProblems) {
             .last_error
             .as_deref()
             .unwrap_or("no reason is known yet");
+
         let is_late = report.oldest_ms.is_some_and(|age| age >= LATE_MS)
             && report.last_error_ago_ms.is_some_and(|age| age < LATE_MS);
         match report.state.as_str() {
@@ -46,6 +47,7 @@ pub(super) fn report(node: &Node, found: &mut FoundProblems) {
             }
             _ => {}
         }
+
         if report.has_lost {
             found.add(
                 ProblemKind::QueueLost,
@@ -53,6 +55,7 @@ pub(super) fn report(node: &Node, found: &mut FoundProblems) {
                 "a file was damaged, emptied or deleted",
             );
         }
+
         if let Some(dead @ 1..) = report.dead {
             found.add(
                 ProblemKind::DeadLetters,
@@ -60,6 +63,7 @@ pub(super) fn report(node: &Node, found: &mut FoundProblems) {
                 format_args!("dead letters: {dead}"),
             );
         }
+
         if let Some(percent @ FULL_PERCENT..) = report
             .used
             .zip(report.size)

@@ -38,6 +38,7 @@ pub(super) fn report(
         let name = &live.service.name;
         of_endpoints(live, now, found);
         of_latency(live, tallies, now, found);
+
         for (host, state) in live.state.resolved().states.iter() {
             if let DiscoveryState::Stale { why, .. } | DiscoveryState::Empty { why, .. } = state {
                 found.add(
@@ -47,6 +48,7 @@ pub(super) fn report(
                 );
             }
         }
+
         if let Some(sentence) = crate::admin::overload::told(live, now) {
             let is_overloaded = live
                 .load
@@ -64,6 +66,7 @@ pub(super) fn report(
             );
         }
     }
+
     for live in snapshot.services.iter() {
         if let Some(cause) = live
             .credentials
@@ -72,6 +75,7 @@ pub(super) fn report(
         {
             found.add(ProblemKind::CredentialsFailing, &live.service.name, cause);
         }
+
         if let Some(refusals) = live.outcomes.refused_credentials.problem(now) {
             let help = "see whether its `credentials` are valid and their account is paid";
             let cause = format_args!(
@@ -80,6 +84,7 @@ pub(super) fn report(
             );
             found.add(ProblemKind::CredentialsRefused, &live.service.name, cause);
         }
+
         if let Some(cause) = live
             .methods
             .as_ref()
@@ -100,6 +105,7 @@ fn of_endpoints(live: &LiveService, now: Instant, found: &mut FoundProblems) {
             "its names have no address, or it has no pod that is ready",
         );
     }
+
     let report = live.state.report(now);
     let mut all = Vec::new();
     for (located, upstream) in endpoints.located.iter().zip(&endpoints.upstreams) {
@@ -134,6 +140,7 @@ fn of_endpoints(live: &LiveService, now: Instant, found: &mut FoundProblems) {
             Health::Works | Health::Drained => {}
         }
     }
+
     if all
         .iter()
         .all(|(health, _)| matches!(health, Health::Drained))
@@ -166,6 +173,7 @@ fn health(report: Option<&EndpointReport>, unconnected: Option<(String, Duration
             Duration::ZERO,
         ))),
     };
+
     let is_out = matches!(verdict, EndpointVerdict::Ejected | EndpointVerdict::Open);
     match failure {
         Some((cause, age)) if is_out || age < FAILURE_COUNTS_FOR => Health::Fails(cause),
@@ -186,6 +194,7 @@ fn of_latency(live: &LiveService, tallies: &Tallies, now: Instant, found: &mut F
         else {
             continue;
         };
+
         let latencies = endpoints.upstreams.iter().map(|upstream| {
             (
                 upstream.target.short_name(),
@@ -198,6 +207,7 @@ fn of_latency(live: &LiveService, tallies: &Tallies, now: Instant, found: &mut F
             .map(|(_, latency)| *latency)
             .filter(|latency| !latency.is_zero())
             .min();
+
         if let (Some((_, own)), Some(fastest)) = (own.first(), fastest)
             && *own >= fastest * SLOWER_BY
         {

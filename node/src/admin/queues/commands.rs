@@ -52,12 +52,14 @@ impl AdminRequest<'_> {
                 .iter()
                 .any(|it| *it.config.name == *queue && self.operator.may_operate(&it.config.place))
         };
+
         if action == QueueAction::Replay
             && !self.operator.has(AdminRole::Operator)
             && !self.backend.gateway().is_some_and(is_own)
         {
             return Err(self.operator.lacks_operator_role());
         }
+
         let mut command = QueueCommand::new(queue, action);
         if matches!(
             command.action,
@@ -71,8 +73,10 @@ impl AdminRequest<'_> {
                     "give the `id` of a message, which has 32 hexadecimal digits, or say `all`",
                 ));
             }
+
             command.id = chosen.id;
         }
+
         Ok(Reply::after(async move |waiting| {
             order_all(waiting.node(), command)
                 .await
@@ -89,6 +93,7 @@ impl AdminRequest<'_> {
         {
             return Err(AdminError::NoQueue { name: to });
         }
+
         self.command_queue(queue, QueueAction::Move(to))
     }
 
@@ -107,6 +112,7 @@ pub(in crate::admin) async fn order_all(
     if let QueueAction::Forget(name) = &command.action {
         return forget(node, name, &command.queue).await;
     }
+
     let snapshot = node.snapshot.load_full();
     let own_name = snapshot.gateway.node.name.clone();
     let in_broker = snapshot
@@ -121,6 +127,7 @@ pub(in crate::admin) async fn order_all(
         name: own_name.clone(),
         result,
     }));
+
     let mut silent = Vec::new();
     for (name, answer) in command_members(node, own_name, &command).await {
         match answer {
@@ -140,6 +147,7 @@ pub(in crate::admin) async fn order_all(
             name: command.queue,
         });
     }
+
     Ok(QueueOrderReport { nodes, silent })
 }
 
@@ -159,6 +167,7 @@ async fn command_members(
             cluster.gone_members(node.world.now()),
         ]
         .concat();
+
         let mut pages = BTreeMap::new();
         for _ in 0..ROUNDS_MAX {
             let mut asking = Vec::new();
@@ -169,17 +178,21 @@ async fn command_members(
                 }
                 pages.insert(answer.member, page);
             }
+
             answers = futures_util::future::join_all(asking).await;
             if answers.is_empty() {
                 break;
             }
         }
+
         pages
     };
+
     let (own, others) = tokio::join!(
         biased; node.requests.clone().carry_out(QueueCommand { job: None, ..command.clone() }),
         of_others
     );
+
     [(own_name, read_answer(own))]
         .into_iter()
         .chain(others)
@@ -205,6 +218,7 @@ async fn command_broker(
         || config
             .as_ref()
             .is_some_and(|config| matches!(config.store, QueueStore::Redis { .. }));
+
     match command.action.clone() {
         QueueAction::Move(to) if is_left_in_redis => Some(
             queue
@@ -243,6 +257,7 @@ async fn command_broker(
             if !is_in_redis && config.is_none() {
                 return None;
             }
+
             let command = command.for_dead_letters()?;
             let listed = Arc::new(Mutex::new(Vec::new()));
             let found = listed.clone();
@@ -252,10 +267,12 @@ async fn command_broker(
                 *lock(&found) = letters;
                 Ok(())
             };
+
             let mut result = queue.jobs.run(None, visit).await;
             if command == DeadLetterCommand::List {
                 result.dead = Some(std::mem::take(&mut *lock(&listed)));
             }
+
             Some(result)
         }
     }
@@ -302,6 +319,7 @@ async fn forget(node: &Node, name: &str, queue: &str) -> Result<QueueOrderReport
             "no messages of `{queue}` are known to be on `{name}`"
         ))
     })?;
+
     let result = match cluster.publish_backlog(&node.records, backlog).await {
         Ok(()) => QueueOrderResult {
             count: Some(waiting + dead),
@@ -309,6 +327,7 @@ async fn forget(node: &Node, name: &str, queue: &str) -> Result<QueueOrderReport
         },
         Err(why) => QueueOrderResult::failed(why),
     };
+
     Ok(QueueOrderReport {
         nodes: vec![MemberQueueResult {
             name: name.into(),

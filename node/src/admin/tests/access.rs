@@ -7,6 +7,7 @@ fn only_health_needs_no_token() {
     for target in ["/livez", "/readyz", "/startupz"] {
         assert_eq!(ask(&admin(), "GET", target, &[], "").status(), 200);
     }
+
     for target in [
         "/metrics",
         "/routes/a",
@@ -75,6 +76,7 @@ fn other_origins_and_hosts_are_refused() {
     let now = Instant::now();
     let body = AdminBody::Whole(Bytes::new());
     assert_eq!(admin().answer(&rebound, &body, &well(), now).status(), 421);
+
     let mut probe = request("GET", "/readyz", &[]);
     probe
         .headers
@@ -101,9 +103,11 @@ fn wrong_tokens_do_not_lock_out_the_right_one() {
             .map(|wait| wait.to_str().expect("ASCII").to_owned());
         (response.status().as_u16(), wait)
     };
+
     for _ in 0..10 {
         assert_eq!(status("Bearer wrong", 0), (401, None));
     }
+
     assert_eq!(status("Bearer wrong", 1), (429, Some("59".into())));
     assert_eq!(status("Bearer right", 1), (200, None));
     assert_eq!(status("Bearer wrong", 60), (401, None));
@@ -116,6 +120,7 @@ fn a_body_must_be_short_json() {
             .status()
             .as_u16()
     };
+
     assert_eq!(explain(&[TOKEN], "{}"), 415);
     assert_eq!(explain(&[TOKEN, ("content-type", "text/plain")], "{}"), 415);
     assert_eq!(
@@ -149,6 +154,7 @@ fn details_of_health_need_the_token() {
         ready: false,
         failing: vec!["draining".into()],
     });
+
     let body = |target, headers: &[_]| {
         let response = admin().answer(
             &request("GET", target, headers),
@@ -161,6 +167,7 @@ fn details_of_health_need_the_token() {
             String::from_utf8_lossy(response.body()).into_owned(),
         )
     };
+
     assert_eq!(body("/livez", &[]), (200, "ok\n".into()));
     assert_eq!(body("/readyz", &[]), (503, "not ready\n".into()));
     assert_eq!(

@@ -46,6 +46,7 @@ impl CertificateWatch {
             if before.is_some_and(|(ended, _)| *ended < not_after) {
                 changes.push((file.to_path_buf(), not_after, CertificateChange::Renewed));
             }
+
             let warned = before
                 .filter(|(ended, _)| *ended == not_after)
                 .map_or(0, |(_, warned)| *warned);
@@ -57,8 +58,10 @@ impl CertificateWatch {
                 };
                 changes.push((file.to_path_buf(), not_after, change));
             }
+
             known.insert(file.to_path_buf(), (not_after, due));
         }
+
         self.known = known;
         changes
     }
@@ -74,6 +77,7 @@ mod tests {
         let (mut watch, file) = (CertificateWatch::default(), Path::new("shop.pem"));
         let day = |days: u32| UNIX_EPOCH + DAY * days;
         let within = |days: u32| Some(CertificateChange::EndsWithin(DAY * days));
+
         // Days, the end of the certificate, and what is reported.
         for (today, ends, expected) in [
             (0, 90, None),

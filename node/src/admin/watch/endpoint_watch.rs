@@ -51,6 +51,7 @@ impl EndpointWatch {
         if !is_out && self.outages.is_empty() {
             return None;
         }
+
         let key = (service.clone(), endpoint.clone());
         if verdict == EndpointVerdict::Healthy {
             let outage = self.outages.remove(&key)?;
@@ -58,6 +59,7 @@ impl EndpointWatch {
                 after: since.saturating_duration_since(outage.since),
             });
         }
+
         let round = self.round;
         if !is_out {
             // It is tested, or drained, which is reported elsewhere. Neither ends the outage.
@@ -66,12 +68,14 @@ impl EndpointWatch {
                 .and_modify(|outage| outage.round = round);
             return None;
         }
+
         let outage = self.outages.entry(key).or_insert(EndpointOutage {
             since,
             reported: Vec::new(),
             round,
         });
         outage.round = round;
+
         let is_new = !outage.reported.contains(&verdict);
         is_new.then(|| {
             outage.reported.push(verdict);
@@ -108,6 +112,7 @@ mod tests {
             changes.extend(change.map(|change| (second, change)));
             watch.end_round();
         }
+
         assert_eq!(changes, expected, "{verdicts:?}");
     }
 
@@ -116,6 +121,7 @@ mod tests {
         let back = |seconds| EndpointChange::Back {
             after: Duration::from_secs(seconds),
         };
+
         check(
             &[Some(Healthy), Some(Ejected), Some(Ejected), Some(Healthy)],
             &[(1, EndpointChange::Out(Ejected)), (3, back(2))],
@@ -136,6 +142,7 @@ mod tests {
                 (5, EndpointChange::Out(Open)),
             ],
         );
+
         check(
             &[
                 Some(Ejected),

@@ -46,6 +46,7 @@ impl PauseWatch {
             .duration_since(wall_before)
             .unwrap_or_default()
             .saturating_sub(passed);
+
         [
             (late >= PAUSE_MIN).then_some(Pause::NotRun(late)),
             (jump >= PAUSE_MIN).then_some(Pause::ClockJumped(jump)),

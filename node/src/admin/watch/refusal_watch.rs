@@ -52,9 +52,11 @@ impl RefusalWatch {
             None => self.limits.entry(limit.clone()).or_default(),
         };
         refusals.round = self.round;
+
         // Fewer than before were counted by a new limit with the same name.
         let refused = counted.checked_sub(refusals.counted).unwrap_or(counted);
         refusals.counted = counted;
+
         match &mut refusals.burst {
             None if refused == 0 => None,
             None => {
@@ -96,6 +98,7 @@ mod tests {
             LimitName::new("per-client"),
         );
         let at = |second| start + Duration::from_secs(second);
+
         // Seconds, what was counted until then, and what is reported.
         for (second, counted, expected) in [
             (0, 0, None),
@@ -124,6 +127,7 @@ mod tests {
             );
             watch.end_round();
         }
+
         // It was removed, and has come back with new counters.
         watch.end_round();
         assert_eq!(watch.update(&limit, 3, at(200)), Some(RefusalChange::Began));

@@ -37,10 +37,12 @@ impl ViewWatch {
             self.changed = None;
             return None;
         }
+
         let since = *self.changed.get_or_insert(now);
         if now.saturating_duration_since(since) < SETTLED {
             return None;
         }
+
         (self.is_reported, self.changed) = (differ, None);
         Some(differ)
     }
@@ -56,6 +58,7 @@ pub(super) fn unseen_members(view: &ClusterView) -> Vec<UnseenMember> {
         .iter()
         .filter(|(by, _)| is_alive(by))
         .filter_map(|(by, cells)| Some((by, cells.as_ref()?)));
+
     rows.flat_map(|(by, cells)| {
         let unseen = matrix
             .names
@@ -76,6 +79,7 @@ pub(super) fn difference_text(unseen: &[UnseenMember]) -> String {
         .take(PAIRS_MAX)
         .map(|(by, not)| format!("{by} does not see {not}"))
         .collect();
+
     format!(
         "views disagree: {}{}",
         pairs.join(", "),

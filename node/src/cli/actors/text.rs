@@ -22,11 +22,13 @@ pub(super) fn tree_text(actors: &[ActorReport]) -> String {
                         }
                     })
                     .collect();
+
                 let branch = if has_next_sibling(&actors[at + 1..], top + below) {
                     "├ "
                 } else {
                     "└ "
                 };
+
                 format!(
                     "{rails}{branch}{}",
                     actor.id.rsplit('/').next().unwrap_or_default()
@@ -34,6 +36,7 @@ pub(super) fn tree_text(actors: &[ActorReport]) -> String {
             }
         })
         .collect();
+
     columns(&names, actors)
 }
 
@@ -64,16 +67,19 @@ fn columns(names: &[String], actors: &[ActorReport]) -> String {
         .max()
         .unwrap_or_default()
         .max(5);
+
     let mut out = format!(
         "{:width$}  {:<12} {:>8} {:>9}  busy\n",
         "actor", "state", "restarts", "mailbox"
     );
+
     for (name, actor) in names.iter().zip(actors) {
         let mailbox = match actor.mailbox.bound {
             // The actor takes no messages.
             0 => "-".to_string(),
             bound => format!("{}/{bound}", actor.mailbox.depth),
         };
+
         let state = state(&actor.state, actor.again_in_ms);
         let line = format!(
             "{name:width$}  {state:<12} {} {mailbox:>9}  {}",
@@ -83,6 +89,7 @@ fn columns(names: &[String], actors: &[ActorReport]) -> String {
         out += line.trim_end();
         out.push('\n');
     }
+
     out
 }
 
@@ -100,6 +107,7 @@ pub(super) fn actor_text(
             writeln!(out, "  {name:<9}{text}").expect("writing to a string cannot fail");
         }
     };
+
     line("state", state(&actor.state, actor.again_in_ms));
     line(
         "life",
@@ -107,6 +115,7 @@ pub(super) fn actor_text(
     );
     line("busy", activity(actor));
     line("last", actor.last.clone().unwrap_or_default());
+
     let ActorMailbox {
         depth,
         bound,
@@ -115,6 +124,7 @@ pub(super) fn actor_text(
         dropped,
         replaced,
     } = actor.mailbox;
+
     line(
         "mailbox",
         format!(
@@ -122,6 +132,7 @@ pub(super) fn actor_text(
              {dropped} dropped, {replaced} replaced"
         ),
     );
+
     if let Some(failure) = &actor.failure {
         line(
             "failed",
@@ -132,6 +143,7 @@ pub(super) fn actor_text(
             ),
         );
     }
+
     match (inside, told_last) {
         (Value::Null, Some(earlier)) => {
             line(
@@ -149,6 +161,7 @@ pub(super) fn actor_text(
             out += &indented(inside);
         }
     }
+
     out
 }
 
@@ -159,6 +172,7 @@ pub(super) fn history_text(history: &ActorHistory) -> String {
     if history.lives.is_empty() {
         out += "  it has not started yet\n";
     }
+
     for life in &history.lives {
         let lasted = format_duration(life.lasted_ms);
         let text = match life.ended_ms_ago.zip(life.exit.as_ref()) {
@@ -169,9 +183,11 @@ pub(super) fn history_text(history: &ActorHistory) -> String {
                 exit.text
             ),
         };
+
         writeln!(out, "  life {:<4} {text}", life.incarnation)
             .expect("writing to a string cannot fail");
     }
+
     // The actor does not run: its supervisor restarts it later, or has given up.
     if history.lives.last().is_none_or(|life| life.exit.is_some()) {
         writeln!(
@@ -181,6 +197,7 @@ pub(super) fn history_text(history: &ActorHistory) -> String {
         )
         .expect("writing to a string cannot fail");
     }
+
     out
 }
 
@@ -263,6 +280,7 @@ mod tests {
         actors[4]["state"] = json!("backing off");
         actors[4]["again_in_ms"] = json!(40);
         actors[4]["restarts"] = json!(3);
+
         let actors: Vec<ActorReport> = from_value(actors.into()).expect("actors");
         let expected = "\
 actor                    state        restarts   mailbox  busy
@@ -273,12 +291,14 @@ root                     running             0       0/1
   └ shop                 backing off 40ms        3       0/1
     └ pool:[::1]:80      running             0       0/1
 ";
+
         let squeezed = |text: &str| {
             text.lines()
                 .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
                 .collect::<Vec<_>>()
         };
         assert_eq!(squeezed(&tree_text(&actors)), squeezed(expected));
+
         // A subtree starts without indentation.
         assert!(
             tree_text(&actors[3..])
@@ -293,6 +313,7 @@ root                     running             0       0/1
         let mut stalled = shown("root/limits/shard:00", 2);
         stalled["busy"] = json!({ "with": "stall", "for_ms": 61_000 });
         stalled["told_last"] = json!({ "ms_ago": 70_000, "inside": { "keys": 7 } });
+
         let text = actor_text(&from_value(stalled).expect("an actor"));
         for part in [
             "busy     stall, for 1m01s",
@@ -311,6 +332,7 @@ root                     running             0       0/1
             "during": "look",
             "text": "panicked during look: index out of bounds",
         });
+
         let history = json!({
             "id": "root/limits",
             "kind": "supervisor",
@@ -333,6 +355,7 @@ root                     running             0       0/1
                 },
             ],
         });
+
         let mut history: ActorHistory = from_value(history).expect("a history");
         let expected = "\
 root/limits  supervisor

@@ -51,11 +51,13 @@ impl BackupFile {
             .extension()
             .filter(|it| *it == "backup" || *it == INCOMPLETE)?
             != INCOMPLETE;
+
         let (node, time) = path
             .file_stem()?
             .to_str()?
             .strip_prefix("shoal-")?
             .rsplit_once('-')?;
+
         Some(Self {
             node: node.into(),
             made: parse_time(time)?,

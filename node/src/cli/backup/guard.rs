@@ -36,11 +36,13 @@ impl BackupJob<'_> {
         let Some(directory) = directory else {
             return self.compare_with(self.to, Author::ThisNode, state);
         };
+
         let own = self.compare_with_newest(
             directory.newest_first(self.own_name()),
             Author::ThisNode,
             state,
         )?;
+
         // A node without a cluster may share the directory with unrelated ones, or have got a new
         // name.
         if self.here.node.cluster.is_some()
@@ -71,6 +73,7 @@ impl BackupJob<'_> {
                 compared => _ = compared?,
             }
         }
+
         let newest = directory
             .newest_first(self.own_name())
             .find(|file| file.made <= self.context.world.wall_time());
@@ -92,6 +95,7 @@ impl BackupJob<'_> {
                 return Ok(Some(file));
             }
         }
+
         Ok(None)
     }
 
@@ -126,6 +130,7 @@ impl BackupJob<'_> {
         let is_related = |label: &BackupLabel| {
             is_own || label.cluster.as_ref() == node.cluster.as_ref().map(|cluster| &cluster.name)
         };
+
         let read = BackupLabel::of_file(&*disk, file)
             .and_then(|label| {
                 label
@@ -134,6 +139,7 @@ impl BackupJob<'_> {
                     .transpose()
             })
             .or_else(::cluster::unless_missing);
+
         let (label, content) = match read {
             Ok(Some(read)) => read,
             Err(error) if is_own => {
@@ -146,6 +152,7 @@ impl BackupJob<'_> {
             // Other nodes may write as other users. Their backups are not removed.
             Ok(None) | Err(_) => return Ok(false),
         };
+
         let message = match restore::decrypt(&content, &self.passphrase) {
             Ok((_, earlier)) => match state.loss_since(
                 &earlier,
@@ -167,6 +174,7 @@ impl BackupJob<'_> {
                 {
                     return Ok(true);
                 }
+
                 format!(
                     "the state has nothing from before the backup of {}, which has another \
                      passphrase or format",
@@ -175,6 +183,7 @@ impl BackupJob<'_> {
             }
             Err(_) => return Ok(false),
         };
+
         let other = if author == Author::Predecessor {
             format!(
                 "that is a backup of node `{}`; to take its place, ",
@@ -183,10 +192,12 @@ impl BackupJob<'_> {
         } else {
             String::new()
         };
+
         let help = format!(
             "{other}{}; if nothing is missed, repeat the backup with --accept-loss",
             self.way_back(file)
         );
+
         Err(BackupFailure::Loss(CliError {
             help: Some(help),
             ..refused(message)
@@ -198,6 +209,7 @@ impl BackupJob<'_> {
         let upgrade =
             "run `helm upgrade RELEASE CHART --reset-then-reuse-values --set restore.file=";
         let name = file.file_name().unwrap_or_default().display();
+
         // Only the chart sets this variable.
         match self
             .context
@@ -217,12 +229,14 @@ impl BackupJob<'_> {
                         .display()
                         .to_string()
                 };
+
                 let passphrase = self
                     .args
                     .sealed
                     .passphrase_file
                     .as_ref()
                     .map(|file| format!(" --passphrase-file {}", whole(file)));
+
                 let command = format!(
                     "shoal restore {} -c {}{}",
                     whole(file),

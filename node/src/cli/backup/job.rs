@@ -68,6 +68,7 @@ impl BackupJob<'_> {
             .keep
             .and(Some("--keep"))
             .or(self.args.every.and(Some("--every")));
+
         match (
             BackupDirectory::read(&*self.context.world.disk(), self.to)?,
             flag,
@@ -104,6 +105,7 @@ impl BackupJob<'_> {
         } else {
             self.to.into()
         };
+
         if let Err(failure) = self.require_no_loss(directory.as_ref(), &backup) {
             if let Some(directory) = &directory
                 && let Err(error) = self.set_aside(&backup, label, (directory, &file), terminal)
@@ -112,6 +114,7 @@ impl BackupJob<'_> {
             }
             return Err(failure);
         }
+
         self.add_files(&mut backup)?;
         let bytes = self.write(&backup, label.clone(), &file, terminal)?;
         self.print(
@@ -119,6 +122,7 @@ impl BackupJob<'_> {
             &BackupSummary::new(&file, bytes, label, &backup),
             terminal,
         )?;
+
         if let (Some(keep), Some(directory)) = (self.args.keep, directory) {
             let others = directory
                 .newest_first(self.own_name())
@@ -137,6 +141,7 @@ impl BackupJob<'_> {
                 }
             }
         }
+
         Ok(made)
     }
 
@@ -156,6 +161,7 @@ impl BackupJob<'_> {
             "the state is saved apart, in {}",
             file.display()
         )?;
+
         directory
             .incomplete(self.own_name())
             .filter(|old| old.path != file && !self.has_more_than(&old.path, backup))
@@ -172,6 +178,7 @@ impl BackupJob<'_> {
                 here.directory.display()
             ))));
         }
+
         if backup.lacks_records()
             && context
                 .files(&here.file)
@@ -191,6 +198,7 @@ impl BackupJob<'_> {
                 ))
             }));
         }
+
         Ok(backup)
     }
 
@@ -202,6 +210,7 @@ impl BackupJob<'_> {
             ..
         } = self;
         let room = backup.room();
+
         // The books come before the messages, so that they know of none that the backup lacks.
         let directories = [
             (!args.no_usage, usage::DIRECTORY, 1),
@@ -228,6 +237,7 @@ impl BackupJob<'_> {
                 ))
             })?;
         }
+
         Ok(())
     }
 
@@ -245,6 +255,7 @@ impl BackupJob<'_> {
             &self.passphrase,
             std::array::from_fn(|at| random.bits()[at]),
         )?;
+
         let written = if file == Path::new(STREAM) {
             terminal
                 .out
@@ -253,8 +264,10 @@ impl BackupJob<'_> {
         } else {
             self.context.world.disk().replace_secret(file, &content)
         };
+
         written
             .map_err(|error| refused(format!("{} cannot be written: {error}", file.display())))?;
+
         Ok(content.len())
     }
 
@@ -279,6 +292,7 @@ impl BackupJob<'_> {
             OutputFormat::Json => writeln!(terminal.out, "{:#}", json!(summary))?,
             OutputFormat::Text => writeln!(terminal.out, "{}", summary.file)?,
         }
+
         writeln!(
             terminal.err,
             "{} records and the state of this node, in {} bytes",
@@ -286,6 +300,7 @@ impl BackupJob<'_> {
             summary.bytes
         )?;
         write!(terminal.err, "{}", contents(backup))?;
+
         let node = &self.here.node;
         if node
             .cluster
@@ -299,6 +314,7 @@ impl BackupJob<'_> {
                  you need a backup of a node that can"
             )?;
         }
+
         Ok(())
     }
 }

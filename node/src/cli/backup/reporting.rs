@@ -35,6 +35,7 @@ impl<'a> Reporter<'a> {
                 .get(config::STATE_DIR_VARIABLE)
                 .map(PathBuf::from)
         };
+
         let every_s = args
             .every
             .or(args.expect_every)
@@ -47,6 +48,7 @@ impl<'a> Reporter<'a> {
         } else {
             None
         };
+
         let to = std::path::absolute(to).unwrap_or_else(|_| to.into());
         let blank = BackupReport {
             to,
@@ -55,6 +57,7 @@ impl<'a> Reporter<'a> {
             since: unix_seconds(context.world.wall_time()),
             ..BackupReport::default()
         };
+
         Self {
             state_dir,
             blank,
@@ -77,7 +80,9 @@ impl<'a> Reporter<'a> {
         else {
             return Ok(());
         };
+
         disk.keep_owner_of(directory);
+
         // A damaged report is replaced.
         let before = BackupReport::read(&*disk, directory).unwrap_or_default();
         let is_accepted =
@@ -89,6 +94,7 @@ impl<'a> Reporter<'a> {
                 it
             }
         });
+
         if let Some(report) =
             next_report(kept, &self.blank, result).filter(|report| before.as_ref() != Some(report))
             && let Err(error) = report.write(&*disk, directory)
@@ -100,6 +106,7 @@ impl<'a> Reporter<'a> {
                 directory.display()
             )?;
         }
+
         Ok(())
     }
 }
@@ -131,6 +138,7 @@ fn next_report(
         _ if has_failed => return None,
         _ => blank.clone(),
     };
+
     Some(match result {
         None => report,
         Some(Ok(made)) => BackupReport {
@@ -166,5 +174,6 @@ pub(super) fn forget(
         terminal.err,
         "this node expects no backups any more; the existing ones stay"
     )?;
+
     Ok(Exit::Ok)
 }

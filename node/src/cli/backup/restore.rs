@@ -80,6 +80,7 @@ impl OpenedBackup {
             }
             None => path.to_path_buf(),
         };
+
         let content = read(disk, &file)
             .map_err(|error| refused(format!("{} cannot be read: {error}", file.display())))?;
         let (label, backup) =
@@ -98,6 +99,7 @@ impl OpenedBackup {
                     ))
                 },
             })?;
+
         Ok(Self {
             file,
             bytes: content.len(),
@@ -124,6 +126,7 @@ impl OpenedBackup {
         } else {
             None
         };
+
         let (authority, keyring) = secret.ok_or_else(|| CliError {
             help: Some(
                 "use the same cluster name and region as before, or a backup from this region"
@@ -135,6 +138,7 @@ impl OpenedBackup {
                 origin(label)
             ))
         })?;
+
         Ok(RegionSecret { authority, keyring })
     }
 }
@@ -161,6 +165,7 @@ pub(in crate::cli) fn check_same_root(
     {
         return Ok(());
     }
+
     Err(CliError {
         help: Some(
             "uninstall the chart, delete its volumes and its Secrets for the root and the region, \
@@ -189,6 +194,7 @@ pub(in crate::cli) fn restore(
             terminal,
         )?)
     };
+
     if let Some(here) = &here
         && args.if_empty
         && has_state(here, context)?
@@ -200,6 +206,7 @@ pub(in crate::cli) fn restore(
         )?;
         return Ok(Exit::Ok);
     }
+
     let own_name = here.as_ref().map(|here| &*here.node.name);
     let OpenedBackup {
         file,
@@ -209,6 +216,7 @@ pub(in crate::cli) fn restore(
     } = OpenedBackup::open(&args.file, own_name, &args.sealed, &*disk)?;
     let of = origin(&label);
     let summary = BackupSummary::new(&file, bytes, label.clone(), &backup);
+
     match args.output {
         OutputFormat::Json if args.check => writeln!(terminal.out, "{:#}", json!(summary))?,
         OutputFormat::Json => {}
@@ -222,9 +230,11 @@ pub(in crate::cli) fn restore(
             write!(terminal.out, "{}", contents(&backup))?;
         }
     }
+
     let Some(here) = here else {
         return Ok(Exit::Ok);
     };
+
     let node = &here.node;
     let cluster = node.cluster.as_ref();
     let name = cluster.map(|cluster| cluster.name.clone());
@@ -235,6 +245,7 @@ pub(in crate::cli) fn restore(
             here.file.display()
         )));
     }
+
     let made_here = cluster.is_some_and(|cluster| !cluster.has_external_certificates)
         && label.cluster.is_some();
     let same = (&label.node, &label.region) == (&node.name, &node.region);
@@ -252,6 +263,7 @@ pub(in crate::cli) fn restore(
             ))
         });
     }
+
     let present = cluster.and_then(|it| {
         Some((
             &it.name,
@@ -262,11 +274,14 @@ pub(in crate::cli) fn restore(
                 .ok()?,
         ))
     });
+
     if let Some(((cluster, present), restored)) = present.zip(backup.region_authority(&node.region))
     {
         check_same_root(cluster, &restored, &present.authority)?;
     }
+
     let mut backup = backup.for_node(&label.node, &node.name);
+
     // Several pods may start from one backup, and would each count its usage and deliver its
     // messages.
     if args.if_empty && label.node != node.name && !std::mem::take(&mut backup.files).is_empty() {
@@ -276,6 +291,7 @@ pub(in crate::cli) fn restore(
             label.node
         )?;
     }
+
     note_restore(&mut backup, &label, (&here.directory, &node.name), context);
     backup.restore(&disk, &here.directory)?;
     if let Some(cluster) = cluster
@@ -293,10 +309,12 @@ pub(in crate::cli) fn restore(
         writeln!(terminal.out, "{:#}", json!(restored))?;
         return Ok(Exit::Ok);
     }
+
     if args.if_empty {
         writeln!(terminal.out, "restored into {}", here.directory.display())?;
         return Ok(Exit::Ok);
     }
+
     let program = &context.program;
     let file = here.file.display();
     writeln!(
@@ -305,12 +323,14 @@ pub(in crate::cli) fn restore(
         here.directory.display(),
         context.start_command(&here.file)
     )?;
+
     if made_here {
         writeln!(
             terminal.out,
             "  2. {program} cluster token -c {file}   prints a token for the next node"
         )?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -334,16 +354,19 @@ fn note_restore(
             .files
             .retain(|path, _| !Path::new(path).starts_with(usage::DIRECTORY) || !is_there(path));
     }
+
     let path = format!("{}/{HISTORY_FILE}", usage::DIRECTORY);
     let now = unix_seconds(context.world.wall_time());
     let made = label
         .made
         .parse::<jiff::Timestamp>()
         .map_or(now, |time| time.as_second().try_into().unwrap_or_default());
+
     let of_backup = backup
         .files
         .get(&path)
         .and_then(|json| serde_json::from_slice(json).ok());
+
     let of_backup = of_backup.or_else(|| {
         has_directory(backup, usage::DIRECTORY).then_some(History {
             began: made,
@@ -370,6 +393,7 @@ pub(super) fn decrypt(
             &Secret::new(format!("\u{feff}{}", passphrase.reveal())),
         )
     };
+
     Backup::decrypt(content, passphrase).or_else(|error| marked().or(Err(error)))
 }
 
@@ -395,6 +419,7 @@ pub(super) fn read(disk: &dyn Disk, file: &Path) -> io::Result<Vec<u8>> {
             Ok(content)
         };
     }
+
     let length = usize::try_from(disk.stamp(file)?.length)
         .ok()
         .filter(|length| *length <= BACKUP_MAX);
@@ -402,6 +427,7 @@ pub(super) fn read(disk: &dyn Disk, file: &Path) -> io::Result<Vec<u8>> {
     disk.open_to_serve(&disk.real_path(file)?)?
         .0
         .read_at(0, &mut content)?;
+
     Ok(content)
 }
 

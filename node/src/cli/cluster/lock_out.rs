@@ -64,11 +64,13 @@ pub(super) fn lock_out(
         .admin
         .order::<LockOutReport>(PATH, &json!(request), context)?;
     print_effects(&report.effects, terminal)?;
+
     if args.yes {
         let authorities = match &args.root_key {
             Some(file) if !report.regions.is_empty() => new_authorities(file, &report, context)?,
             _ => Vec::new(),
         };
+
         report = args.admin.order(
             PATH,
             &json!(LockOutRequest {
@@ -79,6 +81,7 @@ pub(super) fn lock_out(
             context,
         )?;
     }
+
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", report.json)?,
         OutputFormat::Text if report.locked_out => writeln!(
@@ -88,6 +91,7 @@ pub(super) fn lock_out(
         )?,
         OutputFormat::Text => {}
     }
+
     print_missing(&report.missing, terminal)?;
     if !report.locked_out {
         writeln!(
@@ -101,6 +105,7 @@ pub(super) fn lock_out(
         )?;
         return Ok(Exit::Failed);
     }
+
     if !report.missing.is_empty() {
         writeln!(
             terminal.err,
@@ -108,11 +113,13 @@ pub(super) fn lock_out(
              when they have"
         )?;
     }
+
     writeln!(
         terminal.err,
         "{name} still knows the pepper and the hash key; `{} cluster rotate` replaces them",
         context.program
     )?;
+
     Ok(if report.missing.is_empty() || args.accept_missing {
         Exit::Ok
     } else {
@@ -129,6 +136,7 @@ fn new_authorities(
         true => io::read_to_string(io::stdin().take(KEY_MAX)).map(String::into_bytes),
         false => context.world.disk().read(file),
     };
+
     let key = key
         .map_err(|error| authority_error(format!("{} cannot be read: {error}", file.display())))?;
     let root = RootAuthority::read(&plan.root, strip_bom(&String::from_utf8_lossy(&key)))?;
@@ -145,5 +153,6 @@ fn new_authorities(
             key: made.key.reveal().into(),
         })
     };
+
     plan.regions.iter().map(create).collect()
 }

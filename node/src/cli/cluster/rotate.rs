@@ -53,6 +53,7 @@ pub(super) fn rotate(
         end_tokens,
         ..
     } = *args;
+
     let secret = KeyPurpose::from(args.secret);
     let request = |confirm| {
         json!(RotationRequest {
@@ -64,6 +65,7 @@ pub(super) fn rotate(
             end_tokens
         })
     };
+
     let mut report = args
         .admin
         .order::<RotationReport>(PATH, &request(false), context)?;
@@ -71,6 +73,7 @@ pub(super) fn rotate(
     if args.yes {
         report = args.admin.order(PATH, &request(true), context)?;
     }
+
     if args.output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", report.json)?;
     } else {
@@ -80,6 +83,7 @@ pub(super) fn rotate(
             .try_for_each(|step| writeln!(terminal.out, "{step}"))?;
         write!(terminal.out, "{}", dependents_table(&report.dependents))?;
     }
+
     print_missing(&report.missing, terminal)?;
     let (old, again) = (
         report.old.join(" and "),
@@ -104,6 +108,7 @@ pub(super) fn rotate(
             )
         }
     };
+
     let has_failed = report.steps.is_empty();
     writeln!(
         terminal.err,
@@ -114,6 +119,7 @@ pub(super) fn rotate(
             ""
         }
     )?;
+
     Ok(if has_failed { Exit::Failed } else { Exit::Ok })
 }
 
@@ -121,10 +127,12 @@ pub(in crate::cli) fn dependents_table(dependents: &[DependentCredential]) -> St
     if dependents.is_empty() {
         return String::new();
     }
+
     let rows: Vec<_> = dependents
         .iter()
         .map(|it| [format!("  {}", it.id), it.kind.clone(), it.owner.clone()])
         .collect();
+
     format!(
         "credentials that need the old pepper: {}\n{}",
         rows.len(),

@@ -30,6 +30,7 @@ impl NodeFolder {
             .disk()
             .replace(&directory.path().join("shoal.toml"), text.as_bytes())
             .expect("a file");
+
         Self { directory }
     }
 
@@ -40,6 +41,7 @@ impl NodeFolder {
             .into_iter()
             .chain(arguments.split_whitespace())
             .map(|word| word.replace("FOLDER", &directory));
+
         let cli = Cli::try_parse_from(arguments).expect("arguments that are understood");
         let context = CliContext::new(Default::default(), "shoal".into(), Default::default());
         let (mut out, mut err) = (Vec::new(), Vec::new());
@@ -50,6 +52,7 @@ impl NodeFolder {
                 err: &mut err,
             },
         );
+
         let exit = performed.unwrap_or_else(|failure| {
             std::io::Write::write_fmt(&mut err, format_args!("{failure}"))
                 .expect("a vector takes everything");
@@ -105,24 +108,29 @@ fn a_cluster_is_created_once_and_only_its_owner_can_read_the_secrets() {
     ] {
         assert!(said.contains(word), "{word} in {said}");
     }
+
     assert_eq!(
         ["node.redb", ROOT_KEY].map(|file| node.mode(file)),
         [0o600, 0o600]
     );
+
     let key = RealWorld::new()
         .disk()
         .read(&node.directory.path().join("state").join(ROOT_KEY))
         .expect("a file");
     node.refuses("cluster init -c FOLDER/shoal.toml", "E6014");
+
     let again = RealWorld::new()
         .disk()
         .read(&node.directory.path().join("state").join(ROOT_KEY))
         .expect("a file");
     assert_eq!(key, again);
+
     // It fails too after the root key was moved away, as operators should do.
     for file in [ROOT_KEY, "cluster-root.pem"] {
         std::fs::remove_file(node.directory.path().join("state").join(file)).expect("a file");
     }
+
     node.refuses("cluster init -c FOLDER/shoal.toml", "E6014");
     node.refuses("cluster init -c FOLDER/shoal.toml --region east", "E6016");
 }
@@ -136,6 +144,7 @@ fn the_first_node_starts_with_the_created_files() {
         &node.directory.path().join("shoal.toml"),
         &::config::OsSource::default(),
     );
+
     let gateway = loaded.gateway.expect("a good file");
     let read = |path: &Path| world.disk().read(path);
     let cluster = gateway.cluster.as_ref().expect("there is a section");
@@ -148,9 +157,11 @@ fn the_first_node_starts_with_the_created_files() {
         &read,
         &world,
     );
+
     let Ok(JoinMethod::Certificate { tls, .. }) = means else {
         panic!("{:?}", means.err())
     };
+
     let validity = tls.validity();
     let life = validity
         .not_after
@@ -180,6 +191,7 @@ fn a_new_region_signs_certificates_for_its_nodes() {
             petitioner.request().proof,
             EnrolmentProof::Token(_)
         ));
+
         let signer = EnrolmentServer::new(cluster.clone(), Arc::new(signer.memory()));
         let admitted = petitioner.accept(
             signer
@@ -192,6 +204,7 @@ fn a_new_region_signs_certificates_for_its_nodes() {
             .save(&node.memory())
             .expect("a disk that can be written");
     };
+
     let word = west.does("cluster token -c FOLDER/shoal.toml --region east --signer --expires 1m");
     enrol(&west, &east, "east-1", &word);
     let other = NodeFolder::new("east-2", "east");
@@ -215,9 +228,11 @@ fn a_lost_region_is_restored_from_a_backup() {
             .replace(&node.directory.path().join(name), content.as_bytes())
             .expect("a folder of ours")
     };
+
     file("passphrase", "correct horse battery staple\n");
     file("wrong", "wrong horse battery staple\n");
     std::fs::create_dir(node.directory.path().join("kept")).expect("a folder of ours");
+
     let backup =
         "backup -c FOLDER/shoal.toml --to FOLDER/kept --keep 1 --passphrase-file FOLDER/passphrase";
     let (first, second) = (node.does(backup), node.does(backup));
@@ -225,6 +240,7 @@ fn a_lost_region_is_restored_from_a_backup() {
         !Path::new(first.trim()).exists() && Path::new(second.trim()).exists(),
         "one is kept"
     );
+
     node.refuses("backup -c FOLDER/shoal.toml --to FOLDER/kept", "E6000");
 
     let restore = |node: &NodeFolder, passphrase: &str| {
@@ -234,6 +250,7 @@ fn a_lost_region_is_restored_from_a_backup() {
         ));
         (exit, format!("{out}{err}"))
     };
+
     let fails = |node: &NodeFolder, passphrase: &str, why: &str| {
         let (exit, said) = restore(node, passphrase);
         assert!(
@@ -241,6 +258,7 @@ fn a_lost_region_is_restored_from_a_backup() {
             "{said}"
         );
     };
+
     let bare = NodeFolder::new("west-2", "west");
     fails(&bare, "wrong", "passphrase");
     fails(
@@ -249,6 +267,7 @@ fn a_lost_region_is_restored_from_a_backup() {
         "no CA to sign",
     );
     assert_eq!(restore(&bare, "passphrase").0, Exit::Ok);
+
     fails(&bare, "passphrase", "exists already");
     assert_eq!(bare.memory().keyring(), node.memory().keyring());
     assert_ne!(
@@ -256,6 +275,7 @@ fn a_lost_region_is_restored_from_a_backup() {
         node.memory().credentials(),
         "it is another node"
     );
+
     bare.does("cluster token -c FOLDER/shoal.toml");
 }
 
@@ -268,6 +288,7 @@ fn a_node_without_a_cluster_gets_a_helpful_error() {
         "cluster init -c FOLDER/shoal.toml --certificate-life 1s",
         "E6000",
     );
+
     let alone = "[listen.main]\nbind = \"127.0.0.1:8080\"\n[[route]]\nmatch = \"/\"\n\
                  respond = { body = \"\" }\n";
     RealWorld::new()
@@ -286,6 +307,7 @@ fn a_damaged_state_file_is_not_overwritten() {
         .disk()
         .replace(&file, b"something else")
         .expect("a file");
+
     node.refuses("cluster init -c FOLDER/shoal.toml", "E6015");
     assert_eq!(
         RealWorld::new().disk().read(&file).expect("a file"),
@@ -302,6 +324,7 @@ fn a_key_is_replaced_in_three_steps_on_every_node() {
         .memory()
         .keep_keyring(&ring)
         .expect("a disk that can be written");
+
     let accept = || {
         let (a, b) = (
             first.memory().keyring().expect("a keyring"),
@@ -309,9 +332,11 @@ fn a_key_is_replaced_in_three_steps_on_every_node() {
         );
         assert!(a.accepts(b.fingerprint()) && b.accepts(a.fingerprint()));
     };
+
     first.does("keyring rotate token -c FOLDER/shoal.toml --write FOLDER/key");
     accept();
     first.refuses("keyring rotate token -c FOLDER/shoal.toml", "E6017");
+
     let key = first.directory.path().join("key");
     assert_eq!(
         std::fs::metadata(&key)
@@ -321,16 +346,19 @@ fn a_key_is_replaced_in_three_steps_on_every_node() {
             & 0o777,
         0o600
     );
+
     second.does(&format!(
         "keyring rotate token -c FOLDER/shoal.toml --key {}",
         key.display()
     ));
+
     for _ in 0..2 {
         for node in [&first, &second] {
             node.does("keyring rotate token -c FOLDER/shoal.toml --everywhere");
             accept();
         }
     }
+
     let listed = first.does("keyring list -c FOLDER/shoal.toml");
     assert_eq!(listed.lines().count(), 3, "{listed}");
     assert!(
@@ -346,6 +374,7 @@ fn a_keyring_file_can_be_rotated_by_hand() {
     node.does("keyring new FOLDER/ring");
     node.refuses("keyring new FOLDER/ring", "E6017");
     node.does("keyring add hash --file FOLDER/ring");
+
     let listed = node.does("keyring list --file FOLDER/ring");
     let ids: Vec<&str> = listed
         .lines()
@@ -355,10 +384,12 @@ fn a_keyring_file_can_be_rotated_by_hand() {
     let [old, new] = ids[..] else {
         panic!("{listed}")
     };
+
     node.refuses(
         &format!("keyring remove hash {old} --file FOLDER/ring"),
         "E6017",
     );
+
     node.does(&format!("keyring use hash {new} --file FOLDER/ring"));
     node.does(&format!("keyring remove hash {old} --file FOLDER/ring"));
     node.refuses(
@@ -380,6 +411,7 @@ fn members_create_tokens_with_which_nodes_can_join() {
             && err.contains("shoal cluster init"),
         "{out}{err}"
     );
+
     node.does("cluster init -c FOLDER/shoal.toml");
     for (expires, good) in [("0s", false), ("999ms", false), ("1s", true)] {
         let (exit, out, err) = node.shoal(&format!(

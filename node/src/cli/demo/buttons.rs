@@ -73,6 +73,7 @@ impl DemoControl for DemoButtons {
             served: responses.of(2),
             refused: responses.of(5),
         };
+
         DemoState {
             connected: self.network.is_connected(),
             flooded: Arc::strong_count(&self.floods) > 1,

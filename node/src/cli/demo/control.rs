@@ -104,6 +104,7 @@ pub(super) async fn send_command(
         stream.take(1 << 16).read_to_string(&mut said).await?;
         serde_json::from_str::<DemoReply>(&said).map_err(io::Error::from)
     });
+
     let DemoReply { done, text } = said
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
@@ -124,6 +125,7 @@ pub(super) async fn send_command(
         )?,
         OutputFormat::Text => write!(terminal.out, "{text}")?,
     }
+
     Ok(if done { Exit::Ok } else { Exit::Failed })
 }
 
@@ -155,10 +157,12 @@ pub(super) async fn run_commands(
                 continue;
             }
         };
+
         let Ok((stream, _)) = accepted else {
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
+
         // A caller that sends nothing must not block the others for long. One that has closed its
         // connection gets no reply.
         let _ = timeout(TIMEOUT, answer(world, stream, nodes, &mut load)).await;
@@ -245,6 +249,7 @@ async fn run_command(
                     drop(timeout(FLOOD_FOR, flow).await);
                 })
             };
+
             load.flood.0 = nodes.nodes.iter().map(flood).collect();
             format!(
                 "{} requests/s to /v1/search at each node for {} s; the cluster admits 10/s\n",
@@ -254,6 +259,7 @@ async fn run_command(
         }
         ("spike", _) => {
             load.spike.end();
+
             // Each region decides about overload for itself.
             let gateways = nodes
                 .nodes
@@ -261,12 +267,14 @@ async fn run_command(
                 .filter(|node| node.region == REGIONS[0])
                 .map(|node| node.gateway)
                 .collect();
+
             let (responses, running) = nodes.buttons.begin_spike();
             let spike = send_spike(world.clone(), gateways, responses);
             load.spike.0.push(tokio::spawn(async move {
                 let _running = running;
                 drop(timeout(SPIKE_FOR, spike).await);
             }));
+
             format!(
                 "{SPIKE} requests/s to /v1/shop in eu for {} s; the service can answer a third: \
                  shoal upstreams\n",
@@ -298,6 +306,7 @@ async fn run_command(
                         .chain(spiked)
                         .chain(back)
                         .collect();
+
                     if done.is_empty() {
                         "nothing was broken\n".into()
                     } else {
@@ -315,5 +324,6 @@ async fn run_command(
             };
         }
     };
+
     DemoReply { done: true, text }
 }

@@ -25,6 +25,7 @@ impl DemoDirectory {
             .get("TMPDIR")
             .filter(|parent| !parent.is_empty())
             .map_or("/tmp", String::as_str);
+
         let path = Path::new(parent).join(format!(
             "shoal-demo-{:08x}",
             context.world.random_u64() as u32
@@ -34,6 +35,7 @@ impl DemoDirectory {
             .mode(0o700)
             .create(&path)
             .map_err(|error| not_written(&path, &error))?;
+
         Ok(Self(path))
     }
 

@@ -99,6 +99,7 @@ impl World for RegionWorld {
         {
             return self.world.connect(address);
         }
+
         Box::pin(async move {
             let mut open = self.network.open.subscribe();
             let opened = tokio::time::timeout(CONNECT_TIMEOUT, open.wait_for(|open| *open))
@@ -107,6 +108,7 @@ impl World for RegionWorld {
             if !opened {
                 return Err(io::ErrorKind::TimedOut.into());
             }
+
             tokio::time::sleep(2 * LATENCY).await;
             let far = self.world.connect(address).await?;
             let (near, end) = duplex(CHUNK_MAX);
@@ -170,13 +172,16 @@ async fn copy_delayed(
             }
         }
     });
+
     while let Some((arrives, piece)) = under_way.recv().await {
         tokio::time::sleep(arrives.saturating_duration_since(world.now())).await;
         if open.wait_for(|open| *open).await.is_err() || to.write_all(&piece).await.is_err() {
             break;
         }
     }
+
     reading.abort();
+
     // The other end may be closed already.
     let _ = to.shutdown().await;
 }

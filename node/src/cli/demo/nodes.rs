@@ -130,6 +130,7 @@ impl DemoCluster {
             directory: directory.into(),
         };
         nodes.add(&NODES[..1]).await?;
+
         Ok(nodes)
     }
 
@@ -137,6 +138,7 @@ impl DemoCluster {
     /// documents, because nodes take seconds to find each other.
     pub(super) async fn start_others(&mut self) -> Result<(), StartError> {
         let (disk, directory) = (self.world.disk(), self.directory.clone());
+
         // Without the copy they get the documents from the first node.
         let _ = offload(&*self.world, move || copy_documents(&*disk, &directory)).await;
         self.add(&NODES[1..]).await
@@ -159,6 +161,7 @@ impl DemoCluster {
             self.start_node(&mut seat).await?;
             self.nodes.push(seat);
         }
+
         Ok(())
     }
 
@@ -171,6 +174,7 @@ impl DemoCluster {
                 .filter_map(|seat| seat.node.as_ref())
                 .map(|(running, _)| running)
         };
+
         let revisions = || running().map(|it| it.gateway().revision.clone());
         let any_lacks_records = || running().any(|it| it.node.records.is_incomplete());
         let alike = async {
@@ -182,6 +186,7 @@ impl DemoCluster {
                 tokio::time::sleep(SERVED_INTERVAL).await;
             }
         };
+
         let _ = tokio::time::timeout(SERVED_MAX, alike).await;
     }
 
@@ -233,6 +238,7 @@ impl DemoCluster {
             region: seat.region,
             network: self.network.clone(),
         });
+
         let (environment, buttons) = (Arc::new(self.environment()), self.buttons.clone());
         let given = crate::StartOptions {
             insecure_dev: true,
@@ -240,6 +246,7 @@ impl DemoCluster {
             demo: Some(buttons),
             ..crate::StartOptions::default()
         };
+
         let threads = NodeRuntime::new().map_err(|error| StartError::Bind {
             part: "threads".into(),
             address: seat.gateway,
@@ -257,6 +264,7 @@ impl DemoCluster {
             .iter()
             .filter(|other| other.name != seat.name)
             .map(|other| format!("\"{}\"", other.peers));
+
         let text = node_config(
             &self.directory,
             seat,
@@ -267,6 +275,7 @@ impl DemoCluster {
             &text,
             &OsSource::new(self.environment()),
         );
+
         loaded
             .gateway
             .expect("the demo's configuration has no errors")
@@ -282,12 +291,15 @@ impl DemoCluster {
         else {
             return false;
         };
+
         // Otherwise the node would blame its documents after the third kill, and start with earlier
         // ones.
         running.node.documents.stop().await;
         drop(running);
+
         // Its ports are free only when its tasks have been dropped, and the next start needs them.
         offload(&*self.world, move || threads.end()).await;
+
         true
     }
 
@@ -311,6 +323,7 @@ impl DemoCluster {
                     peers,
                     node: None,
                 };
+
                 // A killed node's lock lasts as long as this process. If it stays, the start says
                 // so.
                 let (disk, lock) = (self.world.disk(), self.directory.join(name).join(LOCK_FILE));
@@ -320,6 +333,7 @@ impl DemoCluster {
                 back.push(name);
             }
         }
+
         Ok(back)
     }
 
@@ -330,6 +344,7 @@ impl DemoCluster {
             let drained = threads.spawn(running.drain(Duration::ZERO, LAST_REQUESTS));
             ending.push((drained, threads));
         }
+
         for (drained, _threads) in ending {
             // The result does not matter: the node ends in any case.
             let _ = drained.await;
@@ -340,6 +355,7 @@ impl DemoCluster {
 /// Copies the documents from the `state_dir` of the first node to those of the others.
 fn copy_documents(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     let [first, others @ ..] = NODES.map(|(name, ..)| directory.join(name).join(DOCUMENTS_FILE));
+
     // The node does not write while the file is open here.
     let locked = disk.open(&first)?;
     let content = disk.read(&first)?;

@@ -103,6 +103,7 @@ impl DemoService {
                             Ok::<_, Infallible>(answer)
                         }
                     });
+
                     // Errors of single connections do not matter in the demo.
                     tokio::spawn(async move {
                         http1::Builder::new()
@@ -156,6 +157,7 @@ fn as_received(request: &Request<Incoming>) -> String {
         request.uri(),
         request.version()
     );
+
     for (name, value) in request.headers() {
         // Writing to a string cannot fail.
         let _ = writeln!(
@@ -164,6 +166,7 @@ fn as_received(request: &Request<Incoming>) -> String {
             String::from_utf8_lossy(value.as_bytes())
         );
     }
+
     text
 }
 

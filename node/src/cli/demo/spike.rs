@@ -37,11 +37,13 @@ pub(super) async fn send_spike(
         while let Some(ended) = in_flight.try_join_next() {
             idle.extend(ended.ok().flatten());
         }
+
         if in_flight.len() < IN_FLIGHT_MAX {
             let kept = idle
                 .iter()
                 .rposition(|(to, _)| *to == gateway)
                 .map(|at| idle.swap_remove(at).1);
+
             let route = usize::from(!world.random_u64().is_multiple_of(10));
             in_flight.spawn(send_one(
                 world.clone(),
@@ -67,6 +69,7 @@ async fn send_one(
         Some(sender) => sender,
         None => connect(&*world, gateway).await?,
     };
+
     let request =
         Request::get(format!("/v1/shop/{route}")).header(header::HOST, gateway.to_string());
     responses.count(
@@ -78,5 +81,6 @@ async fn send_one(
         )
         .await?,
     );
+
     Some((gateway, sender))
 }

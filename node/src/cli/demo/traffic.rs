@@ -60,6 +60,7 @@ pub(super) async fn send_requests(
                 }
             },
         };
+
         match exchange(sender, make(world.random_u64(), &host)).await {
             Some(status) => tally.count(status),
             None => caller = None,
@@ -73,6 +74,7 @@ pub(super) async fn connect(
 ) -> Option<SendRequest<Empty<Bytes>>> {
     let stream = world.connect(gateway).await.ok()?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
+
     // The connection ends with its sender, which also returns its errors.
     tokio::spawn(connection);
     Some(sender)
@@ -93,10 +95,12 @@ pub(super) async fn exchange(
 /// node's statuses as text.
 pub(super) async fn guess_keys(world: &dyn World, nodes: &[DemoNode]) -> String {
     const GUESSER: &str = "203.0.113.7";
+
     let mut lines: Vec<String> = nodes
         .iter()
         .map(|node| format!("{:<6}", node.name))
         .collect();
+
     for _ in 0..6 {
         for (node, line) in nodes.iter().zip(&mut lines) {
             let request = Request::get("/v1/stock/1")
@@ -112,6 +116,7 @@ pub(super) async fn guess_keys(world: &dyn World, nodes: &[DemoNode]) -> String 
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
     }
+
     format!(
         "{GUESSER} guesses keys at the nodes in turn; ten wrong ones in a minute ban it: \
          shoal bans\n{}\n",
@@ -141,6 +146,7 @@ pub(super) fn mixed_request(chance: u64, host: &HeaderValue) -> Request<Empty<By
         18 => "/v1/search".to_string(),
         _ => "/nowhere".to_string(),
     };
+
     let request = Request::get(path)
         .header(header::HOST, host)
         .header("x-user", format!("user-{number}"));

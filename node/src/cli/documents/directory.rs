@@ -53,6 +53,7 @@ pub(super) fn apply(
             format!("write --expect {AS_EXPORTED}"),
         ));
     }
+
     let mut directory = read(&args.draft, &args.change.node.admin, context, terminal)?;
     if directory.documents.is_empty() && directory.remove.is_empty() {
         writeln!(
@@ -61,8 +62,10 @@ pub(super) fn apply(
         )?;
         return Ok(Exit::Ok);
     }
+
     let mut expected = std::mem::take(&mut directory.expect);
     expected.retain(|_, _| args.expect.is_some());
+
     args.make(Target::Directory(directory), &expected, context, terminal)
 }
 
@@ -78,6 +81,7 @@ pub(super) fn diff(
         &read(&args.draft, admin, context, terminal)?,
         None
     ));
+
     let path = format!("{PATH}/diff?impact={}", args.impact);
     let draft = admin
         .send_change((Method::POST, &path), None, Some(&body), context, terminal)
@@ -85,6 +89,7 @@ pub(super) fn diff(
     let draft = admin.received::<ChangeReport>(draft)?;
     args.node
         .show(&draft.json, || text::draft(&draft), terminal)?;
+
     Ok(draft.same)
 }
 
@@ -102,6 +107,7 @@ fn read(
             format!("remove --name; {INDEX} names them"),
         ));
     }
+
     let file = args.file.join(INDEX);
     let unreadable = |why: String| {
         let help = Some(
@@ -116,6 +122,7 @@ fn read(
             help,
         }
     };
+
     let bytes = context
         .world
         .disk()
@@ -130,6 +137,7 @@ fn read(
         remove: Vec::new(),
         expect: BTreeMap::new(),
     };
+
     // The files and folders at the top that have a part of a listed document.
     let mut used = BTreeSet::from([OsString::from(INDEX)]);
     let top = |path: &Path| {
@@ -137,6 +145,7 @@ fn read(
             .find(|part| matches!(part, Component::Normal(_)))
             .map(|part| part.as_os_str().to_owned())
     };
+
     for (name, entry) in index {
         directory
             .expect
@@ -146,6 +155,7 @@ fn read(
             directory.remove.push(name);
             continue;
         }
+
         let main = entry.file.ok_or_else(|| {
             unreadable(format!("[{name}] has neither `file` nor `remove = true`"))
         })?;
@@ -154,6 +164,7 @@ fn read(
             name: Some(name.to_string()),
         }
         .pack(context, terminal)?;
+
         used.extend(
             content
                 .files
@@ -182,6 +193,7 @@ fn read(
             )?;
         }
     }
+
     for listed in admin
         .fetch_all::<ListedDocument>(DOCUMENTS, context)?
         .content
@@ -195,6 +207,7 @@ fn read(
             )?;
         }
     }
+
     Ok(directory)
 }
 
@@ -212,6 +225,7 @@ pub(super) fn expecting(directory: &Directory, dry_run: Option<&ChangeReport>) -
             )
         })
         .collect();
+
     Directory {
         expect,
         ..directory.clone()
@@ -222,6 +236,7 @@ pub(super) fn of_earlier_release(failure: SendFailure) -> CliError {
     let SendFailure::UnknownPath(error) = failure else {
         return failure.into();
     };
+
     let message =
         "nothing was changed: the release of this node cannot take a directory as one change"
             .into();
@@ -254,6 +269,7 @@ pub(super) fn by_document(whole: &ChangeReport) -> impl Iterator<Item = ChangeRe
             summary,
             diff,
         } = outcome.clone();
+
         let rest = if stored || !same {
             shared.clone()
         } else {
@@ -262,16 +278,19 @@ pub(super) fn by_document(whole: &ChangeReport) -> impl Iterator<Item = ChangeRe
                 ..ChangeReport::default()
             }
         };
+
         let problems = whole
             .problems
             .iter()
             .filter(|problem| problem.document.as_deref() == Some(&*document))
             .cloned()
             .collect();
+
         let mut diff = diff.unwrap_or_default();
         if !same {
             (diff.opened, diff.weakened) = (whole.diff.opened.clone(), whole.diff.weakened.clone());
         }
+
         let summary = summary.unwrap_or("nothing".into());
         ChangeReport {
             document,
@@ -287,5 +306,6 @@ pub(super) fn by_document(whole: &ChangeReport) -> impl Iterator<Item = ChangeRe
             ..rest
         }
     };
+
     whole.documents.iter().flatten().map(one)
 }

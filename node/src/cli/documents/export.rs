@@ -64,11 +64,13 @@ pub(in crate::cli) fn export(
     } else {
         unapplied_edits(directory, &served, &outdated, context)
     };
+
     if !edited.is_empty() {
         let message = format!(
             "nothing was written: the cluster does not serve your changes to {}",
             edited.join(", ")
         );
+
         let help = Some(
             "apply them first, export into an empty directory, or discard them with --overwrite"
                 .into(),
@@ -80,6 +82,7 @@ pub(in crate::cli) fn export(
             help,
         });
     }
+
     let Served { index, files } = served;
     outdated.retain(|path| !files.contains_key(path));
 
@@ -90,21 +93,25 @@ pub(in crate::cli) fn export(
         disk: OsSource::default(),
         foreign: RefCell::default(),
     };
+
     // Only the files that packing reads matter here.
     for main in index.values().flat_map(|entry| &entry.file) {
         let _ = pack_document(&directory.join(main), &after);
     }
+
     let foreign: Vec<String> = after
         .foreign
         .take()
         .iter()
         .map(|path| path.display().to_string())
         .collect();
+
     if !foreign.is_empty() {
         let message = format!(
             "nothing was written: a document would include {}, which the cluster does not serve",
             foreign.join(", ")
         );
+
         let help = Some(
             "that content did not come from an export, so it is not deleted; move it away, \
              or export into an empty directory"
@@ -121,17 +128,20 @@ pub(in crate::cli) fn export(
     for (path, bytes) in &files {
         write_file(&directory.join(path), bytes, context)?;
     }
+
     for path in &outdated {
         context
             .world
             .disk()
             .remove(&directory.join(path))
             .map_err(|error| not_written(&directory.join(path), &error))?;
+
         writeln!(
             terminal.err,
             "{} is no longer served, and was deleted",
             directory.join(path).display()
         )?;
+
         // This ends at the first folder that is not empty.
         let _ = path
             .ancestors()
@@ -139,6 +149,7 @@ pub(in crate::cli) fn export(
             .filter(|it| *it != Path::new(""))
             .try_for_each(|it| std::fs::remove_dir(directory.join(it)));
     }
+
     let text = INDEX_HEAD.to_string() + &toml::to_string(&index).expect("names and paths are text");
     write_file(&directory.join(INDEX), text.as_bytes(), context)?;
     let written: String = files
@@ -146,6 +157,7 @@ pub(in crate::cli) fn export(
         .map(|(path, bytes)| format!("{}  {}\n", BlobId::of(bytes), path.display()))
         .collect();
     write_file(&directory.join(WRITTEN), written.as_bytes(), context)?;
+
     let summary = || {
         format!(
             "{} now has the documents of the cluster: {}\n",
@@ -153,6 +165,7 @@ pub(in crate::cli) fn export(
             index.len()
         )
     };
+
     args.node.show(&json!(index), summary, terminal)
 }
 
@@ -170,6 +183,7 @@ fn read_served(admin: &AdminClient, context: &CliContext) -> Result<Served, CliE
                 .collect(),
         )
     };
+
     let mut read = BTreeMap::<Arc<str>, RevisionWithFiles>::new();
     for _ in 0..READS_MAX {
         let mut listed = list()?;
@@ -178,6 +192,7 @@ fn read_served(admin: &AdminClient, context: &CliContext) -> Result<Served, CliE
                 .binary_search(&(name.clone(), known.summary.revision.clone()))
                 .is_ok()
         });
+
         listed.retain(|(name, _)| !read.contains_key(name));
         if listed.is_empty() {
             return read
@@ -186,6 +201,7 @@ fn read_served(admin: &AdminClient, context: &CliContext) -> Result<Served, CliE
                     served.with(name, document, admin)
                 });
         }
+
         for (name, _) in listed {
             read.insert(
                 name.clone(),
@@ -195,6 +211,7 @@ fn read_served(admin: &AdminClient, context: &CliContext) -> Result<Served, CliE
             );
         }
     }
+
     let message = "nothing was written: the documents kept changing while they were read".into();
     Err(CliError {
         exit: Exit::Failed,
@@ -212,6 +229,7 @@ impl Served {
         admin: &AdminClient,
     ) -> Result<Self, CliError> {
         ::config::check_document_name(name).map_err(|why| admin.version_mismatch(&why))?;
+
         // No name has a `+`. With it, a folder is never within another one, nor is it the index or
         // `..`.
         let own = PathBuf::from(
@@ -222,6 +240,7 @@ impl Served {
             }
             .replace('/', "+"),
         );
+
         let content = content_of(document, admin)?;
         self.index.insert(
             name.into(),
@@ -231,12 +250,14 @@ impl Served {
                 remove: false,
             },
         );
+
         self.files.extend(
             content
                 .files
                 .into_iter()
                 .map(|(path, bytes)| (own.join(&*path), bytes)),
         );
+
         Ok(self)
     }
 }
@@ -258,6 +279,7 @@ fn written_earlier(directory: &Path, context: &CliContext) -> BTreeSet<PathBuf> 
         } else {
             return None;
         };
+
         [
             BlobId::of(&content),
             BlobId::of(&with_plain_line_ends(&content)),
@@ -265,6 +287,7 @@ fn written_earlier(directory: &Path, context: &CliContext) -> BTreeSet<PathBuf> 
         .contains(&BlobId::parse(hash)?)
         .then_some(path)
     };
+
     ::config::strip_bom(&text)
         .lines()
         .filter_map(unedited)
@@ -288,13 +311,16 @@ fn unapplied_edits(
     {
         return vec![format!("{INDEX}, which may not be read")];
     }
+
     if listed.is_ok() && disk.is_absent(&directory.join(WRITTEN)) {
         return Vec::new();
     }
+
     let differs = |path: &Path, served: &[u8]| match disk.read(path) {
         Ok(own) => with_plain_line_ends(&own) != with_plain_line_ends(served),
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     };
+
     let edited = files.iter().filter(|(path, served)| {
         !unedited.contains(*path) && differs(&directory.join(path), served)
     });
@@ -305,10 +331,12 @@ fn unapplied_edits(
         true => entry.remove,
         false => !entry.remove && entry.revision.is_none(),
     };
+
     let pending = entries
         .iter()
         .filter(is_pending)
         .map(|(name, _)| format!("[{name}] in {INDEX}"));
+
     edited
         .map(|(path, _)| directory.join(path).display().to_string())
         .chain(pending)
@@ -332,6 +360,7 @@ impl ConfigSource for DirectoryAfter<'_> {
             .ok()
             .filter(|own| !self.outdated.contains(*own))
             .ok_or(io::ErrorKind::NotFound)?;
+
         match self.files.get(own) {
             Some(bytes) => Ok(bytes.to_vec()),
             None => self
@@ -350,11 +379,13 @@ impl ConfigSource for DirectoryAfter<'_> {
             .range(own.to_path_buf()..)
             .map(|(path, _)| path)
             .take_while(|path| path.starts_with(own));
+
         let mut all: BTreeSet<PathBuf> = below
             .filter(|path| path.parent() == Some(own))
             .map(|path| self.directory.join(path))
             .collect();
         all.extend(self.disk.list(directory).unwrap_or_default());
+
         Ok(all.into_iter().collect())
     }
 

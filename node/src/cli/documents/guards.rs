@@ -22,6 +22,7 @@ impl Guards<'_> {
         if draft.same {
             return Ok(());
         }
+
         let differing: Vec<(&str, Option<&str>)> = match &draft.documents {
             Some(all) => all
                 .iter()
@@ -30,6 +31,7 @@ impl Guards<'_> {
                 .collect(),
             None => vec![(&draft.document, draft.served_revision())],
         };
+
         for (name, served) in differing {
             if let Some(expected) = self
                 .expected
@@ -39,6 +41,7 @@ impl Guards<'_> {
                 return Err(outdated(name, served, expected));
             }
         }
+
         if !self.stops_if_harmful {
             return Ok(());
         }
@@ -46,16 +49,19 @@ impl Guards<'_> {
         let Some(why) = self.harm(draft.impact()) else {
             return Ok(());
         };
+
         let name = if draft.documents.is_some() {
             "the configuration"
         } else {
             &draft.document
         };
+
         let help = Some(
             "read the impact with `shoal diff --impact`; if it is intended, apply without \
              --stop-if-harmful"
                 .into(),
         );
+
         Err(CliError {
             exit: Exit::Failed,
             code: error::HARMFUL,
@@ -66,6 +72,7 @@ impl Guards<'_> {
 
     fn harm(self, impact: Option<&DraftImpact>) -> Option<String> {
         const NOT_JUDGED: &str = "its impact cannot be judged";
+
         let Some(impact) = impact else {
             return Some(NOT_JUDGED.into());
         };
@@ -80,6 +87,7 @@ impl Guards<'_> {
             .flatten()
             .map(|member| &member.name)
             .find(|name| !self.skipped.contains(name));
+
         if count > 0 {
             Some(format!(
                 "{count} of the sampled requests would be newly refused or lose their route"
@@ -106,6 +114,7 @@ fn outdated(name: &str, served: Option<&str>, expected: &str) -> CliError {
         "`shoal history {name}` says who has changed it, and `shoal config get {name}` shows what \
          is served"
     ));
+
     CliError {
         exit: Exit::Failed,
         code: error::OUTDATED,

@@ -30,6 +30,7 @@ fn names(all: &[impl AsRef<str>]) -> String {
         .map(AsRef::as_ref)
         .collect::<Vec<&str>>()
         .join(", ");
+
     if all.len() > NAMED_MAX {
         format!("{some} and {} more", all.len() - NAMED_MAX)
     } else {
@@ -81,11 +82,13 @@ pub(super) fn draft(draft: &ChangeReport) -> String {
             let _ = writeln!(out, "{}: {summary}", one.document);
         }
     }
+
     let about = match &draft.documents {
         _ if draft.against_files == Some(true) => "the files of the node",
         Some(_) => "as one change",
         None => &*draft.document,
     };
+
     let members = items(&draft.members);
     let summary = match draft.same {
         true if !members.is_empty() => "no difference from what the cluster has stored",
@@ -104,6 +107,7 @@ pub(super) fn draft(draft: &ChangeReport) -> String {
             names(&draft.settles)
         );
     }
+
     out.extend(draft.impact().map(impact_lines));
     printable(&out)
 }
@@ -124,8 +128,10 @@ pub(super) fn objects(draft: &ObjectsDiff) -> String {
             difference(&draft.summary)
         }
     );
+
     out += &change_lines(&draft.diff);
     out.extend(draft.impact.as_ref().map(impact_lines));
+
     printable(&out)
 }
 
@@ -168,6 +174,7 @@ fn change_lines(diff: &ConfigChanges) -> String {
             names(&diff.opened)
         );
     }
+
     if !diff.weakened.is_empty() {
         let _ = writeln!(
             out,
@@ -175,6 +182,7 @@ fn change_lines(diff: &ConfigChanges) -> String {
             names(&diff.weakened)
         );
     }
+
     out
 }
 
@@ -187,6 +195,7 @@ fn impact_lines(impact: &DraftImpact) -> String {
             member.name, member.why
         );
     }
+
     out
 }
 
@@ -207,6 +216,7 @@ pub(super) fn report(report: &ChangeReport) -> String {
         } else {
             &report.document
         };
+
         return format!(
             "{document}: no difference\n{}",
             member_lines(items(&report.members), &[])
@@ -217,6 +227,7 @@ pub(super) fn report(report: &ChangeReport) -> String {
     let with_revision = |document: &str, revision: &Option<String>| {
         format!("{document} {}", or_dash(revision.as_ref()))
     };
+
     let stored: Vec<String> = items(&report.documents)
         .iter()
         .filter(|it| it.stored)
@@ -227,6 +238,7 @@ pub(super) fn report(report: &ChangeReport) -> String {
     } else {
         with_revision(&report.document, &report.revision)
     };
+
     let served_by = items(&report.served_by);
     let _ = match report.conflict() {
         None if served_by.is_empty() => {
@@ -249,9 +261,11 @@ pub(super) fn report(report: &ChangeReport) -> String {
             names(serving_files)
         );
     }
+
     for member in items(&report.missing) {
         let _ = writeln!(out, "not by {}: {}", member.name, member.why);
     }
+
     printable(&(out + &left_behind(report)))
 }
 
@@ -267,6 +281,7 @@ fn stage_line(stage: &TrialStageReport) -> String {
     } else {
         String::new()
     };
+
     match (stage.judged, stage.hits) {
         (true, _) => {
             format!("trial on {members}: passed with {requests} requests{changed}{refused}\n")
@@ -292,12 +307,14 @@ pub(super) fn history(revisions: &[ListedRevision]) -> String {
     if revisions.is_empty() {
         return "no document has been applied\n".into();
     }
+
     let row = |ListedRevision { summary, state }: &ListedRevision| {
         let removed = if summary.removed == Some(true) {
             "(removes it) "
         } else {
             ""
         };
+
         let change = summary
             .change
             .as_ref()
@@ -313,6 +330,7 @@ pub(super) fn history(revisions: &[ListedRevision]) -> String {
             format!("{removed}{change}{}", or_dash(summary.message.as_ref())),
         ]
     };
+
     table(
         [
             "revision", "document", "state", "when", "by", "at", "message",
@@ -325,6 +343,7 @@ pub(super) fn documents(documents: &[ListedDocument]) -> String {
     if documents.is_empty() {
         return "the cluster has no documents; `shoal apply FILE` makes one\n".into();
     }
+
     let row = |listed: &ListedDocument| {
         let summary = &listed.summary;
         [
@@ -339,6 +358,7 @@ pub(super) fn documents(documents: &[ListedDocument]) -> String {
             or_dash(summary.message.as_ref()),
         ]
     };
+
     table(
         [
             "document",
@@ -370,6 +390,7 @@ pub(super) fn conflicts(page: &ConfigConflicts) -> String {
         } else {
             "applied"
         };
+
         let by = or_dash(summary.by.as_ref());
         let when = or_dash(summary.when.as_ref());
         let message = or_dash(summary.message.as_ref());
@@ -379,12 +400,14 @@ pub(super) fn conflicts(page: &ConfigConflicts) -> String {
             "{} {}, {what} by {by} at {}, {when}{colon}{message}",
             summary.document, summary.revision, summary.at
         );
+
         let _ = writeln!(
             out,
             "  not served: {why}\n  to bring it back:     {restore}\n  to keep what is served: \
              {dismiss}"
         );
     }
+
     if out.is_empty() {
         out += "no conflicts\n";
     }
@@ -397,6 +420,7 @@ pub(super) fn conflicts(page: &ConfigConflicts) -> String {
             member.name, member.why
         );
     }
+
     printable(&out)
 }
 
@@ -415,6 +439,7 @@ fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
         } else {
             None
         };
+
         let notes = [
             whole_hold.map(|why| hold_sentence(member.serves_nothing, why)),
             member
@@ -429,6 +454,7 @@ fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
             .held
             .iter()
             .map(|held| held_sentence(&held.document, held.closed, &held.why));
+
         for note in held.chain(notes.into_iter().flatten()) {
             let _ = writeln!(out, "{} {note}", member.name);
         }
@@ -442,5 +468,6 @@ fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
             );
         }
     }
+
     printable(&out)
 }

@@ -43,6 +43,7 @@ impl PepperGuard {
                 });
             }
         };
+
         let (disk, registry) = (context.world.disk(), ApiKeyRegistry::default());
         if !disk.is_absent(&directory.join(RECORDS_FILE)) {
             retry_while_in_use(|| {
@@ -51,17 +52,20 @@ impl PepperGuard {
                 })
             })?;
         }
+
         let dependents =
             describe_dependents(&registry.keys_needing(&[id], context.world.wall_time()));
         let count = dependents.len();
         if count == 0 || self.drop_credentials == Some(count) {
             return Ok(());
         }
+
         write!(terminal.err, "{}", dependents_table(&dependents))?;
         let help = format!(
             "they move to the new pepper when they are used or imported again; --drop-credentials \
              {count} ends them"
         );
+
         Err(CliError {
             help: Some(help),
             ..refused(format!("pepper {id} stays, because credentials need it"))

@@ -25,6 +25,7 @@ impl MissingMembersArgs {
         let Some(holders) = held_by else {
             return Ok(Exit::Ok);
         };
+
         for name in &holders.missing {
             match holders.missing_since.get(name).and_then(Option::as_deref) {
                 _ if holders.refused.contains(name) => {
@@ -47,6 +48,7 @@ impl MissingMembersArgs {
                 )?,
             }
         }
+
         Ok(if holders.missing.is_empty() || self.accept_missing {
             Exit::Ok
         } else {
@@ -84,6 +86,7 @@ pub(in crate::cli) fn print_secret(
     if output == OutputFormat::Json {
         return writeln!(terminal.out, "{:#}", made.json);
     }
+
     writeln!(
         terminal.out,
         "{}",
@@ -96,18 +99,21 @@ pub(in crate::cli) fn print_secret(
     } else {
         &key.r#type
     };
+
     // A mistyped name makes another client.
     let new = if made.is_new_client == Some(true) {
         "the new client "
     } else {
         ""
     };
+
     let known = replication_text(made.notes.held_by.as_ref());
     writeln!(
         terminal.err,
         "{kind} {} of {new}{}, known {known}; it is not shown again",
         key.id, key.client
     )?;
+
     if let Some(old) = &made.replaces {
         writeln!(
             terminal.err,
@@ -116,6 +122,7 @@ pub(in crate::cli) fn print_secret(
             old.expires.as_deref().unwrap_or("-")
         )?;
     }
+
     Ok(())
 }
 
@@ -138,11 +145,13 @@ pub(in crate::cli) fn replication_text(held_by: Option<&RecordHolders>) -> Strin
         ..
     } = held_by.cloned().unwrap_or_default();
     missing.retain(|name| !refused.contains(name));
+
     let outside = if refused.is_empty() {
         String::new()
     } else {
         format!("; not on {}, which the cluster refuses", refused.join(", "))
     };
+
     let seconds = took_ms as f64 / 1_000.0;
     let lacking = if missing.is_empty() {
         String::new()
@@ -152,6 +161,7 @@ pub(in crate::cli) fn replication_text(held_by: Option<&RecordHolders>) -> Strin
             missing.join(", ")
         )
     };
+
     format!(
         "on {nodes} of {} in {seconds:.2} s{lacking}{outside}",
         count(of, "node")

@@ -126,6 +126,7 @@ pub(super) fn import(
     } else {
         args.file.display().to_string()
     };
+
     let (content, written) = read_file(&args.file, context)
         .map_err(|error| refused(format!("{name} cannot be read: {error}"), None))?;
     let KeyFile {
@@ -136,15 +137,18 @@ pub(super) fn import(
     } = KeyFile::read(&content, written)
         .map_err(|why| refused(format!("{name} was not imported: {why}"), None))?;
     reject_problems(&name, &problems, terminal)?;
+
     for warning in &warnings {
         writeln!(terminal.err, "warning: {warning}")?;
     }
+
     if rows.is_empty() && !args.force {
         return Err(refused(
             format!("{name} has no keys; nothing was changed"),
             Some("check that the export was complete"),
         ));
     }
+
     if let Some(why) = cut_off
         && !args.force
     {
@@ -158,21 +162,25 @@ pub(super) fn import(
     if client_names::assign(&mut rows, &preview.clients) {
         preview = ask_node(args, &rows, context)?;
     }
+
     preview.warnings.extend(renaming_warning(&rows));
     reject_problems(&name, &preview.problems, terminal)?;
     for warning in &preview.warnings {
         writeln!(terminal.err, "warning: {warning}")?;
     }
+
     let path = format!(
         "/v1/apikeys?limit=500&source={}",
         percent_encoded(&args.source)
     );
     let mut valid: Vec<ApiKeyReport> = args.admin.fetch_all(&path, context)?.content;
     valid.retain(|key| key.state == "active");
+
     let missing: Vec<&ApiKeyReport> = valid
         .iter()
         .filter(|key| !preview.ids.contains(&key.id))
         .collect();
+
     let mut gone = Vec::new();
     if args.prune {
         if missing.len() * 10 > valid.len() && !args.force {
@@ -188,6 +196,7 @@ pub(super) fn import(
                 Some("check that the export was complete, or add --force to disable them"),
             ));
         }
+
         for key in &missing {
             preview.add(
                 KeyOutcome::Disabled,
@@ -196,6 +205,7 @@ pub(super) fn import(
             gone.push(key.id.clone());
         }
     }
+
     let last = if args.dry_run {
         None
     } else {
@@ -213,6 +223,7 @@ pub(super) fn import(
                         .map_or(0, |(count, _)| *count),
                 )
             };
+
             let summary = ImportSummary {
                 keys: rows.len(),
                 missing: missing.len(),
@@ -235,6 +246,7 @@ pub(super) fn import(
                     "{missing:>8} not in the file, and still valid; --prune disables such keys"
                 )?;
             }
+
             let end = match (args.dry_run, last) {
                 (true, _) => "nothing was changed, because of --dry-run".to_string(),
                 (false, None) => "nothing had to be changed".to_string(),
@@ -243,6 +255,7 @@ pub(super) fn import(
             writeln!(terminal.out, "{end}")?;
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -252,6 +265,7 @@ fn read_file(file: &Path, context: &CliContext) -> io::Result<(Vec<u8>, Duration
         let disk = context.world.disk();
         return Ok((disk.read(file)?, disk.stamp(file)?.modified));
     }
+
     let mut content = Vec::new();
     io::stdin().take(FILE_MAX + 1).read_to_end(&mut content)?;
     if content.len() as u64 > FILE_MAX {
@@ -260,6 +274,7 @@ fn read_file(file: &Path, context: &CliContext) -> io::Result<(Vec<u8>, Duration
             "it is larger than 64 MiB",
         ));
     }
+
     Ok((content, unix_time(context.world.wall_time())))
 }
 
@@ -281,12 +296,15 @@ fn reject_problems(
     if problems.is_empty() {
         return Ok(());
     }
+
     for problem in problems.iter().take(PROBLEMS) {
         writeln!(terminal.err, "{name}, {problem}")?;
     }
+
     if problems.len() > PROBLEMS {
         writeln!(terminal.err, "and {} more", problems.len() - PROBLEMS)?;
     }
+
     Err(refused(
         format!(
             "{} in {name}; nothing was imported",
@@ -308,6 +326,7 @@ fn renaming_warning(rows: &[KeyRow]) -> Option<String> {
     } else {
         String::new()
     };
+
     Some(format!(
         "client `{written}` is called `{name}` here{others}, because names are used in headers and \
          paths"
@@ -330,15 +349,18 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
             .submit::<KeyImportReport>(Method::POST, "/v1/apikeys/import/check", &order, context)?
             .content
             .keys;
+
         let (some, rest) = left.split_at(batch.len());
         left = rest;
         if reports.len() != some.len() {
             return Err(args.admin.version_mismatch("no report for each key"));
         }
+
         for ((row, sent), report) in some.iter().zip(batch).zip(reports) {
             preview.add_report(row, sent, report);
         }
     }
+
     Ok(preview)
 }
 
@@ -360,6 +382,7 @@ fn write(
         keys: Vec::new(),
         missing: batch.to_vec(),
     });
+
     let orders: Vec<KeyImport> = keys.chain(missing).collect();
     let mut last = None;
     for (at, order) in orders.iter().enumerate() {
@@ -369,6 +392,7 @@ fn write(
         } else {
             ""
         };
+
         let reply = args
             .admin
             .submit(
@@ -387,6 +411,7 @@ fn write(
             })?;
         last = Some(reply.content);
     }
+
     Ok(last)
 }
 
@@ -403,9 +428,11 @@ fn batches<T: Serialize>(entries: &[T]) -> Vec<&[T]> {
         }
         bytes += size;
     }
+
     if begin < entries.len() {
         batches.push(&entries[begin..]);
     }
+
     batches
 }
 
@@ -427,12 +454,14 @@ impl ImportPreview {
             holder,
             client,
         } = report;
+
         let FoundClient { state, source_name } = client.unwrap_or_default();
         self.clients.push(KnownClient {
             holder: holder.as_deref().map(String::from),
             state,
             source_name: source_name.as_deref().map(String::from),
         });
+
         if outcome == KeyOutcome::Refused {
             let why = detail.unwrap_or_else(|| "the node refuses it".into());
             self.problems.push(RowProblem {
@@ -440,8 +469,10 @@ impl ImportPreview {
                 column: None,
                 why,
             });
+
             return;
         }
+
         self.warnings.extend(detail);
         self.ids.extend(ids);
         if writes {
@@ -463,6 +494,7 @@ impl ImportPreview {
             };
             Some(format!("{count:>8} {words}{examples}\n"))
         };
+
         OUTCOMES.iter().filter_map(line).collect()
     }
 }

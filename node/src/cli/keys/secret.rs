@@ -53,6 +53,7 @@ pub(super) fn secret(
         ..
     } = args;
     let client = format!("/v1/clients/{}", percent_encoded(name));
+
     if args.no_public_key {
         let removed = admin
             .remove::<ChangedClient>(&format!("{client}/public_keys?wait=cluster"), context)?;
@@ -68,6 +69,7 @@ pub(super) fn secret(
             &order,
             context,
         )?;
+
         let keys: Vec<&str> = stored
             .client
             .public_keys
@@ -99,6 +101,7 @@ pub(super) fn secret(
             terminal,
         )?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -109,11 +112,13 @@ fn read(file: &Path, context: &CliContext) -> Result<String, CliError> {
         message,
         help: None,
     };
+
     let content = context
         .world
         .disk()
         .read(file)
         .map_err(|error| wrong(format!("{}: {error}", file.display())))?;
+
     String::from_utf8(content).map_err(|_| {
         wrong(format!(
             "{} is not text: `openssl x509 -inform der` and `openssl pkey -inform der` convert it",

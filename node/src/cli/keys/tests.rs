@@ -24,6 +24,7 @@ fn the_number_of_nodes_with_the_change_is_shown() {
             json!({ "nodes": 6 - missing.len(), "of": 6, "missing": missing, "took_ms": 312 }),
         )
     };
+
     assert_eq!(
         replication_text(Some(&answer(&[]))),
         "on 6 of 6 nodes in 0.31 s"
@@ -43,6 +44,7 @@ a has been gone since 2026-12-17 21:45 UTC; if it still runs elsewhere, it does 
 If it will not come back: shoal force-leave a
 b did not confirm in time; it will get this later
 ";
+
     for (accept_missing, answer, exit, said) in [
         (false, &answer, Exit::TimedOut, expected),
         (true, &answer, Exit::Ok, expected),
@@ -57,6 +59,7 @@ b did not confirm in time; it will get this later
                 err: &mut err,
             },
         );
+
         assert_eq!(
             (
                 judged.expect("a vector takes everything"),
@@ -74,12 +77,14 @@ fn an_invalid_key_is_shown_with_its_client() {
         json!({ "result": "granted", "client": "acme", "id": "7KqXw2TnB4sP" }),
         "good: key 7KqXw2TnB4sP of acme",
     );
+
     let revoked = json!({
         "result": "revoked",
         "client": "acme",
         "id": "7KqXw2TnB4sP",
         "since": "2026-12-17T21:45:00.000Z",
     });
+
     check(
         revoked,
         "not good: revoked since 2026-12-17 21:45; key 7KqXw2TnB4sP of acme",
@@ -119,6 +124,7 @@ fn keys_are_a_table() {
         "last_used_here": null,
         "type": "secret",
     });
+
     assert_eq!(
         keys_table(&[read(key)]),
         "id            client  name  state   scopes      made              expires  last used  \

@@ -24,6 +24,7 @@ pub(super) fn keys_table(keys: &[ApiKeyReport]) -> String {
             or_dash(&key.r#type),
         ]
     };
+
     let head = [
         "id",
         "client",
@@ -36,6 +37,7 @@ pub(super) fn keys_table(keys: &[ApiKeyReport]) -> String {
         "type",
     ]
     .map(String::from);
+
     aligned(
         &std::iter::once(head)
             .chain(keys.iter().map(row))
@@ -61,6 +63,7 @@ pub(super) fn clients_table(clients: &[ClientReport]) -> String {
             attributes.join(" "),
         ]
     };
+
     let head = [
         "client",
         "state",
@@ -71,12 +74,14 @@ pub(super) fn clients_table(clients: &[ClientReport]) -> String {
         "attributes",
     ]
     .map(String::from);
+
     let rows: Vec<_> = std::iter::once(head)
         .chain(clients.iter().map(row))
         .collect();
     if clients.iter().any(|client| client.attributes.is_some()) {
         return aligned(&rows);
     }
+
     aligned(
         &rows
             .into_iter()
@@ -94,6 +99,7 @@ pub(super) fn conflicts_text(conflicts: &[RecordConflict]) -> String {
                 or_dash(conflict.about.client.as_deref().unwrap_or_default())
             ),
         };
+
         [
             second(&conflict.when),
             what,
@@ -102,6 +108,7 @@ pub(super) fn conflicts_text(conflicts: &[RecordConflict]) -> String {
             difference(conflict),
         ]
     };
+
     let head = ["when", "what", "by", "at", "lost"].map(String::from);
     aligned(
         &std::iter::once(head)
@@ -118,6 +125,7 @@ fn difference(RecordConflict { lost, won, .. }: &RecordConflict) -> String {
         .filter_map(Value::as_object)
         .flat_map(Map::keys)
         .collect();
+
     let shown = |value: &Value| {
         if value.is_null() {
             "none".to_string()
@@ -125,6 +133,7 @@ fn difference(RecordConflict { lost, won, .. }: &RecordConflict) -> String {
             value.to_string()
         }
     };
+
     let differ = differ.into_iter().filter(|name| lost[name] != won[name]);
     differ
         .map(|name| format!("{name} {} to {}", shown(&lost[name]), shown(&won[name])))
@@ -142,17 +151,20 @@ pub(super) fn verdict_text(verdict: &ApiKeyVerdict) -> String {
     if verdict.result == ApiKeyVerdict::GRANTED {
         return format!("good: {whose}");
     }
+
     let when = verdict
         .since
         .clone()
         .flatten()
         .map(|date| format!(" since {}", minute(&date)))
         .unwrap_or_default();
+
     let whose = if verdict.id.is_some() {
         format!("; {whose}")
     } else {
         String::new()
     };
+
     format!("not good: {}{when}{whose}", or_dash(&verdict.result))
 }
 

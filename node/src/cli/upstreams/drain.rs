@@ -68,6 +68,7 @@ pub(super) fn drain(
         },
         context,
     )?;
+
     if !args.wait {
         return one.print(&report, terminal);
     }
@@ -82,6 +83,7 @@ pub(super) fn drain(
     if one.output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", report.json)?;
     }
+
     let waited = format_duration(args.timeout.as_millis() as u64);
     writeln!(
         terminal.err,
@@ -91,6 +93,7 @@ pub(super) fn drain(
         usage.obstacles.join("; ")
     )?;
     report_missing(&report, terminal)?;
+
     Ok(Exit::TimedOut)
 }
 
@@ -144,7 +147,9 @@ impl EndpointArgs {
                 others_line(report)
             )?,
         }
+
         report_missing(report, terminal)?;
+
         Ok(if report.unconfirmed.is_empty() || self.accept_missing {
             Exit::Ok
         } else {
@@ -170,10 +175,12 @@ impl EndpointArgs {
                 .retain(|member| report.confirmed.contains(&member.name));
             return Ok(page);
         }
+
         let own = self
             .admin
             .fetch(&format!("/v1/upstreams/{service}"), context)?
             .content;
+
         // A node of an earlier release does not name itself.
         let name = report.confirmed.first().map_or("the node", String::as_str);
         Ok(ByMember {
@@ -200,6 +207,7 @@ impl EndpointUse {
                 continue;
             };
             usage.active_requests += u64::from(endpoint.active_requests);
+
             if !endpoint.is_draining() {
                 usage
                     .obstacles
@@ -212,11 +220,13 @@ impl EndpointUse {
                 ));
             }
         }
+
         usage.obstacles.extend(
             page.silent
                 .iter()
                 .map(|SilentMember { name, why }| format!("{name} does not answer: {why}")),
         );
+
         usage
     }
 }
@@ -236,16 +246,19 @@ fn wait_until_unused(
             .look(report, context)
             .map(|page| EndpointUse::of(&report.endpoint, &page))
     };
+
     let mut usage = look()?;
     if !usage.obstacles.is_empty() {
         writeln!(terminal.err, "waiting: {}", usage.obstacles.join("; "))?;
     }
+
     while !usage.obstacles.is_empty()
         && context.world.now().saturating_duration_since(began) < args.timeout
     {
         pause(WAIT_INTERVAL);
         usage = look()?;
     }
+
     Ok(usage)
 }
 
@@ -262,6 +275,7 @@ fn result_line(report: &DrainReport) -> String {
     } else {
         format!(" at {}", report.confirmed.join(", "))
     };
+
     let already = if report.changed { "" } else { " already" };
     if !report.draining {
         return format!("{endpoint} of {service} takes requests{already}{place}");
@@ -286,6 +300,7 @@ fn result_line(report: &DrainReport) -> String {
             count(more, "request")
         ),
     };
+
     format!("{endpoint} of {service} drains{already}{place}: {left}")
 }
 
@@ -298,6 +313,7 @@ fn others_line(report: &DrainReport) -> String {
         .filter(|other| other.draining != report.draining);
     let names: Vec<&str> = differing.map(|other| other.name.as_str()).collect();
     let ending = if names.len() == 1 { "s" } else { "" };
+
     match names.join(", ") {
         names if names.is_empty() => names,
         names if report.draining => {
@@ -316,6 +332,7 @@ fn report_missing(report: &DrainReport, terminal: &mut Terminal<'_>) -> Result<(
             "{name} has not confirmed: {why}; the command is not sent to it again"
         )?;
     }
+
     report_silent(&report.silent, terminal)
 }
 
@@ -365,6 +382,7 @@ mod tests {
             }],
             ..report(draining, true, 0)
         };
+
         check(
             beside(true, false, 0),
             "drains at a: no request from there is in flight\n\
@@ -387,6 +405,7 @@ mod tests {
             confirmed: vec!["a".into(), "b".into()],
             ..report(true, true, active_requests)
         };
+
         check(all(0), "drains at a, b: nothing is in flight");
         check(
             all(2),
@@ -410,8 +429,10 @@ mod tests {
                 "active_requests": active_requests,
                 "connections": connections,
             });
+
             json!({ "service": { "endpoints": [endpoint] } })
         };
+
         let page = json!({
             "members": {
                 "a": with("draining", 0, 0),
@@ -422,6 +443,7 @@ mod tests {
             },
             "silent": [{ "name": "f", "why": "it is gone" }],
         });
+
         let usage = EndpointUse::of("x:1", &serde_json::from_value(page).expect("a page"));
         let expected = [
             "b has 2 requests in flight and 1 connection",

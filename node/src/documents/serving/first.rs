@@ -40,16 +40,20 @@ impl Composer {
                         Err(error) => return Err(error.to_string()),
                     }
                 }
+
                 Ok(())
             };
+
             state = self.choose(world, load);
         }
+
         if let Some(((_, gateway), hold)) = prepared.as_ref().zip(state.hold.as_ref()) {
             let current = self.current(world.now());
             state.first_protection =
                 self.newer_protection(gateway, &current.contents, hold.reads_current());
             state.compared = Some((gateway.revision.clone(), current.id));
         }
+
         (
             prepared.map(|(ready, _)| ready),
             Serving {
@@ -84,16 +88,19 @@ impl Composer {
                 Err(failure) => why = Some(failure),
             }
         }
+
         let earlier = match choice {
             StartChoice::Current => [stored(guard.last), stored(guard.good)],
             StartChoice::Fallback => [stored(guard.good), self.before_latest_change(&current, now)],
             StartChoice::Nothing => [None, None],
         };
+
         self.note(if earlier.iter().any(Option::is_some) {
             CrashGuard::before_fallback
         } else {
             CrashGuard::suspend
         });
+
         let served = earlier
             .into_iter()
             .flatten()
@@ -105,6 +112,7 @@ impl Composer {
             // So the node returns to this one.
             self.note(|guard| guard.good = Some(served.id));
         }
+
         let hold = match choice {
             StartChoice::Current => why.map(|why| Hold::unusable(&current, why, now)),
             StartChoice::Fallback | StartChoice::Nothing => {
@@ -117,6 +125,7 @@ impl Composer {
                 ))
             }
         };
+
         ServingState {
             served,
             hold,
@@ -133,6 +142,7 @@ impl Composer {
 
     fn note(&self, change: impl FnOnce(&mut CrashGuard)) {
         self.library.guard(change);
+
         // A disk that is full keeps no node from starting. The node reports it once it runs.
         let _ = self.library.write();
     }
@@ -147,6 +157,7 @@ fn after_crashes(
     let content = |version: Option<&Version>, name: &str| {
         version.and_then(|version| version.contents.get(name).copied())
     };
+
     let names: BTreeSet<&Arc<str>> = crashed
         .contents
         .names()
@@ -157,6 +168,7 @@ fn after_crashes(
                 .flat_map(|served| served.contents.names()),
         )
         .collect();
+
     let differing = names
         .into_iter()
         .filter(|name| content(Some(crashed), name) != content(served, name));
@@ -169,6 +181,7 @@ fn after_crashes(
     } else {
         ""
     };
+
     let why = format!(
         "it has ended uncleanly {} times soon after it had loaded the current version of {}{more}; \
          `shoal rollback` takes a change back, and any other change of such a document, \
@@ -176,6 +189,7 @@ fn after_crashes(
         guard.unclean_ends(),
         named.join(", ")
     );
+
     Hold {
         why,
         retry_at,

@@ -95,13 +95,16 @@ impl Documents {
                 it.composer
                     .newer_protection(&gateway, &wanted.contents, reads_current)
             };
+
             snapshot.closed.set_newer(if is_behind {
                 self.offload(compare).await
             } else {
                 None
             });
+
             self.serving.state().compared = compared;
         }
+
         self.publish_readiness();
         let now = HeldNote::all(&snapshot.gateway);
         let before = std::mem::replace(&mut self.serving.state().reported, now.clone());
@@ -112,6 +115,7 @@ impl Documents {
                 format!("{} {}", self.name, note.sentence()),
             );
         }
+
         for note in before
             .iter()
             .filter(|note| !snapshot.gateway.held.documents.contains_key(&note.document))

@@ -37,9 +37,11 @@ impl PartialBlobs {
             .map(|(begun, _)| begun)
             .unwrap_or_default();
         begun.extend_from_slice(new);
+
         if begun.len() >= piece.length {
             return Some(begun.freeze());
         }
+
         while self.0.len() >= BLOBS_MAX
             || self.0.values().map(|(other, _)| other.len()).sum::<usize>() + begun.len()
                 > BYTES_MAX
@@ -51,6 +53,7 @@ impl PartialBlobs {
                 .map(|(id, _)| *id)?;
             self.0.remove(&oldest);
         }
+
         self.0.insert(piece.id, (begun, now));
         None
     }
@@ -80,12 +83,14 @@ mod tests {
             length: blob.len(),
             bytes: blob.slice(from..to),
         };
+
         for (from, to, continues_at) in [(0, 4, 4), (0, 2, 4), (6, 10, 4), (2, 7, 7)] {
             assert_eq!(
                 (partial.add(&piece(from, to), from, now), partial.length(id)),
                 (None, continues_at)
             );
         }
+
         assert_eq!(
             (partial.add(&piece(7, 10), 7, now), partial.last_progress()),
             (Some(blob.clone()), None)

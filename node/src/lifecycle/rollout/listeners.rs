@@ -58,6 +58,7 @@ impl HeldAddresses {
                 configured: *configured,
                 bound: live.borrow().address,
             });
+
         Self {
             listeners: held.collect(),
             admin,
@@ -105,6 +106,7 @@ pub(super) async fn bind_new(
                     held,
                 });
             }
+
             let socket = bind(world, part, address).await?;
             sockets.push(NewSocket {
                 settings: settings.clone(),
@@ -113,6 +115,7 @@ pub(super) async fn bind_new(
             });
         }
     }
+
     Ok(sockets)
 }
 
@@ -169,6 +172,7 @@ fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_
             if listeners.contains_key(&(name.clone(), *address)) {
                 continue;
             }
+
             let other = listeners
                 .keys()
                 .find(|(_, configured)| configured == address)
@@ -176,9 +180,11 @@ fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_
             let Some(sender) = other.and_then(|other| listeners.remove(&other)) else {
                 continue;
             };
+
             let next = live_listener(node, settings.clone(), sender.borrow().address);
             let previous = sender.send_replace(next);
             listeners.insert((name.clone(), *address), sender);
+
             // Its connections keep its settings, and end with their next response.
             previous.drain.advance(DrainStage::Announced);
             abort_after(node, previous, drain_bound);
@@ -200,6 +206,7 @@ pub(crate) fn serve_late_callers(node: &Node) -> Vec<Arc<LiveListener>> {
         abort_after(node, previous.clone(), config::NO_TIMEOUT);
         earlier.push(previous);
     }
+
     earlier
 }
 
@@ -217,8 +224,10 @@ fn update_or_close_listeners(
             Some(settings) => live.borrow().settings.store(settings.clone()),
             None => closed.push(live.borrow().clone()),
         }
+
         kept.is_some()
     });
+
     for live in closed {
         live.drain.advance(DrainStage::Closed);
         abort_after(node, live, drain_bound);

@@ -33,6 +33,7 @@ fn team(name: &str, port: u16, routes: usize) -> Document {
             "[[route]]\nmatch = \"GET /{name}/{number}\"\nservice = \"{name}\"\nlimit = \"all\"\n"
         )
     };
+
     let routes: String = (0..routes).map(route).collect();
     document(
         name,
@@ -63,6 +64,7 @@ impl Fixture {
     async fn start(documents: &[Document]) -> Self {
         let (world, mut assembler) = (OfflineWorld::new(), Assembler::default());
         write(&world, "shoal.toml", OWN.as_bytes());
+
         let running = start(world.clone(), assemble(&mut assembler, &world, documents))
             .await
             .expect("a node that starts");
@@ -81,6 +83,7 @@ impl Fixture {
             .apply(assemble(&mut self.assembler, &self.world, documents))
             .await
             .expect("a revision that can be served");
+
         let after = self.running.node.snapshot.load_full();
         for route in after.gateway.routes.iter() {
             let live = after.live_route(route);
@@ -91,10 +94,12 @@ impl Fixture {
                     .eq(route.limits.iter().map(Arc::as_ptr))
             );
         }
+
         for live in after.served_routes() {
             let LiveAction::Forward(forward) = &live.action else {
                 continue;
             };
+
             assert!(forward.split.iter().all(|to| {
                 after
                     .services
@@ -108,6 +113,7 @@ impl Fixture {
                     .any(|provider| Arc::ptr_eq(provider, own))
             }));
         }
+
         (before, after)
     }
 }
@@ -139,6 +145,7 @@ fn prepared((before, after): &(Arc<Snapshot>, Arc<Snapshot>)) -> Vec<&str> {
         .services
         .iter()
         .filter(|live| !before.services.iter().any(|other| Arc::ptr_eq(live, other)));
+
     let policy = |live: &LiveRoute| live.limits.first().map(|limit| Arc::as_ptr(&limit.policy));
     let routes = after.routes.iter().filter(|live| {
         !before
@@ -146,6 +153,7 @@ fn prepared((before, after): &(Arc<Snapshot>, Arc<Snapshot>)) -> Vec<&str> {
             .iter()
             .any(|other| policy(live) == policy(other))
     });
+
     services
         .map(|live| live.service.name.as_str())
         .chain(routes.map(|live| live.route.id.as_str()))
@@ -171,6 +179,7 @@ async fn what_has_not_changed_is_taken_over() {
             .map(Arc::as_ptr)
             .eq(after.routes.iter().map(Arc::as_ptr))
     );
+
     for (index, changed, expected) in [
         (0, team("a", 1, 2), &["get-a-0", "get-a-1"][..]),
         (1, team("b", 2, 1), &["b", "get-b-0"]),
@@ -195,16 +204,20 @@ async fn a_service_is_prepared_again_when_a_file_of_it_changes() {
             document("t", &[("a.toml", tls)]),
         ]
     };
+
     let mut fixture = Fixture::start(&[]).await;
     let certificate = || {
         config::ConfigSource::read(&*OfflineWorld::new(), Path::new("a.pem"))
             .expect("a certificate")
     };
+
     write(&fixture.world, "/ca.pem", &certificate());
     fixture.apply(&with(PROTO)).await;
     assert_eq!(prepared(&fixture.apply(&with(PROTO)).await), [""; 0]);
+
     let renamed = with(&PROTO.replace("First", "Second"));
     assert_eq!(prepared(&fixture.apply(&renamed).await), ["g"]);
+
     write(&fixture.world, "/ca.pem", &certificate());
     let snapshots = fixture.apply(&renamed).await;
     assert_eq!(prepared(&snapshots), ["t"]);
@@ -229,11 +242,13 @@ async fn a_change_among_ten_thousand_routes_takes_a_fraction_of_a_reload() {
         .map(|number| team(&format!("t{number}"), 1, 100))
         .collect();
     documents.insert(0, main_document(""));
+
     let Fixture {
         world,
         mut assembler,
         running,
     } = Fixture::start(&documents).await;
+
     for (what, more_routes, keeps) in [
         ("as many routes", 0, true),
         ("a route more before all others", 1, true),
@@ -245,6 +260,7 @@ async fn a_change_among_ten_thousand_routes_takes_a_fraction_of_a_reload() {
             if !keeps {
                 assembler = Assembler::default();
             }
+
             let begun = Instant::now();
             let gateway = assemble(&mut assembler, &world, &documents);
             let assembled = begun.elapsed();
@@ -255,6 +271,7 @@ async fn a_change_among_ten_thousand_routes_takes_a_fraction_of_a_reload() {
             times.push((begun.elapsed(), assembled));
             tokio::task::yield_now().await;
         }
+
         times.sort();
         println!(
             "{what}: {:.1?}, of which {:.1?} to assemble",

@@ -94,6 +94,7 @@ impl Shop {
             .connect(self.running.addresses()[0].1)
             .await
             .expect("a connection");
+
         let text = format!(
             "{request} HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n{headers}\r\n{body}"
         );
@@ -101,8 +102,10 @@ impl Shop {
             .write_all(text.as_bytes())
             .await
             .expect("a request that is sent");
+
         let mut response = Vec::new();
         stream.read_to_end(&mut response).await.expect("a response");
+
         String::from_utf8_lossy(&response[9..12])
             .parse()
             .expect("a status")
@@ -157,6 +160,7 @@ impl Shop {
             expected,
             "{text}"
         );
+
         report
     }
 
@@ -181,10 +185,12 @@ fn configuration(endpoint: SocketAddr, edits: &[(&str, &str)]) -> GatewayConfig 
         assert!(text.contains(old), "{old}");
         text.replacen(old, new, 1)
     };
+
     let text = edits
         .iter()
         .fold(SERVED.to_string(), edit)
         .replace("ENDPOINT", &endpoint.to_string());
+
     let source = OsSource::new([
         ("SECRET".into(), SECRET.into()),
         ("OTHER".into(), SECRET.to_uppercase()),
@@ -202,6 +208,7 @@ async fn start_endpoint(world: &dyn World) -> SocketAddr {
         .await
         .expect("a free port");
     let address = listener.address();
+
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = poll_fn(|cx| listener.poll_accept(cx)).await {
             tokio::spawn(async move {
@@ -209,11 +216,13 @@ async fn start_endpoint(world: &dyn World) -> SocketAddr {
                 while !head.ends_with(b"\r\n\r\n") {
                     head.push(stream.read_u8().await?);
                 }
+
                 let status = if String::from_utf8_lossy(&head).contains("broken") {
                     503
                 } else {
                     200
                 };
+
                 stream
                     .write_all(
                         format!(
@@ -226,6 +235,7 @@ async fn start_endpoint(world: &dyn World) -> SocketAddr {
             });
         }
     });
+
     address
 }
 
@@ -256,6 +266,7 @@ async fn a_wrong_scope_is_named_with_its_client() {
         assert_eq!(shop.get(&format!("/orders/7?key={acme}"), "").await, 200);
         assert_eq!(shop.get("/orders/8", &bearer(&globex)).await, 200);
     }
+
     assert_eq!(shop.get("/items/1", "").await, 200);
     shop.check(&[], &[UNCHANGED]);
 
@@ -265,6 +276,7 @@ async fn a_wrong_scope_is_named_with_its_client() {
                     missing), all of client acme\n    GET shop.test/orders/7  client acme  route \
                     orders\n";
     assert_eq!(report.text(), expected);
+
     let shares = [Some("orders"), Some("items"), None]
         .map(|route| report.foretold_share(route, &(401..=403)));
     assert_eq!(shares, [0.5, 0.0, 0.4]);
@@ -290,6 +302,7 @@ async fn a_wrong_match_is_named_with_the_routes_before_and_after() {
         &[narrow],
         &["1 of 3 recent requests would lose their route (404, today route `items`)"],
     );
+
     assert!(
         report
             .text()
@@ -304,6 +317,7 @@ async fn a_wrong_match_is_named_with_the_routes_before_and_after() {
         &[wide],
         &["2 of 3 recent requests would go to another service (catalog -> orders)"],
     );
+
     let all = ("match = \"/items/**\"", "match = \"/**\"");
     shop.check(
         &[all],
@@ -319,6 +333,7 @@ async fn a_wrong_match_is_named_with_the_routes_before_and_after() {
 async fn another_path_and_another_answer_are_named() {
     let shop = Shop::start().await;
     shop.get("/items/1?page=2", "").await;
+
     let stripped = format!("{ITEMS}\nrequest = {{ strip_prefix = \"/items\" }}");
     let report = shop.check(
         &[(ITEMS, &stripped)],
@@ -331,6 +346,7 @@ async fn another_path_and_another_answer_are_named() {
         "{}",
         report.text()
     );
+
     let closed = [("service = \"catalog\"", "respond = { status = 503 }")];
     let report = shop.check(
         &closed,
@@ -346,10 +362,12 @@ async fn a_route_that_is_closed_or_opened_is_judged_by_providers_that_it_does_no
     shop.get("/items/1", &format!("x-api-key: {key}\r\n")).await;
     shop.get("/items/2", "").await;
     assert_eq!(shop.get("/orders/1", "").await, 401);
+
     shop.check(
         &[("auth = \"none\"", "auth = \"keys\"")],
         &["1 of 3 recent requests would be newly refused (401, no credentials)"],
     );
+
     let opened = (
         "auth = [\"keys\", \"staff\"]\nscopes = [\"orders:read\"]",
         "auth = \"none\"",
@@ -358,6 +376,7 @@ async fn a_route_that_is_closed_or_opened_is_judged_by_providers_that_it_does_no
         &[opened],
         &["1 of 3 recent requests would be newly admitted (today 401, no credentials)"],
     );
+
     let keys = &shop.running.node.records.keys;
     assert_eq!(
         keys.peek(key.as_bytes(), shop.running.world().wall_time())
@@ -375,6 +394,7 @@ async fn the_sample_has_no_credential_no_body_and_nothing_that_is_redacted() {
         shop.key("acme", &["orders:read"]),
         token("globex", "orders:read"),
     );
+
     for path in ["/orders/1", "/items/1", "/none"] {
         shop.get(path, &format!("x-api-key: {key}\r\n{}", bearer(&token)))
             .await;
@@ -391,6 +411,7 @@ async fn the_sample_has_no_credential_no_body_and_nothing_that_is_redacted() {
             ),
         )
         .await;
+
         shop.get(
             path,
             &format!(
@@ -399,6 +420,7 @@ async fn the_sample_has_no_credential_no_body_and_nothing_that_is_redacted() {
             ),
         )
         .await;
+
         shop.send(
             &format!("POST {path}?key=hidden"),
             "content-length: 6\r\n",
@@ -406,10 +428,12 @@ async fn the_sample_has_no_credential_no_body_and_nothing_that_is_redacted() {
         )
         .await;
     }
+
     let sample = shop.sample_text();
     for secret in [&key, token.rsplit('.').next().expect("a signature")] {
         assert!(!sample.contains(secret), "{secret} in {sample}");
     }
+
     assert_eq!(
         sample.matches("hidden").count(),
         sample.matches("hidden_matches").count(),
@@ -430,6 +454,7 @@ async fn a_redacted_host_is_not_kept() {
     shop.apply(&[redacted]).await;
     shop.get("/items/1", "").await;
     assert!(!shop.sample_text().contains("shop.test"));
+
     shop.check(&[redacted], &[UNCHANGED]);
     let open = "1 of 1 recent requests cannot be judged in full (routes match by the host, \
                 which is redacted)";
@@ -445,12 +470,14 @@ async fn a_match_on_a_redacted_header_is_judged_only_while_it_stays_the_same() {
     for headers in ["x-session: beta\r\n", "x-session: other\r\n", ""] {
         shop.get("/items/1", headers).await;
     }
+
     shop.check(&[], &[UNCHANGED]);
     let moved = ("}\nservice = \"orders\"", "}\nservice = \"catalog\"");
     shop.check(
         &[moved],
         &["1 of 3 recent requests would go to another service (orders -> catalog)"],
     );
+
     let open = "2 of 3 recent requests cannot be judged in full (route `beta` reads header \
                 `x-session`, whose value is not kept)";
     let report = shop.check(
@@ -470,6 +497,7 @@ async fn a_changed_provider_cannot_be_judged_for_the_callers_that_use_it() {
         &format!("x-api-key: {}\r\n", shop.key("acme", &["orders:read"])),
     )
     .await;
+
     let open = "1 of 2 recent requests cannot be judged in full (provider `staff` is new or has \
                 changed, and credentials are not kept), all of client globex";
     let report = shop.check(&[("\"SECRET\"", "\"OTHER\"")], &[UNCHANGED_SO_FAR, open]);
@@ -477,6 +505,7 @@ async fn a_changed_provider_cannot_be_judged_for_the_callers_that_use_it() {
         [401..=403, 500..=599].map(|statuses| report.foretold_share(Some("orders"), &statuses)),
         [0.0, 0.0]
     );
+
     shop.check(
         &[
             ("[auth.staff]", "[auth.people]"),
@@ -496,6 +525,7 @@ async fn an_external_service_is_not_asked_and_foretells_refusals_only_where_it_i
         ),
         ("\"none\"", "\"sso\""),
     ];
+
     let open = "1 of 1 recent requests cannot be judged in full (the external service `sso` is not \
                 asked; they count as accepted)";
     shop.get("/items/1", "").await;
@@ -504,6 +534,7 @@ async fn an_external_service_is_not_asked_and_foretells_refusals_only_where_it_i
             .foretold_share(None, &(401..=403)),
         0.0
     );
+
     shop.apply(&external).await;
     assert_eq!(
         shop.check(&external, &[UNCHANGED_SO_FAR, open])
@@ -531,6 +562,7 @@ async fn a_changed_limit_and_a_body_of_unknown_length_cannot_be_judged() {
         .await,
         200
     );
+
     shop.check(&[(ITEMS, &limited("2/h"))], &[UNCHANGED]);
 
     let report = shop.judge(&[(ITEMS, &limited("1/h"))]);
@@ -542,6 +574,7 @@ async fn a_changed_limit_and_a_body_of_unknown_length_cannot_be_judged() {
         report.text()
     );
     assert_eq!(report.foretold_share(Some("items"), &(429..=429)), 0.0);
+
     let expected = [
         "1 of 2 recent requests would be newly refused (413, request body too large)",
         "1 of 2 recent requests cannot be judged in full (`max_body` of route `items` is lower, \
@@ -559,12 +592,14 @@ async fn judging_changes_nothing_on_the_node() {
     let limited = format!("{ITEMS}\nlimit = \"2/h per client_ip\"");
     shop.apply(&[(ITEMS, &limited)]).await;
     shop.get("/items/1", &bearer(&token("globex", ""))).await;
+
     let state = || {
         (
             shop.running.node.telemetry.metrics.render(),
             shop.sample_text(),
         )
     };
+
     let before = state();
     shop.judge(&[
         (ITEMS, &limited),
@@ -574,6 +609,7 @@ async fn judging_changes_nothing_on_the_node() {
             "[service.new]\nendpoints = [\"http://ENDPOINT\"]\n[service.orders]",
         ),
     ]);
+
     assert_eq!(state(), before);
     assert_eq!(
         [
@@ -592,6 +628,7 @@ async fn changes_that_no_replay_shows_are_named() {
         "[service.catalog]\nendpoints = [\"http://ENDPOINT\"]",
         "[service.catalog]\nendpoints = [\"http://127.0.0.1:9\"]",
     );
+
     let edited = (
         "id = \"items\"",
         "id = \"items\"\nrequest.remove = [\"x-a\"]\ncors.origins = [\"https://a.test\"]",
@@ -609,6 +646,7 @@ async fn a_node_without_requests_says_so() {
         shop.judge(&[]).text(),
         "There are no recent requests, so the impact cannot be judged.\n"
     );
+
     shop.apply(&[("[telemetry]", "[telemetry]\nrequests = { memory = \"0B\" }")])
         .await;
     shop.get("/items/1", "").await;
@@ -630,6 +668,7 @@ async fn a_draft_that_cannot_be_prepared_is_an_error() {
         .disk()
         .replace(&file, b"no key")
         .expect("a file");
+
     let draft = configuration(
         shop.endpoint,
         &[(
@@ -647,6 +686,7 @@ async fn answers_are_counted_by_route_whether_shoal_or_the_endpoint_made_them() 
     for path in ["/items/1", "/items/broken", "/orders/1", "/none", "/readyz"] {
         shop.get(path, "").await;
     }
+
     shop.apply(&[("orders:read", "orders:write")]).await;
     let node = &shop.running.node;
     let expected = json!({
@@ -668,6 +708,7 @@ async fn answers_are_counted_by_route_whether_shoal_or_the_endpoint_made_them() 
             "failed": 0,
         },
     });
+
     assert_eq!(
         json!(answer_counts(&node.snapshot.load(), &node.telemetry)),
         expected
@@ -680,6 +721,7 @@ async fn other_operations_and_a_header_that_is_newly_dropped_cannot_be_judged() 
     shop.apply(&[(ITEMS, &format!("{ITEMS}\ntransparent = true"))])
         .await;
     assert_eq!(shop.get("/items/1", "x_shop: 1\r\n").await, 200);
+
     for (keys, why) in [
         ("", "now drops their header `x_shop`"),
         (

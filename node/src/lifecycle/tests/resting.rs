@@ -17,6 +17,7 @@ fn configuration(world: &OfflineWorld, services: &[(&str, &str)]) -> GatewayConf
     let service = |(name, keys): &(&str, &str)| {
         format!("[service.{name}]\n{keys}\n[[route]]\nmatch = '/{name}'\nservice = '{name}'\n")
     };
+
     let text = format!(
         "listen.main.bind = '127.0.0.1:8080'\nadmin.enabled = false\n{}",
         services.iter().map(service).collect::<String>()
@@ -44,11 +45,13 @@ fn with_actors(running: &RunningNode) -> Vec<String> {
         .into_iter()
         .filter(|status| status.kind == "service" && status.state == ActorState::Running);
     assert_eq!(listed.count(), running.node.snapshot.load().services.len());
+
     let real = supervision
         .tree()
         .statuses()
         .into_iter()
         .filter(|status| status.kind == "service");
+
     real.filter_map(|status| status.id.segments().nth(2).map(String::from))
         .collect()
 }
@@ -63,6 +66,7 @@ async fn a_service_has_actors_from_its_first_connection_until_a_long_rest_and_th
         ],
     )
     .await;
+
     for _ in 0..2 {
         assert_eq!(with_actors(&running), [""; 0]);
         let upstream = running.node.snapshot.load().services[0]
@@ -71,6 +75,7 @@ async fn a_service_has_actors_from_its_first_connection_until_a_long_rest_and_th
             .upstreams[0]
             .clone();
         assert!(upstream.lease(&running.node.world, MOMENT).await.is_err());
+
         sleep(MOMENT).await;
         assert_eq!(with_actors(&running), ["a"]);
         assert_eq!(running.node.supervision.tree().restarts(), []);
@@ -90,6 +95,7 @@ async fn one_failed_connection_gives_a_service_its_actors_however_many_others_ha
         let upstream = live.endpoints.load().upstreams[0].clone();
         assert!(upstream.lease(&running.node.world, MOMENT).await.is_err());
     }
+
     sleep(Duration::from_secs(3)).await;
     assert_eq!(with_actors(&running).len(), names.len());
 }
@@ -105,6 +111,7 @@ async fn a_request_that_waits_for_its_endpoint_does_not_keep_a_replaced_revision
         ([10, 0, 0, 2], 1).into(),
         None,
     );
+
     let (mut parts, ()) = http::Request::get("/a")
         .header("host", "a.test")
         .body(())
@@ -112,6 +119,7 @@ async fn a_request_that_waits_for_its_endpoint_does_not_keep_a_replaced_revision
         .into_parts();
     let mut request = request::serve_for_test(&caller, &mut parts);
     assert!(request.as_mut().now_or_never().is_none());
+
     let replaced = Arc::downgrade(&running.node.snapshot.load_full());
     running
         .apply(configuration(
@@ -137,6 +145,7 @@ async fn probes_lookups_warm_connections_and_the_history_of_a_failure_keep_their
             "endpoints = ['http://10.0.0.1:1']\npool = { warm = 1 }",
         ),
     ];
+
     let world = OfflineWorld::new();
     let running = node(&world, &services).await;
     let found = running
@@ -147,6 +156,7 @@ async fn probes_lookups_warm_connections_and_the_history_of_a_failure_keep_their
         panic!("an actor that rests is found")
     };
     assert_eq!(slot.drill(Drill::Kill), Ok(()));
+
     sleep(MOMENT).await;
     world.pass(Duration::from_secs(1));
     sleep(LONG).await;

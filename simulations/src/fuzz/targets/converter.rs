@@ -85,6 +85,7 @@ fn convert(input: &[u8]) -> ReadResult {
     ) else {
         return Ok(false);
     };
+
     let count = |start: &str| {
         conversion
             .text
@@ -92,6 +93,7 @@ fn convert(input: &[u8]) -> ReadResult {
             .filter(|line| line.starts_with(start))
             .count()
     };
+
     // A result that cannot be repaired has one closed route for all requests, and the converted
     // routes as comments.
     let (routes, closed_routes) = if count("[listen.closed]") == 1 {
@@ -107,6 +109,7 @@ fn convert(input: &[u8]) -> ReadResult {
     } else {
         (conversion.routes, conversion.closed_routes)
     };
+
     ensure(
         count("[[route]]") == routes,
         "no text of the original becomes a table",
@@ -115,5 +118,6 @@ fn convert(input: &[u8]) -> ReadResult {
         count("# closed: ") >= closed_routes,
         "each closed route says why",
     )?;
+
     Ok(true)
 }

@@ -54,6 +54,7 @@ fn read_token(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
     let Ok(text) = std::str::from_utf8(input) else {
         return Ok(false);
     };
+
     let token = match with_memory_count(|| text.parse::<JoinToken>()) {
         Ok(token) => token,
         Err(error) => {
@@ -64,10 +65,12 @@ fn read_token(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
             .map(|()| false);
         }
     };
+
     ensure(
         token.reveal().reveal().parse().as_ref() == Ok(&token),
         "a token survives encoding and decoding",
     )?;
+
     let authority: AuthorityHash = token.unverified_grant().authority;
     let wall = membership::world().wall_time();
     if token
@@ -79,6 +82,7 @@ fn read_token(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
             "a valid token was issued by this cluster",
         )?;
     }
+
     Ok(true)
 }
 
@@ -108,6 +112,7 @@ fn read_keyring(input: &[u8]) -> ReadResult {
     let Ok(keyring) = with_memory_count(|| text.parse::<Keyring>()) else {
         return Ok(false);
     };
+
     ensure(
         keyring
             .reveal()
@@ -120,6 +125,7 @@ fn read_keyring(input: &[u8]) -> ReadResult {
         keyring.accepts(keyring.fingerprint()),
         "a keyring accepts its own fingerprint",
     )?;
+
     Ok(true)
 }
 
@@ -154,6 +160,7 @@ fn read_join_request(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
     let Ok(request) = EnrolRequest::take(Bytes::copy_from_slice(input)) else {
         return Ok(false);
     };
+
     if let Some(again) = FuzzCluster::reencoded(&request) {
         // With a token, the other fields are ignored.
         let same = again.node == request.node
@@ -164,6 +171,7 @@ fn read_join_request(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
             "a relayed join request is unchanged",
         )?;
     }
+
     match with_memory_count(|| test_cluster.admit(&request)) {
         Ok(reply) => {
             let named = test_cluster
@@ -210,6 +218,7 @@ fn read_join_reply(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
     let Ok(reply) = EnrolReply::take(Bytes::copy_from_slice(input)) else {
         return Ok(false);
     };
+
     let reply = match check_enrol_reply(reply) {
         Ok(reply) => reply,
         Err(refusal) => {
@@ -217,6 +226,7 @@ fn read_join_reply(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
                 .map(|()| false);
         }
     };
+
     match with_memory_count(|| test_cluster.accept(reply)) {
         Ok(admitted) => {
             let named = test_cluster
@@ -273,12 +283,14 @@ fn read_certificate(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
             "a region is a label",
         )?;
     }
+
     for why in named.iter().filter_map(|identity| identity.as_ref().err()) {
         ensure(
             is_one_line(&why.to_string()),
             "the error of a certificate is one line",
         )?;
     }
+
     Ok(named.iter().any(Result::is_ok))
 }
 
@@ -315,11 +327,13 @@ fn read_chain(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
             BASE64.encode(certificate)
         );
     }
+
     // An empty piece takes about fifty bytes as PEM, but the memory bound depends on the length of
     // the input. The target `admission` covers texts that are longer than this.
     if pem.len() > 2 * CHAIN.length_max {
         return Ok(false);
     }
+
     match with_memory_count(|| test_cluster.identity_of_chain(&pem)) {
         Ok(identity) => ensure(
             *identity.node == *"a",
@@ -369,6 +383,7 @@ fn read_authority(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
     else {
         return Ok(false);
     };
+
     Ok(with_memory_count(|| test_cluster.can_sign(chain, key)))
 }
 
@@ -395,6 +410,7 @@ fn check_verdict(input: &[u8]) -> ReadResult {
     let mut rest = input;
     let verdict = with_memory_count(|| poll_once(read_verdict(&mut rest)))
         .ok_or("broken: a complete line is read without waiting")?;
+
     match verdict {
         Ok(()) => {
             ensure(
@@ -438,6 +454,7 @@ pub(super) const PAGE: FuzzTarget = FuzzTarget {
             query: query.into(),
             hops_left: 3,
         };
+
         let asked = [
             ask("/v1/actors", "depth=1&limit=5&kind=pool"),
             ask("/v1/routes/shop", ""),
@@ -455,6 +472,7 @@ fn read_page(input: &[u8]) -> ReadResult {
     let Ok(ask) = AskRequest::take(Bytes::copy_from_slice(input)) else {
         return Ok(false);
     };
+
     let now = membership::world().now();
     let status = with_memory_count(|| peer_page_status(&ask.path, &ask.query, now))
         .ok_or("broken: pages for peers are about this node only")?;

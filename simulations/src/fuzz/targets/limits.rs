@@ -63,6 +63,7 @@ fn limited(start: Instant) -> (Limiter, [(Arc<LimitPolicy>, KeyHash); 2]) {
         seed: [7; 16],
         epoch: start,
     });
+
     let rate = Rate {
         count: 1,
         per: Duration::from_secs(3_600),
@@ -71,6 +72,7 @@ fn limited(start: Instant) -> (Limiter, [(Arc<LimitPolicy>, KeyHash); 2]) {
         scope: LimitScope::Cluster,
         ..Limit::new(name.into(), rate, BURST)
     };
+
     let steady = limiter.policy(&limit("a"));
     let daily = limiter.policy(&Limit {
         quota: Some(Quota {
@@ -80,10 +82,12 @@ fn limited(start: Instant) -> (Limiter, [(Arc<LimitPolicy>, KeyHash); 2]) {
         ..limit("b")
     });
     limiter.open_quota_windows(SystemTime::UNIX_EPOCH + NOON, start);
+
     let key = steady.key_hasher().finish();
     let daily_key = (0_u32..)
         .map(|value| daily.key_hasher().value(&value.to_le_bytes()).finish())
         .find(|other| shard(*other) == shard(key));
+
     (
         limiter,
         [
@@ -109,31 +113,37 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
         1,
         start,
     );
+
     let (view, mut now, mut accepted, mut granted, mut starts) =
         (ClusterView::of("n1", &MEMBERS), start, true, [0; 2], 1);
     let remote_decisions = RemoteDecisions::new("n1".into(), "eu".into());
     sync.update_view(&limiter, &view, now);
+
     for piece in split_pieces(input) {
         let Some((sender_and_time, frame)) = piece.split_first() else {
             continue;
         };
         let (region, from) = MEMBERS[1 + usize::from(sender_and_time % 3)];
         now += Duration::from_millis(u64::from(sender_and_time >> 2) * 20);
+
         let mut answers = Vec::new();
         let mut messages = with_memory_count(|| {
             if let Ok(Frame::Limits(mut message)) = frame::decode(frame) {
                 answers = remote_decisions.receive(&limiter, from, &mut message, now);
+
                 // Other keys of the same limit have their own buckets.
                 let is_about = |item: &LimitItem, subject: LimitKey| {
                     (item.header.key, item.header.check, item.header.limit)
                         == (subject.key, subject.check, subject.limit)
                 };
+
                 let granting = |item: &&LimitItem| {
                     matches!(
                         item.body,
                         ItemBody::DecisionReply(DecisionReply { granted: true, .. })
                     )
                 };
+
                 for (granted, (policy, key)) in granted.iter_mut().zip(&limits) {
                     let subject = limiter.limit_key(policy, *key);
                     *granted += answers
@@ -142,6 +152,7 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
                         .filter(|item| is_about(item, subject))
                         .count() as u64;
                 }
+
                 // Each of these items may reset a key, after which the full limit is available
                 // again.
                 let starting = |item: &&LimitItem| {
@@ -150,6 +161,7 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
                         ItemBody::KeyReset(_) | ItemBody::QuotaUsed(_) | ItemBody::QuotaTotal(_)
                     )
                 };
+
                 starts += message.items.iter().filter(starting).count() as u64;
                 sync.receive(
                     &limiter,
@@ -162,6 +174,7 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
             } else {
                 accepted = false;
             }
+
             for (granted, (policy, key)) in granted.iter_mut().zip(&limits) {
                 *granted += u64::from(
                     limiter
@@ -176,8 +189,10 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
                         .is_granted(),
                 );
             }
+
             sync.collect_messages(&limiter, || 0.5, |_| true, now)
         });
+
         messages.insert(
             from.into(),
             LimitMessage {
@@ -185,11 +200,13 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
                 ..LimitMessage::default()
             },
         );
+
         for (to, message) in messages {
             ensure(
                 MEMBERS.iter().any(|(_, name)| **name == *to),
                 "messages are for members only",
             )?;
+
             let sent = Frame::Limits(message)
                 .encode()
                 .map_err(|error| format!("broken: a limit message can be encoded: {error}"))?;
@@ -198,6 +215,7 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
                 "an encoded limit message can be decoded",
             )?;
         }
+
         ensure(
             granted
                 .iter()
@@ -205,6 +223,7 @@ fn read_limit_messages(input: &[u8]) -> ReadResult {
             "messages of others never make a node admit more than its limits allow",
         )?;
     }
+
     Ok(accepted)
 }
 
@@ -269,6 +288,7 @@ fn conversations() -> Vec<Vec<u8>> {
             stamp: WindowStart::after_reset(0, NOON).0,
         }),
     ];
+
     let frame = |number: usize, body: ItemBody| {
         let subject = if number > 6 { daily } else { steady };
         let header = ItemHeader {
@@ -285,6 +305,7 @@ fn conversations() -> Vec<Vec<u8>> {
         let frame = Frame::Limits(message).encode().expect("it is short");
         [&[number as u8 * 5], &frame[..]].concat()
     };
+
     let all: Vec<Vec<u8>> = bodies
         .into_iter()
         .enumerate()

@@ -105,6 +105,7 @@ pub(super) const DELTA: FuzzTarget = FuzzTarget {
             )),
             blocks(&[]),
         ];
+
         let packed = recorded().into_iter().filter_map(|recorded_message| {
             let (head, _) = split_delta(&recorded_message.bytes)?;
             Some(recorded_message.bytes[head.len()..].to_vec())
@@ -174,11 +175,13 @@ fn read_validated(input: &[u8]) -> ReadResult {
             )?,
             None => accepted = false,
         }
+
         ensure(
             validator.known() <= 1_600,
             "the known members fit into a digest",
         )?;
     }
+
     Ok(accepted)
 }
 
@@ -211,6 +214,7 @@ fn read_gossip(input: &[u8]) -> ReadResult {
         .start_paused(true)
         .build();
     let runtime = runtime.expect("a runtime without sockets can always be built");
+
     runtime.block_on(async {
         let gossip = Arc::new(Gossip::new(
             world(),
@@ -218,6 +222,7 @@ fn read_gossip(input: &[u8]) -> ReadResult {
             identity(0),
             member_info(0),
         ));
+
         let runs = Arc::clone(&gossip);
         let endings = Arc::new(Mutex::new(None));
         let task = tokio::spawn({
@@ -235,8 +240,10 @@ fn read_gossip(input: &[u8]) -> ReadResult {
                 }
             }
         });
+
         // By then the node is alone and represents its region in the world ring.
         tokio::time::sleep(Duration::from_millis(1_600)).await;
+
         for message in split_pieces(input).into_iter().take(MESSAGES_MAX) {
             let Some((kind, bytes)) = message.split_first() else {
                 continue;
@@ -246,6 +253,7 @@ fn read_gossip(input: &[u8]) -> ReadResult {
             } else {
                 RingScope::World
             };
+
             gossip.receive(
                 &sender(usize::from(kind % 4)),
                 ring,
@@ -253,18 +261,21 @@ fn read_gossip(input: &[u8]) -> ReadResult {
             );
             tokio::time::sleep(Duration::from_millis(40)).await;
         }
+
         tokio::time::sleep(Duration::from_secs(1)).await;
         ensure(!task.is_finished(), "gossip keeps running")?;
         task.abort();
         if let Some(why) = &*lock(&endings) {
             return Err(format!("broken: chitchat does not end: {why}"));
         }
+
         let view = gossip.view();
         let identity = view.members.get("n1");
         ensure(
             identity.is_some_and(|identity| identity.is_alive() && *identity.info.region == *"eu"),
             "a node is alive in its own view, with its own region",
         )?;
+
         // Messages from the middle of a conversation mention unknown members and generations. Only
         // unreadable and oversized messages count as refused.
         let GossipRejections {
@@ -379,6 +390,7 @@ impl GossipTransport for RecordingTransport {
                 GossipDestination::Member(to) => (0..NODES.len()).find(|node| address(*node) == to),
                 GossipDestination::Anyone => (0..NODES.len()).find(same),
             };
+
             let Some(to) = to else { return };
             if to == 0 {
                 network.recorded_message.push(RecordedMessage {
@@ -387,8 +399,10 @@ impl GossipTransport for RecordingTransport {
                     bytes: bytes.to_vec(),
                 });
             }
+
             network.members.get(to).cloned()
         };
+
         if let Some(gossip) = gossip {
             gossip.receive(&sender(*from), ring, bytes);
         }
@@ -415,13 +429,16 @@ fn recorded() -> Vec<RecordedMessage> {
             })
             .collect();
         lock(&network.0).members.clone_from(&members);
+
         for member in members {
             tokio::spawn(async move { member.run().await });
         }
         tokio::time::sleep(Duration::from_secs(5)).await;
     });
+
     let mut network = lock(&network.0);
     network.members.clear();
+
     std::mem::take(&mut network.recorded_message)
 }
 
@@ -432,6 +449,7 @@ fn conversations(ring: RingScope) -> Vec<Vec<u8>> {
         .into_iter()
         .filter(|recorded_message| recorded_message.ring == ring)
         .collect();
+
     let opened = recorded_message.iter().filter_map(|recorded_message| {
         let (head, operations) = split_delta(&recorded_message.bytes)?;
         Some(RecordedMessage {
@@ -443,6 +461,7 @@ fn conversations(ring: RingScope) -> Vec<Vec<u8>> {
     let join_pieces = |recorded_message: &[RecordedMessage]| {
         join_pieces(recorded_message.iter().map(RecordedMessage::piece))
     };
+
     let whole = recorded_message.chunks(12).take(4).map(join_pieces);
     whole
         .chain(opened.chunks(3).take(8).map(join_pieces))
@@ -459,6 +478,7 @@ fn all_keys() -> Vec<Vec<u8>> {
         } else {
             "shop/eu"
         };
+
         let delta = blocks(&operations_of(name, id, place, keys));
         RecordedMessage {
             from,
@@ -467,6 +487,7 @@ fn all_keys() -> Vec<Vec<u8>> {
         }
         .piece()
     };
+
     let theirs = [
         ("f", "us z1 1-2 0.1.0"),
         ("s", "s"),
@@ -475,6 +496,7 @@ fn all_keys() -> Vec<Vec<u8>> {
         ("h/shop", "1/2"),
         KEYS[8],
     ];
+
     vec![
         join_pieces([say(RingScope::Region, "n2", 1, &KEYS)]),
         join_pieces([
@@ -514,6 +536,7 @@ fn read_published_keys(input: &[u8]) -> ReadResult {
     let Ok(text) = std::str::from_utf8(input) else {
         return Ok(false);
     };
+
     let published = with_memory_count(|| {
         let mut published = FuzzPublishedState::default();
         for line in text.split('\n') {
@@ -522,6 +545,7 @@ fn read_published_keys(input: &[u8]) -> ReadResult {
                 None => published.take(line, None),
             }
         }
+
         published
     });
     ensure(
@@ -532,6 +556,7 @@ fn read_published_keys(input: &[u8]) -> ReadResult {
         published.reads_itself(address(1)),
         "published keys survive encoding and decoding",
     )?;
+
     Ok(true)
 }
 
@@ -568,11 +593,13 @@ fn read_record(input: &[u8]) -> ReadResult {
     let Ok(text) = std::str::from_utf8(input) else {
         return Ok(false);
     };
+
     let mut records: Vec<FuzzRecord> = Vec::new();
     for line in text.split('\n').take(16) {
         let Some(record) = with_memory_count(|| FuzzRecord::read(line)) else {
             return Ok(false);
         };
+
         ensure(
             FuzzRecord::read(&record.text()).is_some_and(|again| again == record),
             "a record survives encoding and decoding",
@@ -583,6 +610,7 @@ fn read_record(input: &[u8]) -> ReadResult {
         )?;
         records.push(record);
     }
+
     Ok(true)
 }
 
@@ -610,10 +638,12 @@ pub(super) const ROW: FuzzTarget = FuzzTarget {
             let Ok(text) = std::str::from_utf8(input) else {
                 return Ok(false);
             };
+
             let names: Vec<Arc<str>> = (0..8).map(|node| format!("n{node}").into()).collect();
             let Some(row) = with_memory_count(|| VisibilityRow::read(text)) else {
                 return Ok(false);
             };
+
             let again = row.text();
             ensure(
                 again.len() <= ROW_MAX,
@@ -627,6 +657,7 @@ pub(super) const ROW: FuzzTarget = FuzzTarget {
                 with_memory_count(|| row.cells("n1", &names)).len() == names.len(),
                 "a row has a cell for each member",
             )?;
+
             Ok(true)
         }),
     },

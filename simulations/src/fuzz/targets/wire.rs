@@ -77,6 +77,7 @@ fn peer_hello() -> Hello {
         "a1",
         3,
     );
+
     introducing(
         greeting,
         &[
@@ -97,6 +98,7 @@ fn limit_message() -> LimitMessage {
         rate: 1.0,
         burst: 5.0,
     };
+
     let exchange = RegionReport {
         admitted: 9.0,
         demand: 3.0,
@@ -113,6 +115,7 @@ fn limit_message() -> LimitMessage {
             body: ItemBody::LevelHint(0.5),
         },
     ];
+
     LimitMessage {
         hops_left: 2,
         from: "b1".into(),
@@ -127,6 +130,7 @@ fn frames() -> Vec<Vec<u8>> {
         ring,
         bytes: vec![7; length].into(),
     };
+
     let frames = [
         Frame::Hello(peer_hello()),
         Frame::Refusal(refusal(
@@ -150,6 +154,7 @@ fn frames() -> Vec<Vec<u8>> {
         },
         Frame::Unknown { kind: 99, size: 5 },
     ];
+
     frames
         .iter()
         .map(|frame| frame.encode().expect("it is short").to_vec())
@@ -164,10 +169,12 @@ fn read_frame(input: &[u8]) -> ReadResult {
             return ensure(why.len() < 1_024, "the error of a frame is short").map(|()| false);
         }
     };
+
     ensure(
         input.len() <= frame::BYTES_MAX,
         "a frame is within its size limit",
     )?;
+
     match &frame {
         Frame::Refusal(refusal) => {
             let line =
@@ -180,6 +187,7 @@ fn read_frame(input: &[u8]) -> ReadResult {
         )?,
         _ => {}
     }
+
     match frame.encode() {
         Ok(again) => {
             ensure(
@@ -195,6 +203,7 @@ fn read_frame(input: &[u8]) -> ReadResult {
         Err(FrameError::TooLong { .. }) if frame.kind() == FrameKind::Refusal => {}
         Err(error) => return Err(format!("broken: a decoded frame can be encoded: {error}")),
     }
+
     Ok(true)
 }
 
@@ -262,6 +271,7 @@ pub(super) const ENROL_REPLY: FuzzTarget = message(
             }),
             refusal: None,
         };
+
         let refused = EnrolReply {
             refusal: Some(refusal(Reason::Token, "the join token expired 9 s ago")),
             ..EnrolReply::default()
@@ -302,12 +312,14 @@ fn reader<M: Message + WireMessage + Default + Clone + PartialEq>(seeds: &[M]) -
         let Ok(message) = with_memory_count(|| M::take(input)) else {
             return Ok(false);
         };
+
         ensure(
             M::decode(&message.encode_to_vec()[..]) == Ok(message),
             "a message survives encoding and decoding",
         )?;
         Ok(true)
     };
+
     TargetReader {
         seeds: seeds.iter().map(Message::encode_to_vec).collect(),
         read: Box::new(read),
@@ -347,11 +359,13 @@ fn read_hello(input: &[u8]) -> ReadResult {
     let Ok(hello) = Hello::decode(hello) else {
         return Ok(false);
     };
+
     let node = if certificate & 2 == 0 {
         hello.node.as_str()
     } else {
         "b1"
     };
+
     let identity = PeerIdentity {
         node: node.into(),
         region: (certificate & 1 == 1).then(|| "us".into()),
@@ -362,6 +376,7 @@ fn read_hello(input: &[u8]) -> ReadResult {
         introduced.len() <= 3 && introduced.iter().all(|member| member.port() != 0),
         "at most three peers are introduced, with valid ports",
     )?;
+
     match with_memory_count(|| check_hello(&local_peer, &identity, &hello)) {
         Ok(peer) => {
             let named = is_name(&peer.node)
@@ -375,6 +390,7 @@ fn read_hello(input: &[u8]) -> ReadResult {
                 identity.region.is_none_or(|region| region == peer.region),
                 "a peer has the region of its certificate",
             )?;
+
             ensure(
                 PROTOCOLS.contains(&peer.protocol) && peer.generation > 0,
                 "both sides support the chosen protocol",
@@ -408,6 +424,7 @@ pub(super) const BEATS: FuzzTarget = FuzzTarget {
             ]
             .concat()
         };
+
         let wall = 1_767_225_600_000_000;
         let first = beat(
             1,
@@ -418,6 +435,7 @@ pub(super) const BEATS: FuzzTarget = FuzzTarget {
                 wall_time: wall,
             },
         );
+
         let second = beat(
             50,
             Beat {
@@ -446,23 +464,27 @@ fn read_beats(input: &[u8]) -> ReadResult {
             continue;
         };
         since += Duration::from_millis(10 * u64::from(*pause));
+
         let (now, wall) = (began + since, wall + since);
         let Ok(Frame::Beat(beat)) = frame::decode(&[&[1, 0, 4, 0], body].concat()) else {
             read = false;
             continue;
         };
+
         with_memory_count(|| clock.learn(&beat, now, wall));
         let _ = clock.offset_micros();
         ensure(
             clock.round_trip().is_none_or(|there| there <= since),
             "the round-trip time is not longer than the age of the link",
         )?;
+
         let answer = clock.answer(now, wall);
         ensure(
             answer.echo == beat.sent && answer.sent != 0,
             "a beat echoes the last one",
         )?;
     }
+
     Ok(read)
 }
 
@@ -492,6 +514,7 @@ fn read_identity_line(input: &[u8]) -> ReadResult {
     let Ok(identity) = accepted_claim else {
         return Ok(false);
     };
+
     if let Some(identity) = identity {
         let again = poll_once(async {
             let (near, mut far) = tokio::io::duplex(1_024);
@@ -504,11 +527,13 @@ fn read_identity_line(input: &[u8]) -> ReadResult {
         let Some(Ok(line)) = again else {
             return Err("broken: an identity line can be written again".to_owned());
         };
+
         ensure(
             matches!(poll_once(accept_claim(&line)), Some(Ok(Some(same))) if same == identity),
             "an identity line survives encoding and decoding",
         )?;
     }
+
     Ok(true)
 }
 

@@ -76,6 +76,7 @@ impl SimAuthority {
         let root =
             CertifiedIssuer::self_signed(root, KeyPair::generate().expect("a key can be made"))
                 .expect("its parts are valid");
+
         Self(Arc::new(Mutex::new(AuthorityState {
             root,
             nodes: Vec::new(),
@@ -117,6 +118,7 @@ impl SimAuthority {
             .map_or((&path[1..], 0), |(page, rest)| {
                 (page, rest.parse().unwrap_or(0))
             });
+
         if page == "challenge" {
             let status = if self.is_answered(number).await {
                 "ready"
@@ -125,9 +127,11 @@ impl SimAuthority {
             };
             self.lock().orders[number].0 = status;
         }
+
         let mut state = self.lock();
         let mut head = Response::builder().header("replay-nonce", "nonce");
         state.trace.line("ca", format_args!("is asked for {path}"));
+
         let body = match page {
             "directory" => json!({
                 "newNonce": url("nonce", 0),
@@ -208,6 +212,7 @@ impl SimAuthority {
                 }),
             _ => Value::Null,
         };
+
         Ok(head
             .body(body.to_string().into())
             .expect("its parts are valid"))
@@ -218,12 +223,14 @@ impl SimAuthority {
             let mut state = self.lock();
             (state.nodes.clone(), state.rng.between(0..=2))
         };
+
         nodes.rotate_left(first as usize);
         for node in nodes {
             let Ok(Ok(mut connection)) = timeout(Duration::from_secs(1), connect(node)).await
             else {
                 continue;
             };
+
             let request = Request::get(format!("/.well-known/acme-challenge/token{order}"))
                 .header(header::HOST, NAME);
             let asking = exchange(
@@ -237,6 +244,7 @@ impl SimAuthority {
                     if echo.starts_with(&format!("token{order}."))
             );
         }
+
         false
     }
 }
@@ -258,6 +266,7 @@ impl AuthorityState {
                 .issued
                 .first()
                 .is_some_and(|(at, _)| shim::elapsed() < *at + ISSUING);
+
         json!({
             "status": if is_issuing { "processing" } else { self.orders[number].0 },
             "authorizations": [url("authorization", number)],
@@ -273,6 +282,7 @@ impl AuthorityState {
         request.params.not_after = moment(shim::elapsed() + LIFETIME);
         request.params.serial_number = Some((order as u64 + 1).into());
         request.params.use_authority_key_identifier_extension = true;
+
         let certificate = request.signed_by(&self.root).expect("its parts are valid");
         self.issued
             .push((shim::elapsed(), certificate.der().to_vec()));

@@ -38,10 +38,12 @@ impl CacheCaller {
             }) => format!("v{version} of {label}: {cache_status}"),
             Err(error) => format!("no {}: {error}", question.resource),
         };
+
         self.trace.line(
             "caller",
             format_args!("asked {} at {began:?}, and got {got}", self.name),
         );
+
         let read = Read {
             node: self.node,
             question,
@@ -65,10 +67,12 @@ impl CacheCaller {
             .header(header::HOST, HOST)
             .header(header::ACCEPT_LANGUAGE, question.language)
             .header("x-api-key", key.secret);
+
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => connect(self.address).await?,
         };
+
         connection.ready().await?;
         let (head, body) = connection
             .send_request(request.body(Full::default())?)
@@ -76,21 +80,25 @@ impl CacheCaller {
             .into_parts();
         let body = body.collect().await?.to_bytes();
         self.connection = Some(connection);
+
         let body = str::from_utf8(&body)?;
         if head.status != StatusCode::OK {
             return Err(format!("{} {}", head.status, body.trim_end()).into());
         }
+
         let mut lines = body.lines();
         let (label, version) = (
             lines.next().unwrap_or_default().to_owned(),
             lines.next().unwrap_or_default().parse().unwrap_or_default(),
         );
+
         let cache_status = head
             .headers
             .get("cache-status")
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
             .to_owned();
+
         Ok(Answer {
             label,
             version,

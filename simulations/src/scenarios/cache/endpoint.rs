@@ -64,6 +64,7 @@ impl CacheEndpoint {
                 .and_then(|value| value.to_str().ok())
                 .unwrap_or_default()
         };
+
         let mut rng = SeededRng::of(
             self.seed,
             &format!("response {}", self.ledger.lock().fetches.len()),
@@ -73,6 +74,7 @@ impl CacheEndpoint {
             Conduct::Erratic if rng.one_in(4) => (rng.millis(200..=900), rng.one_in(4)),
             Conduct::Erratic => (rng.millis(0..=30), rng.one_in(4)),
         };
+
         if request.method() != Method::GET {
             let change = text(CHANGE).parse().map_err(io::Error::other)?;
             sleep(takes).await;
@@ -80,9 +82,11 @@ impl CacheEndpoint {
                 self.ledger.lock().make_change(change).to_string(),
             )));
         }
+
         let resource = Resource::parse(request.uri().path())
             .ok_or_else(|| io::Error::other("no route has this path"))?;
         self.ledger.lock().fetches.push(shim::elapsed());
+
         let (label, version) = (
             resource.label(text("x-shoal-key"), text("accept-language")),
             self.ledger.lock().version(resource),
@@ -92,6 +96,7 @@ impl CacheEndpoint {
             format_args!("sends v{version} of {label} in {takes:?}"),
         );
         sleep(takes).await;
+
         // It is the same for all callers, so a validation does not mend a response that is stored
         // for the wrong one.
         let etag = format!("\"{version}\"");
@@ -108,6 +113,7 @@ impl CacheEndpoint {
                 .header("cache-tag", format!("item:{}", resource.item)),
             Page::Unstorable => Response::builder().header(header::CACHE_CONTROL, "no-store"),
         };
+
         let head = head.header(header::ETAG, &etag);
         if text("if-none-match") == etag {
             return head
@@ -115,6 +121,7 @@ impl CacheEndpoint {
                 .body(Full::default())
                 .map_err(io::Error::other);
         }
+
         let padding = ".".repeat(if resource == LARGE { LARGE_BYTES } else { 0 });
         head.body(Full::from(format!("{label}\n{version}\n{padding}")))
             .map_err(io::Error::other)

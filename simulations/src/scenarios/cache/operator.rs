@@ -57,10 +57,12 @@ impl CacheOperator {
                 self.make_keys(AdminClient::connect(admin, token).await?)
                     .await?;
             }
+
             for number in self.take_due() {
                 spawn_local(self.clone().change(number, admin, token.to_owned()));
             }
         }
+
         Ok(())
     }
 
@@ -69,6 +71,7 @@ impl CacheOperator {
         if admin.ask(Method::GET, "/readyz", String::new()).await?.0 != 200 {
             return Ok(());
         }
+
         for client in KEY_CLIENTS {
             let made = post(&mut admin, "/v1/apikeys", &json!({ "client": client })).await?;
             let text = |name: &str| {
@@ -77,11 +80,13 @@ impl CacheOperator {
                     .map(str::to_owned)
                     .ok_or("a new key has an id and a secret")
             };
+
             self.ledger.lock().keys.push(ApiKey {
                 id: text("id")?,
                 secret: text("key")?,
             });
         }
+
         Ok(())
     }
 
@@ -96,6 +101,7 @@ impl CacheOperator {
                 due.push(number);
             }
         }
+
         due
     }
 
@@ -111,6 +117,7 @@ impl CacheOperator {
                 self.plan.nodes[self.node]
             ),
         );
+
         let confirmed = match means {
             Means::Write => self.write(number, scope).await,
             Means::Purge | Means::SoftPurge => {
@@ -118,6 +125,7 @@ impl CacheOperator {
                     .await
             }
         };
+
         match confirmed {
             Ok((version, nodes)) => {
                 let names: Vec<&str> = nodes.iter().map(|node| self.plan.nodes[*node]).collect();
@@ -125,6 +133,7 @@ impl CacheOperator {
                     "operator",
                     format_args!("c{number} is v{version}, confirmed by {}", names.join(" ")),
                 );
+
                 let confirmation = Confirmation {
                     scope,
                     version,
@@ -160,6 +169,7 @@ impl CacheOperator {
         )
         .await?;
         let confirmed = listed(&answer["confirmed"])?;
+
         Ok((
             version,
             (0..self.plan.nodes.len())
@@ -175,6 +185,7 @@ impl CacheOperator {
             Some(page) => Request::put(Resource { page, item }.to_string()),
             None => Request::post(format!("/items/{item}")),
         };
+
         let key = self
             .ledger
             .lock()
@@ -187,6 +198,7 @@ impl CacheOperator {
             .header("x-api-key", key.secret)
             .header(CHANGE, number)
             .body(Full::default())?;
+
         match exchange(
             &mut connect((Ipv4Addr::LOCALHOST, NODE_PORT).into()).await?,
             request,
@@ -214,6 +226,7 @@ fn purge_order(scope: Scope, means: Means) -> Value {
         (None, Some(item)) => json!({ "tags": [format!("item:{item}")] }),
         (None, None) => json!({ "all": true }),
     };
+
     order["soft"] = json!(means == Means::SoftPurge);
     order
 }

@@ -80,6 +80,7 @@ pub(super) fn summary(ledger: &Ledger, plan: &ClusterPlan) -> String {
         .map(|(.., late)| late)
         .max()
         .unwrap_or_default();
+
     format!(
         "200: {}, other: {}; hits: {}, from the region: {}, stale: {}, fetches: {}, purged while \
          fetched: {}; purges: {}, the last old body {after_repair:.1?} after a repair began",
@@ -172,15 +173,18 @@ fn repair_begins(purge: &Confirmation, plan: &ClusterPlan) -> Option<Duration> {
         .iter()
         .map(|fault| fault.ends)
         .filter(|ends| *ends > purge.answered);
+
     let is_calm = |from: &Duration| {
         plan.during(*from, *from + CAUGHT_UP_WITHIN)
             .all(|it| it.ends == *from || !it.kind.may_lose_messages())
     };
+
     let begins = ends.chain([purge.answered]).filter(is_calm).min()?;
     let keeps_running = |node: &usize| {
         plan.during(purge.sent, begins)
             .all(|fault| fault.kind.ends_process() != Some(*node))
     };
+
     purge.nodes.iter().any(keeps_running).then_some(begins)
 }
 
@@ -207,10 +211,12 @@ fn unexcused_failure(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
             || faults
                 .any(|fault| fault.kind == loss || fault.kind.ends_process() == Some(read.node))
     };
+
     let read = ledger
         .reads
         .iter()
         .find(|read| read.answer.is_none() && !is_excused(read))?;
+
     Some(format!(
         "{} was asked for {} at {:?}, and failed after {:?}",
         plan.nodes[read.node], read.question.resource, read.began, read.took
@@ -265,11 +271,13 @@ mod tests {
             begins: at(1),
             ends: HEALED,
         }];
+
         faults.extend(killed.iter().map(|node| Fault {
             kind: FaultKind::Restart { node: *node },
             begins: at(4),
             ends: at(5),
         }));
+
         let read = |node, began, key, version, cache_status: &str| Read {
             node,
             question: QUESTION,
@@ -282,6 +290,7 @@ mod tests {
                 cache_status: cache_status.to_owned(),
             }),
         };
+
         let scope = Scope {
             page: None,
             item: Some(RESOURCE.item),
@@ -304,6 +313,7 @@ mod tests {
             ],
             ..Ledger::default()
         };
+
         let plan = ClusterPlan {
             nodes: vec!["a", "b", "c"],
             faults,
@@ -357,6 +367,7 @@ mod tests {
             }],
             ..ClusterPlan::default()
         };
+
         for (node, after, is_excused) in [
             (0, SERVING_WITHIN, true),
             (0, 2 * SERVING_WITHIN, false),

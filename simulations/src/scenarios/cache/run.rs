@@ -60,6 +60,7 @@ impl CacheRun {
             new_simulation(seed, tick, latencies),
             SharedLedger::default(),
         );
+
         for host in &plan.endpoints {
             let endpoint = CacheEndpoint {
                 seed,
@@ -70,6 +71,7 @@ impl CacheRun {
             };
             sim.host(*host, move || endpoint.clone().serve());
         }
+
         let endpoints: Vec<IpAddr> = plan
             .endpoints
             .iter()
@@ -100,6 +102,7 @@ impl CacheRun {
                 )]
             },
         };
+
         let cluster = SimCluster::build(&mut sim, plan, latencies, setup, trace, history);
         Self {
             sim,
@@ -136,10 +139,12 @@ impl CacheRun {
             }
             Ok(())
         });
+
         while shim::elapsed() < until {
             self.cluster.advance(&mut self.sim);
             let stepped = self.sim.step();
             shim::advance_to(self.sim.elapsed());
+
             if stepped.map_err(|error| {
                 Violation::new(
                     140,
@@ -150,6 +155,7 @@ impl CacheRun {
                 break;
             }
         }
+
         Ok(())
     }
 }
@@ -188,6 +194,7 @@ fn route(page: Page) -> String {
             r#"ttl = "1s", per = "all", tags = ["item:{item}"], stale_while_revalidate = "500ms", stale_if_error = "10h""#
         }
     };
+
     format!(
         r#"
         [[route]]

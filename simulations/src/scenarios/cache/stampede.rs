@@ -80,18 +80,21 @@ pub(in crate::scenarios) fn run(
         seed.is_multiple_of(2),
         matches!(seed % 4, 1 | 2),
     );
+
     // An owner may also fail just before it is asked.
     let fails = if fetches {
         WAVES[3] + rng.millis(0..=150)
     } else {
         WAVES[3] - HEAD_START + rng.millis(0..=400)
     };
+
     let ends = WAVES[3] + PATIENCE + TRAVEL_TIME;
     let plan = Arc::new(plan(Fault {
         kind: fault(failing, freezes),
         begins: fails,
         ends,
     }));
+
     let mut run = CacheRun::new(
         seed,
         &plan,
@@ -100,6 +103,7 @@ pub(in crate::scenarios) fn run(
         trace,
         history,
     );
+
     // The keys, and so their owners, depend on the path.
     let first_item = 1 + rng.below(1_000_000);
     let wanted = Resource {
@@ -114,12 +118,14 @@ pub(in crate::scenarios) fn run(
         page: None,
         item: Some(wanted.item),
     };
+
     run.ledger.lock().changes.push(Change::new(
         PURGED,
         rng.below(NODES.len()),
         scope,
         Means::Purge,
     ));
+
     let caller = |number: usize| {
         let (node, place) = (number % NODES.len(), number / NODES.len());
         let mut reads = vec![(WAVES[0], wanted), (WAVES[1], wanted)];
@@ -130,11 +136,13 @@ pub(in crate::scenarios) fn run(
                 item: first_item,
             },
         )));
+
         let last_wave = if node == failing {
             fetches.then_some(WAVES[3] - HEAD_START)
         } else {
             Some(WAVES[3])
         };
+
         reads.extend(last_wave.filter(|_| place < KEYS_IN_FAULT).map(|at| {
             (
                 at,
@@ -144,8 +152,10 @@ pub(in crate::scenarios) fn run(
                 },
             )
         }));
+
         call(run.caller(node), number % KEY_CLIENTS.len(), reads)
     };
+
     let callers: Vec<_> = (0..CALLERS).map(caller).collect();
     let ended = run.play(callers, ends);
     let ledger = run.ledger.lock();
@@ -153,6 +163,7 @@ pub(in crate::scenarios) fn run(
     let mut broken = Vec::from_iter(ended.err());
     broken.extend(promises::content_violations(&ledger, &plan));
     broken.extend(violations(&waves));
+
     (summary(&waves), broken)
 }
 
@@ -162,6 +173,7 @@ fn fault(node: usize, freezes: bool) -> FaultKind {
         .filter(|name| *name != NODES[node])
         .chain([ENDPOINT])
         .collect();
+
     if freezes {
         FaultKind::cut("around a frozen node", &[NODES[node]], &others, false)
     } else {
@@ -178,6 +190,7 @@ fn plan(fault: Fault) -> ClusterPlan {
         };
         NODES.len()
     ];
+
     ClusterPlan {
         nodes: NODES.to_vec(),
         places,
@@ -212,6 +225,7 @@ fn findings(ledger: &Ledger, wave: usize, failing: usize) -> WaveFindings {
             .iter()
             .filter(|read| span.contains(&read.began) && (wave < 3 || read.node != failing))
     };
+
     WaveFindings {
         fetches: ledger
             .fetches
@@ -230,6 +244,7 @@ fn summary(waves: &[WaveFindings; 4]) -> String {
             wave.served, wave.fetches, wave.slowest
         )
     };
+
     ["cold", "purged", "unstorable", "with a fault"]
         .into_iter()
         .zip(waves)
@@ -243,6 +258,7 @@ fn violations(waves: &[WaveFindings; 4]) -> Vec<Violation> {
     let has_one_fetch = |wave: &WaveFindings| {
         wave.fetches == 1 && wave.served == CALLERS && wave.slowest <= RESPONSE_TIME + TRAVEL_TIME
     };
+
     let two_responses = 2 * RESPONSE_TIME + TRAVEL_TIME;
     let promises = [
         (
@@ -267,6 +283,7 @@ fn violations(waves: &[WaveFindings; 4]) -> Vec<Violation> {
                 && with_fault.slowest <= NOTICED_WITHIN + two_responses,
         ),
     ];
+
     promises
         .into_iter()
         .filter(|(.., holds)| !holds)
@@ -285,6 +302,7 @@ mod tests {
             served,
             slowest: Duration::from_millis(millis),
         };
+
         let sound = [
             wave(1, 1_000, 500),
             wave(1, 1_000, 500),
@@ -292,6 +310,7 @@ mod tests {
             wave(400, 360, 2_300),
         ];
         assert_eq!(violations(&sound), []);
+
         for (index, found, expected) in [
             (0, wave(2, 1_000, 500), 146),
             (0, wave(1, 999, 500), 146),

@@ -76,6 +76,7 @@ impl Balancer {
     /// Adds a node, and probes it until it is removed.
     pub(super) async fn probe(self: Rc<Self>, node: usize) {
         self.targets.borrow_mut().insert(node, Target::default());
+
         loop {
             let is_ready = self.get(node, "/readyz", None).await.answer.status == 200;
             let was_ready = self
@@ -94,6 +95,7 @@ impl Balancer {
                     ),
                 );
             }
+
             sleep(if is_ready {
                 PROBE_INTERVAL_READY
             } else {
@@ -113,6 +115,7 @@ impl Balancer {
                 Affinity::Newest => ready.last(),
                 Affinity::Oldest => ready.first(),
             };
+
             let answer = match chosen {
                 Some(node) => {
                     self.get(*node, "/rate", Some(("x-api-key", &key)))
@@ -125,6 +128,7 @@ impl Balancer {
                     status: 503,
                 },
             };
+
             self.trace.line(
                 "caller",
                 format_args!("{caller} got {} from {}", answer.status, answer.node),
@@ -153,6 +157,7 @@ impl Balancer {
             ),
         )
         .await;
+
         let (status, remaining) = exchanged.ok().flatten().unwrap_or((NO_RESPONSE, None));
         Response {
             answer: Answer {
@@ -176,9 +181,11 @@ impl Balancer {
                 .await
                 .ok()?,
         };
+
         connection.ready().await.ok()?;
         let (head, body) = connection.send_request(request).await.ok()?.into_parts();
         body.collect().await.ok()?;
+
         // The connections are used in turn, so that none reaches the node's idle timeout just as a
         // request is sent.
         if let Some(target) = self
@@ -189,11 +196,13 @@ impl Balancer {
         {
             target.idle.insert(0, connection);
         }
+
         let limit = head
             .headers
             .get("ratelimit")
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default();
+
         Some((
             head.status.as_u16(),
             limit

@@ -17,6 +17,7 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
     if run.plan.episode == Episode::Years {
         return years::play(run);
     }
+
     let key = start_callers(run)?;
     let victims = nodes::victims(run);
     if run.plan.tenants > 0 {
@@ -28,6 +29,7 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
         };
         run.use_quotas(&counting)?;
     }
+
     match run.plan.episode {
         Episode::Rollout => nodes::roll_out(run, &key, None)?,
         Episode::BrieflyBlockedRollout => nodes::roll_out(run, &key, Some(8_000..=20_000))?,
@@ -41,15 +43,18 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
         Episode::MinorityCutOff => lines::cut_off_minority(run)?,
         Episode::Years => unreachable!("it has its own callers"),
     }
+
     if run.plan.ends_with_rollout {
         run.inspect_healing()?;
         nodes::roll_out(run, &key, None)?;
     }
+
     run.until_ready(&run.running.clone())?;
     run.inspect_records()?;
     if run.plan.tenants > 0 {
         run.inspect_quotas()?;
     }
+
     run.inspect_healing()
 }
 
@@ -63,16 +68,19 @@ fn install(run: &mut ChurnRun) -> Result {
             run.wait(pause)?;
         }
     }
+
     if run.plan.has_documents() {
         // Such nodes are not ready before the first document.
         run.wait(Duration::from_secs(1))?;
         run.until_members_agree()?;
         run.apply(0, "main", &routes(&run.plan))?;
     }
+
     run.until_ready(&run.running.clone())?;
     run.until_members_agree()?;
     let node = run.any_node();
     run.add_document(node, 0);
+
     Ok(())
 }
 
@@ -80,6 +88,7 @@ fn install(run: &mut ChurnRun) -> Result {
 /// one of them.
 fn start_callers(run: &mut ChurnRun) -> Result<ApiKey> {
     let mut affinities = vec![Affinity::InTurn, Affinity::Newest];
+
     // A broken link affects only callers at one of its ends whose limit the other end owns.
     affinities.resize(
         if run.plan.episode == Episode::BrokenLink {
@@ -89,16 +98,20 @@ fn start_callers(run: &mut ChurnRun) -> Result<ApiKey> {
         },
         Affinity::Oldest,
     );
+
     let node = run.any_node();
     let mut keys = affinities
         .iter()
         .map(|_| run.create_key(node))
         .collect::<Result<Vec<_>>>()?;
+
     run.inspect_records()?;
     for (caller, (key, affinity)) in keys.iter().zip(affinities).enumerate() {
         run.spawn(Rc::clone(&run.balancer).call(caller, key.secret.clone(), affinity));
     }
+
     let pause = run.rng.millis(1_000..=3_000);
     run.wait(pause)?;
+
     Ok(keys.swap_remove(0))
 }

@@ -87,6 +87,7 @@ pub(super) fn routes(plan: &Plan) -> String {
     text.extend(plan.keeps_share.then_some("partitioned = 'keep'\n"));
     text += &route("key", "");
     text += &route("rate", "limit = 'rate'");
+
     if plan.tenants > 0 {
         text += &format!("[limit.plan]\nquota = '{QUOTA}/week'\nkey = 'header:x-tenant'\n");
         text += &route("one", "auth = 'none'\nlimit = 'plan'");
@@ -95,6 +96,7 @@ pub(super) fn routes(plan: &Plan) -> String {
             &format!("auth = 'none'\nlimit = 'plan'\ncost = {}", QUOTA / 2),
         );
     }
+
     text
 }
 

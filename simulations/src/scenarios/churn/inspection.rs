@@ -68,18 +68,22 @@ impl ChurnRun {
                     self.wait(POLL_INTERVAL)?;
                     answer = self.look_up(node, &record)?;
                 }
+
                 lacking.extend([401, 404].contains(&answer.status).then_some(node));
                 self.ledger().lookups.push((record.name(), answer));
             }
+
             self.trace.line(
                 "operator",
                 format_args!("{} is unknown to {:?}", record.name(), names(&lacking)),
             );
+
             let holders = self.running_except(&lacking);
             if let (Some(node), Some(holder)) = (lacking.first(), holders.first()) {
                 self.inspect_problems(*holder, Expected::Between(NODES[*node], names(&holders)))?;
             }
         }
+
         Ok(())
     }
 
@@ -94,6 +98,7 @@ impl ChurnRun {
             );
             self.ledger().revoked.push((refused_from, answer));
         }
+
         Ok(())
     }
 
@@ -107,6 +112,7 @@ impl ChurnRun {
             )
             .replace('"', ""),
         };
+
         let problems: Vec<_> = listed(&page)?
             .iter()
             .filter(|item| item["severity"] == "problem")
@@ -116,6 +122,7 @@ impl ChurnRun {
             "operator",
             format_args!("{} lists {problems:?}", NODES[node]),
         );
+
         Ok(Status {
             at: shim::elapsed(),
             node: NODES[node],
@@ -153,6 +160,7 @@ impl ChurnRun {
                     .await
             }
         };
+
         let calls = join_all((0..self.plan.tenants).map(call));
         let responses = self.finish(calls)?;
         self.trace.line(
@@ -163,9 +171,11 @@ impl ChurnRun {
                 names(nodes)
             ),
         );
+
         self.ledger()
             .answers
             .extend(responses.iter().map(|response| response.answer));
+
         Ok(responses)
     }
 
@@ -181,6 +191,7 @@ impl ChurnRun {
         let nodes = self.running.clone();
         self.call_as_tenants(&nodes, "/one")?;
         self.wait(COUNTED_WITHIN)?;
+
         for (tenant, Response { answer, remaining }) in self
             .call_as_tenants(&nodes, "/one")?
             .into_iter()
@@ -196,6 +207,7 @@ impl ChurnRun {
                 counted,
             });
         }
+
         Ok(())
     }
 }

@@ -52,6 +52,7 @@ impl ClusterSecrets {
             root.create_region_authority(CLUSTER, REGIONS[region], life, wall)
                 .expect("its name is valid")
         };
+
         let keyring = Keyring::new(array::from_fn(|_| {
             SecretKey::new(array::from_fn(|_| rng.draw() as u8))
         }));
@@ -98,6 +99,7 @@ impl ClusterSecrets {
                 .expect("the disks of this scenario do not fail");
             format!("{key} = '{path}'\n")
         };
+
         Ok(match self.joining {
             Joining::InsecureDev => String::new(),
             Joining::Authority => {

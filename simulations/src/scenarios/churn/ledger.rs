@@ -81,6 +81,7 @@ impl Ledger {
         for answer in &self.answers {
             *counts.entry(answer.status).or_default() += 1;
         }
+
         counts
             .iter()
             .map(|(status, count)| format!("{status}: {count}"))

@@ -62,6 +62,7 @@ impl ChurnRun {
                 names(nodes)
             ),
         );
+
         for other in self.running_except(nodes) {
             self.hosts[other].world.set_blocked(
                 nodes
@@ -82,6 +83,7 @@ impl ChurnRun {
                 names(rest)
             ),
         );
+
         for (one, other) in side
             .iter()
             .flat_map(|one| rest.iter().map(move |other| (*one, *other)))
@@ -128,7 +130,9 @@ impl ChurnRun {
                 .filter(|other| region(other) == region(of))
                 .count()
         };
+
         let has_lost_region = lost.iter().any(|node| neighbours(node, side) == 0);
+
         // Until the loss is noticed, a key's owner may not answer. That also affects nodes that
         // start meanwhile.
         let future: Vec<usize> = (self.hosts.len()..NODES.len()).collect();
@@ -138,6 +142,7 @@ impl ChurnRun {
                 self.allow(&[*node], 429, now..ends);
             }
         }
+
         if let Some(stale_ok) = self.plan.stale_ok
             && (has_lost_region || lost.len() >= side.len().max(2))
         {

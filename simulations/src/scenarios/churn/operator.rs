@@ -71,12 +71,14 @@ impl ChurnRun {
         } else {
             body.to_string()
         };
+
         let asking = async move {
             AdminClient::connect(address, ADMIN_TOKEN)
                 .await?
                 .ask(method, &target, body)
                 .await
         };
+
         async { timeout(PATIENCE, asking).await? }
     }
 
@@ -127,6 +129,7 @@ impl ChurnRun {
                 {
                     break;
                 }
+
                 if shim::elapsed() > deadline {
                     return Err(format!(
                         "at {deadline:?}, {} sees {alive:?} instead of {expected:?}",
@@ -134,11 +137,14 @@ impl ChurnRun {
                     )
                     .into());
                 }
+
                 self.wait(Duration::from_millis(500))?;
             }
         }
+
         self.trace
             .line("operator", format_args!("all see {expected:?}"));
+
         Ok(())
     }
 
@@ -151,22 +157,26 @@ impl ChurnRun {
             "/v1/apikeys",
             json!({ "client": client }),
         )?;
+
         self.trace.line(
             "operator",
             format_args!("{} has created the key of {client}", NODES[node]),
         );
+
         let text = |field: &str| {
             made[field]
                 .as_str()
                 .map(str::to_owned)
                 .ok_or_else(|| format!("a new key has no `{field}`"))
         };
+
         let key = ApiKey {
             client,
             id: text("id")?,
             secret: text("key")?,
         };
         self.records.push(Record::Key(key.clone()));
+
         Ok(key)
     }
 
@@ -177,12 +187,14 @@ impl ChurnRun {
             &format!("/v1/apikeys/{}", key.id),
             Value::Null,
         )?;
+
         self.trace.line(
             "operator",
             format_args!("{} has revoked the key of {}", NODES[node], key.client),
         );
         self.records
             .retain(|record| !matches!(record, Record::Key(valid) if valid.id == key.id));
+
         Ok(())
     }
 
@@ -204,10 +216,12 @@ impl ChurnRun {
             "/v1/apikeys/import",
             json!({ "source": "old", "keys": keys }),
         )?;
+
         self.trace.line(
             "operator",
             format_args!("{} has imported {IMPORTED_AT_ONCE} keys", NODES[node]),
         );
+
         for key in listed(&report["keys"])?
             .iter()
             .rev()
@@ -218,6 +232,7 @@ impl ChurnRun {
                 .ok_or_else(|| format!("a key was not imported: {key}"))?;
             self.records.push(Record::ImportedKey { id: id.to_owned() });
         }
+
         Ok(())
     }
 
@@ -229,6 +244,7 @@ impl ChurnRun {
             &format!("/v1/documents/{name}?now&allow_open"),
             body,
         )?;
+
         self.trace.line(
             "operator",
             format_args!(
@@ -237,6 +253,7 @@ impl ChurnRun {
                 text.len()
             ),
         );
+
         Ok(())
     }
 
@@ -246,11 +263,13 @@ impl ChurnRun {
         if !self.plan.has_documents() {
             return;
         }
+
         let name = format!("document-{}", self.records.len());
         let mut text = route(&name, "auth = 'none'");
         while text.len() < size {
             text += &format!("# {}\n", self.random_digits());
         }
+
         match self.apply(node, &name, &text) {
             Ok(()) => self.records.push(Record::Document { name }),
             Err(error) => self.ledger().failures.push(error.to_string()),

@@ -120,21 +120,25 @@ impl Plan {
         let (round, index) = (number / EPISODES.len(), number % EPISODES.len());
         let (episode, clusters) = EPISODES[index];
         let regions = *rng.pick(clusters);
+
         let storage = *rng.pick(&[
             Storage::NoDisks,
             Storage::SomeDisks,
             Storage::Disks,
             Storage::Documents,
         ]);
+
         let stale_ok = match episode {
             Episode::NeighbourDies | Episode::MinorityCutOff => Some(rng.between(5..=8)),
             _ => rng.one_in(3).then_some(10),
         };
+
         let tenants = match episode {
             Episode::TwoDie | Episode::ZoneDies => 80,
             _ if rng.one_in(5) => 8,
             _ => 0,
         };
+
         Self {
             episode,
             ends_with_rollout: round > 0 && regions.iter().sum::<usize>() <= 3 && rng.one_in(5),

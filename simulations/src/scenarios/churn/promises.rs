@@ -95,6 +95,7 @@ fn refused_caller(ledger: &Ledger) -> Option<String> {
             it.node == answer.node && it.status == answer.status && it.during.contains(&answer.at)
         })
     };
+
     describe(
         ledger
             .answers
@@ -124,6 +125,7 @@ fn wrong_count(ledger: &Ledger) -> Option<String> {
         "tenant {} has used {}, and {} counts {}",
         first.tenant, first.used, first.node, first.counted
     );
+
     Some(format!(
         "{} of {} counts are wrong: {example}",
         wrong.len(),
@@ -163,6 +165,7 @@ fn unreported_problem(ledger: &Ledger) -> Option<String> {
         .statuses
         .iter()
         .find(|it| !matches!(it.expected, Expected::Healed) && !is_as_expected(it))?;
+
     Some(format!(
         "at {at:?}, {node} lacks {expected:?} and lists {problems:?}"
     ))

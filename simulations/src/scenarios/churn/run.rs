@@ -92,6 +92,7 @@ impl Host {
         let gateway = loaded
             .gateway
             .ok_or_else(|| format!("the file of a node has mistakes: {:?}", loaded.problems))?;
+
         let options = StartOptions {
             insecure_dev: joining == Joining::InsecureDev,
             environment,
@@ -100,11 +101,13 @@ impl Host {
         let running = start_with_options(Arc::new(self.world), gateway, options).await?;
         let (ask, asked) = mpsc::channel(1);
         running.set_reload_sender(ask);
+
         tokio::select! {
             biased;
             () = self.stop.notified() => {}
             () = files.watch(&running, asked, |_| ()) => {}
         }
+
         running.drain(DRAIN_STEP, DRAIN_STEP).await;
         Ok(())
     }
@@ -122,6 +125,7 @@ impl ChurnRun {
             }
             Ok(())
         });
+
         Self {
             seed,
             plan,
@@ -220,11 +224,13 @@ impl ChurnRun {
             "operator",
             format_args!("{} starts at {} in {place:?}", NODES[node], loopback(node)),
         );
+
         let neighbours = NODES
             .into_iter()
             .enumerate()
             .map(|(other, name)| (loopback(other), self.sim.lookup(name)))
             .collect();
+
         // What a node reads and writes is not traced, because the seed does not determine the keys
         // of TLS.
         let world = SimWorld::new(
@@ -236,6 +242,7 @@ impl ChurnRun {
         )
         .with_neighbours(neighbours);
         world.set_clock(self.skipped.as_micros() as i64);
+
         let file = node_file(
             &self.plan,
             node,
@@ -243,6 +250,7 @@ impl ChurnRun {
             &self.secrets.provide(&world, node, place)?,
         );
         world.disk().replace(Path::new(FILE), file.as_bytes())?;
+
         let host = Host {
             place,
             world,
@@ -255,6 +263,7 @@ impl ChurnRun {
         self.running.push(node);
         self.publish_names();
         self.spawn(Rc::clone(&self.balancer).probe(node));
+
         Ok(node)
     }
 
@@ -265,6 +274,7 @@ impl ChurnRun {
             "operator",
             format_args!("day {} begins", self.skipped.as_secs() / 86_400),
         );
+
         for host in &self.hosts {
             host.world.set_clock(self.skipped.as_micros() as i64);
         }
@@ -280,6 +290,7 @@ impl ChurnRun {
             NO_RESPONSE,
             shim::elapsed()..shim::elapsed() + Duration::from_secs(3),
         );
+
         // turmoil drops the node's tasks, which may still write.
         let left = self.hosts[node].world.surviving_files(Some(&mut self.rng));
         self.sim.crash(NODES[node]);
@@ -309,6 +320,7 @@ impl ChurnRun {
                 .map(loopback)
                 .collect()
         };
+
         let names: HostNames = (0..self.plan.regions.len())
             .map(|region| (seed_name(region), addresses(region)))
             .collect();
@@ -331,10 +343,12 @@ impl ChurnRun {
                 node: NODES[*node],
                 unready_for: shim::elapsed() - since,
             });
+
             if !is_ready {
                 return Err(format!("the run ends without {}", NODES[*node]).into());
             }
         }
+
         Ok(())
     }
 
@@ -351,8 +365,10 @@ impl ChurnRun {
                 format!("{} has not stopped within {STOPPED_WITHIN:?}", NODES[node]).into(),
             );
         }
+
         self.running.retain(|other| *other != node);
         self.publish_names();
+
         Ok(())
     }
 
@@ -374,14 +390,17 @@ impl ChurnRun {
                     }
                 ),
             );
+
             if is_silent {
                 for other in &self.running {
                     self.sim.partition(NODES[*node], NODES[*other]);
                 }
             }
+
             self.balancer.remove(*node);
             self.sim.crash(NODES[*node]);
         }
+
         self.allow(nodes, NO_RESPONSE, shim::elapsed()..Duration::MAX);
         self.allow_for_loss(&self.running, nodes, Duration::MAX);
         self.publish_names();

@@ -62,6 +62,7 @@ impl KeyOperator<'_> {
         if shim::elapsed() >= self.until || !self.rng.one_in(3) {
             return Ok(());
         }
+
         let known: Vec<(String, KnownKey)> = self
             .register()
             .keys
@@ -74,6 +75,7 @@ impl KeyOperator<'_> {
         } else {
             ""
         };
+
         match (self.rng.between(0..=5), some) {
             (0 | 1, _) | (_, None) if known.len() < KEYS_MAX => {
                 let order = json!({
@@ -83,6 +85,7 @@ impl KeyOperator<'_> {
                 let (status, made) = self
                     .ask(admin, Method::POST, &format!("/v1/apikeys{wait}"), &order)
                     .await?;
+
                 if let (201, Some(id), Some(key)) =
                     (status, made["id"].as_str(), made["key"].as_str())
                 {
@@ -102,6 +105,7 @@ impl KeyOperator<'_> {
                     .keys
                     .entry(id.clone())
                     .and_modify(|known| known.revocation_requested = true);
+
                 let (status, _) = self
                     .ask(
                         admin,
@@ -110,6 +114,7 @@ impl KeyOperator<'_> {
                         &Value::Null,
                     )
                     .await?;
+
                 if status == 200 {
                     self.register()
                         .keys
@@ -131,6 +136,7 @@ impl KeyOperator<'_> {
                         &json!({ "key": known.key }),
                     )
                     .await?;
+
                 // Another node may have revoked the key since, and an unreliable disk may have lost
                 // it.
                 let may_be_revoked = self
@@ -138,6 +144,7 @@ impl KeyOperator<'_> {
                     .keys
                     .get(id)
                     .is_none_or(|known| known.revocation_requested);
+
                 if status == 200
                     && known.made_by == self.node
                     && !may_be_revoked
@@ -152,6 +159,7 @@ impl KeyOperator<'_> {
                     );
                     self.register().refused_own.get_or_insert(evidence);
                 }
+
                 if known.revoked.contains(&self.node) && verdict["result"] == "granted" {
                     let evidence = format!(
                         "{} accepts {id} at {:?}, which it has revoked",
@@ -163,6 +171,7 @@ impl KeyOperator<'_> {
             }
             _ => {}
         }
+
         Ok(())
     }
 
@@ -184,10 +193,12 @@ impl KeyOperator<'_> {
         for key in listed(&page)? {
             let mut key = key.clone();
             let id = key["id"].as_str().ok_or("a key has an id")?.to_owned();
+
             // Uses are no part of the record: each node knows its own at once, and those of others
             // a while later.
             key["last_used_here"].take();
             key["last_used"].take();
+
             if key["state"] == "revoked" {
                 // Only the revocation is compared: some nodes may know of a later edit, and others
                 // not.
@@ -197,8 +208,10 @@ impl KeyOperator<'_> {
                     "changed": key["changed"],
                 });
             }
+
             held.insert(id, key);
         }
+
         self.register().held.insert(self.node, held);
         Ok(())
     }
@@ -267,6 +280,7 @@ fn confirmed_keys_are_stored(register: &KeyRegister, nodes: &[&str]) -> Result<(
             }
         }
     }
+
     Ok(())
 }
 
@@ -286,10 +300,12 @@ fn records_are_equal(register: &KeyRegister, nodes: &[&str]) -> Result<(), Strin
             nodes.len()
         ));
     }
+
     let mut all = register.held.iter();
     let Some((first, expected)) = all.next() else {
         return Ok(());
     };
+
     for (node, held) in all {
         if let Some((id, key)) = expected.iter().find(|(id, key)| held.get(*id) != Some(key)) {
             return Err(format!(
@@ -299,6 +315,7 @@ fn records_are_equal(register: &KeyRegister, nodes: &[&str]) -> Result<(), Strin
                 nodes[*node]
             ));
         }
+
         if held.len() != expected.len() {
             return Err(format!(
                 "{} holds {} keys and {} {}",
@@ -309,5 +326,6 @@ fn records_are_equal(register: &KeyRegister, nodes: &[&str]) -> Result<(), Strin
             ));
         }
     }
+
     Ok(())
 }

@@ -98,6 +98,7 @@ impl ClusterFindings {
                 evidence,
             )
         });
+
         broken.into_iter().collect()
     }
 }
@@ -164,6 +165,7 @@ impl ClusterOperator {
             waits_for_cluster: self.plan.has_unreliable_disk(),
             register: &self.register,
         };
+
         loop {
             let poll = self.poll(restarts, &mut admin).await?;
             self.note(before.as_ref(), &poll);
@@ -173,6 +175,7 @@ impl ClusterOperator {
                 break;
             }
         }
+
         key_operator.poll(&mut admin).await?;
         let views = admin.get("/v1/views").await?;
         let views = self.views(&views)?;
@@ -180,6 +183,7 @@ impl ClusterOperator {
             "operator",
             format_args!("{} draws {views:?}", self.plan.nodes[self.node]),
         );
+
         self.findings().views.push(views);
         for limit in listed(&admin.get("/v1/limits?limit=500").await?)? {
             let name = limit["name"].as_str().ok_or("a limit has a name")?;
@@ -187,9 +191,12 @@ impl ClusterOperator {
                 .limits
                 .insert(name.to_owned(), limit.clone());
         }
+
         drop(admin);
+
         // The closed connection has to reach the node.
         sleep(Duration::from_millis(50)).await;
+
         Ok(())
     }
 
@@ -205,6 +212,7 @@ impl ClusterOperator {
                     .as_str()
                     .ok_or_else(|| format!("{member} has no {key}"))
             };
+
             let name = text("name")?;
             let number = self
                 .plan
@@ -212,6 +220,7 @@ impl ClusterOperator {
                 .iter()
                 .position(|node| *node == name)
                 .ok_or_else(|| format!("{name} is nobody"))?;
+
             let seen = Seen {
                 seen: text("seen")?.to_owned(),
                 generation: member["generation"]
@@ -222,6 +231,7 @@ impl ClusterOperator {
             };
             members.insert(number, seen);
         }
+
         Ok(MemberPoll {
             at: shim::elapsed(),
             by: self.node,
@@ -239,11 +249,13 @@ impl ClusterOperator {
                     Some(true) => "a link to it",
                     Some(false) => "a link from it",
                 };
+
                 let whether = if seen.represents {
                     ", representative"
                 } else {
                     ""
                 };
+
                 let by = self.plan.nodes[self.node];
                 let seen_node = self.plan.nodes[*number];
                 let Seen {
@@ -257,6 +269,7 @@ impl ClusterOperator {
                 );
             }
         }
+
         for number in before
             .iter()
             .flat_map(|before| before.members.keys())
@@ -270,6 +283,7 @@ impl ClusterOperator {
                 ),
             );
         }
+
         self.findings().polls.push(poll.clone());
     }
 
@@ -280,6 +294,7 @@ impl ClusterOperator {
                 .map(str::to_owned)
                 .ok_or_else(|| format!("{value} is not text"))
         };
+
         let mut cells = Vec::new();
         for row in listed(&views["views"])? {
             let by = text(&row["by"])?;
@@ -291,10 +306,12 @@ impl ClusterOperator {
                 ));
                 continue;
             }
+
             for (name, how) in row["sees"].as_object().ok_or("a row sees somebody")? {
                 cells.push((by.clone(), name.clone(), text(how)?));
             }
         }
+
         Ok(Views {
             by: self.node,
             members: listed(&views["members"])?
@@ -324,6 +341,7 @@ mod tests {
             };
             findings.violations(&["a", "b", "c"]).len()
         };
+
         assert_eq!(
             broken(&[((0, 1), 1), ((2, 1), 1), ((2, 0), 1), ((1, 0), 0)]),
             0

@@ -160,6 +160,7 @@ impl ClusterPlan {
                 closed.extend(paths.iter().copied());
             }
         }
+
         closed
     }
 
@@ -174,6 +175,7 @@ impl ClusterPlan {
                 slow.extend(paths.iter().map(|path| (*path, *latency)));
             }
         }
+
         slow
     }
 
@@ -197,6 +199,7 @@ impl ClusterPlan {
                     | FaultKind::Loss { .. }
             )
         };
+
         let of_faults = self
             .faults
             .iter()
@@ -242,6 +245,7 @@ impl ClusterPlan {
                 && !closed.contains(&(there, here))
                 && (acquainted(one, two) || acquainted(two, one))
         };
+
         let mut reached = BTreeSet::from([node]);
         let mut next = vec![node];
         while let Some(from) = next.pop() {
@@ -251,6 +255,7 @@ impl ClusterPlan {
                 }
             }
         }
+
         reached
     }
 
@@ -280,30 +285,37 @@ impl ClusterPlan {
                 }
             }
         }
+
         if due.is_empty() {
             return due;
         }
+
         let closed = self.closed(now);
         for (from, to) in closed.difference(&active.closed) {
             sim.partition_oneway(*from, *to);
         }
+
         for (from, to) in active.closed.difference(&closed) {
             sim.repair_oneway(*from, *to);
         }
+
         active.closed = closed;
         let slow = self.slow(now);
         for ((from, to), _) in active.slow.difference(&slow) {
             latencies.set(self, sim, from, to);
         }
+
         for ((from, to), latency) in slow.difference(&active.slow) {
             sim.set_link_latency(*from, *to, *latency);
         }
+
         active.slow = slow;
         let endpoints = self
             .endpoints
             .iter()
             .enumerate()
             .map(|(region, host)| (*host, FaultKind::Loss { region }));
+
         for (host, loss) in endpoints.chain(self.store.map(|host| (host, FaultKind::Store))) {
             let lost = self
                 .faults
@@ -312,10 +324,12 @@ impl ClusterPlan {
             if lost && active.lost.insert(host) {
                 sim.crash(host);
             }
+
             if !lost && active.lost.remove(host) {
                 sim.bounce(host);
             }
         }
+
         due
     }
 
@@ -335,6 +349,7 @@ impl ClusterPlan {
                 back.push(node);
             }
         }
+
         (ended, back)
     }
 
@@ -397,6 +412,7 @@ impl Latencies {
         } else {
             self.far
         };
+
         sim.set_link_latency(one, two, least);
         sim.set_link_max_message_latency(one, two, most);
     }
@@ -488,6 +504,7 @@ pub(crate) fn between(
             }
         }
     }
+
     paths
 }
 

@@ -62,6 +62,7 @@ impl CutsCaller {
                 number += 1;
             }
         }
+
         // The drain of the node closes the connections that are still open.
         self.history.caller_done();
         std::future::pending::<()>().await;
@@ -75,12 +76,14 @@ impl CutsCaller {
             Ok(sender) => sender,
             Err(how) => return self.history.answered(id, RequestOutcome::None(how)),
         };
+
         let request = Request::get(&path)
             .header(header::HOST, "shop.example")
             .header("x-request", id.to_string());
         let request = request
             .body(Full::default())
             .expect("the parts of the request are valid");
+
         // After a timeout the request stays on record without an answer.
         if let Ok(answer) = timeout(PATIENCE, exchange(&mut sender, request)).await {
             self.history.answered(id, answer);

@@ -22,6 +22,7 @@ pub(super) fn draw(rng: &mut SeededRng) -> ClusterPlan {
             starts: rng.millis(0..=2_000),
         })
         .collect();
+
     let seeds: Vec<usize> = (0..rng.between(1..=2))
         .map(|_| rng.between(0..=count as u64 - 1) as usize)
         .collect();
@@ -30,6 +31,7 @@ pub(super) fn draw(rng: &mut SeededRng) -> ClusterPlan {
             .iter_mut()
             .for_each(|place| place.starts = Duration::ZERO);
     }
+
     let (nodes, endpoints) = (NODES[..count].to_vec(), ENDPOINTS[..regions].to_vec());
     let mut plan = ClusterPlan {
         nodes,
@@ -44,9 +46,11 @@ pub(super) fn draw(rng: &mut SeededRng) -> ClusterPlan {
         } else {
             QUIET
         };
+
     for _ in 0..rng.between(1..=3) {
         let (ends, faults) = episode(&plan, rng, at);
         plan.faults.extend(faults);
+
         // Some episodes begin before the cluster has recovered from the last one.
         at = ends
             + if rng.one_in(2) {
@@ -55,6 +59,7 @@ pub(super) fn draw(rng: &mut SeededRng) -> ClusterPlan {
                 QUIET
             };
     }
+
     plan.faults.sort_by_key(|fault| fault.begins);
     plan
 }
@@ -67,16 +72,20 @@ fn episode(plan: &ClusterPlan, rng: &mut SeededRng, begins: Duration) -> (Durati
     } else {
         QUIET + rng.millis(0..=6_000)
     };
+
     let mut faults: Vec<Fault> = Vec::new();
     for _ in 0..rng.between(1..=3) {
         let kind = kind(plan, rng);
+
         // Each node has at most one fault per episode that ends its process.
         let same = |fault: &Fault| {
             fault.kind.ends_process().is_some() && fault.kind.ends_process() == kind.ends_process()
         };
+
         if faults.iter().any(same) {
             continue;
         }
+
         let begins = begins + rng.millis(0..=1_000);
         faults.push(Fault {
             kind,
@@ -84,6 +93,7 @@ fn episode(plan: &ClusterPlan, rng: &mut SeededRng, begins: Duration) -> (Durati
             ends: begins + lasts + rng.millis(0..=1_000),
         });
     }
+
     (
         faults
             .iter()
@@ -101,6 +111,7 @@ fn kind(plan: &ClusterPlan, rng: &mut SeededRng) -> FaultKind {
         (than + rng.between(1..=count as u64 - 1) as usize) % count
     };
     let one_way = |rng: &mut SeededRng| rng.one_in(3);
+
     match rng.between(0..=9) {
         0 => {
             let one = any(rng, regions);
@@ -131,6 +142,7 @@ fn kind(plan: &ClusterPlan, rng: &mut SeededRng) -> FaultKind {
                 .map(|region| plan.nodes_of(region).collect::<Vec<_>>())
                 .max_by_key(Vec::len)
                 .unwrap_or_default();
+
             let (mut one, mut two) = (Vec::new(), Vec::new());
             for (number, member) in members.into_iter().enumerate() {
                 let first = number == 0 || (number > 1 && rng.one_in(2));
@@ -140,6 +152,7 @@ fn kind(plan: &ClusterPlan, rng: &mut SeededRng) -> FaultKind {
                     two.push(nodes[member])
                 }
             }
+
             FaultKind::cut("inside a region", &one, &two, one_way(rng))
         }
         3 => {
@@ -161,6 +174,7 @@ fn kind(plan: &ClusterPlan, rng: &mut SeededRng) -> FaultKind {
                     }
                 }
             }
+
             FaultKind::Cut {
                 what: "here and there".to_owned(),
                 paths,

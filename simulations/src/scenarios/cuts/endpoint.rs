@@ -66,6 +66,7 @@ impl CutsEndpoint {
         if head.uri.path() == "/health" {
             return Ok(Response::default());
         }
+
         let named = head
             .headers
             .get("x-request")
@@ -74,6 +75,7 @@ impl CutsEndpoint {
         let id = named.ok_or_else(|| io::Error::other("the request has lost its name"))?;
         self.history.arrived(self.host, id, reused);
         body.collect().await.map_err(io::Error::other)?;
+
         let echo = format!("{} {}\n", head.method, head.uri.path());
         let answer = Response::builder().header("x-request", id.to_string());
         answer.body(Full::from(echo)).map_err(io::Error::other)

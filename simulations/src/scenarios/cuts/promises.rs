@@ -110,6 +110,7 @@ fn failures_are_explained(run: &CutsRecords<'_>) -> Result<(), String> {
         let touches = |endpoint: &str, path: &(&str, &str)| {
             *path == (node, endpoint) || *path == (endpoint, node)
         };
+
         let was_cut = |endpoint: &str| {
             run.plan.faults.iter().any(|fault| {
                 fault.kind.paths().any(|path| touches(endpoint, path))
@@ -117,6 +118,7 @@ fn failures_are_explained(run: &CutsRecords<'_>) -> Result<(), String> {
                     && fault.ends >= since
             })
         };
+
         if let Some(reached) = run
             .plan
             .endpoints
@@ -129,6 +131,7 @@ fn failures_are_explained(run: &CutsRecords<'_>) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -163,12 +166,14 @@ fn reachable_nodes_are_alive(run: &CutsRecords<'_>) -> Result<(), String> {
         if !settled(run.plan, poll.at) {
             continue;
         }
+
         let alive: BTreeSet<usize> = poll
             .members
             .iter()
             .filter(|(_, member)| member.seen == "alive")
             .map(|(number, _)| *number)
             .collect();
+
         let within = run.plan.reached_from(poll.by, poll.at, |_, _| true);
         let reached = run.plan.reached_from(poll.by, poll.at, |one, two| {
             run.plan.seeds.contains(&two) || seen.contains(&(one, two))
@@ -184,6 +189,7 @@ fn reachable_nodes_are_alive(run: &CutsRecords<'_>) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -195,6 +201,7 @@ fn unreachable_nodes_are_gone(run: &CutsRecords<'_>) -> Result<(), String> {
         if !settled(run.plan, poll.at) {
             continue;
         }
+
         let reached = run.plan.reached_from(poll.by, poll.at, |_, _| true);
         for other in known.difference(&reached) {
             let seen = poll
@@ -209,6 +216,7 @@ fn unreachable_nodes_are_gone(run: &CutsRecords<'_>) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -226,9 +234,11 @@ fn generations_grow(run: &CutsRecords<'_>) -> Result<(), String> {
                 ));
             }
         }
+
         let Some(own) = poll.members.get(&poll.by) else {
             return Err(format!("{} does not know itself", NODES[poll.by]));
         };
+
         let (restarts, generation) = own_generations
             .insert(poll.by, (poll.restarts, own.generation))
             .unwrap_or((poll.restarts, own.generation));
@@ -239,6 +249,7 @@ fn generations_grow(run: &CutsRecords<'_>) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -251,6 +262,7 @@ fn one_link(run: &CutsRecords<'_>) -> Result<(), String> {
         if !settled(run.plan, poll.at) {
             continue;
         }
+
         let closed = run.plan.closed(poll.at);
         for (peer, there) in latest
             .iter()
@@ -262,12 +274,14 @@ fn one_link(run: &CutsRecords<'_>) -> Result<(), String> {
             {
                 continue;
             }
+
             let (us, them) = (NODES[poll.by], NODES[*peer]);
             let unacquainted =
                 !poll.members.contains_key(peer) && !there.members.contains_key(&poll.by);
             let one_is_seed = [poll.by, *peer]
                 .iter()
                 .any(|node| run.plan.seeds.contains(node));
+
             let here = poll.members.get(peer).and_then(|member| member.link);
             let there = there.members.get(&poll.by).and_then(|member| member.link);
             let is_cut = closed.contains(&(us, them)) || closed.contains(&(them, us));
@@ -279,6 +293,7 @@ fn one_link(run: &CutsRecords<'_>) -> Result<(), String> {
                 // instant.
                 (Some(_), None) | (None, Some(_)) => !neighbours,
             };
+
             if !right {
                 return Err(format!(
                     "{us} and {them} at {:?} (cut: {is_cut}): dialed by us {here:?}, and {there:?}",
@@ -287,6 +302,7 @@ fn one_link(run: &CutsRecords<'_>) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -298,6 +314,7 @@ fn all_nodes_are_visible(run: &CutsRecords<'_>) -> Result<(), String> {
             .get(&node)
             .map_or(0, |member| member.generation)
     };
+
     for poll in &last {
         for (node, name) in NODES.iter().enumerate().take(last.len()) {
             match poll.members.get(&node) {
@@ -312,6 +329,7 @@ fn all_nodes_are_visible(run: &CutsRecords<'_>) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -323,6 +341,7 @@ fn views_agree(run: &CutsRecords<'_>) -> Result<(), String> {
             run.plan.places.len()
         ));
     }
+
     let all: Vec<&str> = NODES[..run.plan.places.len()].to_vec();
     for views in &run.findings.views {
         let by = NODES[views.by];
@@ -332,15 +351,18 @@ fn views_agree(run: &CutsRecords<'_>) -> Result<(), String> {
                 views.members, views.disagree
             ));
         }
+
         if let Some((observer, observed, how)) =
             views.cells.iter().find(|(_, _, how)| how != "alive")
         {
             return Err(format!("{by} draws that {observer} sees {observed} {how}"));
         }
+
         if views.cells.len() != all.len() * all.len() {
             return Err(format!("{by} draws {:?}", views.cells));
         }
     }
+
     Ok(())
 }
 

@@ -85,6 +85,7 @@ pub(crate) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         seeds: vec![0],
         ..ClusterPlan::default()
     });
+
     let mut supervisor = Supervisor {
         run: DocumentRun::new(seed, &plan, LONG_TICK, trace, history),
         plan: &plan,
@@ -107,6 +108,7 @@ impl Supervisor<'_> {
         self.wait(2 * FIRST_CHANGE)?;
         let first = self.change(Action::Put(Content::Answer));
         let earlier = self.send(first)?;
+
         // Nodes go back to their last good configuration, and without one to that before the last
         // change.
         let is_good = case == Case::AtStart && self.rng.one_in(3);
@@ -115,6 +117,7 @@ impl Supervisor<'_> {
         } else {
             SETTLED_WITHIN
         })?;
+
         let mut change = Change {
             with_trial: true,
             ..self.change(Action::Put(Content::Secret))
@@ -123,11 +126,14 @@ impl Supervisor<'_> {
             Case::Tried | Case::AtStart | Case::Late => Vec::new(),
             Case::TriedElsewhere => vec![self.plan.nodes[change.node]],
         };
+
         if matches!(case, Case::Tried | Case::TriedElsewhere) {
             self.spoil_file();
         }
+
         let crashing = self.send(change)?;
         self.late = (case == Case::Late).then_some(crashing);
+
         match case {
             Case::Tried | Case::TriedElsewhere => self.after_trial(earlier, crashing),
             Case::AtStart => {
@@ -151,6 +157,7 @@ impl Supervisor<'_> {
     fn after_trial(&mut self, earlier: Mark, crashing: Mark) -> Result<(), Violation> {
         self.wait(PATIENCE)?;
         self.run.close()?;
+
         let is_stored = self.run.ledger.lock().history_of(crashing).next().is_some();
         let is_contained =
             !is_stored && self.crashes.iter().sum::<u32>() == 1 && self.all_serve(earlier);
@@ -170,18 +177,21 @@ impl Supervisor<'_> {
             "nodes that keep crashing come up with the earlier configuration",
             has_gone_back,
         )?;
+
         // A slow operator comes after the nodes have tried the change again.
         let delay = if self.rng.one_in(3) {
             self.rng.millis(120_000..=270_000)
         } else {
             self.rng.millis(0..=10_000)
         };
+
         self.wait(delay)?;
         let mut rollback = self.roll_back()?;
         if self.run.ledger.lock().changes[rollback].answer.is_none() {
             // Its node has crashed meanwhile.
             rollback = self.roll_back()?;
         }
+
         self.wait(2 * SETTLED_WITHIN)?;
         let is_accepted = self.run.ledger.lock().changes[rollback]
             .answer
@@ -200,11 +210,13 @@ impl Supervisor<'_> {
         self.run.close()?;
         const STAYS_GONE: &str =
             "a change that was rolled back does not return with a restart, and no node holds";
+
         self.check(
             131,
             STAYS_GONE,
             self.crashes == crashes && self.all_serve(earlier),
         )?;
+
         disagreement(&self.run.ledger.lock(), self.plan).map_or(Ok(()), |evidence| {
             Err(Violation::new(131, STAYS_GONE, evidence))
         })
@@ -222,6 +234,7 @@ impl Supervisor<'_> {
             shim::elapsed(),
             self.crashes
         );
+
         if holds {
             Ok(())
         } else {
@@ -288,6 +301,7 @@ impl Supervisor<'_> {
         {
             self.kill(node);
         }
+
         if self.starts_at[node].take_if(|at| *at <= now).is_some() {
             self.trace.line(
                 "network",

@@ -132,6 +132,7 @@ impl Ledger {
                 .and_then(|text| text.rsplit(' ').next())
                 == Some(&message)
         };
+
         self.reports
             .values()
             .flat_map(|report| &report.history)
@@ -184,12 +185,14 @@ impl Content {
         const ANSWER: &str = "respond = { body = \"hello\" }";
         const OPEN: &str = "auth = \"none\"";
         const FORWARD: &str = "service = \"shop\"";
+
         let route = |id: &str, path: &str, keys: &[&str]| {
             format!(
                 "[[route]]\nid = \"{id}\"\nmatch = \"/{path}\"\n{}\n",
                 keys.join("\n")
             )
         };
+
         let own = |keys: &[&str]| route(document, document, keys);
         let rest = match self {
             Self::Nothing => String::new(),
@@ -207,10 +210,12 @@ impl Content {
                 &format!("response.set = {{ x-key = {{ file = \"{SECRET}\" }} }}"),
             ]),
         };
+
         let [first, second] = ["first", "second"].map(|which| {
             let id = format!("{document}-{which}-m{mark}");
             route(&id, &id, &[ANSWER, OPEN])
         });
+
         json!({
             "main": "a.toml",
             "files": {

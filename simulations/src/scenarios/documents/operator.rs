@@ -50,15 +50,18 @@ impl DocumentOperator {
                 );
                 self.ledger.lock().served.push(served);
             }
+
             for mark in self.take_due() {
                 spawn_local(self.clone().send(mark, admin, token.to_owned()));
             }
+
             if self.owes_report() {
                 let report = self
                     .report(&gateway, AdminClient::connect(admin, token).await?)
                     .await?;
                 self.ledger.lock().reports.insert(self.node, report);
             }
+
             if timeout(self.tick, stop.notified()).await.is_ok() {
                 return Ok(());
             }
@@ -71,6 +74,7 @@ impl DocumentOperator {
             node: self.node,
             ..Served::default()
         };
+
         for route in gateway.routes.iter() {
             let marks = served
                 .marks
@@ -81,6 +85,7 @@ impl DocumentOperator {
                 served.open.insert(route.id.as_str().to_owned());
             }
         }
+
         served
     }
 
@@ -95,6 +100,7 @@ impl DocumentOperator {
                 due.push(mark);
             }
         }
+
         due
     }
 
@@ -110,12 +116,14 @@ impl DocumentOperator {
             "operator",
             format_args!("m{mark} at {}: {action:?}: {method} {path}", self.name),
         );
+
         let asked = async {
             AdminClient::connect(admin, &token)
                 .await?
                 .ask(method, &path, body)
                 .await
         };
+
         match asked.await {
             Ok((status, body)) => {
                 let body: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -124,6 +132,7 @@ impl DocumentOperator {
                 } else {
                     body.to_string()
                 };
+
                 self.trace
                     .line("operator", format_args!("m{mark} got {status}: {said}"));
                 self.ledger.lock().changes[mark].answer = Some(Answer {
@@ -162,10 +171,12 @@ impl DocumentOperator {
                 )
             }
         };
+
         let mut path = format!("/v1/documents/{}{page}?message=m{mark}", change.document);
         path.extend((!change.with_trial).then_some("&now"));
         path.extend(change.allow_open.then_some("&allow_open"));
         path.extend(change.skip.iter().map(|node| format!("&skip={node}")));
+
         (method, path, body)
     }
 
@@ -182,8 +193,10 @@ impl DocumentOperator {
             .iter()
             .find(|member| member["name"] == self.name)
             .ok_or("a node lists itself")?;
+
         self.trace
             .line("operator", format_args!("{} lists {conflicts}", self.name));
+
         Ok(FinalReport {
             served: self.served(gateway),
             revision: gateway.revision.to_string(),

@@ -66,15 +66,18 @@ pub(super) fn disagreement(ledger: &Ledger, plan: &ClusterPlan) -> Option<String
         else {
             return Some(format!("{name} gives no report"));
         };
+
         if let Some(why) = &report.hold {
             return Some(format!("{name} holds: {why}"));
         }
+
         if report.revision != first.revision {
             return Some(format!(
                 "{name} serves {:?}, and {} {:?}",
                 report.served.marks, plan.nodes[0], first.served.marks
             ));
         }
+
         let [own, other] = [report, first].map(|report| Value::from(report.conflicts.clone()));
         (own != other).then(|| format!("{name} lists {own}, and {} {other}", plan.nodes[0]))
     })
@@ -87,6 +90,7 @@ fn broken_document(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
                 && matches!(change.action, Action::Put(_))
                 && change.sent.is_some_and(|sent| sent <= served.at)
         };
+
         let is_whole = |document: &str, marks: &[Mark]| {
             matches!(
                 marks,
@@ -98,6 +102,7 @@ fn broken_document(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
                             .is_some_and(|change| is_written(document, change))
             )
         };
+
         let (document, marks) = served
             .marks
             .iter()
@@ -124,9 +129,11 @@ fn lost_change(ledger: &Ledger, _: &ClusterPlan) -> Option<String> {
                 Action::Remove => served.is_none(),
                 Action::Undo | Action::Restore(_) => true,
             };
+
             let is_in_history = ledger.history_of(mark).any(|entry| {
                 entry["state"] == "replaced" || entry["state"] == "served" && is_served
             });
+
             let is_listed = report.conflicts.iter().any(|conflict| {
                 let is_explained = conflict["why"].as_str().is_some_and(|why| !why.is_empty());
                 is_explained
@@ -146,11 +153,13 @@ fn refused_but_kept(ledger: &Ledger, _: &ClusterPlan) -> Option<String> {
                 .values()
                 .any(|it| it.served.mark(change.document) == Some(mark))
     };
+
     let (mark, change) = ledger
         .changes
         .iter()
         .enumerate()
         .find(|(mark, change)| change.is_refused() && is_kept(*mark, change))?;
+
     Some(format!("m{mark} of {}", change.document))
 }
 
@@ -175,6 +184,7 @@ fn refused_in_cut(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
                 }
                 (_, Some(_)) => during.contains(&fault.begins) || during.contains(&fault.ends),
             };
+
             (change.revision().is_none() && !plan.faults.iter().any(disturbs))
                 .then(|| format!("m{mark} got {:?}", change.answer))
         })
@@ -185,6 +195,7 @@ fn opened_route(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
         served.open.iter().find_map(|route| {
             let mark = served.mark(route)?;
             let change = ledger.changes.get(mark)?;
+
             // A rollback brings the same mark back, and its author may have seen the route open.
             let excuses = |other: &Change| match other.action {
                 _ if other.sent.is_none_or(|sent| sent > served.at) => false,
@@ -195,6 +206,7 @@ fn opened_route(ledger: &Ledger, plan: &ClusterPlan) -> Option<String> {
                 }
                 _ => other.document == "main" && other.allow_open,
             };
+
             (saw_protected(ledger, change) && !ledger.changes.iter().any(excuses)).then(|| {
                 format!(
                     "{} serves {route} of m{mark} open at {:?}",
@@ -211,6 +223,7 @@ fn saw_protected(ledger: &Ledger, change: &Change) -> bool {
     let (Some(sent), Some(answer)) = (change.sent, &change.answer) else {
         return false;
     };
+
     let has_provider = |served: &Served| {
         let main = served
             .mark("main")
@@ -221,12 +234,14 @@ fn saw_protected(ledger: &Ledger, change: &Change) -> bool {
                 && !is_on_trial(main, sent)
         })
     };
+
     let at_node = || {
         ledger
             .served
             .iter()
             .filter(|served| served.node == change.node)
     };
+
     matches!(
         change.action,
         Action::Put(Content::Answer | Content::Forward | Content::Contested)
@@ -280,11 +295,13 @@ mod tests {
                 status: 200,
                 body: json!({ "stored": true, "revision": format!("r{mark}") }),
             });
+
             ledger.add(Change {
                 sent: Some(at),
                 answer,
                 ..Change::new(at, 0, document, Action::Put(content))
             });
+
             report.served.at = at;
             report
                 .served
@@ -295,6 +312,7 @@ mod tests {
                 .push(json!({ "message": format!("m{mark}"), "state": "served" }));
             ledger.served.push(report.served.clone());
         }
+
         ledger.reports = [(0, report.clone()), (1, report)].into();
         ledger
     }
@@ -302,6 +320,7 @@ mod tests {
     fn broken(edit: impl FnOnce(&mut Ledger)) -> Vec<u32> {
         let mut ledger = sound();
         edit(&mut ledger);
+
         violations(
             &ledger,
             &ClusterPlan {
@@ -322,6 +341,7 @@ mod tests {
                 .iter_mut()
                 .for_each(|answer| answer.status = 409)
         };
+
         assert_eq!(broken(|_| {}), [0; 0]);
         assert_eq!(
             broken(|it| _ = it
@@ -362,6 +382,7 @@ mod tests {
                     json!({ "why": "another came later", "restore": "shoal rollback orders r1" }),
                 );
             }
+
             ledger.served[3].open.insert("orders".into());
             ledger.changes[0].allow_open = true;
         });

@@ -56,11 +56,13 @@ impl DocumentRun {
         plan.endpoints
             .iter()
             .for_each(|host| sim.host(*host, move || accept_all(live.port())));
+
         let in_region = |host: &&str| {
             [live, dead]
                 .map(|address| (address, SocketAddr::new(sim.lookup(*host), address.port())))
                 .into()
         };
+
         let ledger = SharedLedger::default();
         let setup = ClusterSetup {
             seed,
@@ -88,6 +90,7 @@ impl DocumentRun {
                 ]
             },
         };
+
         let cluster = SimCluster::build(&mut sim, plan, latencies, setup, trace, history);
         Self {
             sim,
@@ -120,6 +123,7 @@ impl DocumentRun {
         {
             self.step()?;
         }
+
         Ok(())
     }
 }

@@ -26,10 +26,12 @@ impl MeasurementTable<'_> {
             burst: BURST,
             ..LimitClusterSetup::new(self.seed, nodes, regions)
         };
+
         let strict = Some(StrictMode {
             within: StrictScope::Cluster,
             wait: Duration::from_millis(240),
         });
+
         // The promise is the requests in flight, one more that is admitted while a charge travels,
         // and one for each node if messages are lost. An eighth of the quota is another seven.
         let cases = [
@@ -75,6 +77,7 @@ impl MeasurementTable<'_> {
             ),
             ("5 nodes, three bursts each", setup(5, 1), 1, 3 * BURST, 2.0),
         ];
+
         for (what, setup, in_flight, cost, most) in cases {
             let (beyond, used) = play(setup, in_flight, cost);
             let what = format!("cost afterwards: {what}");
@@ -100,8 +103,10 @@ fn play(setup: LimitClusterSetup, in_flight: usize, cost: u64) -> (f64, f64) {
             |quota| quota as f64,
         )
     };
+
     let mut cluster = LimitCluster::new(setup);
     cluster.carry_debt();
+
     // For each request in flight, its node and when its response ends.
     let mut open: Vec<(usize, Duration)> = Vec::new();
     let (mut used, mut beyond, mut turn) = (0.0, 0.0_f64, 0);
@@ -114,6 +119,7 @@ fn play(setup: LimitClusterSetup, in_flight: usize, cost: u64) -> (f64, f64) {
             cluster.ask(node);
             turn += 1;
         }
+
         // The owner of a strict limit has replied by then.
         cluster.skip_to(now + PAUSE);
         if cluster.log.admitted(0.0, SECONDS + 1.0) > before {
@@ -122,5 +128,6 @@ fn play(setup: LimitClusterSetup, in_flight: usize, cost: u64) -> (f64, f64) {
             beyond = beyond.max(used - allowed(now));
         }
     }
+
     (beyond, used / allowed(cluster.now))
 }

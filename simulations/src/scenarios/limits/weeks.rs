@@ -51,6 +51,7 @@ impl MeasurementTable<'_> {
             network: LOSSY,
             ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
         });
+
         let mut rng = SeededRng::of(self.seed, "weeks");
         let (mut least, mut more, mut most_with_fault) = (f64::INFINITY, 0.0_f64, 0.0_f64);
         for hour in (0..7 * 24).map(|hour| hour * HOUR) {
@@ -58,6 +59,7 @@ impl MeasurementTable<'_> {
             let demand: [f64; REGIONS] = std::array::from_fn(|_| DEMAND[rng.below(DEMAND.len())]);
             let (node, fault) = (rng.below(NODES), rng.one_in(4).then(|| rng.below(4)));
             self.ask_until(&mut cluster, hour + MINUTE, demand, &mut rng);
+
             match fault {
                 None => {}
                 Some(0) => cluster.kill(node),
@@ -67,6 +69,7 @@ impl MeasurementTable<'_> {
                     .into_iter()
                     .for_each(|(one, other)| cluster.cut(one, other)),
             }
+
             self.ask_until(&mut cluster, hour + MINUTE + NOTICED, demand, &mut rng);
             cluster.update_visibility();
             self.ask_until(&mut cluster, hour + 2 * MINUTE, demand, &mut rng);
@@ -75,23 +78,28 @@ impl MeasurementTable<'_> {
                 Some(0) => cluster.restart(node),
                 Some(_) => cluster.heal(),
             }
+
             self.ask_until(&mut cluster, hour + 2 * MINUTE + NOTICED, demand, &mut rng);
             cluster.update_visibility();
             self.ask_until(&mut cluster, hour + 3 * MINUTE, demand, &mut rng);
             let (from, to) = (hour.as_secs_f64(), (hour + HOUR).as_secs_f64());
+
             // With few requests the ratio says nothing.
             let (admitted, ideal) = (cluster.log.admitted(from, to), cluster.log.ideal(from, to));
             if ideal < 100.0 {
                 continue;
             }
+
             if fault.is_some() {
                 most_with_fault = most_with_fault.max(admitted / ideal);
             } else {
                 (least, more) = (least.min(admitted / ideal), more.max(admitted - ideal));
             }
         }
+
         let what = "a week of 60 a minute, 9 nodes, 3 regions";
         self.row(what, "of what one bucket admits", 0.97..=1.0, least);
+
         // Nodes reserve half of a burst for themselves until they know of the demand at other
         // nodes.
         self.row(what, "more tokens in any hour", 0.0..=30.0, more);
@@ -117,10 +125,12 @@ impl MeasurementTable<'_> {
             } else {
                 until
             };
+
             cluster.skip_to(next.min(until));
             if next >= until {
                 return;
             }
+
             let mut at = rng.fraction() * sum;
             let region = demand.iter().position(|demand| {
                 at -= demand;
@@ -143,11 +153,13 @@ impl MeasurementTable<'_> {
             network: LOSSY,
             ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
         });
+
         let mut rng = SeededRng::of(self.seed, "seldom");
         while cluster.now < 4 * WEEK {
             cluster.skip_to(cluster.now + rng.millis(60_000..=24 * 3_600_000));
             cluster.ask(rng.below(NODES));
         }
+
         let until = cluster.now.as_secs_f64() + 1.0;
         let admitted = cluster.log.admitted(0.0, until) / cluster.log.ideal(0.0, until);
         self.row(
@@ -165,6 +177,7 @@ impl MeasurementTable<'_> {
             network: LOSSY,
             ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
         });
+
         let mut rng = SeededRng::of(self.seed, "days");
         let (mut least, mut most) = (f64::INFINITY, 0.0_f64);
         for day in 1..=28 {
@@ -174,12 +187,14 @@ impl MeasurementTable<'_> {
                 [2_000.0 / DAY.as_secs_f64() / REGIONS as f64; REGIONS],
                 &mut rng,
             );
+
             let admitted = cluster
                 .log
                 .admitted(((day - 1) * DAY).as_secs_f64(), (day * DAY).as_secs_f64())
                 / 1_000.0;
             (least, most) = (least.min(admitted), most.max(admitted));
         }
+
         let what = "four weeks of 1,000 a day, twice as much is wanted";
         self.row(what, "any day, of the quota", 1.0..=1.01, most);
         self.row(what, "the least of any day", 1.0..=1.01, least);

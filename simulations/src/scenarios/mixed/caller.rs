@@ -54,18 +54,21 @@ pub(super) async fn keep_calling(
             rng.millis(50..=350)
         })
         .await;
+
         let call = {
             let mut ledger = ledger.lock();
             let ready = ledger.ready_nodes();
             if !ledger.are_callers_active || ready.is_empty() {
                 continue;
             }
+
             let node = *rng.pick(&ready);
             let is_strike = from == Place::Street && ledger.strikes_wanted > 0;
             ledger.strikes_wanted -= usize::from(is_strike);
             let is_repeatable = |call: &&Call| {
                 (call.idempotency_key.is_some() || call.prefers_async) && call.from == from
             };
+
             let repeatable = ledger.calls.iter().rev().take(20).find(is_repeatable);
             match repeatable.filter(|_| rng.one_in(15)) {
                 _ if is_strike => Call {
@@ -89,6 +92,7 @@ pub(super) async fn keep_calling(
                     } else {
                         ledger.mcp_sessions.get(&call.path).cloned()
                     };
+
                     Call {
                         mcp_session,
                         ..call
@@ -96,6 +100,7 @@ pub(super) async fn keep_calling(
                 }
             }
         };
+
         spawn_local(send(ledger.clone(), call));
     }
 }
@@ -109,15 +114,18 @@ pub(super) async fn send(ledger: SharedLedger, call: Call) -> Call {
         let headers = headers(&call, call.key.map(|key| &*ledger.keys[key].value));
         (number, call, headers)
     };
+
     let patience = if call.habits.contains("leaving") {
         LEAVES_AFTER
     } else {
         PATIENCE
     };
+
     let answer = match timeout(patience, exchange(&call, headers)).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err("the caller leaves".to_owned()),
     };
+
     let mut ledger = ledger.lock();
     match &answer {
         Ok(answer) => ledger.trace.line(
@@ -128,6 +136,7 @@ pub(super) async fn send(ledger: SharedLedger, call: Call) -> Call {
             .trace
             .line("caller", format_args!("{call} got nothing: {why}")),
     }
+
     ledger.end_call(number, answer.ok(), shim::elapsed());
     ledger.calls[number].clone()
 }
@@ -149,6 +158,7 @@ pub(super) fn bearer(call: &Call) -> Option<String> {
         "sub": subject,
         "exp": EPOCH.as_secs() + 86_400,
     });
+
     if call.who == Who::Jorg {
         claims["name"] = if call.habits.contains("accents") {
             "Jörg"
@@ -166,6 +176,7 @@ pub(super) fn bearer(call: &Call) -> Option<String> {
             claims[name] = value.into();
         }
     }
+
     let key = EncodingKey::from_secret(
         secret(if call.who == Who::Forger {
             "guessed"
@@ -175,6 +186,7 @@ pub(super) fn bearer(call: &Call) -> Option<String> {
         .as_bytes(),
     )
     .expect("it is long enough");
+
     Some(format!(
         "Bearer {}",
         jsonwebtoken::encode(&Header::default(), &claims, &key).expect("any claims can be signed")
@@ -190,6 +202,7 @@ pub(super) fn headers(call: &Call, key: Option<&str>) -> Vec<(&'static str, Stri
         .into_iter()
         .chain(call.returned.clone().map(|(_, cookie)| cookie))
         .reduce(|all, next| format!("{all}; {next}"));
+
     let all = [
         (TENANT, Some("north".into())),
         ("x-delivery", Some(call.case.to_string())),
@@ -236,6 +249,7 @@ pub(super) fn headers(call: &Call, key: Option<&str>) -> Vec<(&'static str, Stri
             call.held.as_ref().map(|(etag, _)| etag.clone()),
         ),
     ];
+
     all.into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
         .collect()
@@ -251,12 +265,14 @@ async fn exchange(
         request = request.header(name, value);
     }
     let body = Full::new(Bytes::from(call.body().unwrap_or_default()));
+
     // A body whose frames are mapped has no known length.
     let body = if call.is_write() && call.case % 3 == 1 {
         body.map_frame(|frame| frame).boxed()
     } else {
         body.boxed()
     };
+
     let stream = TokioIo::new(TcpStream::connect((NODES[call.node], NODE_PORT)).await?);
     let mut connection = JoinSet::new();
     let response = if call.habits.contains("h2") || call.habits.contains(GRPC) {
@@ -281,6 +297,7 @@ async fn exchange(
             )
             .await?
     };
+
     read(call, response).await
 }
 
@@ -293,6 +310,7 @@ pub(super) fn take_session(headers: &mut HeaderMap) -> Option<String> {
     for line in others {
         headers.append("set-cookie", line);
     }
+
     Some(
         own.first()?
             .to_str()
@@ -313,15 +331,18 @@ async fn read(call: &Call, response: Response<Incoming>) -> Result<Answer, Box<d
             .and_then(|value| value.to_str().ok())
             .map(String::from)
     };
+
     let mut bytes = body.collect().await?.to_bytes().to_vec();
     if header("content-encoding").is_some() && !bytes.is_empty() {
         let packed = std::mem::take(&mut bytes);
         GzDecoder::new(&packed[..]).read_to_end(&mut bytes)?;
     }
+
     let body = match &call.held {
         Some((_, held)) if head.status == 304 => held.clone(),
         _ => serde_json::from_slice(&bytes).unwrap_or(Value::Null),
     };
+
     let status = match header("grpc-status").as_deref() {
         None | Some("0") => head.status.as_u16(),
         Some("16") => 401,
@@ -330,6 +351,7 @@ async fn read(call: &Call, response: Response<Incoming>) -> Result<Answer, Box<d
         Some("14") => 503,
         Some(_) => 400,
     };
+
     Ok(Answer {
         status,
         sticky: header("set-cookie").and_then(|line| line.split(';').next().map(String::from)),

@@ -184,11 +184,13 @@ impl Call {
                 ..Self::for_stamp(node, document.team)
             };
         }
+
         let slot = rng.below(SLOTS.len());
         let mut call = Self {
             from,
             ..Self::aimed(node, document.team, slot)
         };
+
         if rng.one_in(2) {
             call.who = *rng.pick(&[
                 Who::Nobody,
@@ -205,6 +207,7 @@ impl Call {
             call.is_shopper = rng.one_in(4);
             call.is_valid = !rng.one_in(8);
         }
+
         if rng.one_in(6) {
             let names = [
                 "page-1",
@@ -223,12 +226,14 @@ impl Call {
         {
             call.path = format!("/{}/page-1", TEAMS[call.team]);
         }
+
         call.prefers_async = call.is_write() && rng.one_in(2);
         for habit in habits {
             if rng.one_in(3) {
                 call.show(habit, rng);
             }
         }
+
         call.is_foreign = call.is_of_browser() && rng.one_in(4);
         call
     }
@@ -269,6 +274,7 @@ impl Call {
             "conditions" if self.is_write() => return,
             _ => {}
         }
+
         self.habits.insert(habit);
     }
 
@@ -317,6 +323,7 @@ impl Call {
         } else {
             json!("one")
         };
+
         let kind = if self.is_refund() { "refund" } else { "order" };
         let body = json!({
             "case": self.case,
@@ -326,6 +333,7 @@ impl Call {
             "method": "tools/call",
             "params": { "name": kind },
         });
+
         self.is_write().then(|| body.to_string())
     }
 
@@ -366,9 +374,11 @@ impl fmt::Display for Call {
             self.who,
             self.from
         )?;
+
         for habit in &self.habits {
             write!(f, ", {habit}")?;
         }
+
         f.write_str(")")
     }
 }

@@ -43,11 +43,13 @@ pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
         let (Some(Some(features)), 1) = (possible.first(), possible.len()) else {
             continue;
         };
+
         routes.entry(features).or_default().extend(
             features
                 .iter()
                 .filter(|feature| has_acted(feature, call, ledger)),
         );
+
         for span in ledger
             .spans
             .iter()
@@ -58,17 +60,20 @@ pub(super) fn write(ledger: &Ledger, known: &BTreeSet<&str>) {
             }
         }
     }
+
     let words = |names: &Names| names.iter().copied().collect::<Vec<_>>().join(" ");
     for features in routes.values() {
         ledger
             .trace
             .line(COUNTED, format_args!("together: {}", words(features)));
     }
+
     for (action, features) in &met {
         ledger
             .trace
             .line(COUNTED, format_args!("{action}: {}", words(features)));
     }
+
     for what in known {
         ledger.trace.line(COUNTED, format_args!("known: {what}"));
     }
@@ -86,6 +91,7 @@ fn has_acted(feature: &str, call: &Call, ledger: &Ledger) -> bool {
     let is_for_call = |arrival: &Arrival| {
         arrival.header("x-case").and_then(|case| case.parse().ok()) == Some(call.case)
     };
+
     match feature {
         "split" => is_of(Role::Side),
         "fallback" | "fallback.statuses" => is_of(Role::Fallback),
@@ -124,6 +130,7 @@ impl Coverage {
                 *self.known.entry(rest.to_owned()).or_default() += 1;
                 continue;
             }
+
             let firsts = if kind == "together" { rest } else { kind };
             self.pairs.extend(firsts.split(' ').flat_map(|one| {
                 rest.split(' ')
@@ -141,6 +148,7 @@ impl Coverage {
             .flat_map(|(at, one)| names().skip(at + 1).map(move |other| (one, other)));
         let pairs =
             pairs.filter(|(one, other)| !(NEVER_CACHED.contains(one) && CACHE.contains(other)));
+
         // Asking the product about each pair takes a minute without optimisation, so a shorter
         // sweep counts those that it refuses, too.
         let pairs: Vec<(&str, &str)> = pairs
@@ -151,6 +159,7 @@ impl Coverage {
             .chain([VIEW])
             .flat_map(|action| names().map(move |name| (action, name)))
             .collect();
+
         let mut text = String::new();
         let mut is_whole = true;
         for (what, all) in [
@@ -168,11 +177,13 @@ impl Coverage {
                 all.len() - missing.len(),
                 all.len()
             );
+
             if self.runs >= ROUND && !missing.is_empty() {
                 let _ = writeln!(text, "  missing: {}", missing.join(", "));
                 is_whole = false;
             }
         }
+
         for what in KNOWN_FAILURES
             .iter()
             .map(|known| known.what)
@@ -186,6 +197,7 @@ impl Coverage {
             );
             is_whole &= runs > 0 || self.runs < ROUND;
         }
+
         (text, is_whole)
     }
 }

@@ -106,6 +106,7 @@ pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
             }
         });
     }
+
     std::future::pending().await
 }
 
@@ -116,6 +117,7 @@ impl Endpoint {
         if stream.fill_buf().await?.starts_with(b"PROXY ") {
             stream.read_line(&mut String::new()).await?;
         }
+
         let is_h2 = stream.fill_buf().await?.starts_with(b"PRI ");
         if self.port == EXT_PROC_PORT {
             let service = service_fn(async |request: Request<Incoming>| {
@@ -126,6 +128,7 @@ impl Endpoint {
                 .await
                 .map_err(io::Error::other);
         }
+
         // A task of its own, so that a write is carried out also if the gateway stops waiting.
         let service = service_fn(move |request| {
             let answering = tokio::spawn(self.clone().answer(request));
@@ -143,6 +146,7 @@ impl Endpoint {
                     .await
             }
         };
+
         served.map_err(io::Error::other)
     }
 
@@ -157,6 +161,7 @@ impl Endpoint {
                 .body(Full::default())
                 .map_err(io::Error::other);
         }
+
         if self.port == ISSUER_PORT {
             let authorization = head
                 .headers
@@ -171,6 +176,7 @@ impl Endpoint {
                 .to_string(),
             )));
         }
+
         let fixed_status = self.ledger.lock().fixed_status;
         if let Some(status) = fixed_status
             && head.uri.path() != "/healthz"
@@ -183,9 +189,11 @@ impl Endpoint {
                 .body("{}".into())
                 .map_err(io::Error::other);
         }
+
         if self.port == MIRROR_PORT {
             return self.answer_copy(head, &body).await;
         }
+
         let Some((team, site, role)) = self.of else {
             self.ledger.lock().look_for_secrets(
                 "a trace or a log record for the collector",
@@ -193,17 +201,20 @@ impl Endpoint {
             );
             return Ok(Response::default());
         };
+
         if head.uri.path() == "/healthz" {
             let status = if role == Role::First && self.ledger.lock().fails_probes {
                 503
             } else {
                 200
             };
+
             return Response::builder()
                 .status(status)
                 .body(Full::default())
                 .map_err(io::Error::other);
         }
+
         let status = match site {
             Site::Right if self.ledger.lock().is_away[team] => 503,
             Site::Right if role != Role::Operation && is_throttled(&head.headers, &body) => {
@@ -217,6 +228,7 @@ impl Endpoint {
             Site::Wrong => 404,
             Site::Failing => 500,
         };
+
         let arrival = Arrival {
             at: shim::elapsed(),
             team,
@@ -231,6 +243,7 @@ impl Endpoint {
             body: serde_json::from_slice(&body).unwrap_or_default(),
             headers: head.headers,
         };
+
         let path = head
             .uri
             .path()
@@ -249,6 +262,7 @@ impl Endpoint {
             ledger.arrivals.push(arrival.clone());
             (number, ledger.version(&path))
         };
+
         let response = Response::builder()
             .header("x-made", number)
             .header("content-type", "application/json");
@@ -259,11 +273,13 @@ impl Endpoint {
             } else {
                 response
             };
+
             return response
                 .status(status)
                 .body(Full::from("{}"))
                 .map_err(io::Error::other);
         }
+
         // A read has the version of its beginning, and a write takes effect at its end, which
         // leaves the most time for a purge to be missed.
         if SeededRng::of(self.seed, &format!("arrival {number}")).one_in(SLOW_ONE_IN) {
@@ -272,6 +288,7 @@ impl Endpoint {
         if head.method != Method::GET {
             version = self.ledger.lock().change(&path, Some(number));
         }
+
         if arrival
             .header("content-type")
             .is_some_and(|kind| kind == "application/grpc")
@@ -282,6 +299,7 @@ impl Endpoint {
                 .header("grpc-status", 0);
             return head.body(Full::default()).map_err(io::Error::other);
         }
+
         let query: Vec<&str> = head
             .uri
             .query()
@@ -289,6 +307,7 @@ impl Endpoint {
             .split('&')
             .filter(|pair| !pair.starts_with("api_key="))
             .collect();
+
         respond(response, &arrival.headers, &path, &query.join("&"), version)
             .map_err(io::Error::other)
     }
@@ -310,6 +329,7 @@ impl Endpoint {
             .values()
             .filter_map(|value| value.to_str().ok())
             .chain(target.split(['=', '&']));
+
         let answer = serde_json::Value::from_iter(sent.map(|text| (text, text))).to_string();
         let team = usize::from(target.to_lowercase().contains(TEAMS[1]));
         let body = serde_json::from_slice(body).unwrap_or_default();
@@ -325,11 +345,14 @@ impl Endpoint {
                 headers: head.headers,
                 body,
             });
+
             ledger.mirrored.len()
         };
+
         if number.is_multiple_of(3) {
             std::future::pending::<()>().await;
         }
+
         Response::builder()
             .header("content-type", "application/json")
             .body(Full::from(answer))
@@ -346,6 +369,7 @@ fn is_throttled(headers: &HeaderMap, body: &[u8]) -> bool {
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
     };
+
     let can_go_on = header("x-attempt") == "first"
         || header("x-attempt") == "first-if-written" && !body.is_empty();
     can_go_on
@@ -371,10 +395,12 @@ fn respond(
             .or(header("x-api-key"))
             .map(name_of_credential)
     };
+
     let by = header("x-shoal-key")
         .map(String::from)
         .or_else(unchecked)
         .filter(|_| !path.ends_with("/catalog"));
+
     let range = header("range");
     let padding = ".".repeat(1_200);
     let body = json!({
@@ -389,6 +415,7 @@ fn respond(
         "card": CARD,
         "padding": padding,
     });
+
     let mut body = body.to_string().into_bytes();
     if path.ends_with("/items/12") {
         let plain = std::mem::take(&mut body);
@@ -397,6 +424,7 @@ fn respond(
             .expect("it is in memory");
         response = response.header("content-encoding", "gzip");
     }
+
     let etag = format!("\"{:016x}\"", content_hash(&body));
     response = response.header("etag", &etag).header("x-units", 1);
     if path.ends_with("/items/1") {
@@ -405,6 +433,7 @@ fn respond(
     if let Some(range) = range {
         response = response.header("content-range", format!("{range}/*"));
     }
+
     if header("if-none-match") == Some(&etag) {
         response.status(304).body(Full::default())
     } else {

@@ -72,6 +72,7 @@ pub(super) fn answer(messages: Incoming) -> Response<UnsyncBoxBody<Bytes, Infall
             ),
         })
     });
+
     Response::builder()
         .header("content-type", "application/grpc")
         .body(StreamBody::new(frames).boxed_unsync())
@@ -88,6 +89,7 @@ impl Dialogue {
             if let Some(length) = length.filter(|length| *length <= self.unread.len()) {
                 return unary::decode(self.unread.split_to(length).freeze());
             }
+
             self.unread
                 .extend_from_slice(self.messages.frame().await?.ok()?.data_ref()?);
         }
@@ -97,6 +99,7 @@ impl Dialogue {
         use processing_response::Response::{
             RequestBody, RequestHeaders, ResponseBody, ResponseHeaders,
         };
+
         let response = match shown {
             Shown {
                 request_head: Some(head),
@@ -132,6 +135,7 @@ impl Dialogue {
             },
             Shown { .. } => ResponseHeaders(PartResponse::default()),
         };
+
         ProcessingResponse {
             response: Some(response),
             ..ProcessingResponse::default()
@@ -149,9 +153,11 @@ fn with_field(body: &[u8], name: &str, value: Value) -> PartResponse {
         }
         Err(_) => Bytes::copy_from_slice(body),
     };
+
     let body_mutation = Some(BodyMutation {
         mutation: Some(body_mutation::Mutation::Body(body)),
     });
+
     PartResponse {
         response: Some(CommonResponse {
             body_mutation,

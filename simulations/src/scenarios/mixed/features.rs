@@ -385,6 +385,7 @@ mod tests {
                     ("queue", feature.queue),
                 ]
                 .map(|it| (it.0 == table, it.1));
+
                 let text = text
                     .iter()
                     .find(|(is_asked, _)| *is_asked)
@@ -397,11 +398,13 @@ mod tests {
                     .map(|(key, _)| key)
                     .collect::<Vec<_>>()
             };
+
             let listed = ALWAYS
                 .iter()
                 .copied()
                 .chain(NOT_DRAWN.iter().map(|(of, key, _)| (*of, *key)))
                 .filter(|(of, _)| *of == table);
+
             let known: BTreeSet<String> = FEATURES
                 .iter()
                 .flat_map(keys)

@@ -34,6 +34,7 @@ pub(super) fn parameter<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 pub(super) fn answer(path: &str, authorization: Option<&str>, form: &str) -> Value {
     let key = EncodingKey::from_ed_der(&[&KEY_PREFIX[..], &[7; 32]].concat());
     let issuer = address();
+
     match path {
         "/keys" => {
             json!({
@@ -74,14 +75,17 @@ fn tokens(form: &str, key: &EncodingKey) -> Option<Value> {
         "name": user,
         "exp": EPOCH.as_secs() + 86_400,
     });
+
     if parameter(form, "code").is_some() {
         claims["nonce"] = nonce.into();
     }
+
     let is_admin = user == "dana";
     if is_admin {
         claims["roles"] = "admin".into();
         claims["department"] = "sales".into();
     }
+
     Some(json!({
         "id_token": jsonwebtoken::encode(&Header::new(Algorithm::EdDSA), &claims, key).ok()?,
         "access_token": secret("access"),

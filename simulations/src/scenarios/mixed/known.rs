@@ -25,5 +25,6 @@ pub(super) fn known_as(finding: &Finding) -> Option<&'static KnownFailure> {
                 .iter()
                 .any(|name| finding.involved.contains(name))
     };
+
     KNOWN_FAILURES.iter().find(is_it)
 }

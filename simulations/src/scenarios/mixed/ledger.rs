@@ -195,12 +195,14 @@ impl Ledger {
             .get(&url(&call))
             .filter(|_| call.habits.contains("conditions") && call.range.is_none())
             .cloned();
+
         call.returned = self
             .cookies
             .get(&call.path)
             .filter(|_| call.habits.contains("cookies"))
             .cloned();
         self.calls.push(call);
+
         number
     }
 
@@ -217,9 +219,11 @@ impl Ledger {
         {
             self.copies.insert(url(call), (etag.clone(), body.clone()));
         }
+
         if let Some(cookie) = answer.as_ref().and_then(|answer| answer.sticky.clone()) {
             self.cookies.insert(call.path.clone(), (number, cookie));
         }
+
         match answer.as_ref().map(|answer| &answer.mcp_session) {
             Some(Some(session)) => _ = self.mcp_sessions.insert(call.path.clone(), session.clone()),
             // A client begins anew when its session is gone.
@@ -233,6 +237,7 @@ impl Ledger {
             }
             _ => {}
         }
+
         let renewed = answer
             .as_ref()
             .and_then(|answer| answer.session.clone())
@@ -240,6 +245,7 @@ impl Ledger {
         if let Some((key, value)) = call.key.zip(renewed) {
             self.keys[key].value = value;
         }
+
         call.ended = Some(now);
         call.answer = answer;
     }
@@ -258,10 +264,12 @@ impl Ledger {
                 arrival,
                 purged: None,
             });
+
         self.trace.line(
             "store",
             format_args!("{path} is at v{}", self.version(path)),
         );
+
         self.version(path)
     }
 
@@ -376,6 +384,7 @@ impl Ledger {
             .spans
             .iter()
             .filter(|span| span.from <= until && span.until >= from);
+
         spans
             .filter_map(|span| {
                 if let SpanKind::Action(name) = span.kind {
@@ -411,6 +420,7 @@ impl Ledger {
             .flat_map(Document::features)
             .chain(self.actions(now, now))
             .collect();
+
         self.findings.push(Finding {
             promise,
             symptom,

@@ -123,6 +123,7 @@ impl Machines {
                 )
                 .await
         };
+
         let (status, text) = match timeout(PATIENCE, asking)
             .await
             .unwrap_or_else(|_| Err(AdminError::from("no answer in time")))
@@ -130,6 +131,7 @@ impl Machines {
             Ok((status, bytes)) => (status, String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) => (0, error.to_string()),
         };
+
         let reply = Reply {
             status,
             body: serde_json::from_str(&text).unwrap_or_default(),
@@ -140,6 +142,7 @@ impl Machines {
             &format!("the answer to {method} {path} for `{operator}`"),
             &reply.text,
         );
+
         if method != Method::GET && reply.body["key"].is_null() {
             ledger.trace.line(
                 "operator",
@@ -150,6 +153,7 @@ impl Machines {
                 ),
             );
         }
+
         reply
     }
 
@@ -217,6 +221,7 @@ impl Machines {
         let documents = self.ledger.lock().current.clone();
         self.write_own_file(node, &documents);
         self.write(node, SIGNING_FILE, &secret("signing"));
+
         for (team, name) in TEAMS.iter().enumerate() {
             self.write(
                 node,
@@ -228,9 +233,11 @@ impl Machines {
                 &format!("/srv/{name}/{name}/vault.html"),
                 &secret("vault"),
             );
+
             for number in 0..=documents[team].secret {
                 self.write_secret(node, team, number);
             }
+
             for (file, text) in texts::public_files(team) {
                 self.write(node, &format!("{FOLDER}/{file}"), &text);
             }
@@ -249,6 +256,7 @@ impl Machines {
         let Some(file) = files.iter().rfind(|file| file.with_extension("") == stem) else {
             return;
         };
+
         let mut content = world.disk().read(file).unwrap_or_default();
         let kind = rng.below(3);
         let from = rng.below(content.len().max(1));
@@ -260,6 +268,7 @@ impl Machines {
                 NODES[node]
             ),
         );
+
         match kind {
             0 => return self.remove(node, &file.to_string_lossy()),
             1 => content.clear(),
@@ -269,6 +278,7 @@ impl Machines {
                 .take(512)
                 .for_each(|byte| *byte = 0),
         }
+
         world.overwrite(file, &content);
     }
 
@@ -284,6 +294,7 @@ impl Machines {
             .world
             .restore_disk(disk.below(Path::new(STATE)));
         self.deploy(node);
+
         let mut ledger = self.ledger.lock();
         let span = ledger.begin(SpanKind::Unwritten { node });
         ledger.spans[span].from = copied;
@@ -305,6 +316,7 @@ impl Machines {
     pub(super) fn launch(&mut self, node: usize) {
         self.members.insert(node);
         self.running.insert(node);
+
         let mut names = HostNames::from([(
             "store.internal".to_owned(),
             vec![super::endpoint::STORE.into()],
@@ -316,9 +328,11 @@ impl Machines {
                 .map(|member| loopback(*member))
                 .collect(),
         );
+
         for host in &self.hosts {
             host.world.rename(names.clone());
         }
+
         self.ledger
             .lock()
             .trace
@@ -339,6 +353,7 @@ impl Machines {
                 .await
                 .ok()
                 .filter(|(status, _)| *status == 200)?;
+
             // A new node waits for the API keys because it has a join token. With `--insecure-dev`
             // it has none, so this waits in its place.
             let keys = self.ledger.lock().keys.len();
@@ -350,8 +365,10 @@ impl Machines {
                     .as_array()
                     .filter(|items| !items.is_empty())?;
             }
+
             Some(())
         };
+
         let until = shim::elapsed() + PATIENCE;
         while is_ready().await.is_none() {
             if shim::elapsed() > until {
@@ -363,6 +380,7 @@ impl Machines {
                 } else {
                     Promise::Truth
                 };
+
                 ledger.note(
                     promise,
                     "never ready",
@@ -370,18 +388,22 @@ impl Machines {
                 );
                 return false;
             }
+
             sleep(LOOK).await;
         }
+
         let mut ledger = self.ledger.lock();
         ledger
             .trace
             .line("operator", format_args!("{} is ready", NODES[node]));
         ledger.is_ready[node] = true;
+
         if let Some(span) = ledger.spans.iter().rposition(
             |span| matches!(span.kind, SpanKind::Down { node: down, .. } if down == node),
         ) {
             ledger.spans[span].until = ledger.spans[span].until.min(shim::elapsed());
         }
+
         true
     }
 
@@ -406,6 +428,7 @@ impl Machines {
             .count();
         let is_killed = is_killed && kills < 2;
         self.running.remove(&node);
+
         {
             let mut ledger = self.ledger.lock();
             ledger.trace.line(
@@ -419,6 +442,7 @@ impl Machines {
             ledger.is_ready[node] = false;
             ledger.begin(SpanKind::Down { node, is_killed });
         }
+
         if !is_killed {
             sleep(5 * LOOK).await;
             let drained = self.history.record().left.len();
@@ -428,6 +452,7 @@ impl Machines {
                 sleep(LOOK).await;
             }
         }
+
         self.orders.borrow_mut().push(ProcessOrder::Kill(node));
         sleep(LOOK).await;
     }
@@ -442,6 +467,7 @@ impl Machines {
                 if is_cut { "begins" } else { "ends" }
             ),
         );
+
         for other in NODES.into_iter().filter(|other| *other != NODES[node]) {
             if is_cut {
                 turmoil::partition(NODES[node], other)

@@ -65,6 +65,7 @@ impl Operator {
             action: TAKE_OUT,
             seed: 0,
         });
+
         for step in outage
             .into_iter()
             .chain(self.machines.plan.steps.clone())
@@ -80,6 +81,7 @@ impl Operator {
             }
             self.take(step).await;
         }
+
         self.close_books().await;
         self.expect_no_problem().await;
         self.fail_a_route().await;
@@ -88,6 +90,7 @@ impl Operator {
         self.revoke_a_certificate()
             .await
             .map_err(|error| format!("client certificates: {error}"))?;
+
         Ok(())
     }
 
@@ -96,12 +99,14 @@ impl Operator {
         for document in &documents {
             self.ledger.lock().offer(document);
         }
+
         self.machines.deploy(0);
         self.machines.launch(0);
         sleep(Duration::from_secs(1)).await;
         if self.machines.plan.has_documents {
             self.apply_first_documents(&documents).await?;
         }
+
         self.machines.until_ready(0).await;
         for (who, order) in [
             (Who::Acme, json!({ "client": "acme", "scopes": ["admin"] })),
@@ -112,19 +117,23 @@ impl Operator {
         ] {
             self.make_key(who, "/v1/apikeys", order).await?;
         }
+
         for node in 1..self.machines.plan.nodes {
             self.machines.deploy(node);
             self.machines.launch(node);
         }
+
         for node in 1..self.machines.plan.nodes {
             self.machines.until_ready(node).await;
         }
+
         sleep(PAUSE).await;
         self.sign_in().await?;
         self.ledger.lock().are_callers_active = true;
         for _ in 0..=QUOTA {
             self.shop(0).await;
         }
+
         Ok(())
     }
 
@@ -139,6 +148,7 @@ impl Operator {
             );
             ledger.begin(SpanKind::Action(step.action))
         };
+
         match step.action {
             "add-node" => self.add_node().await,
             "apply" => self.apply_changes(team).await,
@@ -164,6 +174,7 @@ impl Operator {
             VIEW => self.view().await,
             unknown => unreachable!("{unknown} is not an action"),
         }
+
         sleep(PAUSE / 2).await;
         let mut ledger = self.ledger.lock();
         ledger.end(span);
@@ -202,6 +213,7 @@ impl Operator {
                 format!("{what} is answered with {}", reply.summary()),
             );
         }
+
         reply.is_success()
     }
 
@@ -238,18 +250,21 @@ impl Operator {
                     from: Place::Office,
                     ..aimed.clone()
                 }));
+
                 if self.has_sessions() {
                     calls.push(Call {
                         who: Who::Ole,
                         ..aimed.clone()
                     });
                 }
+
                 calls.push(Call {
                     is_shopper: true,
                     ..aimed
                 });
             }
         }
+
         self.send_all(calls).await;
     }
 
@@ -273,16 +288,19 @@ impl Operator {
                 order,
             )
             .await;
+
         let (Some(id), Some(value)) = (reply.body["id"].as_str(), reply.body["key"].as_str())
         else {
             return Err(format!("POST {path} is answered with {}", reply.summary()));
         };
+
         self.ledger.lock().keys.push(ApiKey {
             who,
             id: id.to_owned(),
             value: value.to_owned(),
             revoked: None,
         });
+
         Ok(())
     }
 
@@ -296,10 +314,12 @@ impl Operator {
                 .expect("it was made at the start");
             (key, ledger.keys[key].id.clone())
         };
+
         let (asked, before) = self.ledger.lock().keys[key]
             .revoked
             .unwrap_or((shim::elapsed(), [NEVER; NODES.len()]));
         self.ledger.lock().keys[key].revoked = Some((asked, before));
+
         let reply = self
             .machines
             .ask(
@@ -310,6 +330,7 @@ impl Operator {
                 Value::Null,
             )
             .await;
+
         if self.expect_success(Promise::Truth, "a revocation", &reply) {
             let confirming = self.confirming(&reply);
             let due = std::array::from_fn(|node| {
@@ -321,6 +342,7 @@ impl Operator {
             });
             self.ledger.lock().keys[key].revoked = Some((asked, due));
         }
+
         self.sign_out(node).await;
         self.probe_all().await;
     }
@@ -333,6 +355,7 @@ impl Operator {
                 .id
                 .clone()
         };
+
         if let Err(why) = self
             .make_key(
                 Who::Acme,
@@ -345,6 +368,7 @@ impl Operator {
                 .lock()
                 .note(Promise::Truth, "order refused", why);
         }
+
         self.rotate_secret(team);
         sleep(2 * PAUSE).await;
     }
@@ -368,6 +392,7 @@ impl Operator {
             .iter()
             .map(|path| self.ledger.lock().change(path, None))
             .collect();
+
         let urls: Vec<String> = paths
             .iter()
             .map(|path| format!("http://{}{path}", super::caller::HOST))
@@ -380,11 +405,13 @@ impl Operator {
                 json!({ "all": true }),
             ])
             .clone();
+
         let node = self.some_node();
         let reply = self
             .machines
             .ask(node, "admin", Method::POST, "/v1/cache/purge", order)
             .await;
+
         if self.expect_success(Promise::Truth, "a purge", &reply) {
             for (path, version) in paths.iter().zip(versions) {
                 let purged = Some((shim::elapsed(), self.confirming(&reply)));
@@ -396,6 +423,7 @@ impl Operator {
                     .purged = purged;
             }
         }
+
         self.probe_all().await;
     }
 }

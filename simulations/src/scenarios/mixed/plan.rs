@@ -107,6 +107,7 @@ impl Plan {
             features,
         };
         trace.planned(plan.leave_out(Elements { without, count: 0 }));
+
         plan
     }
 
@@ -132,6 +133,7 @@ impl Plan {
         {
             route.take_if(|_| !elements.keeps_next());
         }
+
         // With all that they may bring, so that the numbers do not depend on what else is left out.
         let all: Names = self
             .features
@@ -144,14 +146,17 @@ impl Plan {
             .filter(|_| !elements.keeps_next())
             .collect();
         self.features = without_features(&all, &removed);
+
         for document in &mut self.documents {
             document.has_quota = self.features.contains("limit.quota");
             for route in document.routes.iter_mut().flatten() {
                 route.features = without_features(&route.features, &removed);
             }
         }
+
         self.nodes = 1 + (1..self.nodes).filter(|_| elements.keeps_next()).count();
         self.has_traces = self.has_traces && elements.keeps_next();
+
         elements.count
     }
 
@@ -164,6 +169,7 @@ impl Plan {
                 names.join(", ")
             }
         };
+
         format!(
             "# nodes: {}, with {}\n# habits of callers: {}\n# operators: {}\n{}",
             self.nodes,
@@ -194,17 +200,20 @@ fn features_of(seed: u64) -> Names {
                     .map(|other| met[one][*other].pow(2))
                     .sum::<u32>()
             };
+
             let candidates = (0..FEATURES.len())
                 .filter(|one| !chosen.contains(one))
                 .map(|one| (meetings(one), met[one][one], rng.draw(), one));
             chosen.extend(candidates.min().map(|(.., one)| one));
         }
+
         for one in &chosen {
             for other in &chosen {
                 met[*one][*other] += 1;
             }
         }
     }
+
     chosen.into_iter().map(|one| FEATURES[one].name).collect()
 }
 
@@ -223,6 +232,7 @@ fn draw_documents(rng: &mut SeededRng, features: &Names) -> Vec<Document> {
             routes,
         }
     };
+
     (0..TEAMS.len()).map(document).collect()
 }
 
@@ -230,21 +240,25 @@ fn draw_documents(rng: &mut SeededRng, features: &Names) -> Vec<Document> {
 pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features: &Names) -> Route {
     let mut order: Vec<(u64, &str)> = features.iter().map(|name| (rng.draw(), *name)).collect();
     order.sort_unstable();
+
     // Only the widest route has paths of files, and most features that come before `files.only`
     // rule it out.
     if team == 0 && slot == 0 {
         order.sort_by_key(|(_, name)| *name != "files.only");
     }
+
     // Any feature of a service that comes before these two rules them out, so they would seldom
     // meet the others.
     if team == 1 && slot == SLOTS.len() - 1 {
         order.sort_by_key(|(_, name)| !["redirect", "respond"].contains(name));
     }
+
     let count = if rng.one_in(4) {
         order.len() / 3
     } else {
         order.len()
     };
+
     let mut chosen = Names::new();
     for (_, name) in &order[..count] {
         let more = with_feature(&chosen, name);
@@ -252,6 +266,7 @@ pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features
             chosen = more;
         }
     }
+
     Route::new(team, slot, chosen)
 }
 
@@ -267,6 +282,7 @@ pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &N
         "operations.require",
         "openapi",
     ];
+
     let mut changed = document.clone();
     let slot = rng.below(SLOTS.len());
     let kind = rng.below(5);
@@ -279,6 +295,7 @@ pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &N
             .chain(["id"])
             .collect::<Vec<_>>(),
     );
+
     let open = |route: &Route| without_features(&route.features, &PROTECTION.into());
     match (&mut changed.routes[slot], kind) {
         (route @ None, 0 | 1) => {
@@ -296,6 +313,7 @@ pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &N
         }
         (Some(route), _) => route.features = with_feature(&route.features, feature),
     }
+
     if changed.routes[slot]
         .as_ref()
         .is_some_and(|route| texts::check(slot, &route.features).is_err())

@@ -135,6 +135,7 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
             answers::own_answer,
             answers::fresh,
         ];
+
         let effects = [
             effects::of_response,
             effects::of_balancer_cookie,
@@ -147,6 +148,7 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
                 .filter_map(|check| check(ledger, call)),
         );
     }
+
     for arrival in &ledger.arrivals {
         let checks = [
             reaches_endpoint,
@@ -157,6 +159,7 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
         ];
         found.extend(checks.iter().filter_map(|check| check(ledger, arrival)));
     }
+
     for copy in &ledger.mirrored {
         found.extend(
             [reaches_endpoint, session_passed_on, answers::own_copy]
@@ -164,6 +167,7 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
                 .filter_map(|check| check(ledger, copy)),
         );
     }
+
     found.extend(
         ledger
             .unflagged
@@ -187,6 +191,7 @@ fn calls_of<'l>(ledger: &'l Ledger, arrival: &Arrival) -> Vec<&'l Call> {
         .header("x-case")
         .and_then(|case| case.parse().ok())
         .or(arrival.body["case"].as_u64().map(|case| case as usize));
+
     match (case, arrival.header("x-shoal-message-id")) {
         (Some(case), _) => ledger.calls[case..]
             .iter()
@@ -202,12 +207,14 @@ fn calls_of<'l>(ledger: &'l Ledger, arrival: &Arrival) -> Vec<&'l Call> {
                 .next()
                 .unwrap_or_default()
                 .trim_end_matches(['?', '&']);
+
             let has_id = |call: &&Call| {
                 call.answer
                     .as_ref()
                     .is_some_and(|answer| answer.message_id == id)
                     && !call.is_write()
             };
+
             ledger
                 .calls
                 .iter()
@@ -266,6 +273,7 @@ fn banned(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let is_due = is_banned(call.sent)
         && is_banned(call.ended?)
         && !ledger.had(call.sent - Duration::from_secs(1), call.ended?, is_down);
+
     (is_judged && is_due && call.is_served()).then(|| {
         Finding::of(
             ledger,
@@ -312,6 +320,7 @@ fn opened(ledger: &Ledger, at: Duration, before: &Document, after: &Document) ->
             call,
         ]
     });
+
     calls.find_map(|call| {
         let closed = before
             .route_for(&call)
@@ -325,17 +334,20 @@ fn opened(ledger: &Ledger, at: Duration, before: &Document, after: &Document) ->
             .copied()
             .chain(ledger.actions(at, at))
             .collect();
+
         let evidence = format!(
             "version {} of {} passes without `allow_open`, and opens GET {}",
             after.stamp,
             TEAMS[after.team],
             call.target()
         );
+
         let is_of_operation = closed.has("operations.require")
             && !closed.protects(&Call {
                 method: hyper::Method::PUT,
                 ..call
             });
+
         Some(Finding {
             promise: Promise::Access,
             symptom: if is_of_operation {
@@ -357,6 +369,7 @@ fn secrets(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let is_unread = |document: &Document| {
         call.path.contains("/key-") && !call.path.ends_with(&format!("/key-{}", document.secret))
     };
+
     (!ledger.documents_for(call).any(is_unread)).then(|| {
         Finding::of(
             ledger,
@@ -390,6 +403,7 @@ fn session_passed_on(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> {
         .first()
         .map(|call| ledger.involved(call))
         .unwrap_or_default();
+
     let evidence = format!("{} arrives with the cookie of a session", arrival.target);
     Some(Finding {
         promise: Promise::Secrets,
@@ -425,11 +439,13 @@ fn stamp(ledger: &Ledger, call: &Call) -> Option<Finding> {
     {
         return None;
     }
+
     let (promise, symptom) = if ledger.was_refused(stamp) {
         (Promise::Undo, "refused and served")
     } else {
         (Promise::Truth, "old document")
     };
+
     Some(Finding::of(
         ledger,
         call,
@@ -445,11 +461,13 @@ fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let admits = |route: Option<&Route>| {
         route.is_some_and(|route| route.admits(call, ledger.key_validity(call).1))
     };
+
     let is_down = ledger.had(
         call.sent,
         call.ended?,
         |kind| matches!(kind, SpanKind::Down { node, .. } if node == call.node),
     );
+
     let may_be_banned = call.from == Place::Street
         && ledger.had(call.sent, call.ended?, |kind| {
             kind == SpanKind::Ban { is_sure: false }
@@ -464,6 +482,7 @@ fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
         }
         None => !call.habits.contains("leaving"),
     };
+
     if !has_failed
         || is_down
         || is_denied(ledger, call)
@@ -472,6 +491,7 @@ fn success(ledger: &Ledger, call: &Call) -> Option<Finding> {
     {
         return None;
     }
+
     let said: String = call.answer.as_ref().map_or("no answer".into(), |answer| {
         format!("{} {}", answer.status, answer.body)
     });
@@ -492,6 +512,7 @@ fn undo(ledger: &Ledger, call: &Call) -> Option<Finding> {
         .into_iter()
         .flatten()
         .any(|route| route.site == site);
+
     (site != Site::Right
         && !is_configured
         && !ledger.had(call.sent, call.sent, |kind| {

@@ -161,6 +161,7 @@ impl Route {
             1 => self.item(call).is_some(),
             _ => self.item(call).is_some_and(|item| item == "1"),
         };
+
         fits_path
             && (call.is_beta || !self.has("headers"))
             && (call.query.split('&').any(|pair| pair == "v=2") || !self.has("query"))
@@ -174,6 +175,7 @@ impl Route {
         } else {
             call.resource()
         };
+
         path.strip_prefix(&format!("/{}/items/", TEAMS[call.team]))
             .map(String::from)
     }
@@ -192,6 +194,7 @@ impl Route {
                 self.has("request.method") || !call.is_write() && !self.has("request.method.write")
             }
         };
+
         is_get && self.item(call).is_some()
     }
 
@@ -234,6 +237,7 @@ impl Route {
         } else {
             is_known || !has_any(&self.features, AUTH)
         };
+
         is_identified
             && (matches!(call.who, Who::Ann | Who::Dana | Who::Acme) || !self.has("scopes"))
             && (matches!(call.who, Who::Ann | Who::Dana)

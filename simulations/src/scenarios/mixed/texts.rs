@@ -74,6 +74,7 @@ pub(super) fn own_sections(
          tokens.viewer = {{ token.env = 'TOKEN_VIEWER', roles = 'viewer' }}\n",
         loopback(node)
     );
+
     for team in TEAMS {
         text += &format!(
             "tokens.{team} = {{ token.env = 'TOKEN_{}', roles = 'config-admin', documents = \
@@ -81,17 +82,20 @@ pub(super) fn own_sections(
             team.to_uppercase()
         );
     }
+
     text += &format!("[telemetry]\naccess_log.to.file = '{ACCESS_LOG}'\nrequests.share = '100%'\n");
     if has_traces {
         text +=
             &format!("otlp = {{ endpoint = 'http://{STORE}:{COLLECTOR_PORT}', logs = true }}\n");
     }
+
     if has_documents {
         text += &format!(
             "[config]\nsource = 'cluster'\ntrial = ['node 2s']\n[[config.allow]]\n\
              documents = 'main'\nfiles = '{SIGNING_FILE}'\n"
         );
         text += "identities = 'clients'\n";
+
         for (team, name) in TEAMS.iter().enumerate() {
             text += &format!(
                 "[[config.allow]]\ndocuments = '{name}*'\nfiles = '/srv/{name}'\nenv = '{}'\n",
@@ -99,6 +103,7 @@ pub(super) fn own_sections(
             );
         }
     }
+
     text
 }
 
@@ -119,11 +124,13 @@ pub(super) fn main_document(defaults: Defaults) -> String {
     } else {
         ""
     };
+
     let locks = if defaults.has_locks {
         "deny = ['192.168.0.3/32']\nlocked = ['deny']\n"
     } else {
         ""
     };
+
     let staff = format!(
         "type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nrequire_exp = false\n\
          secret.file = '{SIGNING_FILE}'"
@@ -132,6 +139,7 @@ pub(super) fn main_document(defaults: Defaults) -> String {
         "type = 'oidc'\nissuer = '{}'\nclient_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'",
         issuer::address()
     );
+
     format!(
         "[defaults]\n{rule}{locks}\n[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n\
          [auth.people]\n{people}\n\n\
@@ -146,6 +154,7 @@ fn partner_sections() -> String {
         issuer::address(),
         format!("client_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'"),
     );
+
     format!(
         "[auth.partners]\ntype = 'introspection'\nissuer = '{issuer}'\n\
          url = '{issuer}/introspect'\naudiences = 'api'\ncache = '1h'\n\
@@ -184,6 +193,7 @@ pub(super) fn public_files(team: usize) -> [(String, String); 2] {
         "required": ["qty"],
         "properties": { "qty": { "type": "integer" } },
     });
+
     let operations = |noun: &str| {
         let answers = json!({ "200": { "description": "fine" } });
         let body = json!({ "content": { "application/json": { "schema": order } } });
@@ -210,6 +220,7 @@ pub(super) fn public_files(team: usize) -> [(String, String); 2] {
             },
         })
     };
+
     let paths = json!({
         format!("/{name}/items/{{id}}"): operations("Item"),
         format!("/{name}/reports/{{id}}"): operations("Report"),
@@ -235,6 +246,7 @@ fn try_document_text(document: &Document) -> Result<String, String> {
             format!("credentials = {{ type = 'header', name = 'x-key', value.{source} }}");
         format!("[service.{team}-{name}]\nendpoints = ['http://{STORE}:1']\n{credentials}\n")
     };
+
     // Each document uses its two secrets, whatever its routes have.
     // The quota is by the week, because a month begins with the run, and for a node whose clock is
     // behind some seconds into it.
@@ -260,11 +272,13 @@ fn try_document_text(document: &Document) -> Result<String, String> {
             "[]".to_owned()
         },
     ));
+
     for (slot, route) in document.routes.iter().enumerate() {
         if let Some(route) = route {
             merge(&mut whole, route_tables(document, slot, route)?)?;
         }
     }
+
     Ok(whole.to_string())
 }
 
@@ -283,12 +297,14 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             .replace("$QUEUE", &route.queue);
         table(&text.replace("$SECRET", &secret_file(document.team, document.secret)))
     };
+
     let mut keys = table(&format!("match = '/{team}{}'", SLOTS[slot]));
     let mut queue = fill("deliver = { service = '$SERVICE', backoff = '1s', attempts = 3 }");
     for feature in route.features.iter().map(|name| feature(name)) {
         merge(&mut keys, fill(feature.route))?;
         merge(&mut queue, fill(feature.queue))?;
     }
+
     if route.has("fallback") {
         // What the cache fetches has no failover, so only writes are throttled beside it.
         let attempt = if has_any(&route.features, CACHE) {
@@ -296,11 +312,13 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
         } else {
             "first"
         };
+
         let status = if route.has("fallback.statuses") {
             402
         } else {
             429
         };
+
         merge(
             &mut keys,
             table(&format!(
@@ -308,6 +326,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             )),
         )?;
     }
+
     keys.entry("auth").or_insert("none".into());
     let mut tables = Table::new();
     if route.has_service() {
@@ -317,6 +336,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
         {
             keys.insert("service".into(), name.as_str().into());
         }
+
         let others = [
             ("split", Role::Side, "-b"),
             ("fallback", Role::Fallback, "-spare"),
@@ -326,6 +346,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             .into_iter()
             .filter(|(feature, ..)| route.has(feature))
             .map(|(_, role, ending)| (role, ending));
+
         let mut services = Table::new();
         for (role, ending) in others.chain([(Role::First, "")]) {
             let mut service = Table::new();
@@ -338,6 +359,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
                     fill(&feature.service.replace("$PORT", &port(role).to_string())),
                 )?;
             }
+
             if !route.has("service.discovery") {
                 let roles = [role]
                     .into_iter()
@@ -349,8 +371,10 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
                         .into(),
                 );
             }
+
             services.insert(format!("{name}{ending}"), service.into());
         }
+
         tables.insert("service".into(), services.into());
     } else if route
         .features
@@ -359,6 +383,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
     {
         return Err("the route has no service".into());
     }
+
     if route.has("api") {
         merge(
             &mut tables,
@@ -368,6 +393,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             ),
         )?;
     }
+
     if route.has("process") {
         let checker =
             format!("[service.$SERVICE-check]\nendpoints = ['http://{STORE}:{PROCESSOR_PORT}']");
@@ -378,6 +404,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             )),
         )?;
     }
+
     for (feature, name, parts) in [
         ("ext_proc.request", "stamp", "request = 'body'"),
         (
@@ -396,6 +423,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             merge(&mut tables, fill(&format!("{service}\n{processor}")))?;
         }
     }
+
     if route.has("mirror") {
         let service = |name: &str, port: u16| {
             format!("[service.$SERVICE-{name}]\nendpoints = ['http://{STORE}:{port}']\n")
@@ -405,12 +433,14 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
             fill(&(service("next", MIRROR_PORT) + &service("dead", 1))),
         )?;
     }
+
     if route.has_queue() {
         tables.insert(
             "queue".into(),
             Table::from_iter([(route.queue.clone(), queue.into())]).into(),
         );
     }
+
     tables.insert("route".into(), vec![Value::from(keys)].into());
     Ok(tables)
 }
@@ -434,6 +464,7 @@ fn merge(into: &mut Table, added: Table) -> Result<(), String> {
             _ => return Err(format!("two features write `{key}`")),
         }
     }
+
     Ok(())
 }
 
@@ -457,6 +488,7 @@ pub(super) fn check(slot: usize, features: &Names) -> Result<(), String> {
         routes: Default::default(),
     };
     document.routes[slot] = Some(Route::new(0, slot, features.clone()));
+
     let own = "[node]\nstate_dir = '/var/lib/shoal'\n[listen.plain]\nbind = '127.0.0.1:8080'\n";
     let text = format!(
         "{}{}{own}",

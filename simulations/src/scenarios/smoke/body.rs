@@ -34,7 +34,9 @@ impl PiecedBody {
                 pieces.push_back(rest.split_to(rng.between(1..=rest.len() as u64 - 1) as usize));
             }
         }
+
         pieces.push_back(rest);
+
         Self {
             pieces,
             pause: rng.millis(0..=15),
@@ -68,13 +70,16 @@ impl Body for PiecedBody {
             ready!(pausing.as_mut().poll(cx));
             self.pausing = None;
         }
+
         if self.cut && self.pieces.len() == 1 {
             return Poll::Ready(Some(Err(io::Error::other("the service breaks off"))));
         }
+
         let piece = self.pieces.pop_front();
         if piece.is_some() && !self.pieces.is_empty() {
             self.pausing = Some(Box::pin(sleep(self.pause)));
         }
+
         Poll::Ready(piece.map(|piece| Ok(Frame::data(piece))))
     }
 

@@ -66,6 +66,7 @@ impl SmokeCaller {
             } else {
                 sleep(self.rng.millis(0..=150)).await;
             }
+
             self.ask_one(
                 Id {
                     caller: self.number,
@@ -75,6 +76,7 @@ impl SmokeCaller {
             )
             .await;
         }
+
         // The drain of the node closes the connections that are still open.
         self.history.caller_done();
         std::future::pending::<()>().await;
@@ -89,6 +91,7 @@ impl SmokeCaller {
             5 => format!("{CHANGED}{id}"),
             _ => format!("/plain/{id}"),
         };
+
         let post = self.rng.one_in(3);
         let most = if self.rng.one_in(4) { 40_000 } else { 300 };
         let length = if post { self.rng.between(0..=most) } else { 0 };
@@ -110,11 +113,13 @@ impl SmokeCaller {
         if self.rng.one_in(5) {
             request = request.header(header::CONNECTION, "close");
         }
+
         let body = if post {
             PiecedBody::of(&body, &mut self.rng)
         } else {
             PiecedBody::default()
         };
+
         let request = request
             .body(body)
             .expect("the parts of the request are valid");
@@ -129,6 +134,7 @@ impl SmokeCaller {
         let connection = self.connection().await;
         self.history
             .asked(id, method, &path, path.starts_with("/limited/"), echo);
+
         match connection {
             Ok(mut connection) => {
                 match timeout(patience, exchange(&mut connection.sender, request)).await {
@@ -190,10 +196,12 @@ async fn whole(response: Response<Incoming>) -> RequestOutcome {
         .get("x-request")
         .and_then(|value| value.to_str().ok())
         .and_then(Id::parse);
+
     let again = head
         .headers
         .get(header::RETRY_AFTER)
         .and_then(|value| value.to_str().ok()?.parse().ok());
+
     match body.collect().await {
         Ok(body) => {
             let body = body.to_bytes();
@@ -201,6 +209,7 @@ async fn whole(response: Response<Incoming>) -> RequestOutcome {
                 .iter()
                 .position(|byte| *byte == b'\n')
                 .unwrap_or(body.len());
+
             RequestOutcome::Whole {
                 status: head.status,
                 id,

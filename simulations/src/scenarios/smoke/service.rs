@@ -65,6 +65,7 @@ impl SmokeService {
             stalls: now_and_then(),
             interrupts: now_and_then(),
         };
+
         Self {
             history,
             misbehaviour,
@@ -88,11 +89,13 @@ impl SmokeService {
                     },
                 )
             });
+
             let life = if self.misbehaviour.service_closed {
                 Duration::from_millis(life)
             } else {
                 Duration::MAX
             };
+
             let answering = service_fn({
                 let latest = Arc::clone(&latest);
                 move |request| service.clone().answer(request, Arc::clone(&latest))
@@ -100,6 +103,7 @@ impl SmokeService {
             let connection = http1::Builder::new()
                 .keep_alive(keep_alive)
                 .serve_connection(TokioIo::new(stream), answering);
+
             let history = self.history.clone();
             tokio::spawn(async move {
                 tokio::select! {
@@ -140,6 +144,7 @@ impl SmokeService {
                 .header("x-request", id.to_string());
             return answer.body(PiecedBody::default()).map_err(io::Error::other);
         }
+
         let body: Bytes = body.collect().await.map_err(io::Error::other)?.to_bytes();
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let slow = path.starts_with("/slow/");
@@ -153,10 +158,12 @@ impl SmokeService {
             self.history.service_misbehaved(id, "has to wait");
             sleep(too_long).await;
         }
+
         if self.misbehaviour.drops && self.draw(|rng| rng.one_in(10)) {
             self.history.service_misbehaved(id, "is dropped");
             return Err(io::Error::other("the service drops the request"));
         }
+
         let echo = echo(&head.method, path, &body);
         let is_json = path.starts_with(CHANGED);
         let pieces = self.draw(|rng| {
@@ -170,6 +177,7 @@ impl SmokeService {
             };
             PiecedBody::of(&answer.into(), rng)
         });
+
         let cut = self.misbehaviour.cuts && self.draw(|rng| rng.one_in(10));
         if cut {
             self.history.cut(id, "is broken off");
@@ -177,6 +185,7 @@ impl SmokeService {
         if halting {
             self.history.cut(id, "has to wait for each piece");
         }
+
         let answer = Response::builder()
             .header("x-request", id.to_string())
             .header(header::SERVER, "service");
@@ -185,11 +194,13 @@ impl SmokeService {
         } else {
             answer
         };
+
         let pieces = if halting {
             pieces.with_pause(too_long)
         } else {
             pieces
         };
+
         answer
             .body(if cut { pieces.cut() } else { pieces })
             .map_err(io::Error::other)

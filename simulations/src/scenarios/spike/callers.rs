@@ -89,12 +89,14 @@ impl SpikeCallers {
             if let Some(wait) = due.checked_sub(shim::elapsed()) {
                 sleep(wait).await;
             }
+
             let up: Vec<IpAddr> = callers
                 .nodes
                 .iter()
                 .filter(|(_, up)| up.load(Relaxed))
                 .map(|(address, _)| *address)
                 .collect();
+
             if !up.is_empty() {
                 let node = up[rng.below(up.len())];
                 let route = callers.draw_route(&mut rng);
@@ -106,6 +108,7 @@ impl SpikeCallers {
                     Arc::clone(&idle),
                 ));
             }
+
             due += Duration::from_secs_f64(rng.pause() / callers.times.rate(due));
         }
     }
@@ -119,6 +122,7 @@ impl SpikeCallers {
         } else {
             others
         };
+
         among[rng.below(among.len())]
     }
 
@@ -136,6 +140,7 @@ impl SpikeCallers {
             .await
             .ok()
             .flatten();
+
         let took = shim::elapsed() - at;
         let outcome = match &answer {
             Some(RequestOutcome::Whole {
@@ -149,10 +154,12 @@ impl SpikeCallers {
             Some(answer) if is_overload_refusal(answer) => SpikeOutcome::Refused,
             _ => SpikeOutcome::Lost,
         };
+
         let status = match &answer {
             Some(RequestOutcome::Whole { status, .. }) => status.as_str(),
             _ => "nothing",
         };
+
         self.trace.line(
             "caller",
             format_args!(
@@ -161,6 +168,7 @@ impl SpikeCallers {
                 took.as_millis()
             ),
         );
+
         lock(&self.asked).push(SpikeRequest {
             at,
             importance: route.importance,
@@ -177,6 +185,7 @@ impl SpikeCallers {
         let headers = request.headers_mut();
         headers.clone_from(&route.headers);
         headers.insert(SERVICE_HEADER, self.service.into());
+
         headers.insert(
             "x-forwarded-for",
             Ipv4Addr::from(u32::from(FIRST_CALLER) + caller)
@@ -184,9 +193,11 @@ impl SpikeCallers {
                 .parse()
                 .ok()?,
         );
+
         for name in route.named_by.iter() {
             headers.insert(name, caller.into());
         }
+
         Some(request)
     }
 }
@@ -201,10 +212,12 @@ async fn send(
         Some(sender) if !sender.is_closed() => sender,
         _ => connect(to).await.ok()?,
     };
+
     sender.ready().await.ok()?;
     let answer = exchange(&mut sender, request?).await;
     if matches!(answer, RequestOutcome::Whole { .. }) {
         lock(idle).entry(to).or_default().push(sender);
     }
+
     Some(answer)
 }

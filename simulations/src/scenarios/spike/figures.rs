@@ -36,6 +36,7 @@ impl SpikeFigures {
                 span.contains(&asked.at) && asked.outcome != SpikeOutcome::OverLimit
             })
         };
+
         let spike = || during(judged_from..times.ends);
         let possible = (CAPACITY * times.ends.saturating_sub(judged_from).as_secs_f64())
             .min(spike().count() as f64);
@@ -43,6 +44,7 @@ impl SpikeFigures {
         let mut steps = (0..)
             .map(|step| STEP * step)
             .take_while(|after| times.ends + *after + WELL_FOR <= times.last);
+
         Self {
             before: share_in_time(during(times.first..times.begins)),
             used: spike()
@@ -82,6 +84,7 @@ impl SpikeFigures {
                 self.well_after.is_some_and(|after| after <= SETTLING),
             ),
         ];
+
         let broken = checks.into_iter().filter(|(.., holds)| !holds);
         broken
             .map(|(number, sentence, _)| {
@@ -122,10 +125,12 @@ impl fmt::Display for SpikeFigures {
         if let Some(before) = self.before {
             write!(f, "{} in time before; ", percent(before))?;
         }
+
         write!(f, "{} of the capacity", percent(self.used))?;
         if let Some(critical) = self.critical {
             write!(f, " and {} of critical requests", percent(critical))?;
         }
+
         match self.well_after {
             Some(after) => write!(
                 f,
@@ -152,6 +157,7 @@ mod tests {
             } else {
                 InTime
             };
+
             SpikeRequest {
                 at: Duration::from_millis(millis),
                 importance: if (3_000..3_100).contains(&millis) {
@@ -165,6 +171,7 @@ mod tests {
                     .map_or(usual, |(_, outcome)| *outcome),
             }
         };
+
         let [first, begins, ends, last] = [0, 1, 4, 8].map(Duration::from_secs);
         SpikeFigures::of(
             &(0..8_000).map(request).collect::<Vec<_>>(),
@@ -202,6 +209,7 @@ mod tests {
                 [number]
             );
         }
+
         assert_eq!(
             numbers(&figures(&[(3_000..3_120, Lost)]).violations_with_fault("shop")),
             [0; 0]

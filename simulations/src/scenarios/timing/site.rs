@@ -59,6 +59,7 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
             near: (TICK, TICK),
             far: (40 * TICK, 80 * TICK),
         };
+
         let plan = Arc::new(ClusterPlan {
             nodes: NODES[..nodes].to_vec(),
             places: (0..nodes)
@@ -72,10 +73,12 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
             seeds: vec![0],
             ..ClusterPlan::default()
         });
+
         let mut sim = new_simulation(1, TICK, latencies);
         for host in &plan.endpoints {
             sim.host(*host, serve);
         }
+
         let file = |node| {
             let admin = format!(
                 "[admin]\nbind = \"{}:{ADMIN_PORT}\"\ntoken = {{ env = \"TOKEN\" }}",
@@ -86,6 +89,7 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
                 node_sections(&plan, node)
             )
         };
+
         let setup = ClusterSetup {
             seed: 1,
             file: "/etc/shoal.toml".into(),
@@ -101,6 +105,7 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
             operator: &|_| NodeOperator::Remote,
             files: &|node| vec![("/etc/shoal.toml".into(), file(node).into_bytes())],
         };
+
         let trace = Trace::default();
         let history = History::new(trace.clone());
         let machines =
@@ -110,6 +115,7 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
             script(Site { machines, history }).await;
             Ok(())
         });
+
         while !sim.step().expect("the nodes start, and the script ends") {
             shim::advance_to(sim.elapsed());
         }
@@ -147,6 +153,7 @@ impl Site {
         } else {
             body.to_string()
         };
+
         let (status, answer) = Self::admin_text(node, method, path, body).await;
         (
             status,
@@ -244,12 +251,14 @@ impl Connection {
                     }
                     None => Some(0),
                 };
+
                 if let Some(length) = length {
                     let message = (head.to_owned(), rest[..length].to_owned());
                     self.read = rest[length..].to_owned();
                     return Ok(message);
                 }
             }
+
             self.fill().await?;
         }
     }
@@ -279,6 +288,7 @@ async fn serve() -> turmoil::Result {
             }
         });
     }
+
     std::future::pending().await
 }
 
@@ -298,10 +308,12 @@ async fn answer(mut connection: Connection) -> io::Result<()> {
                     sleep(Duration::from_millis(80)).await;
                     connection.send("x").await;
                 }
+
                 continue;
             }
             _ => {}
         }
+
         connection
             .send(&format!(
                 "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",

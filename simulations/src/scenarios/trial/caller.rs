@@ -107,8 +107,10 @@ impl TrialCaller {
             if over.load(Relaxed) {
                 break;
             }
+
             let now = shim::elapsed();
             let times = self.script.times(self.region, now);
+
             // Without demand the caller checks again after half a second.
             due = due.max(now.as_secs_f64() - 1.0)
                 + if times > 0.0 {
@@ -116,12 +118,14 @@ impl TrialCaller {
                 } else {
                     0.5
                 };
+
             if let Some(next) = self.script.busy_again_at(now) {
                 due = due.min(next.as_secs_f64() + self.pause() / self.rate);
             }
             if now.as_secs_f64() - last > HOLDS {
                 kept = KeptConnections::default();
             }
+
             last = now.as_secs_f64();
             let up: Vec<&TrialNode> = self
                 .nodes
@@ -150,6 +154,7 @@ impl TrialCaller {
                 kept.envoy.insert(node.number, connection);
                 return Some((status, false));
             }
+
             let mut sender = match kept.http1.remove(&node.number) {
                 Some(mut sender) => match sender.ready().await {
                     Ok(()) => sender,
@@ -157,12 +162,14 @@ impl TrialCaller {
                 },
                 None => connect(address).await.ok()?,
             };
+
             let mut request = Request::builder()
                 .method(flow.method.clone())
                 .uri(&flow.target)
                 .body(Full::default())
                 .ok()?;
             *request.headers_mut() = flow.headers.clone();
+
             let answer = exchange(&mut sender, request).await;
             kept.http1.insert(node.number, sender);
             match answer {
@@ -172,6 +179,7 @@ impl TrialCaller {
                 RequestOutcome::Broken(_) | RequestOutcome::None(_) => None,
             }
         });
+
         let (status, is_shed) = answer
             .await
             .unwrap_or_default()
@@ -185,6 +193,7 @@ impl TrialCaller {
                 self.region, node.number, flow.target
             ),
         );
+
         let (flow, limited, ended) = (
             self.flow,
             !flow.buckets.is_empty() || flow.has_places,

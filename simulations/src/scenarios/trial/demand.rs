@@ -81,12 +81,14 @@ pub(super) fn flows(sim_config: &SimConfig) -> (Vec<RequestFlow>, Vec<Arc<str>>)
             None => routes_without_request.push(route.matcher.match_text.clone()),
         }
     }
+
     for flow in super::envoy_calls::flows(gateway) {
         flow.map_or_else(
             |limit| routes_without_request.push(limit),
             |flow| flows.push(flow),
         );
     }
+
     (flows, routes_without_request)
 }
 
@@ -101,10 +103,12 @@ pub(super) fn demand_for(allowed: f64) -> f64 {
 
 fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
     let matcher = &route.matcher;
+
     // Simulated callers have other addresses than the file expects.
     if !(route.networks.allow.is_empty() && route.networks.deny.is_empty()) {
         return None;
     }
+
     let listener = gateway.listeners.iter().find(|listener| {
         matcher.listeners.is_empty() || matcher.listeners.contains(&listener.name)
     })?;
@@ -113,6 +117,7 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         .host
         .example("any")
         .unwrap_or_else(|| "shop.example".to_owned());
+
     let mut path = String::new();
     for segment in &matcher.path.segments {
         path.push('/');
@@ -121,15 +126,18 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
             PathSegment::Capture(_) => VALUE,
         });
     }
+
     if matcher.path.catch_all.is_some() || path.is_empty() {
         path.push('/');
         path.push_str(matcher.path.rest_begins.as_deref().unwrap_or_default());
     }
+
     let wanted = |value: &ValueMatch| match value {
         ValueMatch::Exact(text) => Some(text.to_string()),
         ValueMatch::Regex(_) | ValueMatch::Present => Some(VALUE.to_owned()),
         ValueMatch::Absent => None,
     };
+
     let query: Vec<String> = matcher
         .query
         .iter()
@@ -142,6 +150,7 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
             headers.insert(name, value.parse().ok()?);
         }
     }
+
     let mut named_by = Vec::new();
     for part in route.limits.iter().flat_map(|limit| &limit.key) {
         match part {
@@ -155,6 +164,7 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
             _ => {}
         }
     }
+
     let ask = RoutingRequest {
         listener: &listener.name,
         method: &method,
@@ -170,17 +180,20 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         .find(&ask, &mut ())
         .filter(|found| found.index == route.index)?;
     headers.insert(header::HOST, host.parse().ok()?);
+
     let enforced = || {
         route
             .limits
             .iter()
             .filter(|limit| limit.mode == LimitMode::Enforce && limit.plan.is_none())
     };
+
     let refusing = || enforced().filter(|limit| limit.concurrent.is_none());
     let allowed = refusing()
         .filter(|limit| limit.quota.is_none())
         .map(|limit| limit.rate.per_second() / route.cost as f64);
     let tightest = allowed.fold(f64::INFINITY, f64::min);
+
     Some(RequestFlow {
         route: matcher.match_text.clone(),
         importance: route.importance.default,
@@ -237,6 +250,7 @@ fn bucket(limit: &Limit, route: &Route, headers: &HeaderMap) -> Bucket {
             .get(name)
             .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
     };
+
     let value = |part: &KeyPart| match part {
         // All callers have no API key, and the same address, cookies and captures.
         KeyPart::ClientIp
@@ -250,6 +264,7 @@ fn bucket(limit: &Limit, route: &Route, headers: &HeaderMap) -> Bucket {
         KeyPart::Host => header(&header::HOST),
         KeyPart::Route => Some(route.id.to_string()),
     };
+
     Bucket {
         limit: limit.name.to_string().into(),
         key: limit
@@ -280,12 +295,14 @@ mod tests {
             match = "/**"
             service = "shop"
         "#;
+
         let (flows, routes_without_request) =
             flows(&SimConfig::of(text).expect("it can be played"));
         assert!(
             routes_without_request.is_empty(),
             "{routes_without_request:?}"
         );
+
         let first = flows
             .iter()
             .find(|flow| flow.method == Method::POST)
@@ -294,12 +311,14 @@ mod tests {
             (&*first.target, first.rate, first.buckets.len()),
             ("/orders/one/", 20.0, 1)
         );
+
         let header = |name: &str| {
             first
                 .headers
                 .get(name)
                 .and_then(|value| value.to_str().ok())
         };
+
         assert_eq!(
             (header("host"), header("x-beta"), header("x-tenant")),
             (Some("shop.test"), Some("yes"), Some("one"))

@@ -45,6 +45,7 @@ fn flow(
         .listeners
         .iter()
         .find(|listener| listener.serve_envoy_ratelimit)?;
+
     let envoy = limit.envoy.as_ref()?;
     let entry = |entry: &config::DescriptorEntry| Entry {
         key: entry.key.to_string().into(),
@@ -55,6 +56,7 @@ fn flow(
             .replace('*', VALUE)
             .into(),
     };
+
     let entries: Vec<_> = envoy.descriptor.iter().map(entry).collect();
     let sent = entries
         .iter()
@@ -62,10 +64,12 @@ fn flow(
     table
         .find(envoy.domain.as_bytes(), sent, None)
         .filter(|found| *found == position)?;
+
     let descriptors = vec![Descriptor {
         entries,
         ..Descriptor::default()
     }];
+
     let is_enforced = limit.mode == LimitMode::Enforce;
     Some(RequestFlow {
         route: label(limit),
@@ -115,6 +119,7 @@ pub(super) async fn call(
             sender
         }
     };
+
     let request = Request::post(format!("http://shoal{SHOULD_RATE_LIMIT}"))
         .header(header::CONTENT_TYPE, "application/grpc");
     let response = connection
@@ -123,6 +128,7 @@ pub(super) async fn call(
         .ok()?;
     let answer: RateLimitResponse =
         unary::decode(response.into_body().collect().await.ok()?.to_bytes())?;
+
     Some((
         if answer.overall_code() == Code::OverLimit {
             429
@@ -148,6 +154,7 @@ mod tests {
         let [Ok(flow)] = &found[..] else {
             panic!("one limit counts")
         };
+
         assert_eq!(
             (&*flow.route, flow.rate, flow.buckets.len()),
             ("envoy:files", 20.0, 1)

@@ -19,12 +19,14 @@ pub(super) fn describe(run: &TrialRun) -> String {
         events.push((fault.begins, column, plan.name(&fault.kind)));
         events.push((fault.ends, column, "that is over".to_owned()));
     }
+
     if let Some(spike) = run.script.spike {
         events.extend([
             (spike.begins, NETWORK, SPIKE.to_owned()),
             (spike.ends, NETWORK, "that is over".to_owned()),
         ]);
     }
+
     for service in &run.spiked {
         let refused: Vec<_> = service
             .asked()
@@ -32,6 +34,7 @@ pub(super) fn describe(run: &TrialRun) -> String {
             .filter(|asked| asked.outcome == SpikeOutcome::Refused)
             .map(|asked| asked.at)
             .collect();
+
         for (at, which) in [
             (refused.iter().min(), "first"),
             (refused.iter().max(), "last"),
@@ -45,6 +48,7 @@ pub(super) fn describe(run: &TrialRun) -> String {
             }));
         }
     }
+
     for (node, (starts, reads)) in run.starts.iter().zip(&run.reads).enumerate() {
         let began = |from: &str, revision| format!("begins with {from} ({revision})");
         events.extend(starts.iter().map(|start| {
@@ -55,6 +59,7 @@ pub(super) fn describe(run: &TrialRun) -> String {
             };
             (start.at, node + 1, began(from, &start.serves))
         }));
+
         events.extend(reads.iter().map(|(at, revision)| {
             let read = revision.as_ref().map_or_else(
                 || "refuses its file".to_owned(),
@@ -62,12 +67,14 @@ pub(super) fn describe(run: &TrialRun) -> String {
             );
             (*at, node + 1, read)
         }));
+
         events.extend(
             missed_members(run, node)
                 .into_iter()
                 .map(|(at, sight)| (at, node + 1, sight)),
         );
     }
+
     for asked in run.asked.iter().filter(|asked| asked.is_failed()) {
         let status = asked
             .status
@@ -78,6 +85,7 @@ pub(super) fn describe(run: &TrialRun) -> String {
             format!("{status} to {}", run.flows[asked.flow].target),
         ));
     }
+
     events.sort();
 
     let names = || {
@@ -85,6 +93,7 @@ pub(super) fn describe(run: &TrialRun) -> String {
             .into_iter()
             .chain(plan.nodes.iter().copied())
     };
+
     let width = |column: usize, name: &str| {
         let texts = events
             .iter()
@@ -92,6 +101,7 @@ pub(super) fn describe(run: &TrialRun) -> String {
             .map(|(.., text)| text.chars().count());
         texts.chain([name.len()]).max().unwrap_or_default() + 2
     };
+
     let widths: Vec<usize> = names()
         .enumerate()
         .map(|(column, name)| width(column, name))
@@ -100,11 +110,13 @@ pub(super) fn describe(run: &TrialRun) -> String {
         .zip(&widths)
         .map(|(name, width)| format!("{name:<width$}"))
         .collect();
+
     let clock = if run.lasted < Duration::from_secs(3_600) {
         9
     } else {
         13
     };
+
     let mut out = format!("{:<clock$}{}\n", "m:s.ms", heads.trim_end());
     for (at, column, text) in events {
         let before: usize = widths[..column].iter().sum();
@@ -112,6 +124,7 @@ pub(super) fn describe(run: &TrialRun) -> String {
         writeln!(out, "{when:<clock$}{:before$}{text}", "")
             .expect("writing to a string cannot fail");
     }
+
     out
 }
 
@@ -136,6 +149,7 @@ fn missed_members(run: &TrialRun, node: usize) -> Vec<(Duration, String)> {
                 .get(other)
                 .is_some_and(|member| member.seen == "alive")
         };
+
         let missed: BTreeSet<usize> = (0..plan.nodes.len())
             .filter(|other| !alive(other))
             .collect();
@@ -150,5 +164,6 @@ fn missed_members(run: &TrialRun, node: usize) -> Vec<(Duration, String)> {
             before = missed;
         }
     }
+
     changes
 }

@@ -62,6 +62,7 @@ pub(super) fn add_rules(main: &mut Table, rules: &[Arc<BanRule>]) {
         );
         Value::from(text.parse::<Table>().expect("it is TOML"))
     };
+
     let mut bans = Table::new();
     let mut routes = vec![route("harmless".into(), 200)];
     for (number, rule) in rules.iter().filter(|rule| is_played(rule)).enumerate() {
@@ -77,6 +78,7 @@ pub(super) fn add_rules(main: &mut Table, rules: &[Arc<BanRule>]) {
         );
         routes.push(route(number.to_string(), 460 + number));
     }
+
     main.insert("ban".into(), bans.into());
     main.entry("route")
         .or_insert(Value::Array(Vec::new()))
@@ -95,6 +97,7 @@ pub(super) fn for_rules(
         .iter()
         .flat_map(|(_, nodes)| nodes.clone())
         .collect();
+
     let mut guessers = Vec::new();
     for (number, rule) in rules.iter().enumerate() {
         let mut add = |asks: String, nodes: &[SocketAddr], begins: u64, strikes: u64| {
@@ -111,6 +114,7 @@ pub(super) fn for_rules(
                 refused_after: Arc::default(),
             });
         };
+
         add("all nodes".into(), &all, 15, rule.after.count);
         add("all nodes".into(), &all, 15, rule.after.count - 1);
         regions.iter().take(2).for_each(|(name, nodes)| {
@@ -122,6 +126,7 @@ pub(super) fn for_rules(
             )
         });
     }
+
     guessers
 }
 
@@ -137,9 +142,11 @@ impl Guesser {
             sleep(pause).await;
             last = Some(tokio::spawn(status(*node, caller, self.number.to_string())));
         }
+
         if let Some(last) = last {
             let _ = last.await;
         }
+
         let reached = shim::elapsed();
         let refused_after = async |node: &SocketAddr| {
             for _ in 0..POLLS.1 {
@@ -149,8 +156,10 @@ impl Guesser {
                 }
                 sleep(POLLS.0).await;
             }
+
             None
         };
+
         let times = join_all(self.nodes.iter().map(refused_after)).await;
         *lock(&self.refused_after) = times;
     }
@@ -160,6 +169,7 @@ impl Guesser {
     fn result(&self) -> (String, bool) {
         let times = lock(&self.refused_after);
         let has_reached = self.strikes >= self.rule.after.count;
+
         match (times.iter().flatten().max(), times.iter().flatten().count()) {
             (None, _) => ("not banned".into(), !has_reached),
             (Some(last), count) if count == self.nodes.len() => (
@@ -178,6 +188,7 @@ async fn status(node: SocketAddr, caller: usize, path: String) -> Option<u16> {
     let request = Request::get(format!("/{path}"))
         .header("host", HOST)
         .header("x-forwarded-for", format!("203.0.113.{}", caller + 1));
+
     match exchange(
         &mut connect(node).await.ok()?,
         request.body(Full::default()).ok()?,
@@ -198,6 +209,7 @@ pub(super) fn violations(guessers: &[Guesser]) -> Option<Violation> {
         wrong.asks,
         wrong.result().0
     );
+
     Some(Violation::new(
         190,
         "a caller is banned on all nodes within a second of its threshold, and no other caller is",
@@ -215,6 +227,7 @@ pub(super) fn describe(guessers: &[Guesser]) -> String {
             it.result().0,
         ]
     };
+
     let heads = ["ban", "after", "a caller asks", "strikes", "result"].map(String::from);
     aligned(
         &[heads]

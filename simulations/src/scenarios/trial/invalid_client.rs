@@ -44,6 +44,7 @@ impl InvalidClient {
                 "stranger",
                 format_args!("says {} bytes to {node}:{port}", invalid_bytes.len()),
             );
+
             let holds = self.rng.millis(0..=HOLD_MAX_MS);
             tokio::spawn(async move {
                 // The node may refuse or close the connection at any time.
@@ -57,6 +58,7 @@ impl InvalidClient {
                     sleep(holds).await;
                 }
             });
+
             sleep(self.rng.millis(10..=100)).await;
         }
     }
@@ -75,6 +77,7 @@ impl InvalidClient {
         while invalid_bytes.len() < more {
             invalid_bytes.extend(self.rng.draw().to_le_bytes());
         }
+
         invalid_bytes
     }
 }

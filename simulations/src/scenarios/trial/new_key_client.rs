@@ -38,6 +38,7 @@ impl NewKeyClient {
             let flow = limited[self.rng.between(0..=limited.len() as u64 - 1) as usize];
             let node = self.nodes[self.rng.between(0..=self.nodes.len() as u64 - 1) as usize];
             let name = format!("{:016x}", self.rng.draw());
+
             // Any response is correct, also a refusal.
             tokio::spawn(volley(Arc::clone(&self.flows), flow, node, name));
             sleep(PAUSE).await;
@@ -60,12 +61,15 @@ async fn volley(
             .body(Full::default())
             .ok()?;
         *request.headers_mut() = flow.headers.clone();
+
         for header in &flow.named_by {
             request
                 .headers_mut()
                 .insert(header, HeaderValue::from_str(&name).ok()?);
         }
+
         exchange(&mut sender, request).await;
     }
+
     Some(())
 }

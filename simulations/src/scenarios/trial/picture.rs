@@ -39,6 +39,7 @@ pub(super) fn draw(scene: &Scene, seed: u64, run: &TrialRun) -> String {
         + rows as f64 * ROW
         + (buckets.len() + run.spiked.len()) as f64 * (CHART + 50.0)
         + 40.0;
+
     let mut drawing = RunDrawing {
         run,
         out: String::new(),
@@ -51,15 +52,18 @@ pub(super) fn draw(scene: &Scene, seed: u64, run: &TrialRun) -> String {
         scene.name,
         escaped(scene.about)
     ));
+
     let mut y = 70.0;
     y = drawing.unusual_events(y);
     y = drawing.nodes(y);
     for (bucket, all) in &buckets {
         y = drawing.limit(&bucket.limit, all, y + 40.0);
     }
+
     for service in &run.spiked {
         y = drawing.service(service, y + 40.0);
     }
+
     drawing.axis(y);
     drawing.put(format_args!("</svg>"));
     drawing.out
@@ -112,6 +116,7 @@ impl RunDrawing<'_> {
             } else {
                 (self.x(from) - 6.0, "end")
             };
+
             let words: String = words.chars().take(60).collect();
             self.put(format_args!(
                 r##"<text x="{x:.1}" y="{:.1}" text-anchor="{anchor}" fill="#9c3b27">{}</text>"##,
@@ -120,6 +125,7 @@ impl RunDrawing<'_> {
             ));
             y += ROW;
         }
+
         y
     }
 
@@ -127,6 +133,7 @@ impl RunDrawing<'_> {
     /// while it is down. Failed requests are marks.
     fn nodes(&mut self, mut y: f64) -> f64 {
         let run = self.run;
+
         // Longest time between two polls of a running node.
         let gap = Duration::from_secs(if run.script.plan.is_long { 12 } else { 2 });
         let plan = &run.script.plan;
@@ -138,6 +145,7 @@ impl RunDrawing<'_> {
                 .iter()
                 .filter(|poll| poll.by == node)
                 .collect();
+
             let mut since: Option<(Duration, Duration, bool)> = None;
             for poll in polls {
                 let whole = poll
@@ -146,6 +154,7 @@ impl RunDrawing<'_> {
                     .filter(|member| member.seen == "alive")
                     .count()
                     == plan.nodes.len();
+
                 since = match since {
                     // The node was down between two polls that are further apart.
                     Some((from, last, was)) if was == whole && poll.at < last + gap => {
@@ -163,9 +172,11 @@ impl RunDrawing<'_> {
                     None => Some((poll.at, poll.at, whole)),
                 };
             }
+
             if let Some((from, last, was)) = since {
                 self.view_bar(from, last, y, was);
             }
+
             for asked in run
                 .asked
                 .iter()
@@ -173,8 +184,10 @@ impl RunDrawing<'_> {
             {
                 self.bar(asked.ended, asked.ended, y + 3.0, ROW - 6.0, "#c1121f");
             }
+
             y += ROW;
         }
+
         y
     }
 
@@ -192,6 +205,7 @@ impl RunDrawing<'_> {
     fn limit(&mut self, name: &str, all: &[(&super::TrialRequest, u64)], top: f64) -> f64 {
         let run = self.run;
         let bounds = worst(run, name);
+
         // Steps are wide enough for several requests, so that small limits are readable.
         let enough = |step: &u64| bounds.is_none_or(|worst| worst.connected * *step as f64 >= 5.0);
         let fits = |step: &u64| run.lasted.as_secs() / step <= 1_500;
@@ -204,6 +218,7 @@ impl RunDrawing<'_> {
         for (asked, cost) in all {
             counts[asked.region][(asked.ended.as_secs() / step) as usize] += cost;
         }
+
         let most = (0..steps)
             .map(|at| counts.iter().map(|region| region[at]).sum::<u64>())
             .max()
@@ -212,6 +227,7 @@ impl RunDrawing<'_> {
             .max(bounds.map_or(0.0, |worst| worst.regions_apart))
             .max(0.01)
             * 1.1;
+
         let bottom = top + CHART;
         let written = run
             .findings
@@ -219,11 +235,13 @@ impl RunDrawing<'_> {
             .get(name)
             .map(limit_text)
             .unwrap_or_default();
+
         let every = if step == 1 {
             "each second".to_owned()
         } else {
             format!("in each {step} s")
         };
+
         self.put(format_args!(
             r#"<text x="{LEFT}" y="{:.1}" font-weight="600">{} ({written}): admitted {every}</text>"#,
             top - 10.0,
@@ -231,12 +249,14 @@ impl RunDrawing<'_> {
         ));
         self.stacks(&counts, step, highest, bottom);
         self.legend(&run.sim_config.regions, top);
+
         let lines = |worst: super::promises::WorstRates| {
             [
                 (worst.connected, "none", ""),
                 (worst.regions_apart, "4 4", " apart"),
             ]
         };
+
         for (allowed, dashes, when) in bounds.into_iter().flat_map(lines) {
             self.level(
                 bottom - CHART * allowed / highest,
@@ -244,6 +264,7 @@ impl RunDrawing<'_> {
                 &format!("{}{when}", rate(allowed)),
             );
         }
+
         bottom
     }
 
@@ -260,12 +281,14 @@ impl RunDrawing<'_> {
             counts[Importance::Critical as usize - asked.importance as usize]
                 [asked.at.as_secs() as usize] += 1;
         }
+
         let (highest, bottom) = (1.2 * CAPACITY, top + CHART);
         let name = escaped(service.name.as_str());
         self.put(format_args!(
             r#"<text x="{LEFT}" y="{:.1}" font-weight="600">{name}: served in time each second</text>"#,
             top - 10.0
         ));
+
         self.stacks(&counts, 1, highest, bottom);
         self.legend(
             &Importance::VARIANTS
@@ -275,11 +298,13 @@ impl RunDrawing<'_> {
                 .collect::<Vec<_>>(),
             top,
         );
+
         self.level(
             bottom - CHART * CAPACITY / highest,
             "none",
             &format!("capacity {}", rate(CAPACITY)),
         );
+
         bottom
     }
 
@@ -293,6 +318,7 @@ impl RunDrawing<'_> {
                 Duration::from_secs((at as u64 + 1) * step).min(self.run.lasted),
             );
             let (x, width) = (self.x(from), (self.x(to) - self.x(from) - 0.5).max(0.0));
+
             for (part, counts) in counts.iter().enumerate() {
                 let height = CHART * counts[at] as f64 / step as f64 / highest;
                 y -= height;
@@ -315,6 +341,7 @@ impl RunDrawing<'_> {
                 r#"<rect x="{x:.1}" y="{:.1}" width="10" height="10" fill="{colour}"/>"#,
                 top - 19.0
             ));
+
             self.put(format_args!(
                 r#"<text x="{:.1}" y="{:.1}">{}</text>"#,
                 x + 15.0,
@@ -339,6 +366,7 @@ impl RunDrawing<'_> {
             .into_iter()
             .find(|step| seconds / step <= 12)
             .unwrap_or(3_600);
+
         for mark in 0..=seconds / step {
             let at = Duration::from_secs(mark * step);
             let x = self.x(at);

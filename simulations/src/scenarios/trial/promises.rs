@@ -109,6 +109,7 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
         {
             continue;
         }
+
         // Requests that hang or take a detour look like a queue at the service. Without a fault no
         // refusal has a cause, because endpoints answer at once.
         let delays = |fault: &Fault| {
@@ -117,9 +118,11 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
                 FaultKind::Cut { .. } | FaultKind::Slow { .. } | FaultKind::Loss { .. }
             )
         };
+
         if asked.is_shed && plan.during(since, asked.ended).any(delays) {
             continue;
         }
+
         let gone = |region: usize| {
             let (node, endpoint) = (plan.nodes[asked.node], plan.endpoints[region]);
             plan.during(since, asked.ended).any(|fault| {
@@ -130,6 +133,7 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
                         .any(|path| *path == (node, endpoint) || *path == (endpoint, node))
             })
         };
+
         // A service is chosen at random if there are several, so each of them must be reachable.
         let here = plan.places[asked.node].region;
         let regions = |service| run.sim_config.regions_of(service, here);
@@ -140,6 +144,7 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
         {
             continue;
         }
+
         // Requests that moved to another region stay there for some time, and those in progress
         // fail when that region is cut off.
         let moved = plan.during(asked.at.saturating_sub(RETURN_WITHIN), asked.ended);
@@ -147,6 +152,7 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
             .filter(|fault| fault.kind == FaultKind::Loss { region: here })
             .count()
             > 0;
+
         if moved
             && flow
                 .services
@@ -155,6 +161,7 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
         {
             continue;
         }
+
         let status = asked
             .status
             .map_or_else(|| "nothing".to_owned(), |status| status.to_string());
@@ -163,6 +170,7 @@ fn failures_are_explained(run: &TrialRun) -> Result<(), String> {
             flow.route, plan.nodes[asked.node], asked.at, asked.ended
         ));
     }
+
     Ok(())
 }
 
@@ -175,9 +183,11 @@ pub(super) fn admitted(run: &TrialRun) -> BTreeMap<&Bucket, Vec<(&TrialRequest, 
             admitted.entry(bucket).or_default().push((asked, flow.cost));
         }
     }
+
     for all in admitted.values_mut() {
         all.sort_by_key(|(asked, _)| asked.at);
     }
+
     admitted
 }
 
@@ -224,6 +234,7 @@ pub(super) fn worst(run: &TrialRun, limit: &str) -> Option<WorstRates> {
             .and_then(|rate| Rate::parse(rate).ok())
             .map(Rate::per_second)
     };
+
     Some(WorstRates {
         connected: rate("connected")?,
         regions_apart: rate("regions_apart")?,
@@ -272,6 +283,7 @@ pub(super) fn bound(
             FaultKind::Edit { .. } | FaultKind::Amend { .. } => bound,
         });
     }
+
     bound * limit_factor(run, limit, from, to)
 }
 
@@ -281,6 +293,7 @@ fn limit_factor(run: &TrialRun, limit: &str, from: Duration, to: Duration) -> f6
     let Some(rate) = run.sim_config.scalable_rate(limit) else {
         return 1.0;
     };
+
     let part = |percent| scale_rate(rate, percent).per_second() / rate.per_second();
     let amendments = || {
         run.script
@@ -288,6 +301,7 @@ fn limit_factor(run: &TrialRun, limit: &str, from: Duration, to: Duration) -> f6
             .during(from, to)
             .filter_map(|fault| Some((fault, fault.kind.limit_percent()?)))
     };
+
     let lasting =
         amendments().find(|(fault, _)| fault.begins + SETTLED_WITHIN <= from && fault.ends >= to);
     match lasting {
@@ -314,6 +328,7 @@ fn within_bounds(run: &TrialRun) -> Result<(), String> {
         let Some(worst) = worst(run, &bucket.limit) else {
             continue;
         };
+
         for (from, to) in windows(run) {
             let most = bound(run, &bucket.limit, worst, from, to) * WINDOW.as_secs_f64() * 1.05
                 + worst.at_once;
@@ -325,6 +340,7 @@ fn within_bounds(run: &TrialRun) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -345,6 +361,7 @@ fn tokens_from_empty_bucket<'a>(
             given += cost;
         }
     }
+
     given
 }
 
@@ -357,6 +374,7 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
         let Some(worst) = worst(run, &bucket.limit) else {
             continue;
         };
+
         // With `strict`, the owner of the key decides, and its replies may be late. A small bucket
         // overflows in random pauses between requests.
         let limit = &run.findings.limits[&*bucket.limit];
@@ -367,6 +385,7 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
         {
             continue;
         }
+
         let of_bucket = |asked: &&TrialRequest| run.flows[asked.flow].buckets.contains(bucket);
         let mut all: Vec<(&TrialRequest, u64)> = run
             .asked
@@ -375,11 +394,13 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
             .map(|asked| (asked, run.flows[asked.flow].cost))
             .collect();
         all.sort_by_key(|(asked, _)| asked.at);
+
         let through: Vec<(&TrialRequest, u64)> = all
             .iter()
             .copied()
             .filter(|(asked, _)| asked.is_admitted())
             .collect();
+
         for (from, to) in windows(run) {
             let calm = run
                 .script
@@ -388,19 +409,23 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
                 .next()
                 .is_none()
                 && from > SETTLED_WITHIN;
+
             // Regions need a moment to get their share when demand moves.
             let moves = run
                 .script
                 .demand
                 .iter()
                 .any(|demand| demand.from <= to.as_secs() && demand.to + 2 >= from.as_secs());
+
             let allowed = worst.connected * WINDOW.as_secs_f64();
             if !calm || moves || (within(&all, from, to) as f64) < 1.5 * allowed {
                 continue;
             }
+
             let found = within(&through, from, to);
             let least =
                 tokens_from_empty_bucket(worst.connected, room, from, inside(&all, from, to));
+
             // A request may reach a node that does not have the available token, and each node may
             // have granted one just before the window.
             if (found as f64) < 0.9 * least - least.sqrt().max(run.script.plan.nodes.len() as f64) {
@@ -409,6 +434,7 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
                      given {least}"
                 ));
             }
+
             // Regions with the same demand must get similar shares.
             let part = allowed / run.sim_config.regions.len() as f64;
             for (region, name) in run.sim_config.regions.iter().enumerate() {
@@ -418,6 +444,7 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
                         .map(|(_, cost)| cost);
                     tokens.sum::<u64>() as f64
                 };
+
                 if part >= 20.0 && of_region(&all) >= 1.5 * part && of_region(&through) < 0.4 * part
                 {
                     return Err(format!(
@@ -429,6 +456,7 @@ fn enough_is_admitted(run: &TrialRun) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -447,6 +475,7 @@ fn reloaded(run: &TrialRun) -> Result<(), String> {
             _ => Vec::new(),
         })
         .collect();
+
     for (number, (at, sound)) in edits.iter().enumerate() {
         let until = edits
             .get(number + 1)
@@ -459,6 +488,7 @@ fn reloaded(run: &TrialRun) -> Result<(), String> {
                 .iter()
                 .rfind(|(read, _)| (*at..until).contains(read))
                 .map(|(_, revision)| revision.is_some());
+
             // A file that is replaced sooner than nodes check may be skipped.
             let is_heard = until - *at >= READ_WITHIN;
             if !away && (read.is_some_and(|read| read != *sound) || (read.is_none() && is_heard)) {
@@ -470,6 +500,7 @@ fn reloaded(run: &TrialRun) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -482,6 +513,7 @@ fn store_is_asked(run: &TrialRun) -> Result<(), String> {
         .filter(|asked| asked.region == 0 && run.flows[asked.flow].stored)
         .map(|asked| asked.at)
         .collect();
+
     for (from, to) in windows(run) {
         let calm = run
             .script
@@ -490,6 +522,7 @@ fn store_is_asked(run: &TrialRun) -> Result<(), String> {
             .next()
             .is_none()
             && from > SETTLED_WITHIN;
+
         let within = |all: &[Duration]| all.iter().filter(|at| (from..to).contains(*at)).count();
         let (wanted, found) = (within(&all), within(&run.stored));
         if calm && 10 * found < 9 * wanted {
@@ -498,6 +531,7 @@ fn store_is_asked(run: &TrialRun) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -510,6 +544,7 @@ fn drains_are_fast(run: &TrialRun) -> Result<(), String> {
         .faults
         .iter()
         .filter(|fault| matches!(fault.kind, FaultKind::Restart { .. }));
+
     // Drains in the order in which they ended: restarts first, then all nodes at the end of the
     // run.
     let mut left = run.left_within.iter();
@@ -520,11 +555,13 @@ fn drains_are_fast(run: &TrialRun) -> Result<(), String> {
         )
         .all(|other| other == fault)
     };
+
     let quiet = restarts
         .zip(&mut left)
         .filter(|(fault, _)| calm(fault))
         .map(|(_, within)| within)
         .collect::<Vec<_>>();
+
     match quiet
         .into_iter()
         .chain(left)
@@ -553,6 +590,7 @@ fn all_nodes_are_visible(run: &TrialRun) -> Result<(), String> {
             .values()
             .filter(|member| member.seen == "alive")
             .count();
+
         if alive != plan.nodes.len() {
             return Err(format!(
                 "{name} sees {alive} of {} at {:?}",
@@ -561,6 +599,7 @@ fn all_nodes_are_visible(run: &TrialRun) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -574,6 +613,7 @@ fn leaving_nodes_are_not_missed(run: &TrialRun) -> Result<(), String> {
         let FaultKind::Restart { node } = fault.kind else {
             continue;
         };
+
         // A goodbye that has to be relayed may be lost.
         if plan
             .during(fault.begins.saturating_sub(SETTLED_WITHIN), fault.ends)
@@ -581,11 +621,13 @@ fn leaving_nodes_are_not_missed(run: &TrialRun) -> Result<(), String> {
         {
             continue;
         }
+
         let meanwhile = run
             .findings
             .polls
             .iter()
             .filter(|poll| (fault.begins..fault.ends).contains(&poll.at) && poll.by != node);
+
         if let Some(poll) = meanwhile.into_iter().find(|poll| {
             poll.members
                 .get(&node)
@@ -597,6 +639,7 @@ fn leaving_nodes_are_not_missed(run: &TrialRun) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -614,6 +657,7 @@ fn saved_configuration_is_served(run: &TrialRun) -> Result<(), String> {
                 .iter()
                 .filter(|(at, _)| *at < start.at)
                 .filter_map(|(at, revision)| Some((*at, revision.as_ref()?)));
+
             let last = began.chain(served).max_by_key(|(at, _)| *at);
             if last.is_some_and(|(_, revision)| *revision != start.serves) {
                 return Err(format!(
@@ -623,6 +667,7 @@ fn saved_configuration_is_served(run: &TrialRun) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 

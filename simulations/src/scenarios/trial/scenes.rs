@@ -70,6 +70,7 @@ pub(crate) const SCENES: [Scene; 24] = [
             for (at, sound) in (15..45).step_by(2).zip([false, true].into_iter().cycle()) {
                 script.during(at, at + 1, FaultKind::Edit { sound });
             }
+
             // Two nodes restart meanwhile, with whatever file they have at that time.
             script.during(
                 20,
@@ -166,6 +167,7 @@ pub(crate) const SCENES: [Scene; 24] = [
                     },
                 );
             }
+
             script.during(
                 25,
                 30,
@@ -191,6 +193,7 @@ pub(crate) const SCENES: [Scene; 24] = [
                     },
                 );
             }
+
             script.during(25, 33, FaultKind::Restart { node: 0 });
         },
     },
@@ -387,11 +390,13 @@ impl TrialScript {
         let now = |demand: &&Demand| {
             demand.region == region && (demand.from..demand.to).contains(&at.as_secs())
         };
+
         let usual = if self.plan.is_long && at - self.plan.last_change(at) > BUSY {
             SELDOM
         } else {
             1.0
         };
+
         self.demand
             .iter()
             .find(now)
@@ -415,6 +420,7 @@ impl TrialScript {
             .faults
             .iter()
             .map(|fault| (fault.begins, fault.ends, self.plan.name(&fault.kind)));
+
         let extra_clients = self.extra_clients.iter().map(|extra_client| {
             (
                 seconds(extra_client.from),
@@ -422,12 +428,14 @@ impl TrialScript {
                 extra_client.by.to_string(),
             )
         });
+
         let asks = |demand: &Demand| {
             format!(
                 "{} asks {} times as much",
                 self.regions[demand.region], demand.times
             )
         };
+
         let demand = self.demand.iter().filter(|demand| demand.times > 1.0);
         let demand = demand.map(|demand| (seconds(demand.from), seconds(demand.to), asks(demand)));
         let spike = self
@@ -449,6 +457,7 @@ impl TrialScript {
                 .iter()
                 .map(|extra_client| extra_client.from),
         );
+
         self.plan
             .faults
             .iter()
@@ -503,12 +512,14 @@ fn soak(script: &mut TrialScript, until: u64, longest: u64, rest: u64) {
                 sound: script.rng.one_in(2),
             },
         };
+
         // A process needs some seconds to drain.
         let lasts = if kind.ends_process().is_some() {
             lasts.max(5)
         } else {
             lasts
         };
+
         script.during(at, at + lasts, kind);
         at += lasts
             + if rest > REST {

@@ -42,6 +42,7 @@ impl RegionEndpoints {
         while !self.moved.load(Relaxed) {
             sleep(Duration::from_millis(100)).await;
         }
+
         // Dropping the set ends the listeners and their connections.
         drop(leaving);
         while staying.join_next().await.is_some() {}
@@ -64,6 +65,7 @@ async fn accept(listener: TcpListener, h2: bool, places: ServicePlaces) {
         while connections.try_join_next().is_some() {}
         let (io, places) = (TokioIo::new(stream), places.clone());
         let answering = service_fn(move |request| answer(request, places.clone()));
+
         // An error shows at the node.
         connections.spawn(async move {
             if h2 {
@@ -82,6 +84,7 @@ async fn answer(
     places: ServicePlaces,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     places.work(request.headers()).await;
+
     // An error here ends the connection for both sides.
     let _ = request.into_body().collect().await;
     Ok(Response::new(Full::from("ok\n")))

@@ -154,6 +154,7 @@ impl SimConfig {
             let written = gateway_or_problems(config::load(&path, &recording_source));
             written.map(|written| (written, recording_source))
         };
+
         // If made-up secrets do not help, the original problems are reported.
         let (written, recording_source) = recording_source(false)
             .or_else(|problems| recording_source(true).map_err(|_| problems))?;
@@ -161,10 +162,12 @@ impl SimConfig {
             .files
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner);
+
         let environment = recording_source
             .environment
             .into_inner()
             .unwrap_or_else(PoisonError::into_inner);
+
         Self::prepare(path, written, files, environment)
     }
 
@@ -200,12 +203,14 @@ impl SimConfig {
                 service.name
             ));
         }
+
         let listeners: BTreeMap<String, u16> = written
             .listeners
             .iter()
             .map(|listener| listener.name.to_string())
             .zip(LISTENERS..)
             .collect();
+
         let mut main = Table::new();
         let mut node = None;
         for (source, text) in &written.sources {
@@ -216,17 +221,20 @@ impl SimConfig {
             remove_body_settings(&mut table);
             remove_queues(&mut table, &written);
             remove_rules(&mut table);
+
             if *source == path {
                 main = table;
             } else {
                 files.insert(source.clone(), write(&table)?.into_bytes());
             }
         }
+
         let silent = Table::from_iter([(
             "access_log".to_owned(),
             Table::from_iter([("to".to_owned(), "off".into())]).into(),
         )]);
         main.insert("telemetry".into(), silent.into());
+
         // The default burst follows from the rate. Scenes change rates, which must not change the
         // burst.
         for limit in &written.limits {
@@ -242,6 +250,7 @@ impl SimConfig {
                 );
             }
         }
+
         main.insert("node".into(), node.unwrap_or_else(|| Table::new().into()));
         let mut regions = vec![written.node.region.to_string()];
         let named = written
@@ -249,14 +258,17 @@ impl SimConfig {
             .iter()
             .flat_map(|service| &service.endpoints)
             .filter_map(|endpoint| endpoint.region.as_ref());
+
         for region in named {
             if !regions.iter().any(|known| **known == **region) {
                 regions.push(region.to_string());
             }
         }
+
         if regions.len() == 1 {
             regions.push(format!("not-{}", regions[0]));
         }
+
         let mut sim_config = Self {
             path,
             files,
@@ -267,6 +279,7 @@ impl SimConfig {
             regions,
         };
         sim_config.load()?;
+
         Ok(sim_config)
     }
 
@@ -275,6 +288,7 @@ impl SimConfig {
             self.path.clone(),
             self.text(0, "node", 0, "sim")?.into_bytes(),
         );
+
         let stored_source = StoredSource {
             files: &self.files,
             environment: &self.environment,
@@ -316,11 +330,13 @@ impl SimConfig {
             ] {
                 node.remove(key);
             }
+
             let drain = Table::from_iter(
                 [("wait", DRAIN.0), ("bound", DRAIN.1)]
                     .map(|(key, value)| (key.to_owned(), value.into())),
             );
             node.insert("drain".into(), drain.into());
+
             for (key, value) in [
                 ("name", name),
                 ("region", &self.regions[region]),
@@ -330,6 +346,7 @@ impl SimConfig {
                 node.insert(key.into(), value.into());
             }
         }
+
         let address = format!("{}:{PEER_PORT}", loopback(number));
         let seeds = vec![Value::from(format!("dns:{SEEDS}:{PEER_PORT}"))];
         let own = [
@@ -342,6 +359,7 @@ impl SimConfig {
             "cluster".into(),
             Table::from_iter(own.map(|(key, value)| (key.to_owned(), value))).into(),
         );
+
         write(&main)
     }
 
@@ -376,6 +394,7 @@ impl SimConfig {
                 )
             })
         });
+
         let mut stay = Vec::new();
         let mut leave = Vec::new();
         for (port, (h2, is_address)) in (ENDPOINTS..).zip(speaks) {
@@ -383,6 +402,7 @@ impl SimConfig {
             if is_address { &mut stay } else { &mut leave }.push((port, h2));
             stay.push((port + MOVED, h2));
         }
+
         (stay, leave)
     }
 
@@ -395,6 +415,7 @@ impl SimConfig {
             .iter()
             .flat_map(|service| &service.endpoints)
             .map(|endpoint| &endpoint.host);
+
         let stores = self
             .gateway
             .redis
@@ -405,6 +426,7 @@ impl SimConfig {
             .chain(stores)
             .filter(|host| host.parse::<IpAddr>().is_err())
             .collect();
+
         let first = u32::from(if moved { NAMED_AFTERWARDS } else { NAMED });
         named
             .into_iter()
@@ -465,6 +487,7 @@ impl SimConfig {
                         .or_insert(SocketAddr::new(hosts[at], port));
                 }
             }
+
             for server in self.gateway.redis.iter().flat_map(|redis| &redis.servers) {
                 replaced.extend(address(&server.host).zip(store).map(|(ip, store)| {
                     (
@@ -474,6 +497,7 @@ impl SimConfig {
                 }));
             }
         }
+
         replaced
     }
 }
@@ -483,11 +507,13 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
     for key in ["cluster", "admin", "telemetry", "drills"] {
         table.remove(key);
     }
+
     for (name, listener) in tables(table, "listen") {
         // Simulated callers use HTTP/1.1 without TLS.
         for key in ["proxy_protocol", "redirect", "http"] {
             listener.remove(key);
         }
+
         // Envoy's service needs certificates off loopback. A simulated node takes this address for
         // all of its own.
         let is_for_envoy = listener
@@ -499,6 +525,7 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
         } else {
             Ipv4Addr::UNSPECIFIED.to_string()
         };
+
         listener.insert(
             "bind".into(),
             format!(
@@ -509,15 +536,18 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
         );
         listener.insert("tls".into(), "none".into());
     }
+
     if let Some(Value::Table(redis)) = table.get_mut("redis") {
         for key in ["tls", "ca", "cert", "key", "credentials"] {
             redis.remove(key);
         }
     }
+
     // Simulated callers have no API keys.
     for (_, provider) in tables(table, "auth") {
         provider.insert("mode".into(), "shadow".into());
     }
+
     for (_, service) in tables(table, "service") {
         service.remove("tls");
         if let Some(Value::Array(endpoints)) = service.get_mut("endpoints") {
@@ -531,8 +561,10 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
 fn remove_body_settings(table: &mut Table) {
     fn remove_from(table: &mut Table) {
         table.retain(|key, _| !matches!(key, "openapi" | "operations" | "validate"));
+
         // The endpoints of scenes report no cost.
         table.retain(|key, value| key != "cost" || !value.is_table());
+
         for (_, side) in table
             .iter_mut()
             .filter(|(key, _)| matches!(key.as_str(), "request" | "response"))
@@ -542,12 +574,14 @@ fn remove_body_settings(table: &mut Table) {
                 .for_each(|side| side.retain(|key, _| !matches!(key, "json" | "body")));
         }
     }
+
     tables(table, "service").for_each(|(_, service)| remove_from(service));
     table
         .get_mut("defaults")
         .and_then(Value::as_table_mut)
         .into_iter()
         .for_each(remove_from);
+
     tables(table, "api")
         .flat_map(|(_, api)| tables(api, "versions"))
         .for_each(|(_, version)| remove_from(version));
@@ -572,6 +606,7 @@ fn remove_rules(table: &mut Table) {
         .and_then(Value::as_table_mut)
         .into_iter()
         .for_each(remove_from);
+
     table
         .get_mut("route")
         .and_then(Value::as_array_mut)
@@ -600,6 +635,7 @@ fn remove_queues(table: &mut Table, written: &GatewayConfig) {
             .queues
             .iter()
             .find(|queue| Some(&*queue.config.name) == name);
+
         let mut instead = Table::new();
         match queue.and_then(|queue| queue.config.deliver.as_ref()) {
             _ if route.contains_key("service") => {}
@@ -609,6 +645,7 @@ fn remove_queues(table: &mut Table, written: &GatewayConfig) {
                 Table::from_iter([("status".to_string(), Value::from(202))]).into(),
             )),
         }
+
         route.extend(instead);
     }
 }
@@ -672,6 +709,7 @@ mod tests {
             limit = "few"
             response.json.remove = "cost"
         "#;
+
         let sim_config = SimConfig::of(text).expect("it can be played");
         let gateway = &sim_config.gateway;
         assert_eq!(sim_config.regions, ["eu", "us"]);
@@ -679,6 +717,7 @@ mod tests {
             gateway.listeners[0].bind,
             [SocketAddr::from(([0, 0, 0, 0], LISTENERS))]
         );
+
         assert!(
             gateway.listeners[0].tls.is_none()
                 && gateway.services[0]
@@ -693,6 +732,7 @@ mod tests {
                 .iter()
                 .all(|route| route.response.body.is_empty())
         );
+
         let hosts = [
             IpAddr::from([192, 168, 0, 1]),
             IpAddr::from([192, 168, 0, 2]),
@@ -704,6 +744,7 @@ mod tests {
                 .map(|to| to.ip())
                 .collect::<Vec<_>>()
         };
+
         // An endpoint with a name appears twice, with its addresses before and after a move.
         assert_eq!(
             (replaced(0), replaced(1)),

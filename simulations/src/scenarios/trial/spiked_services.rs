@@ -52,6 +52,7 @@ pub(super) fn choose(sim_config: &SimConfig, flows: &[RequestFlow]) -> Vec<Spike
         } else {
             WORK + 2 * LATENCIES.far.1
         };
+
         SpikedService {
             name: service.name.clone(),
             policy: service.overload,
@@ -59,6 +60,7 @@ pub(super) fn choose(sim_config: &SimConfig, flows: &[RequestFlow]) -> Vec<Spike
             asked: Arc::default(),
         }
     };
+
     let mut services: Vec<_> = sim_config
         .gateway
         .services
@@ -81,6 +83,7 @@ impl SpikedService {
             headers: flow.headers.clone(),
             named_by: flow.named_by.clone(),
         };
+
         flows
             .iter()
             .filter(|flow| flow.services == std::slice::from_ref(&self.name))
@@ -149,6 +152,7 @@ impl SpikedService {
                     .iter()
                     .filter(move |asked| asked.importance == importance && span.contains(&asked.at))
             };
+
             let share = |span, outcome| {
                 percent(
                     during(span)
@@ -157,6 +161,7 @@ impl SpikedService {
                         / during(span).count().max(1) as f64,
                 )
             };
+
             let rate = during(1).count() as f64 / (spans[1].end - spans[1].start).as_secs_f64();
             let [before, meanwhile, afterwards] =
                 [0, 1, 2].map(|span| share(span, SpikeOutcome::InTime));
@@ -174,6 +179,7 @@ impl SpikedService {
                 ]
             })
         };
+
         let mut rows: Vec<_> = Importance::VARIANTS
             .iter()
             .copied()
@@ -203,11 +209,13 @@ pub(super) fn describe(sim_config: &SimConfig, services: &[SpikedService]) -> St
         .into_iter()
         .chain(services.iter().flat_map(SpikedService::rows))
         .collect();
+
     let mut out = format!(
         "each service has {PLACES} places of {} ms, for {CAPACITY:.0} requests a second\n",
         WORK.as_millis()
     );
     out += &(aligned(&rows) + "\n");
+
     for service in services {
         let name = &service.name;
         let SpikeFigures {
@@ -218,16 +226,19 @@ pub(super) fn describe(sim_config: &SimConfig, services: &[SpikedService]) -> St
             .iter()
             .filter(|asked| asked.outcome == SpikeOutcome::OverLimit)
             .count();
+
         let of = if over_limit > 0 {
             "its capacity, or of what limits left,"
         } else {
             "its capacity"
         };
+
         out += &format!(
             "service   {name}: {} of {of} was served within {} ms in the spike\n",
             percent(used),
             service.in_time.as_millis()
         );
+
         out += &match well_after {
             Some(after) => format!(
                 "          all was well {:.1} s after it\n",
@@ -238,6 +249,7 @@ pub(super) fn describe(sim_config: &SimConfig, services: &[SpikedService]) -> St
                 (TIMES.last - TIMES.ends).as_secs()
             ),
         };
+
         out += &format!(
             "          {} requests, {over_limit} over a limit\n",
             asked.len()
@@ -248,6 +260,7 @@ pub(super) fn describe(sim_config: &SimConfig, services: &[SpikedService]) -> St
                 .map(|why| format!("          nothing is promised: {why}\n")),
         );
     }
+
     for service in sim_config
         .gateway
         .services
@@ -261,6 +274,7 @@ pub(super) fn describe(sim_config: &SimConfig, services: &[SpikedService]) -> St
         };
         out += &format!("not tried service {}: {why}\n", service.name);
     }
+
     out
 }
 
@@ -289,11 +303,13 @@ mod tests {
             importance = "low"
             "#
         );
+
         let sim_config = SimConfig::of(&text).expect("it can be played");
         let flows = flows(&sim_config).0;
         let [shop] = &choose(&sim_config, &flows)[..] else {
             panic!("one service has routes")
         };
+
         (
             shop.routes(&flows)
                 .iter()

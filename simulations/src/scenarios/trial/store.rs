@@ -29,6 +29,7 @@ pub(super) async fn serve(asked: StoreDecisions) -> Result<(), AdminError> {
     let buckets = StoreBuckets::default();
     loop {
         let (stream, _) = listener.accept().await?;
+
         // An error shows at the node.
         tokio::spawn(serve_connection(
             stream,
@@ -54,8 +55,10 @@ async fn serve_connection(
             answers.extend(answer(&words, &buckets));
             received.drain(..read);
         }
+
         stream.write_all(&answers).await?;
     }
+
     Ok(())
 }
 
@@ -70,6 +73,7 @@ fn command(received: &[u8]) -> Option<(Vec<Vec<u8>>, usize)> {
         *at += end + 2;
         std::str::from_utf8(digits).ok()?.parse::<usize>().ok()
     };
+
     let count = number(b'*', &mut at)?;
     let mut words = Vec::new();
     for _ in 0..count {
@@ -78,6 +82,7 @@ fn command(received: &[u8]) -> Option<(Vec<Vec<u8>>, usize)> {
         received.get(at + len + 1)?;
         at += len + 2;
     }
+
     Some((words, at))
 }
 
@@ -86,6 +91,7 @@ fn answer(words: &[Vec<u8>], buckets: &StoreBuckets) -> Vec<u8> {
         .first()
         .map(|verb| verb.to_ascii_uppercase())
         .unwrap_or_default();
+
     match &*verb {
         b"EVALSHA" => take(&words[2..], &mut lock(buckets)).into_bytes(),
         b"DEL" => {
@@ -106,6 +112,7 @@ fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {
             .and_then(|word| word.parse::<f64>().ok())
             .expect("nodes send numbers")
     };
+
     let count = number(&words[0]) as usize;
     let (keys, rest) = words[1..].split_at(count);
     let now = shim::elapsed().as_secs_f64() * 1e6;
@@ -113,6 +120,7 @@ fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {
         .chunks(4)
         .map(|four| std::array::from_fn(|at| number(&four[at])))
         .collect();
+
     let full: Vec<f64> = keys
         .iter()
         .zip(&asked)
@@ -124,6 +132,7 @@ fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {
                 .clamp(now, now + most)
         })
         .collect();
+
     let grants: Vec<bool> = full
         .iter()
         .zip(&asked)
@@ -133,6 +142,7 @@ fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {
         .iter()
         .zip(&asked)
         .all(|(grants, [.., enforced])| *grants || *enforced == 0.0);
+
     let mut answer = format!("*{}\r\n", 2 * count);
     for at in 0..count {
         let [interval, _, cost, _] = asked[at];
@@ -141,11 +151,13 @@ fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {
         } else {
             full[at]
         };
+
         if taken && grants[at] {
             buckets.insert(keys[at].clone(), full);
         }
         answer += &format!(":{}\r\n:{}\r\n", u8::from(grants[at]), (full - now) as i64);
     }
+
     answer
 }
 

@@ -43,6 +43,7 @@ pub(super) fn describe(
         writeln!(out, "{text}").expect("writing to a string cannot fail")
     };
     line(format_args!("{}: {}", scene.name, scene.about));
+
     let file = run.file.as_ref().map_or_else(
         || "an example; name your own file with -c".to_owned(),
         |file| file.display().to_string(),
@@ -52,15 +53,18 @@ pub(super) fn describe(
         plan.nodes.len(),
         plan.regions()
     ));
+
     for (at, what) in event_lines(run) {
         line(format_args!("{}  {what}", Clock(at)));
     }
+
     if !run.guessers.is_empty() {
         line(format_args!(
             "\n{}",
             super::guessers::describe(&run.guessers).trim_end()
         ));
     }
+
     if run.script.spike.is_some() {
         line(format_args!(
             "\n{}",
@@ -79,17 +83,20 @@ pub(super) fn describe(
             run.asked.len()
         ));
     }
+
     for (what, times, last) in failures(run) {
         line(format_args!(
             "          {times} times {what}, last at {}",
             Clock(last).to_string().trim_start()
         ));
     }
+
     for route in &run.routes_without_request {
         line(format_args!(
             "not tried {route}: no request is known that this route takes, and no other one"
         ));
     }
+
     for flow in run
         .flows
         .iter()
@@ -108,6 +115,7 @@ pub(super) fn describe(
             ));
         }
     }
+
     for flow in run.flows.iter().filter(|flow| flow.has_places) {
         line(format_args!(
             "not full  {}: endpoints answer at once here, so its limit on requests at once is not \
@@ -115,6 +123,7 @@ pub(super) fn describe(
             flow.route
         ));
     }
+
     match violations {
         [] if !run.spiked.is_empty() && !run.spiked.iter().any(SpikedService::is_judged) => {
             line(format_args!(
@@ -129,6 +138,7 @@ pub(super) fn describe(
             .iter()
             .for_each(|violation| line(format_args!("BROKEN    {violation}"))),
     }
+
     out
 }
 
@@ -147,6 +157,7 @@ fn failures(run: &TrialRun) -> Vec<(String, usize, Duration)> {
         } else {
             status
         };
+
         let what = format!(
             "{status} to {} at {}",
             run.flows[asked.flow].route, run.script.plan.nodes[asked.node]
@@ -154,6 +165,7 @@ fn failures(run: &TrialRun) -> Vec<(String, usize, Duration)> {
         let kind = kinds.entry(what).or_default();
         *kind = (kind.0 + 1, kind.1.max(asked.ended));
     }
+
     let mut kinds: Vec<_> = kinds
         .into_iter()
         .map(|(what, (times, last))| (what, times, last))
@@ -174,6 +186,7 @@ fn event_lines(run: &TrialRun) -> Vec<(Duration, String)> {
             event_lines.push((fault.ends, format!("{what}: over")));
         }
     }
+
     for demand in &run.script.demand {
         let region = &run.sim_config.regions[demand.region];
         event_lines.push((
@@ -184,10 +197,12 @@ fn event_lines(run: &TrialRun) -> Vec<(Duration, String)> {
             ),
         ));
     }
+
     for ExtraClient { by, from, to } in &run.script.extra_clients {
         event_lines.push((Duration::from_secs(*from), by.to_string()));
         event_lines.push((Duration::from_secs(*to), format!("{by}: over")));
     }
+
     if let Some(spike) = run.script.spike {
         event_lines.push((
             spike.begins,
@@ -195,6 +210,7 @@ fn event_lines(run: &TrialRun) -> Vec<(Duration, String)> {
         ));
         event_lines.push((spike.ends, "they ask for half of it again".to_owned()));
     }
+
     event_lines.extend(view_changes(run, plan));
     event_lines.sort_by_key(|(at, _)| *at);
     event_lines
@@ -215,6 +231,7 @@ fn view_changes(run: &TrialRun, plan: &ClusterPlan) -> Vec<(Duration, String)> {
                 .map(|(node, _)| *node)
                 .collect(),
         );
+
         let here = seen
             .iter()
             .filter(|(node, _)| !plan.is_down(**node, poll.at));
@@ -222,17 +239,20 @@ fn view_changes(run: &TrialRun, plan: &ClusterPlan) -> Vec<(Duration, String)> {
         for (node, alive) in here {
             sides.entry(alive).or_default().insert(*node);
         }
+
         // Waits until the nodes with the same view are exactly those in that view. Other states are
         // transitional.
         if !sides.iter().all(|(alive, by)| *alive == by) {
             continue;
         }
+
         let names = |side: &BTreeSet<usize>| {
             side.iter()
                 .map(|node| plan.nodes[*node])
                 .collect::<Vec<_>>()
                 .join(", ")
         };
+
         let description = match sides.keys().next() {
             Some(side) if sides.len() == 1 && side.len() == all => {
                 "all nodes see each other".to_owned()
@@ -246,6 +266,7 @@ fn view_changes(run: &TrialRun, plan: &ClusterPlan) -> Vec<(Duration, String)> {
                     .join(" | ")
             ),
         };
+
         // The first discovery of the nodes is no event.
         let begins =
             last_described.is_empty() && sides.keys().next().is_none_or(|side| side.len() < all);
@@ -254,6 +275,7 @@ fn view_changes(run: &TrialRun, plan: &ClusterPlan) -> Vec<(Duration, String)> {
             changes.push((poll.at, description));
         }
     }
+
     changes
 }
 
@@ -287,6 +309,7 @@ fn limits(run: &TrialRun) -> String {
         (begins, ends),
         (ends + AFTER, last),
     ];
+
     let mut rows = vec![
         [
             "limit",
@@ -298,6 +321,7 @@ fn limits(run: &TrialRun) -> String {
         ]
         .map(str::to_owned),
     ];
+
     for (bucket, all) in admitted(run) {
         let written = run
             .findings
@@ -305,6 +329,7 @@ fn limits(run: &TrialRun) -> String {
             .get(&*bucket.limit)
             .map(limit_text)
             .unwrap_or_default();
+
         // All rates of a limit have the same unit.
         let minute = worst(run, &bucket.limit).is_none_or(|worst| worst.connected < 2.0);
         let rates = |region: Option<usize>| {
@@ -322,6 +347,7 @@ fn limits(run: &TrialRun) -> String {
                 )
             })
         };
+
         for (number, name) in run.sim_config.regions.iter().enumerate() {
             let [before, meanwhile, afterwards] = rates(Some(number));
             let (limit, limit_text) = if number == 0 {
@@ -329,6 +355,7 @@ fn limits(run: &TrialRun) -> String {
             } else {
                 Default::default()
             };
+
             rows.push([
                 limit,
                 limit_text,
@@ -338,6 +365,7 @@ fn limits(run: &TrialRun) -> String {
                 afterwards,
             ]);
         }
+
         let [before, meanwhile, afterwards] = rates(None);
         rows.push([
             String::new(),
@@ -347,6 +375,7 @@ fn limits(run: &TrialRun) -> String {
             meanwhile,
             afterwards,
         ]);
+
         if let Some(worst) = worst(run, &bucket.limit) {
             // Bounds stay higher for some time after a fault.
             let calm = [
@@ -368,6 +397,7 @@ fn limits(run: &TrialRun) -> String {
             ]);
         }
     }
+
     if rows.len() == 1 {
         let has_places = run.flows.iter().any(|flow| flow.has_places);
         return format!(
@@ -375,6 +405,7 @@ fn limits(run: &TrialRun) -> String {
             if has_places { "rate or quota" } else { "limit" }
         );
     }
+
     aligned(&rows)
 }
 
@@ -388,6 +419,7 @@ pub(super) fn aligned<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> Strin
                 .unwrap_or_default()
         })
         .collect();
+
     let mut out = String::new();
     for row in rows {
         let cells: Vec<String> = row
@@ -397,5 +429,6 @@ pub(super) fn aligned<const COLUMNS: usize>(rows: &[[String; COLUMNS]]) -> Strin
             .collect();
         writeln!(out, "{}", cells.join("  ").trim_end()).expect("writing to a string cannot fail");
     }
+
     out
 }

@@ -51,6 +51,7 @@ impl UpstreamsCaller {
             .await;
             number += 1;
         }
+
         // The drain of the node closes the connections that are still open.
         self.history.caller_done();
         std::future::pending::<()>().await;
@@ -62,6 +63,7 @@ impl UpstreamsCaller {
         } else {
             Method::GET
         };
+
         let path = format!("/{id}");
         let connection = self.connection().await;
         self.history
@@ -70,6 +72,7 @@ impl UpstreamsCaller {
             Ok(sender) => sender,
             Err(how) => return self.history.answered(id, RequestOutcome::None(how)),
         };
+
         let request = Request::builder()
             .method(method)
             .uri(&path)
@@ -78,6 +81,7 @@ impl UpstreamsCaller {
         let request = request
             .body(Full::default())
             .expect("the parts of the request are valid");
+
         // After a timeout the request stays on record without an answer.
         if let Ok(answer) = timeout(PATIENCE, exchange(&mut sender, request)).await {
             self.history.answered(id, answer);

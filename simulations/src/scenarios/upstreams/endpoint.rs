@@ -89,6 +89,7 @@ impl UpstreamsEndpoint {
             let (stream, _) = listener.accept().await?;
             let endpoint = self.clone();
             endpoint.open.fetch_add(1, Relaxed);
+
             let open = OpenConnection(Arc::clone(&endpoint.open));
             let used = AtomicBool::new(false);
             let answering = service_fn(move |request| {
@@ -96,6 +97,7 @@ impl UpstreamsEndpoint {
             });
             tokio::spawn(async move {
                 let _open = open;
+
                 // An error shows at the node.
                 let _ = http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), answering)
@@ -115,6 +117,7 @@ impl UpstreamsEndpoint {
             sleep(well).await;
             return Ok(Response::default());
         }
+
         let named = head
             .headers
             .get("x-request")
@@ -130,6 +133,7 @@ impl UpstreamsEndpoint {
             .iter()
             .find(|fault| fault.is_active(now))
             .map(|fault| (fault.kind, now - fault.begins));
+
         let mut status = StatusCode::OK;
         match kind {
             Some((EndpointFaultKind::Slow, _)) => sleep(2 * FIRST_BYTE + well).await,
@@ -150,6 +154,7 @@ impl UpstreamsEndpoint {
                 sleep(well).await
             }
         }
+
         let echo = format!("{} {}\n", head.method, head.uri.path());
         let answer = Response::builder()
             .status(status)

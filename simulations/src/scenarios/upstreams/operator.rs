@@ -86,16 +86,20 @@ impl UpstreamsOperator {
             while let Some(drill) = self.drills.pop_if(|drill| drill.at <= poll.at) {
                 self.drill(&mut admin, drill, &poll).await?;
             }
+
             before = Some(poll);
             if timeout(EVERY, stop.notified()).await.is_ok() {
                 break;
             }
         }
+
         let last = self.poll(&mut admin).await?;
         self.note(before.as_ref(), &last);
         drop(admin);
+
         // The closed connection has to reach the node.
         sleep(Duration::from_millis(50)).await;
+
         Ok(())
     }
 
@@ -116,17 +120,20 @@ impl UpstreamsOperator {
             }
             None => json!({ "actor": id, "do": "kill" }),
         };
+
         let status = admin
             .ask(Method::POST, "/v1/drills", order.to_string())
             .await?
             .0;
         self.trace
             .line("operator", format_args!("{order}: {status}"));
+
         if drill.stall.is_none() && status == 202 {
             self.findings()
                 .killed
                 .push((shim::elapsed(), id.clone(), *restarts));
         }
+
         Ok(())
     }
 
@@ -138,6 +145,7 @@ impl UpstreamsOperator {
                     .line("operator", format_args!("{} is {verdict}", ENDPOINTS[at]));
             }
         }
+
         for (id, (state, restarts)) in &poll.actors {
             if before
                 .is_none_or(|before| before.actors.get(id) != Some(&(state.clone(), *restarts)))
@@ -148,6 +156,7 @@ impl UpstreamsOperator {
                 );
             }
         }
+
         for id in before
             .iter()
             .flat_map(|before| before.actors.keys())
@@ -155,6 +164,7 @@ impl UpstreamsOperator {
         {
             self.trace.line("operator", format_args!("{id} is gone"));
         }
+
         self.findings().polls.push(poll.clone());
     }
 
@@ -178,17 +188,20 @@ impl UpstreamsOperator {
                 .as_str()
                 .unwrap_or("nothing")
                 .clone_into(&mut verdicts[at]);
+
             connections[at] = (
                 endpoint["connections"].as_u64().unwrap_or_default(),
                 self.open[at].load(Relaxed),
             );
         }
+
         let mut actors = BTreeMap::new();
         let tree = admin
             .get(&format!(
                 "/v1/actors?under=root/services/{SERVICE}&limit=100"
             ))
             .await?;
+
         for actor in listed(&tree)? {
             let id = actor["id"].as_str().ok_or("an actor has an id")?;
             let state = actor["state"].as_str().ok_or("an actor has a state")?;
@@ -200,6 +213,7 @@ impl UpstreamsOperator {
                 ),
             );
         }
+
         Ok(EndpointPoll {
             at: shim::elapsed(),
             verdicts,

@@ -69,8 +69,10 @@ impl UpstreamsPlan {
             EndpointFaultKind::Slow,
             EndpointFaultKind::Flap(rng.millis(50..=400)),
         ];
+
         // Some seeds have one kind of fault, most have several.
         kinds.retain(|_| !rng.one_in(4));
+
         let last = FAULTS_BEGIN_WITHIN.as_millis() as u64;
         let spared = rng.between(0..=ENDPOINTS.len() as u64 - 1) as usize;
         let mut free: Vec<usize> = (0..ENDPOINTS.len()).filter(|at| *at != spared).collect();
@@ -88,9 +90,11 @@ impl UpstreamsPlan {
                     ends,
                     state: EndpointFaultState::Ahead,
                 });
+
                 begins = ends + rng.millis(100..=1_500);
             }
         }
+
         faults.sort_by_key(|fault| (fault.begins, fault.endpoint));
         let mut drills: Vec<Drill> = (0..rng.between(0..=4))
             .map(|_| Drill {
@@ -100,6 +104,7 @@ impl UpstreamsPlan {
             })
             .collect();
         drills.sort_by_key(|drill| drill.at);
+
         Self {
             probes: !rng.one_in(3),
             faults,
@@ -141,6 +146,7 @@ impl UpstreamsPlan {
                     EndpointFaultKind::Slow | EndpointFaultKind::Flap(_) => {}
                 }
             }
+
             if fault.state == EndpointFaultState::Present && fault.ends <= now {
                 fault.state = EndpointFaultState::Over;
                 trace.line("network", format_args!("{fault}: ends"));

@@ -132,6 +132,7 @@ fn failures_have_a_fault(run: &UpstreamsRecords<'_>) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -142,10 +143,12 @@ fn few_failures(run: &UpstreamsRecords<'_>) -> Result<(), String> {
             .values()
             .filter(|exchange| exchange.method == Method::GET)
     };
+
     let (all, failures) = (
         safe().count(),
         safe().filter(|exchange| failed(exchange)).count(),
     );
+
     if failures * 100 > all * FAILED_PERCENT {
         Err(format!("{failures} of {all} failed"))
     } else {
@@ -161,6 +164,7 @@ fn healthy_endpoints_stay(run: &UpstreamsRecords<'_>) -> Result<(), String> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -176,11 +180,13 @@ fn enough_endpoints_stay(run: &UpstreamsRecords<'_>) -> Result<(), String> {
                     *at,
                 )
         };
+
         let staying = verdicts.iter().enumerate().filter(stay).count();
         if staying < MIN_HEALTHY {
             return Err(format!("{staying} stay in at {at:?}: {verdicts:?}"));
         }
     }
+
     Ok(())
 }
 
@@ -188,6 +194,7 @@ fn unreachable_endpoints_are_out(run: &UpstreamsRecords<'_>) -> Result<(), Strin
     if !run.plan.probes {
         return Ok(());
     }
+
     // An interval may be a tenth longer, a probe may have begun just before the fault, and polls
     // are [`EVERY`] apart.
     let found = (PROBE_EVERY * 11 / 10 + PROBE_WITHIN) * (PROBES_FAIL + 1) + 2 * EVERY;
@@ -197,6 +204,7 @@ fn unreachable_endpoints_are_out(run: &UpstreamsRecords<'_>) -> Result<(), Strin
         .into_iter()
         .filter_map(|drill| Some((drill.at, drill.stall?)));
     let stalls: Vec<(Duration, Duration)> = stalls.collect();
+
     for fault in run
         .plan
         .faults()
@@ -215,6 +223,7 @@ fn unreachable_endpoints_are_out(run: &UpstreamsRecords<'_>) -> Result<(), Strin
             .polls
             .iter()
             .filter(|poll| (due..fault.ends).contains(&poll.at));
+
         for poll in then {
             if !is_out(&poll.verdicts[fault.endpoint])
                 && poll.verdicts[fault.endpoint] != "half_open"
@@ -226,6 +235,7 @@ fn unreachable_endpoints_are_out(run: &UpstreamsRecords<'_>) -> Result<(), Strin
             }
         }
     }
+
     Ok(())
 }
 
@@ -255,6 +265,7 @@ fn connection_counts_are_right(run: &UpstreamsRecords<'_>) -> Result<(), String>
             .iter()
             .all(|poll| poll.connections[*at].0 > poll.connections[*at].1 as u64)
     };
+
     match (0..ENDPOINTS.len()).find(exceeds) {
         Some(at) => Err(format!(
             "{} has {} and the node counts {}",
@@ -266,16 +277,19 @@ fn connection_counts_are_right(run: &UpstreamsRecords<'_>) -> Result<(), String>
 
 fn actors_are_running(run: &UpstreamsRecords<'_>) -> Result<(), String> {
     let polls = &run.findings.polls;
+
     // Each endpoint gets a new pool when its name is first resolved, so the first polls are
     // incomplete.
     let complete = |poll: &&EndpointPoll| {
         let pools: Vec<&String> = poll.actors.keys().filter(|id| is_pool(id)).collect();
         pools.len() == ENDPOINTS.len() && pools.iter().all(|id| has_address(id))
     };
+
     let first = polls
         .iter()
         .find(complete)
         .ok_or("never had every endpoint an actor")?;
+
     let last = polls.last().ok_or("nobody has looked")?;
     if !first.actors.keys().eq(last.actors.keys()) {
         return Err(format!(
@@ -284,6 +298,7 @@ fn actors_are_running(run: &UpstreamsRecords<'_>) -> Result<(), String> {
             last.actors.keys()
         ));
     }
+
     if let Some((id, (state, _))) = last
         .actors
         .iter()
@@ -291,6 +306,7 @@ fn actors_are_running(run: &UpstreamsRecords<'_>) -> Result<(), String> {
     {
         return Err(format!("{id} is {state}"));
     }
+
     for (at, id, restarts) in &run.findings.killed {
         // Pools from before the first resolution may be gone.
         if last
@@ -303,6 +319,7 @@ fn actors_are_running(run: &UpstreamsRecords<'_>) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 

@@ -50,6 +50,7 @@ pub(super) async fn call(
         if ask(&mut connection, "readyz", None).await != Some(StatusCode::OK) {
             continue;
         }
+
         ledger.lock().is_serving[node] = true;
         while ask_as_client(node, &mut connection, &mut rng, &ledger)
             .await
@@ -71,6 +72,7 @@ async fn ask_as_client(
     if ledger.lock().is_paused {
         return Some(());
     }
+
     let (client, (route, cost, _), sent) = (
         rng.below(CLIENTS.len() + 1),
         ROUTES[rng.below(ROUTES.len())],
@@ -78,11 +80,13 @@ async fn ask_as_client(
     );
     let key = ledger.lock().keys.get(client).cloned();
     let status = ask(connection, route, key).await?;
+
     // A node may get a request before it has the key.
     let client = CLIENTS
         .get(client)
         .filter(|_| status != StatusCode::UNAUTHORIZED)
         .map_or("", |name| name);
+
     let counts = [
         1,
         status.is_client_error().into(),
@@ -97,6 +101,7 @@ async fn ask_as_client(
         route,
         counts,
     });
+
     Some(())
 }
 
@@ -110,6 +115,7 @@ async fn ask(
         .into_iter()
         .fold(request, |request, key| request.header("x-api-key", key));
     connection.ready().await.ok()?;
+
     match timeout(
         PATIENCE,
         exchange(

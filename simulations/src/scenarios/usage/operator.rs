@@ -61,12 +61,14 @@ impl UsageOperator {
                 self.make_keys(AdminClient::connect(admin, token).await?)
                     .await?;
             }
+
             let awaited = self.ledger.lock().awaited_members[self.node];
             if let Some(awaited) = awaited {
                 let members = AdminClient::connect(admin, token)
                     .await?
                     .get("/v1/members")
                     .await?;
+
                 if listed(&members)?
                     .iter()
                     .filter(|member| member["seen"] == "alive" && member["state"] == "serving")
@@ -78,6 +80,7 @@ impl UsageOperator {
                     sleep(MEMBERS_INTERVAL).await;
                 }
             }
+
             if self.ledger.lock().is_asked[self.node] {
                 let [day, hour, minute] =
                     QUESTIONS.map(|question| self.fetch_report(admin, token, question));
@@ -85,6 +88,7 @@ impl UsageOperator {
                 self.ledger.lock().is_asked[self.node] = false;
             }
         }
+
         Ok(())
     }
 
@@ -93,6 +97,7 @@ impl UsageOperator {
         if admin.ask(Method::GET, "/readyz", String::new()).await?.0 != 200 {
             return Ok(());
         }
+
         for client in CLIENTS {
             let (_, body) = admin
                 .ask(
@@ -109,6 +114,7 @@ impl UsageOperator {
                     .to_owned(),
             );
         }
+
         Ok(())
     }
 
@@ -123,15 +129,18 @@ impl UsageOperator {
         } else {
             TIME
         };
+
         let asked = shim::elapsed();
         let page = AdminClient::connect(admin, token)
             .await?
             .get(&format!("/v1/usage?by={by}&{time}"))
             .await?;
+
         let (text, mut sums) = (
             |value: &Value| value.as_str().unwrap_or_default().to_owned(),
             Sums::new(),
         );
+
         for row in listed(&page)? {
             add(
                 &mut sums,
@@ -140,10 +149,12 @@ impl UsageOperator {
                 COLUMNS.map(|column| row[column].as_u64().unwrap_or_default()),
             );
         }
+
         let missing: Vec<_> = listed(&page["missing"])?
             .iter()
             .map(|entry| (text(&entry["kind"]), text(&entry["node"])))
             .collect();
+
         let (name, silent, requests) = (
             NODES[self.node],
             &page["silent"],
@@ -155,6 +166,7 @@ impl UsageOperator {
                 "{name} reports {requests} requests by {step}; missing {missing:?}, silent {silent}"
             ),
         );
+
         let has_silent = !listed(silent)?.is_empty();
         self.ledger.lock().reports.push(Report {
             node: self.node,
@@ -166,6 +178,7 @@ impl UsageOperator {
             missing,
             after: None,
         });
+
         Ok(())
     }
 }

@@ -48,6 +48,7 @@ pub(super) fn violations(ledger: &Ledger) -> Vec<Violation> {
             ),
         ))
     };
+
     CHECKS.into_iter().filter_map(first_broken).collect()
 }
 
@@ -86,6 +87,7 @@ fn is_inexact(ledger: &Ledger, report: &Report) -> Option<String> {
         (report.has_silent || !report.missing.is_empty())
             .then(|| format!("it has silent members or misses {:?}", report.missing))
     };
+
     Some(format!(
         "after {event}, {}",
         lacks(ledger, report, |_| true).or_else(doubt)?
@@ -106,6 +108,7 @@ fn conceals(ledger: &Ledger, report: &Report) -> Option<String> {
             .contains(&("unfinished".into(), NODES[node].into())),
         None => !report.missing.is_empty(),
     };
+
     lacks(ledger, report, |_| true).filter(|_| !says_so && !report.has_silent)
 }
 
@@ -139,6 +142,7 @@ fn sums(ledger: &Ledger, report: &Report, is_meant: impl Fn(&Answered) -> bool) 
             answered.counts,
         );
     }
+
     sums
 }
 
@@ -169,6 +173,7 @@ mod tests {
             route: "items",
             counts: [1, 0, 0, 1],
         };
+
         let report = |node: usize| Report {
             node,
             step: "day",
@@ -186,11 +191,13 @@ mod tests {
                 .collect(),
             after: Some("it"),
         };
+
         let (answered, reports, kill) = (
             [3, 5].map(answered).into(),
             [0, 1].map(report).into(),
             is_killed.then_some((0, seconds(10))),
         );
+
         violations(&Ledger {
             answered,
             reports,

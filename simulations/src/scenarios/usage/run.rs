@@ -57,7 +57,9 @@ impl UsageRun {
                 Duration::ZERO
             },
         };
+
         let places = (0..NODES.len()).map(place).collect();
+
         // A first installation waits for every node that its seeds name.
         let seeds = (0..NEWCOMER).collect();
         let plan = Arc::new(ClusterPlan {
@@ -67,6 +69,7 @@ impl UsageRun {
             seeds,
             ..ClusterPlan::default()
         });
+
         let latencies = Latencies {
             near: (Duration::from_millis(1), TICK),
             far: (TICK, 2 * TICK),
@@ -77,6 +80,7 @@ impl UsageRun {
         ENDPOINTS
             .iter()
             .for_each(|host| sim.host(*host, || async { Ok(()) }));
+
         let setup = ClusterSetup {
             seed,
             file: PathBuf::from(FILE),
@@ -96,6 +100,7 @@ impl UsageRun {
             },
             files: &|node| vec![(FILE.into(), file(&plan, node).into_bytes())],
         };
+
         let cluster = SimCluster::build(&mut sim, &plan, latencies, setup, trace, history);
         let caller = |(node, name)| {
             call(
@@ -105,6 +110,7 @@ impl UsageRun {
                 ledger.clone(),
             )
         };
+
         let callers: Vec<_> = NODES.into_iter().enumerate().map(caller).collect();
         sim.client("caller", async move {
             for caller in callers {
@@ -112,6 +118,7 @@ impl UsageRun {
             }
             std::future::pending().await
         });
+
         Self {
             sim,
             cluster,
@@ -154,6 +161,7 @@ impl UsageRun {
             }
             self.step()?;
         }
+
         Ok(())
     }
 
@@ -166,6 +174,7 @@ impl UsageRun {
                 if begins { "begins" } else { "ends" }
             ),
         );
+
         let of = |region| {
             NODES
                 .into_iter()
@@ -173,6 +182,7 @@ impl UsageRun {
                 .filter(move |(_, own)| *own == region)
                 .map(|(name, _)| name)
         };
+
         for (one, two) in of(0).flat_map(|one| of(1).map(move |two| (one, two))) {
             if begins {
                 self.sim.partition(one, two)
@@ -257,6 +267,7 @@ impl UsageRun {
         })?;
         self.ledger.lock().is_paused = true;
         self.wait(10 * TICK)?;
+
         let known = self.ledger.lock().reports.len();
         self.ask(nodes)?;
         let mut ledger = self.ledger.lock();
@@ -264,6 +275,7 @@ impl UsageRun {
             .iter_mut()
             .for_each(|report| report.after = Some(event));
         ledger.is_paused = false;
+
         Ok(())
     }
 }
@@ -275,6 +287,7 @@ fn file(plan: &ClusterPlan, node: usize) -> String {
     let route = |(id, cost, settings)| {
         format!("[[route]]\nid = \"{id}\"\nmatch = \"/{id}\"\ncost = {cost}\n{settings}\n")
     };
+
     format!(
         r#"{node_sections}
         serve = ["health"]

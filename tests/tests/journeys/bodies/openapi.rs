@@ -66,6 +66,7 @@ async fn outcome(gateway: &Gateway, line: &str, fields: &[&str], body: &str) -> 
     if answer.status != 400 {
         return answer.status.to_string();
     }
+
     let error = &answer.json()["errors"][0];
     format!(
         "{} {}",
@@ -119,6 +120,7 @@ async fn a_request_passes_only_as_its_operation_describes_it() {
             "{line} {fields:?}"
         );
     }
+
     for (content_type, body, expected) in [
         (
             JSON,
@@ -142,6 +144,7 @@ async fn a_request_passes_only_as_its_operation_describes_it() {
             "{body}"
         );
     }
+
     let other_method = send(gateway.main(), "PUT /v1/pets", &[], "").await;
     assert_eq!(other_method.fields.get("allow"), Some("GET, HEAD, POST"));
     other_method.refuses(405, "E4052");
@@ -164,11 +167,13 @@ async fn an_operation_has_its_name_and_its_own_settings_beside_the_limit_of_its_
     ] {
         statuses.push(outcome(&gateway, line, &[], "").await);
     }
+
     assert_eq!(statuses, ["200", "429", "200", "200", "429"]);
     assert!(matches!(
         &*outcome(&gateway, "POST /v1/pets", &[], "").await,
         "401" | "429"
     ));
+
     for page in ["GET /v1/traffic", "GET /v1/requests", "GET /metrics"] {
         let text = admin(&gateway, page, "").await.text();
         assert!(
@@ -185,6 +190,7 @@ async fn the_document_of_a_service_describes_what_it_gets_and_a_reload_reads_it_
     FILES
         .iter()
         .for_each(|(name, text)| std::fs::write(folder.path().join(name), text).expect("a file"));
+
     let keys = "request = { path = '/v1/pets', json.rename.type = 'kind' }\n[[route]]\n\
                 match = '/health'\nservice = 'up'\nopenapi = 'none'";
     let with = |mode: &str| {
@@ -194,6 +200,7 @@ async fn the_document_of_a_service_describes_what_it_gets_and_a_reload_reads_it_
         );
         in_front_of(&origin.url(), keys).replace("[service.up]", &document)
     };
+
     let gateway = Gateway::start(&with("enforce")).await;
     let cat = r#"{"type":"Cat","lives":10}"#;
     assert_eq!(
@@ -216,11 +223,13 @@ async fn the_document_of_a_service_describes_what_it_gets_and_a_reload_reads_it_
         ),
         ("200".into(), "200".into())
     );
+
     std::fs::write(
         folder.path().join("pet.yaml"),
         PET.replace("maximum: 9", "maximum: 10"),
     )
     .expect("a file");
+
     gateway
         .reload(&with("enforce"))
         .await
@@ -240,6 +249,7 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
     FILES
         .iter()
         .for_each(|(name, text)| std::fs::write(folder.path().join(name), text).expect("a file"));
+
     let [document, file] =
         ["api.yaml", "shoal.toml"].map(|name| folder.path().join(name).display().to_string());
     let converted = peers::shoal(&["convert", &document], &[], "").await;
@@ -252,6 +262,7 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
     ] {
         assert!(text.contains(line), "{line}: {text}");
     }
+
     std::fs::write(&file, &converted.stdout).expect("a file");
     let said = async |arguments: &[&str]| peers::printed(&peers::shoal(arguments, &[], "").await);
     assert!(
@@ -264,11 +275,13 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
             .await
             .contains("would reject 401")
     );
+
     let routes = said(&["routes", &file]).await;
     assert!(
         routes.contains("image/* only by its type") && !routes.contains("unchecked"),
         "{routes}"
     );
+
     std::fs::write(&file, text.replace("thorough = true", "thorough = false")).expect("a file");
     assert!(said(&["routes", &file]).await.contains(
         "unchecked: the pattern `^(?!x)` looks ahead, behind or back, which needs `thorough"
@@ -290,11 +303,13 @@ async fn an_operation_has_policies_of_its_own() {
         r#"{"kind":"dog"}"#,
     )
     .await;
+
     let sent = origin.request().fields;
     assert_eq!(
         (&*added.text(), sent.get("x-a"), sent.get("x-b")),
         ("{}", Some("route"), Some("own"))
     );
+
     for _ in 0..2 {
         assert_eq!(
             (
@@ -304,6 +319,7 @@ async fn an_operation_has_policies_of_its_own() {
             (200, 2)
         );
     }
+
     send(
         gateway.main(),
         "POST /v1/pets",
@@ -311,6 +327,7 @@ async fn an_operation_has_policies_of_its_own() {
         r#"{"kind":"dog"}"#,
     )
     .await;
+
     assert_eq!(
         (
             send(gateway.main(), "GET /v1/pets", &[], "").await.status,
@@ -363,6 +380,7 @@ async fn forms_and_patterns_that_look_ahead_are_checked_where_the_route_asks_for
         &files,
     )
     .await;
+
     let (usual, _origin, _folder) = serving("openapi = 'DIR/forms.yaml'", &files).await;
     let form = ["content-type: application/x-www-form-urlencoded"];
     for (body, expected) in [
@@ -392,13 +410,16 @@ async fn forms_and_patterns_that_look_ahead_are_checked_where_the_route_asks_for
             "{body}"
         );
     }
+
     assert!(
         last_body(&origin).ends_with("%5Bid%5D=8"),
         "the endpoint gets the form as it came"
     );
+
     let parts = |names: &str, amount: &str| {
         format!("--b\r\ncontent-disposition: form-data; {names}\r\n\r\n{amount}\r\n--b--\r\n")
     };
+
     for (names, amount, status) in [
         ("name=\"amount\"", "5", 200),
         ("name=amount", "five", 400),
@@ -413,6 +434,7 @@ async fn forms_and_patterns_that_look_ahead_are_checked_where_the_route_asks_for
         .await;
         assert_eq!(answer.status, status, "{names} {amount}");
     }
+
     for (line, cookie, expected) in [
         ("GET /files/a/b", "n=1; n=2", "200"),
         ("GET /files/a", "n=1; n=b", "cookie /n"),
@@ -458,6 +480,7 @@ async fn the_base_path_of_a_service_is_a_part_of_that_of_its_document() {
         origin.url(),
         folder.path().join("api.yaml")
     );
+
     let gateway = Gateway::start(&format!(
         "[service.pets]\n{service}\n[[route]]\nmatch = '/**'\nservice = 'pets'"
     ))

@@ -37,6 +37,7 @@ async fn values_are_escaped_for_the_type_that_is_written() {
             body,
         )
         .await;
+
         assert_eq!(
             (
                 last_body(&origin).as_str(),
@@ -60,6 +61,7 @@ async fn a_form_becomes_json_and_a_response_is_written_by_its_status() {
         "a=1+%2B&b=x&b=y&c[]=z&d",
     )
     .await;
+
     assert_eq!(
         answer.json(),
         json!({ "got": { "a": "1 +", "b": ["x", "y"], "c": ["z"], "d": "" } })
@@ -75,6 +77,7 @@ async fn a_form_becomes_json_and_a_response_is_written_by_its_status() {
         .json(),
         json!({ "error": "gone" })
     );
+
     let unfit = send(
         gateway.main(),
         "POST /",
@@ -93,10 +96,12 @@ async fn a_body_that_does_not_fit_its_template_or_takes_too_much_work_is_refused
     let post = async |body: &str| send(gateway.main(), "POST /", &[JSON], body).await;
     let mistyped = post(r#"{"list":[{"n":"hunter2"}]}"#).await;
     assert!(!mistyped.text().contains("hunter2"));
+
     mistyped.refuses(400, "E4004");
     let list = |count| format!(r#"{{"list":[{}]}}"#, vec![r#"{"n":0}"#; count].join(","));
     let long = post(&list(2000)).await;
     assert!(long.text().contains("too much work"), "{}", long.text());
+
     post(r#"{"list":[{"n":-2},{"n":-2}]}"#)
         .await
         .refuses(500, "E5001");
@@ -108,6 +113,7 @@ async fn a_body_that_does_not_fit_its_template_or_takes_too_much_work_is_refused
     )
     .await
     .refuses(415, "E4151");
+
     assert_eq!(origin.count(), 0);
     assert_eq!(
         post(&list(150)).await.text(),
@@ -127,6 +133,7 @@ async fn a_missing_value_can_be_asked_about_and_cannot_be_written() {
         post(r#"{"n":1e-7,"x":{"y":null}}"#).await.text(),
         "[1, 0.0000001, null]"
     );
+
     post(r#"{"x":{"y":null}}"#).await.refuses(400, "E4004");
     let missing = post(r#"{"n":1}"#).await;
     assert!(
@@ -134,5 +141,6 @@ async fn a_missing_value_can_be_asked_about_and_cannot_be_written() {
         "{}",
         missing.text()
     );
+
     missing.refuses(400, "E4004");
 }

@@ -25,6 +25,7 @@ async fn a_refusal_lists_the_places_and_no_value() {
         .iter()
         .map(|error| error["pointer"].as_str())
         .collect();
+
     places.sort();
     assert_eq!(
         places,
@@ -41,6 +42,7 @@ async fn a_refusal_lists_the_places_and_no_value() {
         !format!("{}{}", problem["errors"], problem["detail"]).contains("hunter2")
             && !problem["errors"].to_string().contains("4711")
     );
+
     answer.refuses(400, "E4003");
 
     send(gateway.main(), "POST /", &[JSON], "")
@@ -54,6 +56,7 @@ async fn a_refusal_lists_the_places_and_no_value() {
     )
     .await
     .refuses(415, "E4151");
+
     send(
         gateway.main(),
         "POST /",
@@ -62,6 +65,7 @@ async fn a_refusal_lists_the_places_and_no_value() {
     )
     .await
     .refuses(400, "E4004");
+
     let many = format!(r#"{{"items":[{}]}}"#, vec!["{}"; 100_000].join(","));
     assert_eq!(
         send(gateway.main(), "POST /", &[JSON], many).await.json()["errors"],
@@ -92,6 +96,7 @@ async fn in_shadow_mode_a_request_passes_unchanged_and_is_counted_and_remembered
         FILES,
     )
     .await;
+
     for (fields, body) in [
         (&[JSON][..], "{}"),
         (&[JSON], "{"),
@@ -106,6 +111,7 @@ async fn in_shadow_mode_a_request_passes_unchanged_and_is_counted_and_remembered
             (200, body)
         );
     }
+
     assert!(
         admin(&gateway, "GET /metrics", "")
             .await
@@ -128,6 +134,7 @@ async fn nested_alternatives_take_no_more_time_than_their_values() {
             "required": ["kind"],
         })
     };
+
     let schema =
         json!({ "type": "object", "anyOf": [branch(1), branch(2), branch(3)] }).to_string();
     let (gateway, _origin, _) = serving("validate = 'DIR/s.json'", &[("s.json", &schema)]).await;

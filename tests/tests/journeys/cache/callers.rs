@@ -80,9 +80,11 @@ async fn keys_share_a_response_only_as_far_as_the_route_says() {
             expected,
             "{cache}"
         );
+
         send(gateway.main(), "GET /", &[])
             .await
             .refuses(401, "E4010");
+
         order(
             &gateway,
             &format!("DELETE /v1/apikeys/{}", first.0),
@@ -107,6 +109,7 @@ async fn a_hit_counts_against_limits_and_has_its_own_headers_for_them() {
             "{answer:?}"
         );
     }
+
     send(gateway.main(), "GET /", &[])
         .await
         .refuses(429, "E4290");
@@ -118,6 +121,7 @@ async fn a_cache_in_front_is_told_to_keep_no_response_of_a_route_with_authentica
         "say: cache-control: public, max-age=60, s-maxage=90",
         "say: cdn-cache-control: max-age=60",
     ];
+
     for (cache, expected) in [
         ("true", ("private, max-age=60", false)),
         (
@@ -176,6 +180,7 @@ async fn a_claim_can_say_which_callers_share_a_response() {
         tokens.provider("")
     ))
     .await;
+
     let [ann, bob, eve, none] = [
         ("ann", json!("a")),
         ("bob", json!("a")),
@@ -201,6 +206,7 @@ async fn with_several_credentials_each_of_them_is_in_the_key() {
         new_key(&gateway, "app").await,
         new_key(&gateway, "other").await,
     ];
+
     let [ann, bob] = ["ann", "bob"].map(|name| tokens.header(json!({ "sub": name })));
     assert_eq!(
         fetches(
@@ -220,6 +226,7 @@ async fn nothing_is_stored_for_a_caller_that_no_credential_names() {
         "[auth.sso]\ntype = \"external\"\nurl = \"{}\"\ntimeout = \"10s\"\n",
         service.url()
     );
+
     for (keys, shown) in [
         (external, "cookie: session=1".to_string()),
         (
@@ -241,6 +248,7 @@ async fn nothing_is_stored_for_a_caller_that_no_credential_names() {
             status(&send(gateway.main(), "GET /", &[&shown]).await),
             "shoal; fwd=bypass; detail=unknown_caller"
         );
+
         let (gateway, _origin) = cached(&format!("cache = {{ per = \"all\" }}\n{keys}")).await;
         assert_eq!(
             fetches(&gateway, &[&[&shown], &[&shown]]).await,
@@ -260,6 +268,7 @@ async fn what_an_external_service_tells_the_endpoint_is_in_the_key() {
         Box::pin(async move { exchange.answer("200 OK", &fields, "").await })
     })
     .await;
+
     let rest = "timeout = \"10s\"\nendpoint_headers = [\"x-team\"]";
     let (gateway, _origin) = cached(&format!(
         "cache = true\n[auth.sso]\ntype = \"external\"\nurl = \"{}\"\n{rest}",
@@ -292,6 +301,7 @@ async fn a_credential_that_only_the_endpoint_checks_needs_a_response_that_says_p
             "{name}"
         );
     }
+
     let (gateway, _origin) = cached(&format!("cache = true\n{KEYS}")).await;
     let (_, key) = new_key(&gateway, "app").await;
     assert_eq!(
@@ -328,11 +338,13 @@ async fn placeholders_and_what_a_proxy_says_of_the_url_are_in_the_key() {
         "cache = true\nrequest.set = {{ x-from = \"{{client_ip}}\" }}\n{trusting}"
     ))
     .await;
+
     let [here, there] = ["x-forwarded-for: 192.0.2.1", "x-forwarded-for: 192.0.2.2"];
     assert_eq!(
         fetches(&gateway, &[&[here], &[there], &[here]]).await,
         "1 2 1"
     );
+
     let (gateway, _origin) = cached(&format!("cache = true\n{trusting}")).await;
     let others = [
         "x-forwarded-host: evil.test",
@@ -369,6 +381,7 @@ async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_respon
         "x-shoal-key",
         "x-shoal-scopes",
     ];
+
     // They name a request or its way. An endpoint that answers by one of them says so in `Vary`.
     let harmless = [
         "cdn-loop",
@@ -377,6 +390,7 @@ async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_respon
         "x-forwarded-for",
         "x-request-id",
     ];
+
     let tokens = Tokens::new().await;
     let origin = counter().await;
     let text =
@@ -388,6 +402,7 @@ async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_respon
         &[&tokens.header(json!({ "scope": "read" }))],
     )
     .await;
+
     let added: BTreeSet<String> = origin
         .request()
         .fields
@@ -395,6 +410,7 @@ async fn every_header_that_shoal_adds_is_in_the_key_or_known_to_change_no_respon
         .into_iter()
         .map(|(name, _)| name.to_lowercase())
         .collect();
+
     let unknown: Vec<_> = added
         .iter()
         .filter(|name| !in_key.contains(&name.as_str()) && !harmless.contains(&name.as_str()))
@@ -437,6 +453,7 @@ async fn a_shared_response_is_private_once_an_external_service_has_added_a_cooki
         "[auth.sso]\ntype = \"external\"\nurl = \"{}\"\ntimeout = \"10s\"",
         service.url()
     );
+
     let (gateway, _origin) = cached(&format!("cache = {{ per = \"all\" }}\n{provider}")).await;
     let fields = send(
         gateway.main(),
@@ -464,6 +481,7 @@ async fn a_token_names_its_caller_beside_a_service_that_only_decides() {
         tokens.provider(&service)
     ))
     .await;
+
     let [ann, bob] = ["ann", "bob"].map(|name| tokens.header(json!({ "sub": name })));
     assert_eq!(
         fetches(&gateway, &[&[&ann], &[&ann], &[&bob], &[&bob]]).await,

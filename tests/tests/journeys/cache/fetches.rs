@@ -27,6 +27,7 @@ pub(super) async fn held(fields: &'static str) -> (Origin, Arc<Semaphore>) {
         })
     })
     .await;
+
     (origin, permits)
 }
 
@@ -41,6 +42,7 @@ pub(super) async fn asking(gateway: std::net::SocketAddr, count: usize) -> Vec<C
             .send(request("GET /", &[], ""))
             .await;
     }
+
     callers
 }
 
@@ -62,6 +64,7 @@ async fn many_misses_make_one_fetch_which_outlives_its_caller() {
     until("the fetch", || origin.count() == 1).await;
     drop(first);
     until("the first caller has gone", || gateway.connections() == 0).await;
+
     let mut others = asking(gateway.main(), 50).await;
     permits.add_permits(100);
     assert_eq!(
@@ -84,6 +87,7 @@ async fn callers_of_what_cannot_be_stored_do_not_wait_in_line() {
             origin.count() == 20
         })
         .await;
+
         callers.extend(asking(gateway.main(), 5).await);
         until("later ones wait for none of them", || origin.count() == 25).await;
         permits.add_permits(24);
@@ -105,6 +109,7 @@ async fn a_stale_response_is_served_while_one_fetch_replaces_it() {
     permits.add_permits(1);
     body(gateway.main(), "/", &[]).await;
     machine.skip(Duration::from_secs(61));
+
     for _ in 0..3 {
         let stale = send(gateway.main(), "GET /", &[]).await;
         assert_eq!(
@@ -112,6 +117,7 @@ async fn a_stale_response_is_served_while_one_fetch_replaces_it() {
             ("1".into(), "shoal; hit; detail=stale".into())
         );
     }
+
     permits.add_permits(9);
     eventually("the new one", async || {
         body(gateway.main(), "/", &[]).await == "2"
@@ -128,12 +134,14 @@ async fn a_stale_response_replaces_an_error_for_as_long_as_that_is_allowed() {
         "cache = { stale_if_error = \"10m\" }",
     ))
     .await;
+
     for (path, more) in [
         ("/", MINUTE),
         ("/strict", "say: cache-control: must-revalidate"),
     ] {
         body(gateway.main(), path, &[MINUTE, more]).await;
     }
+
     machine.skip(Duration::from_secs(61));
     let stale = send(gateway.main(), "GET /", &["status: 503", MINUTE]).await;
     assert_eq!(
@@ -146,6 +154,7 @@ async fn a_stale_response_replaces_an_error_for_as_long_as_that_is_allowed() {
             .status,
         503
     );
+
     machine.skip(Duration::from_secs(600));
     assert_eq!(
         send(gateway.main(), "GET /", &["status: 503"]).await.status,
@@ -163,6 +172,7 @@ async fn a_service_without_room_refuses_no_hit_and_no_request_for_which_a_stale_
     permits.add_permits(1);
     body(gateway.main(), "/stored", &[]).await;
     machine.skip(Duration::from_secs(61));
+
     let _occupying = asking(gateway.main(), 1).await;
     until("the service is full", || origin.count() == 2).await;
     send(gateway.main(), "GET /other", &[])
@@ -188,6 +198,7 @@ async fn a_body_that_breaks_off_is_never_stored() {
             })
         })
         .await;
+
         let gateway = Gateway::start(&in_front_of(&origin.url(), "cache = true")).await;
         for count in 1..=2 {
             let mut caller = Caller::connect(gateway.main()).await;
@@ -226,6 +237,7 @@ async fn a_slow_body_reaches_its_caller_as_it_comes_and_is_stored_unless_it_grow
             }
         })
         .await;
+
         let gateway = Gateway::start(&in_front_of(
             &origin.url(),
             "cache = true\n[cache]\nbody_max = \"1KiB\"",
@@ -238,6 +250,7 @@ async fn a_slow_body_reaches_its_caller_as_it_comes_and_is_stored_unless_it_grow
             received.extend(piece);
             next.add_permits(1);
         }
+
         assert_eq!(String::from_utf8_lossy(&received), whole);
         assert_eq!(
             (body(gateway.main(), "/", &[]).await, origin.count()),
@@ -256,6 +269,7 @@ async fn a_response_that_the_endpoint_refuses_now_is_not_served_stale_any_more()
     .await;
     body(gateway.main(), "/", &[MINUTE]).await;
     machine.skip(Duration::from_secs(61));
+
     for status in [403, 503] {
         assert_eq!(
             send(gateway.main(), "GET /", &[&format!("status: {status}")])
@@ -280,12 +294,14 @@ async fn a_stalled_fetch_holds_up_its_waiters_only_until_a_second_one_has_answer
         })
     })
     .await;
+
     let gateway = Gateway::start(&in_front_of(
         &origin.url(),
         "cache.ttl = '1h'\ndeadlines = { first_byte = '10m', total = 'none' }",
     ))
     .await;
     let _stalled = asking(gateway.main(), 1).await;
+
     until("the fetch", || origin.count() == 1).await;
     assert_eq!(
         (
@@ -307,6 +323,7 @@ async fn waiters_get_a_slow_body_as_it_comes_also_if_it_turns_out_too_large_to_s
                 exchange
                     .say("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")
                     .await?;
+
                 for _ in 0..600 {
                     exchange.chunk(".").await?;
                     if tokio::time::timeout(Duration::from_millis(50), may_end.acquire())
@@ -316,11 +333,13 @@ async fn waiters_get_a_slow_body_as_it_comes_also_if_it_turns_out_too_large_to_s
                         break;
                     }
                 }
+
                 exchange.chunk("!".repeat(last)).await?;
                 exchange.say("1\r\n$\r\n0\r\n\r\n").await
             })
         })
         .await;
+
         let gateway = Gateway::start(&in_front_of(
             &origin.url(),
             "cache.ttl = '1h'\n[cache]\nbody_max = '1KiB'",
@@ -329,6 +348,7 @@ async fn waiters_get_a_slow_body_as_it_comes_also_if_it_turns_out_too_large_to_s
         let mut callers = asking(gateway.main(), 5).await;
         let begun = join_all(callers.iter_mut().map(Caller::begin)).await;
         end.add_permits(1);
+
         for (caller, (_, mut decoder)) in callers.iter_mut().zip(begun) {
             let mut body = Vec::new();
             while let Some(piece) = caller
@@ -338,11 +358,13 @@ async fn waiters_get_a_slow_body_as_it_comes_also_if_it_turns_out_too_large_to_s
             {
                 body.extend(piece);
             }
+
             assert_eq!(
                 String::from_utf8_lossy(&body).trim_start_matches('.'),
                 "!".repeat(last) + "$"
             );
         }
+
         assert_eq!(origin.count(), 1);
     }
 }

@@ -57,10 +57,12 @@ async fn missed(gateway: &Gateway) -> Vec<&'static str> {
         } else {
             "say: cache-groups: \"shop\""
         };
+
         if status(&send(gateway.main(), &format!("GET {path}"), &[tags]).await) != "shoal; hit" {
             missed.push(path);
         }
     }
+
     missed
 }
 
@@ -69,6 +71,7 @@ async fn a_successful_write_purges_what_it_changes_by_whichever_route_it_goes() 
     let origin = counter().await;
     let gateway = Gateway::start(&shop(&origin)).await;
     missed(&gateway).await;
+
     for (line, field, expected) in [
         ("DELETE /products/1", "status: 200", &PATHS[..2]),
         ("DELETE /products/1", "status: 403", &[]),
@@ -102,6 +105,7 @@ async fn an_operator_purges_by_url_tag_or_route() {
     let origin = counter().await;
     let gateway = Gateway::start(&shop(&origin)).await;
     missed(&gateway).await;
+
     for (purge, expected) in [
         (
             json!({ "urls": ["https://shop.test/products/1"] }),
@@ -121,6 +125,7 @@ async fn an_operator_purges_by_url_tag_or_route() {
         );
         assert_eq!(missed(&gateway).await, expected, "{purge}");
     }
+
     for wrong in [
         json!({}),
         json!({ "tag": ["a"] }),
@@ -136,6 +141,7 @@ async fn an_operator_purges_by_url_tag_or_route() {
             "{wrong}"
         );
     }
+
     order(
         &gateway,
         "POST /v1/cache/purge",
@@ -160,6 +166,7 @@ async fn a_softly_purged_response_is_validated() {
         json!({ "routes": ["news"], "soft": true }),
     )
     .await;
+
     let confirmed = send(gateway.main(), "GET /news/a", &["status: 304"]).await;
     assert_eq!(
         (confirmed.text(), status(&confirmed)),
@@ -185,6 +192,7 @@ async fn a_fetch_that_was_under_way_during_a_purge_is_neither_joined_nor_stored(
     let mut before = asking(gateway.main(), 1).await;
     until("the first fetch", || origin.count() == 1).await;
     order(&gateway, "POST /v1/cache/purge", json!({ "urls": ["/"] })).await;
+
     let mut after = asking(gateway.main(), 1).await;
     until("the second fetch", || origin.count() == 2).await;
     permits.add_permits(1);
@@ -192,6 +200,7 @@ async fn a_fetch_that_was_under_way_during_a_purge_is_neither_joined_nor_stored(
         status(&before[0].answer().await),
         "shoal; fwd=uri-miss; detail=purged"
     );
+
     after.extend(asking(gateway.main(), 1).await);
     permits.add_permits(9);
     assert_eq!(bodies(&mut after).await, ["2", "2"]);
@@ -204,6 +213,7 @@ async fn a_change_of_a_route_invalidates_what_it_affects_and_nothing_else() {
     let text = shop(&origin);
     let gateway = Gateway::start(&text).await;
     missed(&gateway).await;
+
     let news = "cache = { ttl = \"1m\" }";
     for (old, new, expected) in [
         (
@@ -241,6 +251,7 @@ async fn a_change_of_a_route_invalidates_what_it_affects_and_nothing_else() {
             .await
             .expect("it is valid");
         assert_eq!(missed(&gateway).await, expected, "{new}");
+
         gateway.reload(&text).await.expect("it is valid");
         missed(&gateway).await;
     }
@@ -257,6 +268,7 @@ async fn a_purge_or_a_change_frees_the_memory_of_what_it_affects() {
         "pad: 5000",
         "accept-encoding: gzip",
     ];
+
     for changed in [None, Some("cache = { ttl = \"1h\" }"), Some("")] {
         let gateway = Gateway::start(&text).await;
         let used = async || {
@@ -264,10 +276,12 @@ async fn a_purge_or_a_change_frees_the_memory_of_what_it_affects() {
                 .as_u64()
                 .expect("a number")
         };
+
         send(gateway.main(), "GET /products/1", &fields).await;
         let for_the_product = used().await;
         send(gateway.main(), "GET /news/today", &fields).await;
         assert!(used().await > for_the_product + 5000);
+
         match changed {
             Some(changed) => gateway
                 .reload(&text.replace(news, changed))
@@ -284,6 +298,7 @@ async fn a_purge_or_a_change_frees_the_memory_of_what_it_affects() {
                 200
             ),
         }
+
         eventually("the memory of the news", async || {
             used().await == for_the_product
         })
@@ -304,6 +319,7 @@ async fn a_route_that_gets_its_cache_back_does_not_serve_what_was_written_over_m
         .reload(&in_front_of(&origin.url(), ""))
         .await
         .expect("it is valid");
+
     send(gateway.main(), "PUT /", &[]).await;
     gateway
         .reload(&in_front_of(&origin.url(), "cache = true"))
@@ -327,6 +343,7 @@ async fn a_write_without_an_answer_purges_at_once_and_again_when_it_may_have_bee
     let gateway = Gateway::start(&in_front_of(&origin.url(), "cache.ttl = '1h'")).await;
     let is_missed = async || status(&send(gateway.main(), "GET /a", &[]).await) != "shoal; hit";
     assert!(is_missed().await && !is_missed().await);
+
     let mut writer = shoal_tests::Caller::connect_abrupt(gateway.main()).await;
     writer
         .send(shoal_tests::request("PUT /a", &["content-length: 0"], ""))
@@ -346,6 +363,7 @@ async fn a_write_purges_when_a_queue_delivers_it() {
         "[node]\nstate_dir = {:?}\n[queue.q]\ndeliver.service = 'shop'\n",
         folder.path()
     );
+
     let routes = "[[route]]\nmatch = 'POST /news/**'\nenqueue = 'q'\n\
                   [[route]]\nmatch = 'POST /products/{id}'\nenqueue = 'q'\n\
                   request.path = '/import'\n\
@@ -372,6 +390,7 @@ async fn a_write_purges_when_a_queue_delivers_it() {
             .status,
             202
         );
+
         missed(&gateway).await;
         order(&gateway, "POST /v1/queues/q/resume", json!({})).await;
         let mut all = Vec::new();
@@ -385,6 +404,7 @@ async fn a_write_purges_when_a_queue_delivers_it() {
         .await;
         assert!(all.iter().all(|path| expected.contains(path)), "{all:?}");
     }
+
     assert!(
         origin
             .requests()
@@ -401,6 +421,7 @@ async fn a_post_that_only_reads_purges_nothing_and_a_url_is_that_which_callers_k
         "{ADMIN}[node]\ntrusted_proxies = ['127.0.0.1/32']\n{route}"
     ))
     .await;
+
     let read = async |host: &str| {
         body(
             gateway.main(),
@@ -412,10 +433,12 @@ async fn a_post_that_only_reads_purges_nothing_and_a_url_is_that_which_callers_k
         )
         .await
     };
+
     assert_eq!(
         [read("a.example").await, read("b.example").await],
         ["1", "2"]
     );
+
     send(gateway.main(), "POST /a", &["content-length: 0"]).await;
     order(
         &gateway,
@@ -427,6 +450,7 @@ async fn a_post_that_only_reads_purges_nothing_and_a_url_is_that_which_callers_k
         [read("a.example").await, read("b.example").await],
         ["1", "4"]
     );
+
     send(gateway.main(), "PUT /a", &["content-length: 0"]).await;
     assert_eq!(read("a.example").await, "6");
 }

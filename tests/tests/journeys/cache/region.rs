@@ -23,6 +23,7 @@ async fn the_nodes_of_a_region_fetch_a_response_once() {
     let origin = counter().await;
     let nodes = region(&cluster, &text(&origin, ""), |page| page["peers"] == 2).await;
     share_responses(&nodes, &origin).await;
+
     let all = nodes[0].get("/v1/cluster/cache").await.json();
     assert_eq!(
         (
@@ -32,6 +33,7 @@ async fn the_nodes_of_a_region_fetch_a_response_once() {
         (&json!(origin.count()), Some(3)),
         "{all}"
     );
+
     for node in &nodes {
         assert_eq!(
             status(&send(node.main(), "GET /0", &["cookie: a"]).await),
@@ -49,6 +51,7 @@ async fn misses_at_all_nodes_wait_for_one_fetch() {
     for node in &nodes {
         callers.extend(asking(node.main(), 20).await);
     }
+
     until("a fetch", || origin.count() > 0).await;
     permits.add_permits(99);
     assert_eq!(
@@ -66,12 +69,14 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
     let [a, b, c] = cluster.three().map(|seat| seat.with(&text(&origin, "")));
     let a = a.start_on(link.world(us)).await;
     let b = b.joins(&a).start_on(link.world(us)).await;
+
     let c = c
         .joins(&a)
         .with_keys(&format!("bind = \"{us}:0\""))
         .start_on(link.world(eu))
         .await;
     all_see_all(&[&a, &b, &c]).await;
+
     let at_c = async || body(c.main(), "/", &[MINUTE]).await;
     let purge = json!({ "urls": ["/"] });
     let first = at_c().await;
@@ -79,10 +84,12 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
         b.post("/v1/cache/purge", purge.clone()).await.json(),
         json!({ "confirmed": ["a", "b", "c"], "unconfirmed": [] })
     );
+
     let second = at_c().await;
     assert_ne!(first, second);
     send(a.main(), "PUT /", &[]).await;
     eventually("the purge of a write", async || at_c().await != second).await;
+
     // A response that is fetched at the very time of a purge counts as purged.
     eventually("a stored response", async || at_c().await == at_c().await).await;
 
@@ -93,8 +100,10 @@ async fn a_purge_reaches_another_region_and_one_that_was_cut_off_is_named_and_pu
         (&done["confirmed"], &done["unconfirmed"][0]["name"]),
         (&json!(["a", "b"]), &json!("c"))
     );
+
     b.kill().await;
     assert_eq!(at_c().await, old);
+
     link.heal();
     eventually("the purge, from another node than its own", async || {
         at_c().await != old
@@ -114,6 +123,7 @@ async fn a_write_at_a_node_without_a_cache_purges_that_of_another() {
     .await;
     let first = body(with.main(), "/a", &[MINUTE]).await;
     assert_eq!(body(with.main(), "/a", &[]).await, first);
+
     let write_and_read = async || {
         (
             send(without.main(), "PUT /a", &["content-length: 0"]).await,
@@ -121,5 +131,6 @@ async fn a_write_at_a_node_without_a_cache_purges_that_of_another() {
         )
             .1
     };
+
     eventually("the purge", async || write_and_read().await != first).await;
 }

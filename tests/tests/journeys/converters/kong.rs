@@ -19,10 +19,12 @@ async fn served(text: &str) -> (Gateway, Origin, tempfile::TempDir) {
     )
     .await;
     assert_eq!(converted.status, 0, "{}", converted.said);
+
     let text = converted
         .text
         .replace("0.0.0.0:8000", "127.0.0.1:0")
         .replace("listen.http", "listen.main");
+
     (
         Gateway::start(&text.replace("/var/lib/shoal", &state.path().display().to_string())).await,
         origin,
@@ -43,6 +45,7 @@ services:
       - { paths: ['~/v\d+/users'] }
       - { paths: ['~/items/(?<id>[^#?/]+)$'], strip_path: false }
   - { url: ORIGIN, routes: [{ paths: [/] }, { paths: [/top] }] }";
+
     let (gateway, origin, _state) = served(text).await;
     for (asked, sent) in [
         ("/fv0/req", "/s/fv0/req"),
@@ -81,6 +84,7 @@ async fn more_kinds_of_conditions_win_and_then_headers_expressions_and_length() 
              body: {name} }} }}] }}\n"
         )
     };
+
     let routes = [
         route("long", "paths: [/a/b/c]"),
         route("short", "paths: [/a]"),
@@ -133,6 +137,7 @@ services:
       - { name: keys, paths: [/keys] }
       - { name: tls, paths: [/tls], protocols: [https], plugins: [{ name: rate-limiting, config: { day: 9 } }] }
       - { name: inner, paths: [/inner], plugins: [{ name: ip-restriction, config: { allow: [10.0.0.0/8] } }] }";
+
     let (gateway, origin, _state) = served(text).await;
     let first = ask(
         gateway.main(),
@@ -144,11 +149,13 @@ services:
     )
     .await;
     assert_eq!(first.fields.get("x-ratelimit-remaining-day"), Some("1"));
+
     let got = origin.request();
     assert_eq!(
         ["x-consumer-username", "x-role", "x-a", "x-b"].map(|name| got.fields.get(name)),
         [None, None, Some("own"), Some("default")]
     );
+
     for (path, status) in [
         ("/keys", 401),
         ("/tls", 403),
@@ -184,6 +191,7 @@ consumers:
     jwt_secrets: [{ key: ann-app, secret: hush5hush5hush5hush5hush5hush5hush5 }]
     plugins: [{ name: rate-limiting, route: keys, config: { minute: 5, redis_password: hush6 } }]
   - { username: bob, jwt_secrets: [{ key: bob-app, secret: hush7hush7hush7hush7hush7hush7hush7 }] }"#;
+
     let converted = convert(&[("kong.yml", text)], &[]).await;
     assert!(
         !converted.text.contains("hush") && !converted.said.contains("hush"),
@@ -191,6 +199,7 @@ consumers:
         converted.text,
         converted.said
     );
+
     let closed =
         ["keys", "tokens", "denied", "script", "names", "sets"].map(|id| converted.is_closed(id));
     assert_eq!(
@@ -242,6 +251,7 @@ async fn routes_with_expressions_come_first_by_their_priority() {
              body: {name} }} }}] }}\n"
         )
     };
+
     let routes = [
         route("plain", "paths: [/a/b/c, /]"),
         route("exact", r#"expression: 'http.path == "/a/"'"#),
@@ -254,6 +264,7 @@ async fn routes_with_expressions_come_first_by_their_priority() {
             r##"priority: 2, expression: 'http.path ~ r#"^/a/\w+$"# && http.headers.x_stage == "test"'"##,
         ),
     ];
+
     let (gateway, ..) = served(&format!("routes:\n{}", routes.concat())).await;
     for (line, header, expected) in [
         ("GET /a/", "a: 1", "exact"),
@@ -275,6 +286,7 @@ async fn routes_with_expressions_come_first_by_their_priority() {
 #[tokio::test]
 async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_the_query() {
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
     let consumer = |number: usize| {
         let own = format!(
             "{{ name: rate-limiting-advanced, config: {{ limit: [{}], window_size: [86400], \
@@ -287,6 +299,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
             if number > 0 { &own } else { "" }
         )
     };
+
     let service = |number: usize| {
         let plugins = "{ name: jwt }, { name: cors }, { name: rate-limiting-advanced, config: \
                        { limit: [1], window_size: [86400] } }";
@@ -295,6 +308,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
              [{plugins}] }}\n"
         )
     };
+
     let file = |count: usize| {
         format!(
             "consumers:\n{}services:\n{}",
@@ -302,6 +316,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
             (0..count).map(service).collect::<String>()
         )
     };
+
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
             exchange
@@ -310,6 +325,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
         })
     })
     .await;
+
     let mut sizes = Vec::new();
     for count in [48, 12] {
         let converted = convert(
@@ -320,6 +336,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
         assert_eq!(converted.status, 0, "{}", converted.said);
         sizes.push(converted.text);
     }
+
     assert!(
         sizes[0].len() < 5 * sizes[1].len(),
         "the output grows faster than the input:\n{}",
@@ -328,6 +345,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
 
     let state = tempfile::tempdir().expect("a folder");
     std::fs::write(state.path().join("secret"), SECRET).expect("a file");
+
     let text = sizes[1]
         .replace("0.0.0.0:8000", "127.0.0.1:0")
         .replace("listen.http", "listen.main");
@@ -337,6 +355,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
     );
     let gateway =
         Gateway::start(&text.replace("/var/lib/shoal", &state.path().display().to_string())).await;
+
     for (issuer, admitted) in [("k0", 1), ("k2", 3)] {
         let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes()).expect("a key");
         let token = jsonwebtoken::encode(
@@ -345,6 +364,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
             &key,
         )
         .expect("a token");
+
         for number in 0..=admitted {
             let answer = ask(
                 gateway.main(),
@@ -355,11 +375,13 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
                 ),
             )
             .await;
+
             let expected = if number < admitted {
                 (200, Some("x-total"))
             } else {
                 (429, None)
             };
+
             assert_eq!(
                 (
                     answer.status,
@@ -369,6 +391,7 @@ async fn a_consumers_own_limit_replaces_the_general_one_and_its_token_stays_in_t
                 "{issuer} {number}"
             );
         }
+
         assert_eq!(origin.last().target, format!("/a?jwt={token}"));
     }
 }
@@ -385,6 +408,7 @@ async fn openid_connect_becomes_tokens_and_a_login_with_what_it_requires() {
              roles_required: [a, b], roles_claim: [realm_access, roles], {more} }} }}] }}"
         )
     };
+
     let converted = convert(&[("kong.yml", &file(""))], &[]).await;
     assert!(
         converted.status == 0

@@ -18,17 +18,20 @@ async fn a_directory_is_not_applied_at_a_node_that_takes_only_single_documents()
                     r#"{"code": "E9008", "title": "there is no such page"}"#,
                 )
             };
+
             exchange
                 .answer(status, "content-type: application/json\r\n", body)
                 .await
         })
     })
     .await;
+
     let folder = tempfile::tempdir().expect("a folder");
     write_folder(
         folder.path(),
         &[("a", &saying("a", "1")), ("b", &saying("b", "1"))],
     );
+
     let all = folder.path().join("all").display().to_string();
     let admin = earlier.url();
     let environment = [("SHOAL_ADMIN", &*admin), ("SHOAL_TOKEN", "any")];

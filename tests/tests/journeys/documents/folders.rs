@@ -21,6 +21,7 @@ fn body_of(documents: &[(&str, &str)]) -> Value {
             json!({ "main": "a.toml", "files": { "a.toml": text } }),
         )
     };
+
     json!({ "documents": documents.iter().map(one).collect::<Map<_, _>>() })
 }
 
@@ -37,6 +38,7 @@ async fn a_confined_token_passes_the_unchanged_documents_of_others() {
     let node = alone(&cluster).await;
     applied(&node, "a", &saying("a", "1")).await;
     applied(&node, "b", &saying("b", "1")).await;
+
     let made = node
         .post(
             "/v1/tokens",
@@ -44,6 +46,7 @@ async fn a_confined_token_passes_the_unchanged_documents_of_others() {
         )
         .await
         .json();
+
     let token = made["key"].as_str().expect("a token");
     let apply = async |a, b| {
         call(
@@ -55,6 +58,7 @@ async fn a_confined_token_passes_the_unchanged_documents_of_others() {
         )
         .await
     };
+
     apply("2", "2").await.refuses(403, "E9056");
     assert_eq!(texts(&node).await, ["1", "1"]);
     assert_eq!(apply("1", "2").await.status, 200);
@@ -66,6 +70,7 @@ async fn two_pipelines_that_apply_the_same_at_two_nodes_both_succeed() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 4s\"]").await;
     let revision = applied(&nodes[0], "c?now", &saying("c", "0")).await["revision"].clone();
+
     for lag in [0, 400] {
         let late = || tokio::time::sleep(std::time::Duration::from_millis(lag));
         let text = lag.to_string();
@@ -77,12 +82,14 @@ async fn two_pipelines_that_apply_the_same_at_two_nodes_both_succeed() {
             )
                 .1
         };
+
         for answer in <[_; 2]>::from(tokio::join!(
             nodes[0].post("/v1/changes", body.clone()),
             second
         )) {
             assert_eq!(answer.status, 200, "{}", answer.text());
         }
+
         assert_eq!(texts(&nodes[2]).await, [text.clone(), text]);
     }
 
@@ -100,12 +107,14 @@ async fn two_pipelines_that_apply_the_same_at_two_nodes_both_succeed() {
             .await;
         call(&nodes[1], token, "PUT /v1/documents/c", &expected, &body).await
     };
+
     for answer in <[_; 2]>::from(tokio::join!(
         call(&nodes[0], token, "PUT /v1/documents/c", &expected, &body),
         second
     )) {
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
+
     assert_eq!(
         nodes[2].get("/v1/config/conflicts").await.json()["items"],
         json!([])
@@ -121,6 +130,7 @@ async fn a_member_that_cannot_serve_one_document_of_a_folder_waits_with_the_othe
     );
     let secret = secrets.path().join("key");
     fs::write(&secret, "k").expect("a file");
+
     let allowing = own_file(&format!(
         "trial = []\n[[config.allow]]\nfiles = [{secret:?}]"
     ));
@@ -131,6 +141,7 @@ async fn a_member_that_cannot_serve_one_document_of_a_folder_waits_with_the_othe
         .with(&own_file("trial = []"))
         .start()
         .await;
+
     shoal_tests::cluster::all_see_all(&[&a, &b]).await;
     assert_eq!(
         a.post(
@@ -152,6 +163,7 @@ async fn a_member_that_cannot_serve_one_document_of_a_folder_waits_with_the_othe
         .status,
         202
     );
+
     b.until_page("/v1/config/conflicts", |page| {
         page.to_string().contains("it is one change with `b`")
     })

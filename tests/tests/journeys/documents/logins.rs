@@ -21,10 +21,12 @@ async fn a_claim_that_one_team_reads_costs_the_users_of_another_nothing() {
     let node = alone(&cluster).await;
     applied(&node, "main", &issuer.provider("")).await;
     applied(&node, "shop", &route("shop.test/cart", "")).await;
+
     let reading = |claim: &str| format!("require = 'size(claim.{claim}) > 0'");
     let elsewhere =
         route("orders.test/**", &reading("groups")) + &route("/reports", &reading("medium"));
     applied(&node, "orders", &elsewhere).await;
+
     let mut ann = Visitor::new("ann", node.main(), &authority);
     assert_eq!(issuer.sign_in(&mut ann, "/cart").await.status, 200);
     assert!(ann.cookies.values().map(String::len).sum::<usize>() < 1_000);
@@ -40,6 +42,7 @@ async fn a_claim_that_one_team_reads_costs_the_users_of_another_nothing() {
         &(elsewhere + &route("shop.test/orders", &reading("groups"))),
     )
     .await;
+
     let mut ann = Visitor::new("ann", node.main(), &authority);
     assert_eq!(issuer.sign_in(&mut ann, "/cart").await.status, 200);
     assert_eq!(
@@ -60,6 +63,7 @@ async fn a_teams_route_for_any_host_takes_no_pages_from_the_host_of_another() {
     applied(&node, "main", &issuer.provider("")).await;
     applied(&node, "blog", &route("blog.test/**", "auth = 'none'")).await;
     applied(&node, "orders", &route("/orders", "")).await;
+
     let mut ann = Visitor::new("ann", node.main(), &authority);
     assert_eq!(
         ann.get("http://blog.test/login/start").await.text(),

@@ -23,6 +23,7 @@ pub(super) async fn call(
          content-length: {}\r\n",
         body.len()
     );
+
     ask(
         address,
         format!("{head}{fields}content-type: application/json\r\n\r\n{body}"),
@@ -46,16 +47,19 @@ async fn a_part_is_created_read_changed_and_deleted() {
     let token = node.running().admin_token().reveal();
     let send =
         async |line: &str, fields: &str, body: Value| call(&node, token, line, fields, &body).await;
+
     let route = json!({
         "match": "/orders",
         "service": "shop",
         "limit": "slow",
         "response": { "set": { "x-a": "\"\n[admin]" } },
     });
+
     get(node.main(), "/orders").await.refuses(503, "E5301");
     let refused = send("PUT /v1/routes/orders", "", route).await;
     refused.refuses(422, "E9053");
     assert_eq!(refused.json()["problems"][0]["document"], "route/orders");
+
     let route = json!({ "match": "/orders", "service": "shop", "limit": "slow", "priority": null });
     assert_eq!(
         send(
@@ -90,6 +94,7 @@ async fn a_part_is_created_read_changed_and_deleted() {
             .status,
         201
     );
+
     send("PUT /routes/orders", "if-none-match: *\r\n", route)
         .await
         .refuses(412, "E9044");
@@ -108,6 +113,7 @@ async fn a_part_is_created_read_changed_and_deleted() {
             "{path}"
         );
     }
+
     let read = node.get("/v1/routes/orders").await;
     let mut spec = read.json()["spec"].clone();
     let same = format!("if-match: {}\r\n", read.fields.get("etag").expect("a tag"));
@@ -118,6 +124,7 @@ async fn a_part_is_created_read_changed_and_deleted() {
             .status,
         200
     );
+
     send("PUT /v1/routes/orders", &same, spec)
         .await
         .refuses(412, "E9044");
@@ -128,6 +135,7 @@ async fn a_part_is_created_read_changed_and_deleted() {
         send("DELETE /v1/routes/orders", "", json!({})).await.status,
         200
     );
+
     send("DELETE /v1/routes/orders", "", json!({}))
         .await
         .refuses(404, "E9009");
@@ -153,9 +161,11 @@ async fn a_part_is_created_read_changed_and_deleted() {
         node.get("/v1/routes/two").await.json()["spec"],
         json!({ "id": "two", "match": "/two", "respond": { "body": "2" } })
     );
+
     send("DELETE /v1/routes/two", "", json!({}))
         .await
         .refuses(409, "E9061");
+
     let document = node.get("/v1/documents/team").await;
     let same = format!(
         "if-match: {}\r\n",
@@ -182,9 +192,11 @@ async fn ten_routes_that_are_put_at_once_through_three_nodes_are_all_served() {
             )
             .await
     };
+
     for answer in futures_util::future::join_all((0..10).map(put)).await {
         assert_eq!(answer.status, 201, "{}", answer.text());
     }
+
     for (node, number) in nodes
         .iter()
         .flat_map(|node| (0..10).map(move |number| (node, number)))
@@ -203,6 +215,7 @@ async fn opening_a_route_needs_consent_however_it_is_done() {
     node.call("DELETE /v1/documents/main", "")
         .await
         .refuses(409, "E9055");
+
     put(
         &node,
         "shop",
@@ -210,9 +223,11 @@ async fn opening_a_route_needs_consent_however_it_is_done() {
     )
     .await
     .refuses(409, "E9055");
+
     let below = "[[route]]\nmatch = \"/shop/export\"\nservice = \"shop\"\nauth = \"none\"\n";
     put(&node, "export", below).await.refuses(409, "E9055");
     assert_eq!(get(node.main(), "/shop/export").await.status, 401);
+
     applied(&node, "export?allow_open", below).await;
     assert_eq!(get(node.main(), "/shop/export").await.status, 200);
     applied(&node, "other", &saying("other", "1")).await;
@@ -228,12 +243,14 @@ async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own()
         "[[route]]\nmatch = \"/carts/**\"\nrespond = { body = \"carts\" }\n",
     )
     .await;
+
     let token = async |terms: Value| {
         node.post("/v1/tokens", terms).await.json()["key"]
             .as_str()
             .expect("a token")
             .to_string()
     };
+
     let operator = token(json!({ "name": "ops", "roles": ["operator"] })).await;
     let team =
         token(json!({ "name": "team", "roles": ["config-admin"], "documents": ["orders*"] })).await;
@@ -247,6 +264,7 @@ async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own()
         )
         .await
     };
+
     send(&operator, "PUT /v1/documents/orders", saying("orders", "1"))
         .await
         .refuses(403, "E9046");
@@ -266,9 +284,11 @@ async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own()
             .status,
         201
     );
+
     send(&team, "DELETE /v1/documents/carts", String::new())
         .await
         .refuses(403, "E9056");
+
     let below = "[[route]]\nmatch = \"/carts/pay\"\nrespond = { body = \"mine\" }\n";
     send(&team, "PUT /v1/documents/orders-2", below.into())
         .await
@@ -279,6 +299,7 @@ async fn only_a_config_admin_changes_documents_and_a_confined_one_only_its_own()
     send(&team, "POST /v1/documents/carts/diff", below.into())
         .await
         .refuses(403, "E9056");
+
     assert_eq!(
         send(
             &team,
@@ -296,6 +317,7 @@ async fn a_draft_with_errors_or_of_too_many_bytes_changes_nothing() {
     let cluster = Cluster::new();
     let node = alone(&cluster).await;
     let first = applied(&node, "a", &saying("a", "1")).await;
+
     for wrong in [
         "[[route]\n",
         "",
@@ -304,6 +326,7 @@ async fn a_draft_with_errors_or_of_too_many_bytes_changes_nothing() {
     ] {
         put(&node, "a", wrong).await.refuses(422, "E9053");
     }
+
     put(&node, "a", &"#".repeat(config::DOCUMENT_MAX + 1))
         .await
         .refuses(413, "E9013");
@@ -313,6 +336,7 @@ async fn a_draft_with_errors_or_of_too_many_bytes_changes_nothing() {
     put(&node, "a?dryrun", &saying("a", "2"))
         .await
         .refuses(400, "E9011");
+
     node.call(
         "PUT /v1/documents/a",
         r#"{"main": "../a", "files": {"../a": ""}}"#,

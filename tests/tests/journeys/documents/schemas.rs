@@ -21,11 +21,13 @@ async fn a_first_schema_is_judged_by_client_and_the_impact_has_no_value_and_no_n
     ] {
         assert_eq!(shop.post(client, &body).await, 200);
     }
+
     assert_eq!(
         shop.post("initech", &json!({ "shop": "x".repeat(70_000) }))
             .await,
         200
     );
+
     shop.text += "validate = 'api.json'";
     let impact = shop.impact(&schema).await;
     let text = impact["text"].as_str().expect("a text");
@@ -38,5 +40,6 @@ async fn a_first_schema_is_judged_by_client_and_the_impact_has_no_value_and_no_n
     ] {
         assert!(text.contains(line), "{text}");
     }
+
     assert!(!impact.to_string().contains("hush"), "{impact}");
 }

@@ -38,6 +38,7 @@ impl<'n> Team<'n> {
                 }),
             )
             .await;
+
         Self {
             node,
             name,
@@ -89,7 +90,9 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
         fs::write(folder.path().join(team), "key").expect("a file");
         applied(&nodes[0], team, &with_secret(team, "1", folder.path())).await;
     }
+
     fs::remove_file(folder.path().join("team0")).expect("its secret");
+
     // As a load balancer does, the callers leave a node alone from its end until it is ready.
     let addresses: [Cell<Option<SocketAddr>>; 3] =
         std::array::from_fn(|at| Cell::new(Some(nodes[at].main())));
@@ -106,11 +109,13 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
                     Some("key"),
                     "{team}"
                 );
+
                 sent.set(sent.get() + 1);
                 shoal_tests::clock::pace_ms(input_size(50, 1)).await;
             }
         }
     };
+
     let restarts = async {
         for (at, seat) in seats.iter().enumerate() {
             assert_eq!(
@@ -118,6 +123,7 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
                 200,
                 "a running node keeps the document"
             );
+
             addresses[at].set(None);
             let before = sent.get();
             until("the end of the node's last request", || {
@@ -125,12 +131,14 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
             })
             .await;
             nodes.remove(0).kill().await;
+
             let node = seat.clone().joins(&nodes[0]).start().await;
             node.until_ready().await;
             addresses[at].set(Some(node.main()));
             get(node.main(), "/team0").await.refuses(503, "E5308");
             nodes.push(node);
         }
+
         all_see_all(&nodes.iter().collect::<Vec<_>>()).await;
         for (team, node) in teams[1..].iter().zip(nodes.iter().cycle()) {
             assert_eq!(
@@ -146,16 +154,19 @@ async fn nine_teams_lose_no_request_while_the_tenth_has_lost_its_secret_and_ever
             assert_eq!(get(node.main(), &format!("/{team}")).await.text(), "1");
         }
     };
+
     tokio::select! {
         () = restarts => {}
         () = load => unreachable!("the load has no end"),
     }
+
     assert_eq!(
         nodes[1]
             .metric("shoal_config_document_held{document=\"team0\",state=\"closed\"}")
             .await,
         1.0
     );
+
     fs::write(folder.path().join("team0"), "key").expect("a file");
     until_says(&nodes[1], "/team0", "1").await;
 }
@@ -170,18 +181,21 @@ async fn a_document_whose_private_key_is_spoilt_is_kept_and_after_a_restart_clos
         .enrolled("a", "eu")
         .with(&allowing(authority.folder()));
     let node = seat.start().await;
+
     let service = format!(
         "[service.safe]\nendpoints = [\"https://127.0.0.1:1\"]\n\
          tls = {{ cert = {:?}, key = {:?} }}\n",
         files.cert, files.key
     );
     applied(&node, "shop", &(service + &forwarding(&origin.url()))).await;
+
     fs::write(&files.key, "no key").expect("a file");
     assert_eq!(
         applied(&node, "b", &saying("b", "1")).await["served_by"],
         json!(["a"])
     );
     assert_eq!(get(node.main(), "/shop/a").await.status, 200);
+
     node.kill().await;
     let node = seat.start().await;
     get(node.main(), "/shop/a").await.refuses(503, "E5308");
@@ -201,6 +215,7 @@ async fn a_node_that_returns_is_ready_only_with_the_documents_and_the_quotas_tha
     until_says(&b, "/a", "old").await;
     b.kill().await;
     a.until_sees(&[("a", "alive"), ("b", "gone")]).await;
+
     applied(
         &a,
         "a",
@@ -211,6 +226,7 @@ async fn a_node_that_returns_is_ready_only_with_the_documents_and_the_quotas_tha
     )
     .await;
     assert_eq!(get(a.main(), "/a").await.text(), "new");
+
     let b = second.start().await;
     b.until_ready().await;
     get(b.main(), "/a").await.refuses(429, "E4290");
@@ -228,12 +244,14 @@ async fn waiting_messages_never_go_to_the_queue_of_another_document() {
              match = \"/{team}\"\nenqueue = \"{queue}\"\n"
         )
     };
+
     let seats = cluster
         .three()
         .map(|seat| seat.with(&own_file("trial = []")));
     let [a, b, _c] = start(&seats, &RegionLink::new()).await;
     applied(&a, "orders", &queueing("orders", &down, "hooks")).await;
     assert_eq!(get(b.main(), "/orders").await.status, 202);
+
     applied(&a, "orders", &queueing("orders", &down, "renamed")).await;
     let refused = put(&a, "billing", &queueing("billing", &other, "hooks")).await;
     refused.refuses(409, "E9059");
@@ -252,6 +270,7 @@ async fn waiting_messages_never_go_to_the_queue_of_another_document() {
     .await;
     get(b.main(), "/billing").await.refuses(503, "E5304");
     assert_eq!(get(a.main(), "/billing").await.status, 202);
+
     other.until("the message of billing", |_| true).await;
     applied(&a, "billing", &saying("billing", "")).await;
     applied(&a, "orders", &queueing("orders", &other, "hooks")).await;
@@ -272,6 +291,7 @@ async fn a_team_purges_its_own_responses_and_no_others() {
         ))
     })
     .await;
+
     let cached =
         |team: &str| forwarding(&origin.url()).replace("shop", team) + "cache.ttl = \"1h\"\n";
     let node = alone(&cluster).await;
@@ -284,6 +304,7 @@ async fn a_team_purges_its_own_responses_and_no_others() {
             .status,
         201
     );
+
     let fetched = async || {
         let mut fetched = Vec::new();
         for team in ["billing", "orders"] {
@@ -291,23 +312,28 @@ async fn a_team_purges_its_own_responses_and_no_others() {
             ask(node.main(), request(&format!("GET /{team}/a"), &[], "")).await;
             fetched.extend((origin.count() > before).then_some(team));
         }
+
         fetched
     };
+
     fetched().await;
     ask(node.main(), request("DELETE /orders/b", &[], "")).await;
     assert_eq!(fetched().await, ["orders"]);
+
     ask(
         node.main(),
         "DELETE /billing/b HTTP/1.1\r\nhost: other.test\r\n\r\n",
     )
     .await;
     assert_eq!(fetched().await, [""; 0], "a group belongs to its origin");
+
     ask(node.main(), request("DELETE /billing/b", &[], "")).await;
     assert_eq!(
         fetched().await,
         ["billing", "orders"],
         "an operator who is not confined has written that route"
     );
+
     for order in [
         json!({ "tags": ["x"] }),
         json!({ "all": true }),
@@ -326,6 +352,7 @@ async fn a_team_purges_its_own_responses_and_no_others() {
             "{order}"
         );
     }
+
     for order in [
         json!({ "routes": ["billing"] }),
         json!({ "urls": ["http://shop.test/billing/a"] }),
@@ -335,6 +362,7 @@ async fn a_team_purges_its_own_responses_and_no_others() {
             .await
             .refuses(403, "E9046");
     }
+
     assert_eq!(
         (
             node.post("/v1/cache/purge", json!({ "tags": ["x"] }))
@@ -358,6 +386,7 @@ async fn a_team_undoes_its_own_change_replays_its_own_dead_letters_and_puts_its_
         refusing.url()
     );
     let whole = format!("{queue}[[route]]\nmatch = \"/orders/**\"\nenqueue = \"q\"\n");
+
     applied(
         &node,
         "main",
@@ -366,6 +395,7 @@ async fn a_team_undoes_its_own_change_replays_its_own_dead_letters_and_puts_its_
     .await;
     applied(&node, "orders", &whole).await;
     assert_eq!(orders.apply(&queue).await.status, 200);
+
     orders.apply(&whole).await.refuses(403, "E9056");
     assert_eq!(
         (
@@ -381,6 +411,7 @@ async fn a_team_undoes_its_own_change_replays_its_own_dead_letters_and_puts_its_
         .call("POST /v1/queues/q/replay", json!({ "all": true }))
         .await
         .refuses(403, "E9046");
+
     assert_eq!(
         orders
             .call("POST /v1/queues/q/replay", json!({ "all": true }))
@@ -409,6 +440,7 @@ async fn a_viewer_learns_no_variable_from_a_draft_without_errors() {
     let mut seat = cluster.enrolled("a", "eu").with(&own_file(
         "trial = []\n[[config.allow]]\nenv = [\"SHOP_KEY\"]",
     ));
+
     let variables = [
         ("TOKEN", shoal_tests::gateway::TOKEN),
         ("SHOP_KEY", "s3cret"),
@@ -418,9 +450,11 @@ async fn a_viewer_learns_no_variable_from_a_draft_without_errors() {
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .into(),
     );
+
     let node = seat.start().await;
     applied(&node, "a", &saying("a", "1")).await;
     get(node.main(), "/a").await;
+
     let viewer = node
         .post(
             "/v1/tokens",
@@ -428,10 +462,12 @@ async fn a_viewer_learns_no_variable_from_a_draft_without_errors() {
         )
         .await
         .json();
+
     let draft = json!({
         "main": "a",
         "files": { "a": "[[route]]\nid = { env = \"SHOP_KEY\" }\nmatch = \"/a\"\nrespond = {}\n" },
     });
+
     let compared = call(
         &node,
         viewer["key"].as_str().expect("a token"),
@@ -456,6 +492,7 @@ async fn a_route_does_not_lose_its_id_to_a_new_one_and_no_rollback_leaves_the_cl
     let refused = put(&node, "a", "[[route]]\nmatch = \"/a-b\"\nrespond = {}\n").await;
     refused.refuses(422, "E9053");
     assert_eq!(refused.json()["problems"][0]["document"], "a");
+
     node.post("/v1/documents/m/rollback", json!({}))
         .await
         .refuses(422, "E9048");
@@ -468,6 +505,7 @@ async fn a_viewer_cannot_ask_a_draft_about_the_headers_of_recent_requests() {
     let text = |limit: u32| {
         saying("a", "1") + &format!("require = \"int(headers['x-born']) < {limit}\"\n")
     };
+
     applied(&node, "a", &text(2100)).await;
     assert_eq!(
         ask(node.main(), request("GET /a", &["x-born: 1970"], ""))
@@ -475,6 +513,7 @@ async fn a_viewer_cannot_ask_a_draft_about_the_headers_of_recent_requests() {
             .status,
         200
     );
+
     let viewer = node
         .post(
             "/v1/tokens",
@@ -482,6 +521,7 @@ async fn a_viewer_cannot_ask_a_draft_about_the_headers_of_recent_requests() {
         )
         .await
         .json();
+
     let impact = async |token: &str, limit| {
         let draft = json!({ "main": "a.toml", "files": { "a.toml": text(limit) } });
         call(&node, token, "POST /v1/documents/a/diff?impact", "", &draft)
@@ -489,6 +529,7 @@ async fn a_viewer_cannot_ask_a_draft_about_the_headers_of_recent_requests() {
             .json()["impact"]
             .take()
     };
+
     let (viewer, team) = (
         viewer["key"].as_str().expect("a token"),
         Team::new(&node, "a").await.token,
@@ -513,6 +554,7 @@ async fn a_provider_in_shadow_mode_does_not_lift_locked_scopes() {
     )
     .await;
     applied(&node, "a", &saying("a", "1")).await;
+
     let refused = put(
         &node,
         "a?allow_open",

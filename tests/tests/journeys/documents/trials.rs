@@ -24,11 +24,13 @@ async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_
     for node in nodes.iter().cycle().take(60) {
         assert_eq!(get(node.main(), "/shop/a").await.status, 200);
     }
+
     // All requests would be hits, and the trial has to ask the new endpoint all the same.
     under_open_load(&nodes, "/shop/a", put(&nodes[0], "shop", &cached(&bad)))
         .await
         .refuses(409, "E9058");
     let fetched = good.count();
+
     for node in &nodes {
         assert_eq!(
             get(node.main(), "/shop/a").await.status,
@@ -37,6 +39,7 @@ async fn nothing_that_a_failed_trial_has_stored_is_served_and_earlier_responses_
             node.name
         );
     }
+
     assert_eq!(good.count(), fetched);
 }
 
@@ -53,16 +56,19 @@ async fn a_change_that_makes_dead_letters_of_all_messages_fails_its_trial() {
             origin.url()
         )
     };
+
     let nodes = [cluster.three()[0]
         .clone()
         .with(&own_file("trial = [\"node 20s\"]"))
         .start()
         .await];
     applied(&nodes[0], "shop?now", &delivering(&good)).await;
+
     let change = async {
         until("deliveries", || good.count() >= 20).await;
         put(&nodes[0], "shop", &delivering(&bad)).await
     };
+
     let refused = under_open_load(&nodes, "/hooks", change).await;
     refused.refuses(409, "E9058");
     assert!(
@@ -87,6 +93,7 @@ async fn a_broken_change_fails_its_trial_however_often_it_is_applied() {
         .start()
         .await];
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
+
     let attempts = async {
         until("requests", || good.count() >= 10).await;
         for _ in 0..6 {
@@ -95,6 +102,7 @@ async fn a_broken_change_fails_its_trial_however_often_it_is_applied() {
                 .refuses(409, "E9058");
         }
     };
+
     under_open_load(&nodes, "/shop/a", attempts).await;
 }
 
@@ -110,6 +118,7 @@ async fn hits_alone_do_not_judge_a_change() {
         .await];
     applied(&nodes[0], "shop?now", &cached).await;
     get(nodes[0].main(), "/shop/a").await;
+
     let report = under_open_load(
         &nodes,
         "/shop/a",
@@ -131,6 +140,7 @@ async fn pipelines_that_apply_the_same_text_at_once_all_succeed() {
     let cluster = Cluster::new();
     let nodes = three(&cluster, "trial = [\"node 1s\"]").await;
     applied(&nodes[0], "a?now", &saying("a", "0")).await;
+
     for (target, body) in [("a", "1"), ("a?now", "2")] {
         let text = saying("a", body);
         tokio::join!(
@@ -138,6 +148,7 @@ async fn pipelines_that_apply_the_same_text_at_once_all_succeed() {
             applied(&nodes[0], target, &text),
             applied(&nodes[2], target, &text)
         );
+
         assert_eq!(get(nodes[1].main(), "/a").await.text(), body);
         assert_eq!(
             nodes[1].get("/v1/config/conflicts").await.json()["items"],
@@ -160,6 +171,7 @@ async fn refusals_that_the_impact_cannot_judge_fail_a_trial_unless_they_are_acce
              service = 'waf'\n"
         )
     };
+
     let nodes = [cluster.three()[0]
         .clone()
         .with(&own_file("trial = [\"node 2s\"]"))
@@ -181,6 +193,7 @@ async fn refusals_that_the_impact_cannot_judge_fail_a_trial_unless_they_are_acce
         "{}",
         dead.text()
     );
+
     let changes = async {
         until("requests", || origin.count() >= 50).await;
         for draft in [
@@ -195,8 +208,10 @@ async fn refusals_that_the_impact_cannot_judge_fail_a_trial_unless_they_are_acce
             );
             assert_eq!(refused.json()["unexpected_refusals"], true);
         }
+
         applied(&nodes[0], "shop?accept_refusals", &behind(&firewall.url())).await
     };
+
     let report = under_open_load(&nodes, "/shop/a", changes).await;
     assert!(
         report["trial"][0]["refusals"].as_u64() >= Some(20),
@@ -211,6 +226,7 @@ async fn the_bans_of_a_trial_end_with_it_if_it_fails_and_stay_if_it_passes() {
         Origin::ok().await,
         Origin::saying("404 Not Found", "no").await,
     );
+
     // The address of a member is never banned.
     let nodes = [cluster.three()[0]
         .clone()
@@ -220,18 +236,21 @@ async fn the_bans_of_a_trial_end_with_it_if_it_fails_and_stay_if_it_passes() {
         .await];
     let caller: &[&str] = &["x-forwarded-for: 203.0.113.7"];
     let other = || ask(nodes[0].main(), request("GET /other", caller, ""));
+
     let rule = |status: u16| {
         format!(
             "[ban.scanning]\ncount = {status}\nafter = '5/min'\n{}",
             saying("other", "1")
         )
     };
+
     applied(&nodes[0], "main?now", &rule(404)).await;
     applied(&nodes[0], "shop?now", &forwarding(&good.url())).await;
     let change = async {
         until("requests", || good.count() >= 20).await;
         put(&nodes[0], "shop", &forwarding(&wrong.url())).await
     };
+
     under_open_load_with(&nodes, "/shop/a", caller, change)
         .await
         .refuses(409, "E9058");
@@ -250,6 +269,7 @@ async fn the_bans_of_a_trial_end_with_it_if_it_fails_and_stay_if_it_passes() {
         &teapot.replace("count = 418", "count = 404"),
     )
     .await;
+
     under_open_load_with(
         &nodes,
         "/tea",
@@ -257,6 +277,7 @@ async fn the_bans_of_a_trial_end_with_it_if_it_fails_and_stay_if_it_passes() {
         applied(&nodes[0], "main?accept_refusals", &teapot),
     )
     .await;
+
     nodes[0]
         .until_page("/v1/bans", |page| page["items"][0]["by"] == "scanning")
         .await;
@@ -278,6 +299,7 @@ async fn a_trial_sees_the_failures_that_a_fallback_covers() {
             spare.url()
         )
     };
+
     let nodes = three(&cluster, "trial = [\"node 5s\"]").await;
     applied(&nodes[0], "shop?now", &covered(&good)).await;
     let refused = under_open_load(&nodes, "/shop/a", put(&nodes[0], "shop", &covered(&bad))).await;

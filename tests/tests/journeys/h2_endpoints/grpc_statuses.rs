@@ -29,6 +29,7 @@ async fn report(gateway: &Gateway, endpoint: &GrpcEndpoint) -> Value {
             _ => None,
         }
     }
+
     let (address, token) = (gateway.admin(), gateway.admin_token());
     let page = ask(
         address,
@@ -38,6 +39,7 @@ async fn report(gateway: &Gateway, endpoint: &GrpcEndpoint) -> Value {
     )
     .await
     .json();
+
     find(&page, &endpoint.address.to_string()).unwrap_or_else(|| panic!("{page:#}"))
 }
 
@@ -48,6 +50,7 @@ async fn outcomes(steps: &[Step], keys: &str, timeout: Option<&str>) -> (u64, u6
     for form in CallForm::ALL {
         form.call(&gateway, timeout).await;
     }
+
     let counts = &report(&gateway, &endpoint).await["requests"];
     let count = |name: &str| counts[name].as_u64().expect("a number");
     (
@@ -98,6 +101,7 @@ async fn an_endpoint_whose_calls_fail_is_ejected() {
         for _ in 0..14 {
             form.call(&gateway, None).await;
         }
+
         let report = report(&gateway, &bad).await;
         assert_eq!(
             (bad.calls(), &report["verdict"]),
@@ -121,6 +125,7 @@ async fn calls_that_fail_after_a_message_open_the_breaker() {
         "breaker = { error_ratio = \"80%\", min_requests = 4 }",
     )
     .await;
+
     for _ in 0..8 {
         CallForm::Grpc.call(&gateway, None).await;
     }
@@ -162,6 +167,7 @@ async fn a_deadline_that_the_caller_has_chosen_says_nothing_about_the_endpoint()
     ] {
         assert_eq!(outcomes(steps, "", Some("60m")).await, (0, 0), "{steps:?}");
     }
+
     assert_eq!(
         outcomes(&[Head, Message, UntilDeadline, Reset], "", Some("100m"))
             .await
@@ -179,6 +185,7 @@ async fn the_deadline_of_the_service_counts_against_the_endpoint() {
             "{steps:?}"
         );
     }
+
     assert_eq!(
         outcomes(&[Head], "deadlines = { idle = \"60ms\" }", None).await,
         (0, 3)

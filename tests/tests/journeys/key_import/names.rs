@@ -12,6 +12,7 @@ impl Import {
         for (at, consumer) in consumers.iter_mut().enumerate() {
             consumer["keyauth_credentials"] = json!([{ "key": key(first_key + at) }]);
         }
+
         assert_eq!(
             self.import(
                 &json!({ "consumers": consumers }).to_string(),
@@ -20,6 +21,7 @@ impl Import {
             .await,
             0
         );
+
         let mut clients = Vec::new();
         for at in 0..consumers.len() {
             assert_eq!(self.call(&key(first_key + at)).await.status, 200);
@@ -32,6 +34,7 @@ impl Import {
                     .to_string(),
             );
         }
+
         clients
     }
 }
@@ -63,12 +66,14 @@ async fn any_name_gets_a_client_of_its_own() {
         "43",
     ]);
     consumers.push(json!({ "custom_id": "43" }));
+
     let clients = import.clients_of(&consumers, 0).await;
     assert_eq!(
         (clients.iter().collect::<BTreeSet<_>>().len(), &*clients[0]),
         (consumers.len(), "a-b"),
         "{clients:?}"
     );
+
     let before = import.changes().await;
     assert_eq!(
         (
@@ -77,6 +82,7 @@ async fn any_name_gets_a_client_of_its_own() {
         ),
         (clients.clone(), before)
     );
+
     consumers.reverse();
     assert!(
         import
@@ -93,9 +99,11 @@ async fn any_name_gets_a_client_of_its_own() {
 async fn a_client_stays_with_its_name_when_similar_ones_come_and_go() {
     let import = Import::new().await;
     assert_eq!(import.clients_of(&named(&["a b"]), 0).await, ["a-b"]);
+
     import
         .order("PATCH /v1/clients/a-b", r#"{"note":"pays late"}"#)
         .await;
+
     let second = import.clients_of(&named(&["a-b", "a/b", "a b"]), 10).await;
     assert!(
         second[2] == "a-b" && second[0] != "a-b" && second[1] != "a-b",
@@ -110,12 +118,15 @@ async fn a_client_stays_with_its_name_when_similar_ones_come_and_go() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_of_an_earlier_release_keeps_its_name() {
     let import = Import::new().await;
+
     // Such a client has the name of its consumer in its note, or only the keys of that consumer.
     let table = format!("key,client\n{},M-ller\n{},a-b\n", key(50), key(1));
     assert_eq!(import.import(&table, "--source kong").await, 0);
+
     import
         .order("PATCH /v1/clients/M-ller", r#"{"note":"Müller"}"#)
         .await;
+
     let clients = import
         .clients_of(&named(&["Möller", "a@b", "a b", "Müller"]), 0)
         .await;

@@ -37,6 +37,7 @@ async fn a_key_works_only_while_its_table_says_so() {
     let import = Import::new().await;
     let row = |enabled: &str| format!("key,client,enabled\n{},client-0,{enabled}\n", key(0));
     assert_eq!(import.status_after(&row("false")).await, 401);
+
     let before = import.changes().await;
     assert_eq!(
         (
@@ -52,12 +53,14 @@ async fn a_key_works_only_while_its_table_says_so() {
     );
     assert_eq!(import.status_after(&row("true")).await, 200);
     assert_eq!(import.status_after(&row("false")).await, 401);
+
     import.change_key(r#"{"disabled":false}"#).await;
     assert_eq!(
         import.status_after(&row("false")).await,
         401,
         "it is still shut off there"
     );
+
     import.change_key(r#"{"disabled":true}"#).await;
     assert_eq!(
         import.status_after(&row("true")).await,
@@ -84,6 +87,7 @@ async fn a_key_follows_the_plugins_of_its_consumer() {
     ] {
         assert_eq!(import.status_after(&dump(plugin)).await, status, "{plugin}");
     }
+
     import.change_key(r#"{"networks":["192.0.2.0/24"]}"#).await;
     assert_eq!(
         import.status_after(&dump("")).await,
@@ -97,6 +101,7 @@ async fn an_operator_may_enable_a_key_whose_restriction_is_not_carried_over() {
     let import = Import::new().await;
     let on_one_route = dump("{ name: request-termination, route: reports }");
     assert_eq!(import.status_after(&on_one_route).await, 401);
+
     import.change_key(r#"{"disabled":false}"#).await;
     assert_eq!(import.status_after(&on_one_route).await, 200);
     assert_eq!(

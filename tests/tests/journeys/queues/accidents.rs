@@ -31,10 +31,12 @@ async fn a_deleted_file_is_in_the_books_the_events_and_the_metrics_and_the_other
             202
         );
     }
+
     gateway.drain(Duration::ZERO, Duration::ZERO).await;
     drop(gateway);
     fs::remove_file(folder.path().join("queues/q.waiting.0000000002"))
         .expect("each message has a file");
+
     let gateway = Gateway::start(&configuration(
         &folder,
         &origin,
@@ -43,6 +45,7 @@ async fn a_deleted_file_is_in_the_books_the_events_and_the_metrics_and_the_other
     ))
     .await;
     until_counts(&gateway, 2, 0).await;
+
     admin(&gateway, "POST /v1/queues/q/resume", json!({})).await;
     assert_eq!(
         until_counts(&gateway, 0, 0).await["books"],
@@ -55,6 +58,7 @@ async fn a_deleted_file_is_in_the_books_the_events_and_the_metrics_and_the_other
             .text()
             .contains("queue q: 1 confirmed message is lost")
     );
+
     let metrics = admin(&gateway, "GET /metrics", json!({})).await.text();
     assert!(
         metrics.contains("shoal_queue_lost_messages{queue=\"q\"} 1")
@@ -68,6 +72,7 @@ async fn a_renamed_queue_that_has_lost_its_last_message_is_still_listed_after_a_
     let origin = scripted().await;
     let (mut gateway, folder) = paused(&origin, "enqueue = 'q'").await;
     assert_eq!(post(&gateway, "/a", &[], "").await.status, 202);
+
     let renamed = configuration(&folder, &origin, "at_once = 1", "enqueue = 'r'")
         .replace("[queue.q]", "[queue.r]");
     for _ in 0..2 {
@@ -76,6 +81,7 @@ async fn a_renamed_queue_that_has_lost_its_last_message_is_still_listed_after_a_
         fs::write(folder.path().join("queues/q.waiting.0000000001"), "")
             .expect("it can be emptied");
         gateway = Gateway::start(&renamed).await;
+
         let is_told = async || {
             let first =
                 admin(&gateway, "GET /v1/queues", json!({})).await.json()["items"][0].take();
@@ -93,6 +99,7 @@ async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
     for name in ["/a", "/b", "/c"] {
         ids.push(post(&gateway, name, &[], "").await.json()["id"].take());
     }
+
     assert_eq!(
         admin(
             &gateway,
@@ -118,6 +125,7 @@ async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
         "{diff:?}"
     );
     assert_eq!(until_counts(&gateway, 2, 0).await["state"], "unconfigured");
+
     admin(&gateway, "POST /v1/queues/q/move", json!({ "to": "s" }))
         .await
         .refuses(404, "E9062");
@@ -127,6 +135,7 @@ async fn a_waiting_message_is_removed_and_those_of_a_renamed_queue_are_moved() {
             .json()["nodes"][0]["count"],
         2
     );
+
     let report = until_counts(&gateway, 0, 0).await;
     assert_eq!(
         (
@@ -152,6 +161,7 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
          audiences = 'shop'",
         issuer.url()
     );
+
     let (gateway, _folder) = paused(
         &origin,
         &format!(
@@ -159,12 +169,14 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
         ),
     )
     .await;
+
     let api_key = async || {
         admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme" }))
             .await
             .json()["key"]
             .take()
     };
+
     let keys = [api_key().await, api_key().await]
         .map(|key| format!("x-api-key: {}", key.as_str().expect("a key")));
     let tokens = ["a", "a b"].map(|scope| {
@@ -173,6 +185,7 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
             key.sign(&issuer.claims(json!({ "sub": "ana", "scope": scope })))
         )
     });
+
     for [first, second] in [keys, tokens] {
         let send = async |caller: &str, target, body| {
             post(
@@ -187,6 +200,7 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
             )
             .await
         };
+
         let stored = send(&first, "/1?2", r#"{"price":1}"#).await;
         let again = send(&second, "/1?2", r#"{"price":1}"#).await;
         assert_eq!(
@@ -197,6 +211,7 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
             ),
             (202, stored.json(), Some("true"))
         );
+
         send(&first, "/1?2", r#"{"price":2}"#)
             .await
             .refuses(422, "E4220");
@@ -223,6 +238,7 @@ async fn a_delivery_is_a_request_in_the_log_with_its_conditions_and_the_statuses
     .await
     .json()["id"]
         .take();
+
     until_counts(&gateway, 0, 1).await;
     assert_eq!(
         ["if-match", "x-b3-flags"]
@@ -241,12 +257,14 @@ async fn a_delivery_is_a_request_in_the_log_with_its_conditions_and_the_statuses
             .json()["kind"],
         "queue"
     );
+
     gateway.drain(Duration::ZERO, Duration::ZERO).await;
     let lines: Vec<Value> = fs::read_to_string(log)
         .expect("a log")
         .lines()
         .map(|line| serde_json::from_str(line).expect("JSON"))
         .collect();
+
     let of_deliveries = lines
         .iter()
         .filter(|line| line["msg"] == "delivery" && line["message_id"] == id);
@@ -262,6 +280,7 @@ async fn a_service_that_fails_its_probes_uses_up_no_attempts() {
         Box::pin(async move { exchange.answer("500 Down", "", "").await })
     })
     .await;
+
     let folder = tempfile::tempdir().expect("a folder");
     let probed = "health = { path = '/health', interval = '100ms', timeout = '100ms' }\n[queue.q]";
     let gateway = Gateway::start(
@@ -269,6 +288,7 @@ async fn a_service_that_fails_its_probes_uses_up_no_attempts() {
             .replace("[queue.q]", probed),
     )
     .await;
+
     eventually("it is unhealthy", async || {
         admin(&gateway, "GET /v1/upstreams", json!({}))
             .await
@@ -295,6 +315,7 @@ async fn large_messages_are_delivered_within_the_memory_for_deliveries() {
     )
     .replace("'1MiB'", "'1GiB'\nwait = '1m'");
     let gateway = Gateway::start(&text).await;
+
     for _ in 0..3 {
         assert_eq!(
             post(&gateway, "/a", &[], &" ".repeat(25 << 20))
@@ -303,6 +324,7 @@ async fn large_messages_are_delivered_within_the_memory_for_deliveries() {
             202
         );
     }
+
     assert_eq!(post(&gateway, "/a", &[], "").await.status, 202);
     eventually("two are in flight", async || {
         until_counts(&gateway, 4, 0).await["in_flight"].as_u64() >= Some(2)

@@ -27,6 +27,7 @@ async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
         origin.url(),
         issuer.url()
     );
+
     let cluster = Cluster::new();
     let (_seats, [a, b]) =
         together(["a", "b"].map(|name| cluster.enrolled(name, "eu").with(&rest))).await;
@@ -37,6 +38,7 @@ async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
         json!({ "sub": "bo" }),
     ]
     .map(token);
+
     assert_eq!(
         post_to(a.main(), "/reports/now", &[&ana], "201")
             .await
@@ -52,6 +54,7 @@ async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
         (done.status, done.fields.get("preference-applied")),
         (202, Some("respond-async"))
     );
+
     until_state(b.main(), &done, &[&ana], "waiting").await;
     b.post("/v1/queues/q/resume", json!({})).await;
     assert_eq!(
@@ -62,6 +65,7 @@ async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
         until_state(a.main(), &failed, &[&ana], "failed").await["status"],
         403
     );
+
     assert!(
         origin
             .requests()
@@ -88,12 +92,14 @@ async fn only_the_same_caller_sees_the_state_of_its_request_at_any_node() {
     )
     .await
     .refuses(404, "E4044");
+
     assert_eq!(
         ask(b.main(), request(&format!("GET {page}"), &[], ""))
             .await
             .status,
         401
     );
+
     a.post("/v1/leave", json!({ "wait": false })).await;
     a.drained(Duration::ZERO, Duration::ZERO).await;
     ask(b.main(), request(&format!("GET {page}"), &[&ana], ""))
@@ -109,6 +115,7 @@ async fn a_page_outlives_a_restart() {
     let accepted = post(&gateway, "/a", &[PREFER], "204").await;
     gateway.drain(Duration::ZERO, Duration::from_secs(60)).await;
     drop(gateway);
+
     let gateway = Gateway::start(&configuration(&folder, &origin, "at_once = 1", route)).await;
     assert_eq!(
         until_state(gateway.main(), &accepted, &[], "done").await["status"],

@@ -22,11 +22,13 @@ async fn the_copy_of_objects_in_format_4_is_served_while_kubernetes_is_away() {
         call(node.main(), "GET /", &[&password], "").await.text(),
         "25792"
     );
+
     let stock = call((ip, GATEWAY_PORT).into(), "GET /stock", &[], "").await;
     assert_eq!(
         (&*stock.text(), stock.fields.get("x-from")),
         ("25793", Some("configmap"))
     );
+
     let routes = admin(&node, "/v1/routes").await;
     let mut ids: Vec<&str> = list(&routes["items"])
         .iter()

@@ -40,6 +40,7 @@ fn present_names() -> Names {
     let mut names = Names::new();
 
     let mut shoal = node::cli::grouped_command();
+
     // Adds the flags that clap makes itself, such as `--version`.
     shoal.build();
     add_command(&mut names, "shoal", &shoal);
@@ -51,6 +52,7 @@ fn present_names() -> Names {
     add_alerts(&mut names);
     add_codes(&mut names);
     add_problems(&mut names);
+
     names
 }
 
@@ -67,6 +69,7 @@ fn add_command(names: &mut Names, path: &str, command: &Command) {
             .get_long()
             .into_iter()
             .chain(argument.get_all_aliases().unwrap_or_default());
+
         let shorts = argument
             .get_short()
             .into_iter()
@@ -86,6 +89,7 @@ fn add_command(names: &mut Names, path: &str, command: &Command) {
         } else {
             flags.iter().map(|flag| format!("{path} {flag}")).collect()
         };
+
         for value in argument.get_possible_values() {
             for word in value.get_name_and_aliases() {
                 names.extend(places.iter().map(|place| format!("choice {place} {word}")));
@@ -99,6 +103,7 @@ fn add_command(names: &mut Names, path: &str, command: &Command) {
         if has_generated_help && subcommand.get_name() == "help" {
             continue;
         }
+
         for name in [subcommand.get_name()]
             .into_iter()
             .chain(subcommand.get_all_aliases())
@@ -129,6 +134,7 @@ fn add_admin_api(names: &mut Names) {
             let Some(id) = operation["operationId"].as_str() else {
                 continue;
             };
+
             let route = format!(
                 "{} {}",
                 method.to_uppercase(),
@@ -152,6 +158,7 @@ fn add_admin_api(names: &mut Names) {
                 &document,
                 &operation["requestBody"],
             );
+
             for (_, response) in
                 members(&operation["responses"]).filter(|(status, _)| status.starts_with('2'))
             {
@@ -218,6 +225,7 @@ fn add_metrics(names: &mut Names) {
             MetricKind::Gauge => "gauge",
             MetricKind::Histogram(_) => "histogram",
         };
+
         names.insert(format!("metric {} {kind}", family.name));
         names.extend(
             family
@@ -311,6 +319,7 @@ impl<'a> SchemaWalk<'a> {
             self.visit(property, &path);
             self.found.push(Declared { path, word: None });
         }
+
         self.visit(&schema["additionalProperties"], &format!("{path}.NAME"));
         self.visit(&schema["items"], &format!("{path}[]"));
 

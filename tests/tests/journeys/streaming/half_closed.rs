@@ -44,17 +44,20 @@ async fn the_endpoint_learns_that_a_caller_has_left_and_is_not_blamed() {
         caller
             .send(request("POST /chat", &["content-length: 2"], "{}") + after_body)
             .await;
+
         origin
             .until("the request", |request| request.complete)
             .await;
         if !sent.is_empty() {
             caller.head().await;
         }
+
         drop(caller);
         until("the end of the request", || {
             origin.open() == 0 && gateway.connections() == 0
         })
         .await;
+
         let (address, token) = (gateway.admin(), gateway.admin_token());
         let page = ask(
             address,
@@ -64,6 +67,7 @@ async fn the_endpoint_learns_that_a_caller_has_left_and_is_not_blamed() {
             ),
         )
         .await;
+
         let page = page.json().to_string();
         assert!(
             page.contains("\"timeouts\":0") && page.contains("\"resets\":0"),
@@ -85,6 +89,7 @@ async fn a_caller_that_still_reads_gets_a_stream_that_lasts_longer_than_the_boun
         })
     })
     .await;
+
     let gateway = before(&origin, "1s", "").await;
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;

@@ -31,6 +31,7 @@ async fn a_repeated_message_is_delivered_once_whichever_headers_the_service_gets
                 "{edit}"
             );
         }
+
         let last = origin
             .until("the last message", |heard| {
                 heard.complete && heard.text() == "8"
@@ -51,6 +52,7 @@ async fn a_header_that_a_document_requires_is_checked_although_the_service_does_
                     paths:\n  /a:\n    get:\n      parameters:\n        - { name: X-Count, in: \
                     header, required: true, schema: { type: integer } }\n";
     write(folder.path(), "api.yaml", document);
+
     let keys = format!(
         "service = 'up'\nopenapi = {:?}\nrequest.keep = ['accept']",
         folder.path().join("api.yaml")
@@ -67,6 +69,7 @@ async fn a_header_that_a_document_requires_is_checked_although_the_service_does_
             "{field}"
         );
     }
+
     assert_eq!(origin.request().fields.get("x-count"), None);
 }
 
@@ -77,6 +80,7 @@ async fn a_caller_by_connect_gets_its_errors_in_that_form_whichever_headers_are_
         "[service.up]\nendpoints = ['h2c://{}']\ngrpc.proto = {proto:?}\n",
         unused_address()
     );
+
     let (node, _cluster) =
         node(&(service + &route("/**", "service = 'up'\nrequest.keep = ['x-tenant']"))).await;
     let failed = send(

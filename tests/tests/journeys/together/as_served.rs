@@ -17,6 +17,7 @@ async fn no_spelling_that_a_route_takes_for_a_path_passes_a_condition_on_it() {
         "service = 'up'\npath_case = 'ignore'\ndouble_slash = 'keep'\nlimit = 'few'",
     );
     let (node, _cluster) = node(&[rules, &service(&origin), &lenient].concat()).await;
+
     for path in [
         "/shop/internal/a",
         "/Shop/INTERNAL/a",
@@ -25,6 +26,7 @@ async fn no_spelling_that_a_route_takes_for_a_path_passes_a_condition_on_it() {
     ] {
         assert_eq!(get(node.main(), path).await.status, 403, "{path}");
     }
+
     for (path, status) in [
         ("/Shop//Items", 200),
         ("/shop/export", 200),
@@ -46,6 +48,7 @@ async fn a_condition_on_a_field_of_grpc_holds_under_both_of_its_names() {
                        service Items { rpc List(Query) returns (Query) { option (google.api.http) \
                        = { get: '/items' }; } }";
     write(folder.path(), "shop.proto", definitions);
+
     let service = format!(
         "[service.up]\nendpoints = ['h2c://{}']\ngrpc.proto = {:?}\n",
         origin.address,
@@ -59,6 +62,7 @@ async fn a_condition_on_a_field_of_grpc_holds_under_both_of_its_names() {
             )),
     )
     .await;
+
     for (target, status) in [
         ("/items", 200),
         ("/items?show_deleted=true", 403),
@@ -66,6 +70,7 @@ async fn a_condition_on_a_field_of_grpc_holds_under_both_of_its_names() {
     ] {
         assert_eq!(get(node.main(), target).await.status, status, "{target}");
     }
+
     assert_eq!(origin.requests().len(), 1);
 }
 
@@ -80,6 +85,7 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
     ] {
         write(folder.path(), name, name);
     }
+
     let files = format!(
         "files = {{ folder = {:?}, endings = ['.html'], precompressed = true }}\n",
         folder.path()
@@ -87,6 +93,7 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
     let guarded = ["/secret.html", "/staff/index.html"]
         .map(|path| route(path, &format!("{files}allow = ['10.0.0.0/8']")));
     let (node, _cluster) = node(&(guarded.concat() + &route("/**", &files))).await;
+
     for (path, status) in [
         ("/about", 200),
         ("/secret.html", 403),
@@ -111,6 +118,7 @@ async fn a_key_for_reading_does_not_delete_through_a_route_that_changes_the_meth
         .concat(),
     )
     .await;
+
     for (methods, status) in [
         (json!(["GET"]), 403),
         (json!(["DELETE"]), 403),
@@ -123,6 +131,7 @@ async fn a_key_for_reading_does_not_delete_through_a_route_that_changes_the_meth
             "{methods}"
         );
     }
+
     assert_eq!(origin.request().method, "DELETE");
 }
 
@@ -133,6 +142,7 @@ async fn explain_calls_only_those_requests_copied_that_a_mirror_gets() {
         "[service.next]\nendpoints = ['{}']\n[queue.jobs]\ndeliver.service = 'up'\n",
         origin.url()
     );
+
     let routes = [
         ("/cached", "cache.ttl = '1h'"),
         ("/queued", "enqueue = 'jobs'"),
@@ -146,6 +156,7 @@ async fn explain_calls_only_those_requests_copied_that_a_mirror_gets() {
             ),
         )
     });
+
     let (node, _cluster) = node(&[service(&origin), next, routes.concat()].concat()).await;
     let result = async |method: &str, path: &str, headers: serde_json::Value| {
         let explained = node
@@ -164,19 +175,23 @@ async fn explain_calls_only_those_requests_copied_that_a_mirror_gets() {
             .unwrap_or_else(|| panic!("{explained:#}"))
             .to_string()
     };
+
     for (method, path) in [("GET", "/cached"), ("POST", "/queued"), ("GET", "/live")] {
         assert_eq!(result(method, path, json!({})).await, "copied", "{path}");
     }
+
     shoal_tests::wait::eventually("a hit", async || {
         get(node.main(), "/cached").await.fields.has("age")
     })
     .await;
+
     let upgrade = json!({
         "connection": "upgrade",
         "upgrade": "websocket",
         "sec-websocket-version": "13",
         "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==",
     });
+
     for (method, path, headers) in [
         ("GET", "/cached", json!({})),
         ("POST", "/queued", json!({ "prefer": "respond-async" })),
@@ -190,6 +205,7 @@ async fn explain_calls_only_those_requests_copied_that_a_mirror_gets() {
 async fn a_condition_on_a_capture_or_with_an_accent_holds_for_the_path_as_it_is_served() {
     let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
     write(folder.path(), "files/secret.html", "secret");
+
     let routes = [
         (
             "/slashes/{rest=**}",
@@ -215,6 +231,7 @@ async fn a_condition_on_a_capture_or_with_an_accent_holds_for_the_path_as_it_is_
             "!url_path.startsWith('/text/büro a')",
         ),
     ];
+
     let routes = routes.map(|(pattern, keys, condition)| {
         route(pattern, &format!("{keys}\nrequire = \"{condition}\""))
     });

@@ -32,6 +32,7 @@ async fn a_response_for_a_known_caller_is_private_unless_the_route_or_the_endpoi
         })
     })
     .await;
+
     let routes = [
         ("/own", ""),
         ("/open", "auth = 'none'"),
@@ -50,6 +51,7 @@ async fn a_response_for_a_known_caller_is_private_unless_the_route_or_the_endpoi
         .concat(),
     )
     .await;
+
     let key = key(&node, json!({ "client": "ann" })).await;
     for (path, field, expected) in [
         ("/own", "x-other: 1", "private"),
@@ -80,6 +82,7 @@ async fn another_list_of_kept_headers_empties_the_cache_of_its_route() {
                 &format!("service = 'up'\ncache.ttl = '1h'\nrequest.keep = ['{kept}']"),
             )
     };
+
     let gateway = Gateway::start(&text("x-a")).await;
     for (kept, asked) in [("x-a", 1), ("x-a", 1), ("x-b", 2)] {
         gateway.reload(&text(kept)).await.expect("it is valid");
@@ -97,6 +100,7 @@ async fn a_caller_keeps_its_endpoint_beside_a_cache_and_after_a_restart_with_mor
     for name in ["a", "b", "c", "d"] {
         origins.push(Origin::saying("200 OK", name).await);
     }
+
     let folder = tempfile::tempdir().expect("a folder");
     let text = |origins: &[Origin]| {
         let urls: Vec<_> = origins.iter().map(Origin::url).collect();
@@ -107,11 +111,13 @@ async fn a_caller_keeps_its_endpoint_beside_a_cache_and_after_a_restart_with_mor
             route("/**", "service = 'up'\ncache = true")
         )
     };
+
     let (first_run, mut callers) = (Gateway::start(&text(&origins[..2])).await, Vec::new());
     for _ in 0..30 {
         let first = get(first_run.main(), "/").await;
         callers.push((cookie_of(&first).expect("a cookie"), first.text()));
     }
+
     assert_eq!(
         callers
             .iter()
@@ -120,6 +126,7 @@ async fn a_caller_keeps_its_endpoint_beside_a_cache_and_after_a_restart_with_mor
             .len(),
         2
     );
+
     first_run.drain(Duration::ZERO, Duration::ZERO).await;
     drop(first_run);
     let gateway = Gateway::start(&text(&origins)).await;

@@ -23,6 +23,7 @@ async fn a_token_in_a_query_or_a_cookie_is_neither_passed_on_nor_logged() {
         "[[route]]\nmatch = \"/open\"\nservice = \"origin\"\nauth = \"none\"\n\
          [telemetry]\naccess_log = {{ to = {{ file = {log:?} }}, headers = [\"cookie\"] }}\n"
     );
+
     let gateway =
         Gateway::start(&[provider(&issuer, PLACES), route(&origin, ""), rest].concat()).await;
     let token = key.sign(&issuer.claims(json!({})));
@@ -45,6 +46,7 @@ async fn a_token_in_a_query_or_a_cookie_is_neither_passed_on_nor_logged() {
         200
     );
     assert_eq!(show(&gateway, "/open", &cookies).await.status, 200);
+
     show(&gateway, "/events", "cookie: session=\r\n")
         .await
         .refuses(401, "E4010");
@@ -68,6 +70,7 @@ async fn a_token_in_a_query_or_a_cookie_is_neither_passed_on_nor_logged() {
         [heard[1].fields.get("cookie"), heard[2].fields.get("cookie")],
         [Some("theme=dark; cart=7"); 2]
     );
+
     let logged = until_some("five lines", || {
         std::fs::read_to_string(&log)
             .ok()
@@ -95,6 +98,7 @@ async fn a_provider_that_forwards_gives_endpoints_the_token_in_its_header() {
         .concat(),
     )
     .await;
+
     let token = key.sign(&issuer.claims(json!({})));
     assert_eq!(
         show(&gateway, &format!("/events?access_token={token}"), "")
@@ -108,6 +112,7 @@ async fn a_provider_that_forwards_gives_endpoints_the_token_in_its_header() {
             .status,
         200
     );
+
     for heard in origin.requests() {
         assert_eq!(
             (heard.target.as_str(), heard.fields.get("cookie")),
@@ -131,6 +136,7 @@ async fn a_page_of_another_origin_cannot_act_with_the_cookie() {
         ]
         .concat()
     };
+
     let gateway = Gateway::start(&text("https://app.test")).await;
     let cookie = format!("cookie: session={}", key.sign(&issuer.claims(json!({}))));
     let upgrade = [
@@ -139,6 +145,7 @@ async fn a_page_of_another_origin_cannot_act_with_the_cookie() {
         "sec-websocket-version: 13",
         "sec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==",
     ];
+
     let status = async |line: &str, page: Option<&str>, more: &[&str]| {
         let origin = page.map(|page| format!("origin: {page}"));
         let fields: Vec<&str> = [cookie.as_str()]
@@ -148,6 +155,7 @@ async fn a_page_of_another_origin_cannot_act_with_the_cookie() {
             .collect();
         ask(gateway.main(), request(line, &fields, "")).await.status
     };
+
     for (page, expected) in [
         (None, 200),
         (Some("https://shop.test"), 200),
@@ -160,6 +168,7 @@ async fn a_page_of_another_origin_cannot_act_with_the_cookie() {
             expected,
             "{page:?}"
         );
+
         // The endpoint answers the handshake with 200.
         assert_eq!(
             status("GET /socket", page, &upgrade).await,
@@ -168,6 +177,7 @@ async fn a_page_of_another_origin_cannot_act_with_the_cookie() {
         );
         assert_eq!(status("GET /events", page, &[]).await, 200, "{page:?}");
     }
+
     gateway.reload(&text("*")).await.expect("it is good");
     assert_eq!(
         status("DELETE /orders", Some("https://other.test"), &[]).await,

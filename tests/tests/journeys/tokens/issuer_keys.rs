@@ -25,8 +25,10 @@ async fn a_new_key_under_the_old_id_or_without_one_is_fetched_and_forged_tokens_
     let gateway = Gateway::start(&[provider(&issuer, ""), route(&origin, "")].concat()).await;
     let claims = issuer.claims(json!({}));
     assert_eq!(bearer(&gateway, &old.sign(&claims)).await.status, 200);
+
     issuer.rotate(&[&new]);
     assert_eq!(bearer(&gateway, &new.sign(&claims)).await.status, 200);
+
     issuer.rotate(&[&newer]);
     assert_eq!(
         bearer(
@@ -37,12 +39,14 @@ async fn a_new_key_under_the_old_id_or_without_one_is_fetched_and_forged_tokens_
         .status,
         200
     );
+
     let fetched = issuer.fetches();
     for _ in 0..5 {
         bearer(&gateway, &forged.sign(&claims))
             .await
             .refuses(401, "E4011");
     }
+
     assert_eq!(issuer.fetches(), fetched + 1);
 }
 
@@ -57,6 +61,7 @@ async fn every_node_of_a_cluster_gets_a_key_that_was_replaced_under_its_id() {
         "[listen.main]\nbind = \"127.0.0.1:0\"\n".to_string(),
     ]
     .concat();
+
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     let ask_each = async |token: String| {
         for node in &nodes {
@@ -68,6 +73,7 @@ async fn every_node_of_a_cluster_gets_a_key_that_was_replaced_under_its_id() {
             assert_eq!(answer.status, 200, "{}", answer.text());
         }
     };
+
     ask_each(old.sign(&issuer.claims(json!({})))).await;
     let before = issuer.fetches();
     issuer.rotate(&[&new]);
@@ -89,6 +95,7 @@ async fn a_node_that_starts_while_the_issuer_is_away_has_its_keys() {
         route(&origin, ""),
     ]
     .concat();
+
     let claims = issuer.claims(json!({}));
     let first = Gateway::start(&text).await;
     until("the keys to be saved", || {
@@ -105,12 +112,14 @@ async fn a_node_that_starts_while_the_issuer_is_away_has_its_keys() {
         moved.path().join("issuer-staff.json"),
     )
     .expect("it is there");
+
     let second = Gateway::start(&text.replace(
         &format!("{:?}", folder.path()),
         &format!("{:?}", moved.path()),
     ))
     .await;
     assert_eq!(bearer(&second, &key.sign(&claims)).await.status, 200);
+
     bearer(&second, &forged.sign(&claims))
         .await
         .refuses(401, "E4011");
@@ -131,6 +140,7 @@ async fn operators_learn_why_a_key_is_not_used() {
     )
     .expect("a file");
     std::fs::write(&token, odd.sign(&json!({ "aud": "shop", "exp": u32::MAX }))).expect("a file");
+
     let provider = format!("[auth.staff]\ntype = \"jwt\"\njwks = {keys:?}\naudiences = \"shop\"\n");
     let admin = "[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n";
     let gateway = Gateway::start(&format!(
@@ -139,6 +149,7 @@ async fn operators_learn_why_a_key_is_not_used() {
     .await;
     let address = gateway.admin().to_string();
     let environment = [("SHOAL_ADMIN", address.as_str()), ("SHOAL_TOKEN", TOKEN)];
+
     for command in [
         &["auth", "status"][..],
         &[

@@ -25,6 +25,7 @@ async fn statuses<const COUNT: usize>(address: &str, tokens: [Value; COUNT]) -> 
             .retain(|_, value| !value.is_null());
         statuses.push(bearer(&gateway, &key.sign(&claims)).await.status);
     }
+
     statuses
 }
 
@@ -38,6 +39,7 @@ async fn cognitos_access_tokens_pass_and_its_id_tokens_and_those_of_other_client
             "cognito:groups": ["clerk"],
         })
     };
+
     let id_token =
         json!({ "aud": "1example23456789", "token_use": "id", "cognito:groups": ["clerk"] });
     let address = "https://cognito-idp.eu-central-1.amazonaws.com/eu-central-1_EXAMPLE";
@@ -59,6 +61,7 @@ async fn zitadels_roles_are_the_names_of_members() {
             "urn:zitadel:iam:org:project:roles": { role: { "1": "shop.test" } },
         })
     };
+
     assert_eq!(
         statuses(
             "https://YOUR-INSTANCE.zitadel.cloud",
@@ -75,6 +78,7 @@ async fn a_secret_of_bytes_is_given_in_base64() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("secret");
     std::fs::write(&file, format!("{}8=\r\n", "/".repeat(42))).expect("a file");
+
     let provider = format!(
         "[auth.partner]\ntype = \"jwt\"\nsecret = {{ file = {file:?} }}\n\
          secret_encoding = \"base64\"\n"

@@ -59,6 +59,7 @@ async fn with_all_a_token_is_verified_and_then_a_service_decides() {
         Origin::ok().await,
         policy_service().await,
     );
+
     let rule = "auth = { all = [\"policy\", \"staff\"] }\nscopes = \"read\"\nroles = \"checked\"";
     let text = [
         policy(&service, ""),
@@ -67,6 +68,7 @@ async fn with_all_a_token_is_verified_and_then_a_service_decides() {
     ]
     .concat();
     let gateway = Gateway::start(&text).await;
+
     let shown = |scope: &str| {
         format!(
             "authorization: Bearer {}\r\n",
@@ -77,6 +79,7 @@ async fn with_all_a_token_is_verified_and_then_a_service_decides() {
     show(&gateway, "/orders", "x-shoal-client: root\r\n")
         .await
         .refuses(401, "E4010");
+
     bearer(
         &gateway,
         &key.sign(&issuer.claims(json!({ "exp": now() - 100 }))),
@@ -98,6 +101,7 @@ async fn with_all_a_token_is_verified_and_then_a_service_decides() {
         (Some("ann".into()), None)
     );
     assert_eq!(show(&gateway, "/admin", &shown("read")).await.status, 403);
+
     show(&gateway, "/orders", &shown("write"))
         .await
         .refuses(403, "E4034");
@@ -111,6 +115,7 @@ async fn with_all_a_token_is_verified_and_then_a_service_decides() {
         200,
         "a service in shadow mode refuses nothing"
     );
+
     show(&gateway, "/orders", "").await.refuses(401, "E4010");
 }
 
@@ -120,6 +125,7 @@ async fn with_all_the_first_token_names_the_client_and_the_claims_of_both_count(
     let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::ok().await);
     let providers = provider(&issuer, "header = \"x-grant\"").replace("staff", "grant")
         + &provider(&issuer, "");
+
     let rule = "auth = { all = [\"staff\", \"grant\"] }\n\
                 claims = { may = { is = \"pay\" }, sub = { is = \"ann\" } }";
     let gateway = Gateway::start(&(providers + &route(&origin, rule))).await;
@@ -128,6 +134,7 @@ async fn with_all_the_first_token_names_the_client_and_the_claims_of_both_count(
         key.sign(&issuer.claims(json!({ "sub": "bank", "may": "pay" }))),
     );
     bearer(&gateway, &own).await.refuses(401, "E4010");
+
     assert_eq!(
         show(
             &gateway,
@@ -159,6 +166,7 @@ async fn an_optional_token_may_be_missing_but_not_bad() {
         .concat(),
     )
     .await;
+
     assert_eq!(
         show(
             &gateway,
@@ -186,6 +194,7 @@ async fn an_optional_token_may_be_missing_but_not_bad() {
         last_field(&origin, "x-shoal-client").as_deref(),
         Some("ann")
     );
+
     bearer(
         &gateway,
         &key.sign(&issuer.claims(json!({ "exp": now() - 100 }))),
@@ -203,12 +212,14 @@ async fn only_the_provider_that_accepts_a_caller_decides_whether_its_credential_
         Issuer::start(&[&partner_key]).await,
     );
     let (origin, service) = (Origin::ok().await, policy_service().await);
+
     let providers = [
         provider(&partner, "").replace("staff", "partner"),
         provider(&staff, "forward = true"),
         provider(&staff, "forward = true\nheader = \"x-token\"").replace("staff", "other"),
     ]
     .concat();
+
     let rule = route(
         &origin,
         "auth = [\"partner\", \"staff\", \"other\", \"policy\"]",
@@ -219,6 +230,7 @@ async fn only_the_provider_that_accepts_a_caller_decides_whether_its_credential_
         key.sign(&staff.claims(json!({}))),
         partner_key.sign(&partner.claims(json!({}))),
     );
+
     // Until the keys of both issuers have arrived, the service is asked.
     for (token, expected) in [(&own, Some(format!("Bearer {own}"))), (&foreign, None)] {
         assert_eq!(
@@ -239,6 +251,7 @@ async fn only_the_provider_that_accepts_a_caller_decides_whether_its_credential_
             (expected, None)
         );
     }
+
     assert_eq!(
         show(
             &gateway,
@@ -260,6 +273,7 @@ async fn only_the_provider_that_accepts_a_caller_decides_whether_its_credential_
         .reload(&[providers, owned, rule].concat())
         .await
         .expect("it is good");
+
     assert_eq!(bearer(&gateway, &own).await.status, 200);
     assert_eq!(
         last_field(&origin, "authorization"),
@@ -276,6 +290,7 @@ async fn a_refusal_is_that_of_the_provider_that_the_token_is_meant_for() {
         Issuer::start(&[&partner_key]).await,
         Origin::ok().await,
     );
+
     let secret = "[auth.secret]\ntype = \"jwt\"\nsecret = { env = \"TOKEN\" }\n".to_string();
     let providers = [
         secret,
@@ -283,6 +298,7 @@ async fn a_refusal_is_that_of_the_provider_that_the_token_is_meant_for() {
         provider(&staff, ""),
     ]
     .concat();
+
     let gateway =
         Gateway::start(&(providers + &route(&origin, "scopes = [\"read\", \"write\"]"))).await;
     let said = async |token: String| {
@@ -291,6 +307,7 @@ async fn a_refusal_is_that_of_the_provider_that_the_token_is_meant_for() {
             .expect("a reason")
             .to_string()
     };
+
     assert_eq!(
         said(key.sign(&staff.claims(json!({ "exp": now() - 100 })))).await,
         "the token has expired"
@@ -310,6 +327,7 @@ async fn a_refusal_is_that_of_the_provider_that_the_token_is_meant_for() {
         &key.sign(&staff.claims(json!({ "scope": "read" }))),
     )
     .await;
+
     lacking.refuses(403, "E4034");
     assert_eq!(
         lacking.fields.get("www-authenticate"),
@@ -331,6 +349,7 @@ async fn roles_are_compared_whole_and_claims_where_the_route_says_so() {
         key.sign(&issuer.claims(
             json!({ "roles": "Billing Admin", "team": "after sales", "groups": ["a", "b"] }),
         ));
+
     for (rule, status) in [
         ("roles = \"Admin\"", 403),
         ("roles = \"Billing Admin\"", 200),

@@ -33,6 +33,7 @@ fn resolve(path: &str) -> String {
             name => segments.push(name),
         }
     }
+
     format!("/{}", segments.join("/"))
 }
 
@@ -54,6 +55,7 @@ fn as_endpoints_read(path: &str) -> BTreeSet<String> {
             without_parameters,
         ]
         .map(|next| (next, decodings));
+
         let decoded = (decodings < 2).then(|| (decode(&path), decodings + 1));
         open.extend(
             next.into_iter()
@@ -61,6 +63,7 @@ fn as_endpoints_read(path: &str) -> BTreeSet<String> {
                 .filter(|next| found.insert(next.clone())),
         );
     }
+
     found.into_iter().map(|(path, _)| path).collect()
 }
 
@@ -77,6 +80,7 @@ fn spellings(
         prop::sample::select(separators.to_vec()),
         prop::sample::select([names, pieces].concat()),
     );
+
     let paths = prop::collection::vec(part, 0..5).prop_map(|parts| {
         parts
             .into_iter()
@@ -86,6 +90,7 @@ fn spellings(
     let paths = (prop::sample::select([names, pieces].concat()), paths)
         .prop_map(|(first, rest)| format!("/{first}{rest}"));
     let mut runner = TestRunner::new(Config::default());
+
     (0..count)
         .map(|_| {
             paths
@@ -145,6 +150,7 @@ async fn assert_protected(
             );
         }
     }
+
     refused
 }
 
@@ -182,6 +188,7 @@ async fn no_spelling_leaves_a_transparent_route_within_a_protected_one() {
         "{refused} {}",
         origin.count()
     );
+
     for path in ["/%70ublic/a", "//public/a", "/a/../public/a"] {
         get(gateway.main(), path).await.refuses(400, "E4001");
     }
@@ -216,11 +223,13 @@ async fn harmless_spellings_arrive_unchanged_beside_a_protected_route() {
         "%7Eme",
         "a..b",
     ];
+
     let below_files = spellings(&["admin", "a"], &["."], 300)
         .into_iter()
         .map(|rest| format!("/files{rest}"));
     for path in spellings(names, ODD, 1_000).into_iter().chain(below_files) {
         let status = caller.get(&path).await.status;
+
         // A path with very many readings is refused, whatever they are.
         let has_many_readings =
             path.matches(['%', ';', '\\']).count() + path.matches("//").count() > 5;
@@ -230,6 +239,7 @@ async fn harmless_spellings_arrive_unchanged_beside_a_protected_route() {
         );
         assert!(status != 200 || last(&origin).target == path, "{path}");
     }
+
     assert!(origin.count() > 1_250, "{}", origin.count());
 }
 
@@ -243,6 +253,7 @@ async fn no_spelling_passes_an_operation_a_version_or_the_key_of_a_limit() {
             "get": { "operationId": id, "responses": { "200": { "description": "" } } },
         })
     };
+
     let paths =
         serde_json::json!({ "/users/all": operation("all"), "/users/{name}": operation("one") });
     std::fs::write(
@@ -255,6 +266,7 @@ async fn no_spelling_passes_an_operation_a_version_or_the_key_of_a_limit() {
         .to_string(),
     )
     .expect("a file");
+
     let text = format!(
         "[defaults]\n{TRANSPARENT}\n[service.up]\nendpoints = [\"{}\"]\n\
          [[route]]\nmatch = \"/users/**\"\nservice = \"up\"\nopenapi = {document:?}\n\
@@ -265,11 +277,13 @@ async fn no_spelling_passes_an_operation_a_version_or_the_key_of_a_limit() {
          [[route]]\nmatch = \"/api/{{version}}/**\"\napi = \"shop\"\n",
         origin.url()
     );
+
     let gateway = Gateway::start(&text).await;
     for path in ["/users/ann;a", "/shops/a/b;c%2Fd", "/api/v2/a;b"] {
         assert_eq!(get(gateway.main(), path).await.status, 200, "{path}");
         assert_eq!(last(&origin).target, path);
     }
+
     for path in [
         "/users/all;a",
         "/users/a%2F..%2Fall",
@@ -292,6 +306,7 @@ async fn a_service_that_judges_paths_is_never_shown_another_one_than_the_endpoin
         assert_eq!(get(gateway.main(), sent).await.status, 200);
         assert_eq!(last(&origin).target, expected);
     }
+
     for path in ["/a/..;/admin", "/admin;a/b", "/admin%2Fb", "/admin%09/b"] {
         get(gateway.main(), path).await.refuses(400, "E4001");
     }

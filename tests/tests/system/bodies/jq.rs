@@ -66,12 +66,14 @@ fn document() -> impl Strategy<Value = Value> {
         any::<i32>().prop_map(Value::from),
         "[a\"\\\\{},:\nü𝄞]{0,12}".prop_map(Value::from)
     ];
+
     let value = scalar.prop_recursive(4, 60, 4, |inner| {
         prop_oneof![
             1 => prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
             2 => members(inner).prop_map(Value::from),
         ]
     });
+
     (members(value.clone()), value).prop_map(|(mut members, always)| {
         members.insert("always".into(), always);
         members.into()
@@ -90,12 +92,14 @@ async fn edits_agree_with_jq_and_one_that_finds_nothing_changes_no_byte() {
         routes.collect::<String>()
     ))
     .await;
+
     let documents = (0..DOCUMENTS).map(|_| {
         document()
             .new_tree(&mut runner)
             .expect("a document")
             .current()
     });
+
     let texts: Vec<String> = documents
         .enumerate()
         .map(|(number, it)| {
@@ -106,6 +110,7 @@ async fn edits_agree_with_jq_and_one_that_finds_nothing_changes_no_byte() {
             }
         })
         .collect();
+
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, texts.join("\n")).expect("it can be written");
     for (number, (edits, filter)) in EDITS.into_iter().enumerate() {
@@ -118,11 +123,13 @@ async fn edits_agree_with_jq_and_one_that_finds_nothing_changes_no_byte() {
             ],
         )
         .await;
+
         let expected: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout)
             .into_iter()
             .map(|it| it.expect("JSON"))
             .collect();
         assert_eq!(expected.len(), DOCUMENTS, "{}", peers::printed(&output));
+
         for (text, expected) in texts.iter().zip(expected) {
             let answer = send(
                 gateway.main(),

@@ -31,12 +31,14 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
         ],
     )
     .await;
+
     let text = text(
         &origin,
         &format!("region = \"redis\"\n[redis]\naddress = \"{store}\""),
     );
     let nodes = region(&cluster, &text, |page| page["redis_connected"] == true).await;
     share_responses(&nodes, &origin).await;
+
     let path = "/0";
     let script = "local n = 0 for _, key in ipairs(redis.call('KEYS', '*cache*')) do n = n + \
                   (redis.call('HGET', key, 'response'):find('max-age', 1, true) and 1000 or 1) end \
@@ -51,9 +53,11 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
         "15",
         "twelve responses and three lists of names, none of them readable"
     );
+
     nodes[0]
         .post("/v1/cache/purge", json!({ "urls": [path] }))
         .await;
+
     let fetched = origin.count();
     for node in &nodes {
         assert_eq!(
@@ -72,6 +76,7 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
             200
         );
     }
+
     assert_eq!(
         nodes[0]
             .metric("shoal_cache_region_questions_total{result=\"failed\"}")
@@ -79,6 +84,7 @@ async fn a_redis_holds_the_responses_of_a_region_encrypted_and_one_that_hangs_fa
         1.0,
         "only the first has waited"
     );
+
     redis.signal("CONT").await;
     nodes[0]
         .until_page("/v1/cache", |page| page["redis_connected"] == true)

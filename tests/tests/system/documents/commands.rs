@@ -25,6 +25,7 @@ pub(super) async fn says(
         "shoal {command}: {ended}\n{said}\n{}",
         node.logged()
     );
+
     said
 }
 
@@ -60,6 +61,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
     let folder = tempfile::tempdir().expect("a folder");
     let mut node = founder(&shoal, folder.path(), 101).await;
     assert!(!node.folder().join("documents.redb").exists());
+
     get(node.main(), "/a").await;
     fs::write(folder.path().join("main.toml"), saying("b", "1")).expect("a file");
     says(
@@ -70,6 +72,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
         &["the files of the node: routes +1 -1", "/a"],
     )
     .await;
+
     says(
         &node,
         &shoal,
@@ -78,6 +81,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
         &["left out", "[listen]", "no member serves it yet"],
     )
     .await;
+
     switch_to_cluster(&node);
     says(&node, &shoal, "reload", 0, &[]).await;
     says(&node, &shoal, "config list", 0, &["main", "first"]).await;
@@ -97,6 +101,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
         ],
     )
     .await;
+
     says(&node, &shoal, "apply main.toml", 0, &["no difference"]).await;
     says(&node, &shoal, "config get main", 0, &["second"]).await;
     fs::write(
@@ -104,6 +109,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
         "[[route]]\nmatch = \"/x\"\nservice = \"none\"\n",
     )
     .expect("a file");
+
     says(
         &node,
         &shoal,
@@ -114,6 +120,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
     .await;
     says(&node, &shoal, "rollback main", 0, &["served by a"]).await;
     assert_eq!(get(node.main(), "/a").await.text(), "file");
+
     let history = says(&node, &shoal, "history main", 0, &["rollback to"]).await;
     let second = history
         .lines()
@@ -132,6 +139,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
         &["backup", "--to", &backup, "--passphrase-file", &passphrase],
     )
     .await;
+
     node.stop().await;
     ["node", "records", "documents"].iter().for_each(|name| {
         fs::remove_file(node.folder().join(format!("{name}.redb"))).expect("its file")
@@ -141,6 +149,7 @@ async fn a_node_moves_from_its_file_to_documents_which_are_changed_rolled_back_a
         &["restore", &backup, "--passphrase-file", &passphrase],
     )
     .await;
+
     node.start(&shoal, None).await;
     assert_eq!(get(node.main(), "/a").await.text(), "second");
     says(&node, &shoal, "history", 0, &["first", second]).await;
@@ -159,6 +168,7 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
         .expect("a file");
         says(&node, &shoal, "apply a.toml", 0, &[]).await;
     }
+
     switch_to_cluster(&node);
     node.stop().await;
     for served in ["bad", "bad", "bad"] {
@@ -166,8 +176,10 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
         assert_eq!(get(node.main(), "/a").await.text(), served);
         node.kill().await;
     }
+
     node.start(&shoal, None).await;
     assert_eq!(get(node.main(), "/a").await.text(), "good");
+
     get(node.main(), "/b").await.refuses(503, "E5308");
     says(
         &node,
@@ -177,6 +189,7 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
         &["a holds its last configuration: it has ended uncleanly 3 times"],
     )
     .await;
+
     for command in ["diff a.toml", "apply a.toml"] {
         says(
             &node,
@@ -191,6 +204,7 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
         )
         .await;
     }
+
     says(
         &node,
         &shoal,
@@ -199,6 +213,7 @@ async fn a_node_that_keeps_dying_after_a_change_serves_the_one_before_and_takes_
         &["served by a"],
     )
     .await;
+
     assert_eq!(get(node.main(), "/b").await.text(), "good");
     assert!(
         !says(&node, &shoal, "members", 0, &[])
@@ -219,6 +234,7 @@ async fn members_of_this_release_and_of_the_previous_one_try_and_serve_each_othe
         nodes[0].ask(&previous, &["members"]).await.0 == 0
     })
     .await;
+
     let token = nodes[0].run(&previous, &["cluster", "token"]).await;
     nodes[1].launch(&shoal, Some(&token));
     for node in &nodes {
@@ -232,11 +248,13 @@ async fn members_of_this_release_and_of_the_previous_one_try_and_serve_each_othe
         })
         .await;
     }
+
     for (at, release, body) in [(0, &previous, "old"), (1, &shoal, "new")] {
         fs::write(folder.path().join("a.toml"), saying("a", body)).expect("a file");
         says(&nodes[at], release, "apply a.toml", 0, &["served by"]).await;
         until_says(&nodes[1 - at], body).await;
     }
+
     says(&nodes[0], &previous, "rollback a", 0, &[]).await;
     until_says(&nodes[1], "old").await;
 
@@ -250,6 +268,7 @@ async fn members_of_this_release_and_of_the_previous_one_try_and_serve_each_othe
         says(&nodes[1], &shoal, "apply all", 0, &["served by a, b"]).await;
         until_says(&nodes[0], &body).await;
     }
+
     write_folder(
         folder.path(),
         &[("a", &saying("a", "by old")), ("b", &saying("b", "by old"))],
@@ -271,10 +290,12 @@ async fn a_member_of_a_release_without_documents_stops_a_change_unless_it_is_ski
             Some(&node.run(&shoal, &["cluster", "token"]).await),
         )
         .await;
+
     eventually("the member", async || {
         node.order("GET /v1/config/conflicts", "").await.json()["older"][0] == "b"
     })
     .await;
+
     fs::write(folder.path().join("a.toml"), saying("a", "cluster")).expect("a file");
     says(
         &node,
@@ -286,6 +307,7 @@ async fn a_member_of_a_release_without_documents_stops_a_change_unless_it_is_ski
     .await;
     says(&node, &shoal, "apply a.toml --skip b", 0, &["not by b"]).await;
     assert_eq!(get(older.main(), "/a").await.text(), "file");
+
     older.stop().await;
     switch_to_cluster(&older);
     older.launch(&shoal, None);
@@ -298,6 +320,7 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_cha
     let folder = tempfile::tempdir().expect("a folder");
     let mut node = founder(&shoal, folder.path(), 131).await;
     says(&node, &shoal, "apply a/shoal.toml --name a", 0, &[]).await;
+
     let file = node.folder().join("shoal.toml");
     let secret = folder.path().join("orders-key");
     let allowed = format!("{FROM_CLUSTER}[[config.allow]]\nfiles = [{secret:?}]\n");
@@ -308,6 +331,7 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_cha
             .replace(&saying("a", "file"), &allowed),
     )
     .expect("a file");
+
     says(&node, &shoal, "reload", 0, &[]).await;
     let orders =
         saying("orders", "1") + &format!("response.set = {{ x-key = {{ file = {secret:?} }} }}\n");
@@ -318,6 +342,7 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_cha
     ] {
         fs::write(folder.path().join(name), text).expect("a file");
     }
+
     says(&node, &shoal, "apply orders.toml --now", 0, &[]).await;
     fs::remove_file(&secret).expect("the secret");
     says(&node, &shoal, "diff a.toml", 0, &["~ route a"]).await;
@@ -345,6 +370,7 @@ async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_cha
         &["a answers 503 for the document `orders`", "orders-key"],
     )
     .await;
+
     says(
         &node,
         &shoal,
@@ -364,6 +390,7 @@ async fn a_pipeline_stops_before_it_breaks_callers_or_overwrites_a_hot_fix() {
     let node = founder(&shoal, folder.path(), 114).await;
     let write = |text: String| fs::write(folder.path().join("main.toml"), text).expect("a file");
     write(saying("a", "first"));
+
     let first = says(
         &node,
         &shoal,
@@ -376,6 +403,7 @@ async fn a_pipeline_stops_before_it_breaks_callers_or_overwrites_a_hot_fix() {
         .as_str()
         .expect("a revision")
         .to_string();
+
     switch_to_cluster(&node);
     says(&node, &shoal, "reload", 0, &[]).await;
     until_says(&node, "first").await;
@@ -394,6 +422,7 @@ async fn a_pipeline_stops_before_it_breaks_callers_or_overwrites_a_hot_fix() {
         )
         .await;
     }
+
     write(saying("a", "hot fix"));
     for _ in 0..2 {
         says(
@@ -405,6 +434,7 @@ async fn a_pipeline_stops_before_it_breaks_callers_or_overwrites_a_hot_fix() {
         )
         .await;
     }
+
     write(saying("a", "second"));
     says(
         &node,
@@ -425,6 +455,7 @@ async fn an_exported_folder_gives_another_cluster_the_same_documents() {
     let node = founder(&shoal, one.path(), 112).await;
     let second = founder(&shoal, other.path(), 113).await;
     let origin = Origin::saying("200 OK", "shop").await;
+
     let apply = async |name: &str, text: String| {
         fs::write(one.path().join("next.toml"), text).expect("a file");
         says(
@@ -436,11 +467,13 @@ async fn an_exported_folder_gives_another_cluster_the_same_documents() {
         )
         .await;
     };
+
     apply(
         "service/shop",
         format!("[service.shop]\nendpoints = [\"{}\"]\n", origin.url()),
     )
     .await;
+
     apply(
         "main",
         "[defaults]\nallow = [\"127.0.0.0/8\"]\n[[route]]\nmatch = \"/m\"\nservice = \"shop\"\n"
@@ -452,6 +485,7 @@ async fn an_exported_folder_gives_another_cluster_the_same_documents() {
         "[[route]]\nmatch = \"/a\"\nservice = \"shop\"\n".into(),
     )
     .await;
+
     let exported = one.path().join("all").display().to_string();
     says(
         &node,
@@ -473,6 +507,7 @@ async fn an_exported_folder_gives_another_cluster_the_same_documents() {
         ],
     )
     .await;
+
     switch_to_cluster(&second);
     says(&second, &shoal, "reload", 0, &[]).await;
     until_says(&second, "shop").await;
@@ -485,6 +520,7 @@ async fn an_exported_folder_gives_another_cluster_the_same_documents() {
         &["main: no difference", "a: no difference"],
     )
     .await;
+
     apply("a", saying("a", "hot fix")).await;
     says(
         &node,

@@ -25,6 +25,7 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
             origin.url()
         )
     };
+
     let (a, b) = (needing("a", "b"), needing("b", "a"));
     write_folder(folder.path(), &[("a", &a), ("b", &b)]);
     says(
@@ -35,6 +36,7 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
         &["the files of the node: services +2"],
     )
     .await;
+
     says(
         &node,
         &shoal,
@@ -43,6 +45,7 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
         &["a: services +1, routes +1", "the change of a "],
     )
     .await;
+
     switch_to_cluster(&node);
     says(&node, &shoal, "reload", 0, &[]).await;
     until_says(&node, "first").await;
@@ -61,6 +64,7 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
             ("main", "[auth.k]\ntyp = \"api_key\"\n"),
         ],
     );
+
     says(
         &node,
         &shoal,
@@ -70,11 +74,13 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
     )
     .await;
     assert_eq!(get(node.main(), "/c").await.status, 404);
+
     fs::remove_file(folder.path().join("all/main.toml")).expect("the file");
     write_folder(
         folder.path(),
         &[("a", &second[0]), ("b", &second[1]), ("c", &second[2])],
     );
+
     says(
         &node,
         &shoal,
@@ -87,11 +93,13 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
         ],
     )
     .await;
+
     let said = says(&node, &shoal, "apply all -o json", 0, &[]).await;
     let reports: Vec<Value> = serde_json::Deserializer::from_str(&said)
         .into_iter()
         .collect::<Result<_, _>>()
         .expect("JSON");
+
     let rows: Vec<Value> = reports
         .iter()
         .map(|it| json!([it["document"], it["stored"], it["created"], it["served_by"]]))
@@ -104,6 +112,7 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
             ["c", true, true, ["a"]]
         ])
     );
+
     says(
         &node,
         &shoal,
@@ -122,6 +131,7 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
         &["the change of a ", ", c "],
     )
     .await;
+
     assert_eq!(
         (
             get(node.main(), "/a").await.text(),
@@ -129,6 +139,7 @@ async fn a_folder_is_checked_served_and_rolled_back_whole_also_if_its_documents_
         ),
         ("first".into(), 404)
     );
+
     fs::write(folder.path().join("a.toml"), a + "# later").expect("a file");
     says(&node, &shoal, "apply a.toml --now", 0, &[]).await;
     says(
@@ -148,15 +159,18 @@ async fn an_export_deletes_what_it_has_written_and_names_what_else_would_be_incl
     let node = founder(&shoal, folder.path(), 152).await;
     let path = |name: &str| folder.path().join(name);
     fs::create_dir(path("routes.d")).expect("a folder");
+
     for (name, text) in [
         ("shop.toml", "include = [\"routes.d/*.toml\"]".into()),
         ("gone.toml", saying("g", "1")),
     ] {
         fs::write(path(name), text).expect("a file");
     }
+
     ["orders", "debug"].iter().for_each(|name| {
         fs::write(path(&format!("routes.d/{name}.toml")), saying(name, "1")).expect("a file")
     });
+
     for command in [
         "apply shop.toml",
         "apply gone.toml",
@@ -165,6 +179,7 @@ async fn an_export_deletes_what_it_has_written_and_names_what_else_would_be_incl
     ] {
         says(&node, &shoal, command, 0, &[]).await;
     }
+
     fs::remove_file(path("routes.d/debug.toml")).expect("the file");
     says(&node, &shoal, "apply shop.toml", 0, &[]).await;
 
@@ -179,6 +194,7 @@ async fn an_export_deletes_what_it_has_written_and_names_what_else_would_be_incl
     )
     .await;
     assert!(path("out/gone").exists(), "a refusal changes nothing");
+
     fs::remove_file(path("out/shop/routes.d/mine.toml")).expect("the file");
     says(
         &node,
@@ -188,6 +204,7 @@ async fn an_export_deletes_what_it_has_written_and_names_what_else_would_be_incl
         &["debug.toml is no longer served"],
     )
     .await;
+
     assert_eq!(
         [
             "out/shop/notes.md",
@@ -197,6 +214,7 @@ async fn an_export_deletes_what_it_has_written_and_names_what_else_would_be_incl
         .map(|name| path(name).exists()),
         [true, false, false]
     );
+
     says(
         &node,
         &shoal,
@@ -215,6 +233,7 @@ async fn an_export_deletes_what_it_has_written_and_names_what_else_would_be_incl
         &["E6033", "your changes to out/shop/routes.d/orders.toml"],
     )
     .await;
+
     says(&node, &shoal, "config export out --overwrite", 0, &[]).await;
     says(
         &node,
@@ -238,6 +257,7 @@ async fn a_folder_renames_a_document_names_what_it_leaves_out_and_takes_other_li
     says(&node, &shoal, "apply all", 0, &[]).await;
     write_folder(folder.path(), &[("old", &text.replace('\n', "\r\n"))]);
     fs::write(path("new.toml"), &text).expect("a file");
+
     says(
         &node,
         &shoal,
@@ -252,6 +272,7 @@ async fn a_folder_renames_a_document_names_what_it_leaves_out_and_takes_other_li
         "old.remove = true\nnew.file = 'new.toml'",
     )
     .expect("a file");
+
     says(&node, &shoal, "apply all", 0, &["the change of new "]).await;
     says(&node, &shoal, "apply all", 0, &["no difference"]).await;
     assert!(
@@ -259,6 +280,7 @@ async fn a_folder_renames_a_document_names_what_it_leaves_out_and_takes_other_li
             .await
             .contains("old")
     );
+
     says(&node, &shoal, "rollback new", 0, &[]).await;
     assert!(
         !says(&node, &shoal, "config list", 0, &["old"])

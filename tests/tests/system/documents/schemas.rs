@@ -13,6 +13,7 @@ fn clients(impact: &Value, kind: &str) -> BTreeSet<String> {
         .into_iter()
         .flatten()
         .filter(|finding| finding["kind"] == kind);
+
     findings
         .flat_map(|finding| {
             finding["by_client"]
@@ -32,6 +33,7 @@ async fn the_impact_comes_true(file: &str) {
         .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&made.stderr)));
     let [requests, changes] =
         ["requests", "changes"].map(|key| made[key].as_array().expect("a list"));
+
     let shop = Shop::start(
         "openapi = { file = 'api.json', thorough = true }",
         &made["document"],
@@ -42,10 +44,12 @@ async fn the_impact_comes_true(file: &str) {
         changes.len() == 10 && requests.len() >= 40 && refused_before.len() < requests.len() / 4,
         "{refused_before:?}"
     );
+
     let mut impacts = Vec::new();
     for change in changes {
         impacts.push(shop.impact(&change["document"]).await);
     }
+
     for (change, impact) in changes.iter().zip(impacts) {
         shop.apply(&change["document"]).await;
         let happened = &shop.refused(requests).await - &refused_before;
@@ -56,6 +60,7 @@ async fn the_impact_comes_true(file: &str) {
             change["edits"],
             impact["text"].as_str().unwrap_or_default()
         );
+
         match change["is"].as_str() {
             Some("foretold") => assert!(!happened.is_empty() && foretold == happened, "{said}"),
             Some("harmless") => assert!(

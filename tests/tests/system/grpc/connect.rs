@@ -22,6 +22,7 @@ fn envelopes(answer: &Answer) -> Vec<(u8, Value)> {
         "{}",
         answer.text()
     );
+
     let mut found = Vec::new();
     let mut rest = &*answer.body;
     while let Some(([flags, length @ ..], after)) = rest.split_first_chunk::<5>() {
@@ -29,6 +30,7 @@ fn envelopes(answer: &Answer) -> Vec<(u8, Value)> {
         (message, rest) = after.split_at(u32::from_be_bytes(*length) as usize);
         found.push((*flags, serde_json::from_slice(message).expect("JSON")));
     }
+
     found
 }
 
@@ -46,6 +48,7 @@ fn error(answer: &Answer) -> (u16, String) {
         "{}",
         answer.text()
     );
+
     (
         answer.status,
         answer.json()["code"]
@@ -62,6 +65,7 @@ async fn the_library_of_connect_calls_every_kind_of_method_and_reads_every_error
                    limit = [\"1/h per client_ip\"]";
     let gateway = notes.behind(PROTO, limited).await;
     send(&gateway, "POST /notes.Files/Count", &[], "").await;
+
     let seen = call_by_connect(&[&format!("http://{}", gateway.main())]).await;
     let calls = "get: a, cost 7\nadd: 2000 letters\nfails: NotFound no such note, why, cost 7\n\
                  watch: w, cost 7\n\
@@ -87,6 +91,7 @@ async fn a_single_call_has_its_message_as_the_body_and_errors_by_name() {
         (added.json(), added.fields.get("trailer-x-cost")),
         (json!({ "text": "a" }), Some("7"))
     );
+
     let binary = send(
         &gateway,
         "POST /notes.Notes/Add",
@@ -98,6 +103,7 @@ async fn a_single_call_has_its_message_as_the_body_and_errors_by_name() {
         (&*binary.body, binary.fields.get("content-type")),
         (&b"\x0a\x01a"[..], Some("application/proto"))
     );
+
     let failed = send(
         &gateway,
         "POST /notes.Notes/Add",
@@ -105,6 +111,7 @@ async fn a_single_call_has_its_message_as_the_body_and_errors_by_name() {
         "{}",
     )
     .await;
+
     let details = json!([{ "type": "notes.Note", "value": "CgN3aHk" }]);
     assert_eq!(
         (failed.status, failed.json()),
@@ -113,6 +120,7 @@ async fn a_single_call_has_its_message_as_the_body_and_errors_by_name() {
             json!({ "code": "not_found", "message": "no such note", "details": details })
         )
     );
+
     let timed = send(
         &gateway,
         "POST /notes.Notes/Add",
@@ -164,6 +172,7 @@ async fn only_a_method_without_side_effects_is_called_by_get() {
         .body,
         b"\x0a\x01a"
     );
+
     let refused = get(
         gateway.main(),
         "/notes.Notes/Add?connect=v1&encoding=json&message=%7B%7D",
@@ -190,6 +199,7 @@ async fn a_stream_ends_with_an_envelope_that_has_its_error_and_its_metadata() {
         )
         .await
     };
+
     let note = || envelope(0, "{\"text\":\"a\"}");
     let end = (2, json!({ "metadata": { "x-cost": ["7"] } }));
     let echoed = (0, json!({ "text": "a" }));
@@ -201,6 +211,7 @@ async fn a_stream_ends_with_an_envelope_that_has_its_error_and_its_metadata() {
         envelopes(&call("Chat", "x-case: none", Vec::new()).await),
         [end]
     );
+
     for (method, field, body, code) in [
         ("Watch", "x-case: fails", note(), "not_found"),
         ("Chat", "x-case: fails", note(), "not_found"),
@@ -250,6 +261,7 @@ async fn a_call_ends_by_name_when_its_time_is_over_although_the_service_does_not
     let notes = Notes::start().await;
     let gateway = notes.behind(PROTO, "").await;
     let mut caller = Caller::connect(gateway.main()).await;
+
     let head = request(
         "POST /notes.Notes/Watch",
         &[
@@ -263,6 +275,7 @@ async fn a_call_ends_by_name_when_its_time_is_over_although_the_service_does_not
     caller
         .send([head.into_bytes(), envelope(0, "{}")].concat())
         .await;
+
     let (_, mut decoder) = caller.begin().await;
     notes.server.signal("STOP").await;
     let mut body = Vec::new();
@@ -273,10 +286,12 @@ async fn a_call_ends_by_name_when_its_time_is_over_although_the_service_does_not
     {
         body.extend(piece);
     }
+
     assert!(
         String::from_utf8_lossy(&body).contains("\"code\":\"deadline_exceeded\""),
         "{body:?}"
     );
+
     let single = send(
         &gateway,
         "POST /notes.Notes/Add",
@@ -294,6 +309,7 @@ async fn compressed_calls_are_unpacked_within_message_max() {
     let narrow = notes
         .behind(&format!("{PROTO}, message_max = \"1KiB\""), "")
         .await;
+
     let single = async |gateway| {
         send(
             gateway,
@@ -303,6 +319,7 @@ async fn compressed_calls_are_unpacked_within_message_max() {
         )
         .await
     };
+
     let stream = async |gateway| {
         send(
             gateway,
@@ -312,6 +329,7 @@ async fn compressed_calls_are_unpacked_within_message_max() {
         )
         .await
     };
+
     assert_eq!(
         single(&gateway).await.json(),
         json!({ "text": "a".repeat(2000) })
@@ -346,6 +364,7 @@ async fn binary_calls_need_no_definitions_and_a_wrong_type_is_refused() {
         .body,
         b"\x0a\x01a"
     );
+
     let stream = send(
         &bare,
         "POST /notes.Notes/Watch",
@@ -360,6 +379,7 @@ async fn binary_calls_need_no_definitions_and_a_wrong_type_is_refused() {
         "{}",
         stream.text()
     );
+
     for (gateway, method, kind) in [
         (&bare, "Add", JSON),
         (&defined, "Watch", JSON),
@@ -393,6 +413,7 @@ async fn what_shoal_itself_refuses_has_the_form_of_connect_on_every_route() {
          [[route]]\nmatch = \"/closed.Notes/**\"\nservice = \"grpc\"\nauth = \"keys\"\n"
     ))
     .await;
+
     for (service, status, code, header) in [
         ("notes", 502, "unavailable", "x-request-id"),
         ("plain", 502, "unavailable", "x-request-id"),
@@ -412,16 +433,19 @@ async fn what_shoal_itself_refuses_has_the_form_of_connect_on_every_route() {
         );
         assert_eq!(refused.json()["details"][0]["type"], "google.rpc.ErrorInfo");
     }
+
     let limited = stream_error(&send(&gateway, "POST /plain.Notes/Watch", &[STREAM], "").await);
     assert_eq!(
         (&limited["code"], &limited["details"][1]["type"]),
         (&json!("resource_exhausted"), &json!("google.rpc.RetryInfo"))
     );
+
     let binary = ["content-type: application/proto"];
     assert_eq!(
         error(&send(&gateway, "POST /closed.Notes/Add", &binary, "").await),
         (401, "unauthenticated".into())
     );
+
     // Other APIs have this type as well.
     send(&gateway, "POST /plain.Notes/Add", &binary, "")
         .await

@@ -26,6 +26,7 @@ fn status(reply: &Reply) -> String {
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
     };
+
     format!("{} {}", text("grpc-status"), text("grpc-message"))
         .trim()
         .to_string()
@@ -46,6 +47,7 @@ async fn the_default_max_body_does_not_add_up_the_messages_of_a_client_stream() 
     let gateway = notes
         .behind(&format!("{PROTO}, message_max = \"2MiB\""), "")
         .await;
+
     let many = || envelope(0, vec![0; 100_000]).repeat(30);
     assert_eq!(call(&gateway, "Count", many()).await, "0");
     assert_eq!(
@@ -64,6 +66,7 @@ async fn the_default_max_body_does_not_add_up_the_messages_of_a_client_stream() 
             .json(),
         json!({ "text": "12 messages" })
     );
+
     let file = send(
         &gateway,
         "PUT /files",
@@ -72,6 +75,7 @@ async fn the_default_max_body_does_not_add_up_the_messages_of_a_client_stream() 
     )
     .await;
     assert_eq!(file.status, 200, "{}", file.text());
+
     let web = send(
         &gateway,
         "POST /notes.Notes/Count",
@@ -91,6 +95,7 @@ async fn a_max_body_that_is_written_bounds_a_whole_stream() {
             call(&gateway, "Count", envelope(0, vec![0; 100_000]).repeat(11)).await,
             "8 request body too large (max_body)"
         );
+
         let refused = shoal_tests::ask(
             gateway.main(),
             shoal_tests::request("PUT /files", &["content-length: 2000000"], ""),
@@ -100,6 +105,7 @@ async fn a_max_body_that_is_written_bounds_a_whole_stream() {
             refused.json()["detail"],
             "the body is larger than this address accepts (`max_body`)"
         );
+
         refused.refuses(413, "E4130");
     }
 }
@@ -125,6 +131,7 @@ async fn a_bound_that_ends_a_call_after_its_first_answer_names_its_key() {
         messages
             .send(Frame::data(envelope(0, "first").into()))
             .expect("the body is open");
+
         let mut response = caller
             .try_send(grpc_request("Chat").body(body).expect("a request"))
             .await
@@ -135,6 +142,7 @@ async fn a_bound_that_ends_a_call_after_its_first_answer_names_its_key() {
             .await
             .expect("the first answer")
             .expect("it is whole");
+
         messages
             .send(Frame::data(envelope(0, vec![0; 2000]).into()))
             .expect("the body is open");
@@ -154,6 +162,7 @@ async fn a_message_that_is_refused_after_the_service_has_begun_is_the_callers_mi
     messages
         .send(Frame::data("{\"text\":\"a\"}".into()))
         .expect("the body is open");
+
     let mut response = caller
         .try_send(
             h2_request(Method::POST, "/notes.Notes/Chat")
@@ -162,6 +171,7 @@ async fn a_message_that_is_refused_after_the_service_has_begun_is_the_callers_mi
         )
         .await
         .expect("a response");
+
     response
         .body_mut()
         .frame()
@@ -171,6 +181,7 @@ async fn a_message_that_is_refused_after_the_service_has_begun_is_the_callers_mi
     messages
         .send(Frame::data("{\"txt\":1}".into()))
         .expect("the body is open");
+
     let rest = whole(response).await.expect("the array is closed").text();
     assert!(
         rest.starts_with(
@@ -189,19 +200,23 @@ async fn answers_that_the_service_compresses_are_unpacked_within_message_max() {
             .behind(&format!("{PROTO}, message_max = \"64KiB\""), "")
             .await,
     );
+
     let large = json!({ "text": "x".repeat(100_000) });
     for case in ["x-case: large gzip", "x-case: large deflate"] {
         assert!(
             send(&gateway, "GET /notes/a", &[case], "").await.json() == large,
             "{case}"
         );
+
         let refused = send(&narrow, "GET /notes/a", &[case], "").await;
         assert_eq!(
             refused.json()["detail"],
             "the answer is larger than `message_max` allows"
         );
+
         refused.refuses(502, "E5023");
     }
+
     let stream = send(
         &gateway,
         "POST /notes.Notes/Watch",
@@ -259,6 +274,7 @@ async fn the_version_parameter_of_an_api_is_no_unknown_field() {
         .json(),
         json!({ "text": "b" })
     );
+
     get(gateway.main(), "/notes/a?api-version=1&other=1")
         .await
         .refuses(400, "E4002");
@@ -270,6 +286,7 @@ async fn the_json_of_a_method_is_cached_and_outlasts_its_service() {
     let gateway = notes.behind(PROTO, "cache = { ttl = \"1m\" }").await;
     let first = send(&gateway, "GET /notes/a", &[], "").await;
     notes.server.end().await;
+
     let second = send(&gateway, "GET /notes/a", &[], "").await;
     assert_eq!(
         (first.status, second.status, second.json()),

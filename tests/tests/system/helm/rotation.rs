@@ -54,6 +54,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
         ),
     )
     .expect("a file");
+
     let values = format!(
         "--set region=eu,{QUICK} --set-file config={}",
         file.display()
@@ -65,11 +66,13 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
             ))
             .await,
     );
+
     let pods = place.until_ready("shop", 2).await;
     place.until_together(&[("shop", &pods)]).await;
     let [(kept_name, &kept), (locked, _)] = pods.iter().collect::<Vec<_>>()[..] else {
         unreachable!("there are two")
     };
+
     let key = format!(
         "x-api-key: {}",
         printed(&place.shoal(kept, "keys create acme").await).trim()
@@ -82,6 +85,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
             200
         )
     };
+
     let callers = Callers::start(place.clone());
 
     for secret in ["pepper", "hash", "token"] {
@@ -92,6 +96,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
         );
         with_key(kept).await;
     }
+
     let root_key = place.folder.path().join("root.key");
     std::fs::write(&root_key, place.secret_text("shoal-root", "root.key").await).expect("a file");
     printed(
@@ -106,6 +111,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
             .await,
     );
     assert!(place.until_ready("shop", 1).await.contains_key(kept_name));
+
     let finished = look_for(PATIENCE, async || {
         place
             .shoal(kept, "cluster rotate pepper --yes")
@@ -115,6 +121,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
             .then_some(())
     });
     assert!(finished.await.is_some(), "{}", place.kubelet.logs());
+
     let active = async |pod| {
         place
             .order(
@@ -126,6 +133,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
             .await["active"]
             .take()
     };
+
     let pepper = active(kept).await;
     let secret = place.secret_text("shoal-region-eu", "region").await;
     assert!(secret.contains(locked) && secret.contains(pepper.as_str().expect("an id")));
@@ -139,6 +147,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
             assert_eq!(active(pod).await, pepper);
         }
     }
+
     callers.go_on(20).await;
     assert_eq!(callers.end().await, [""; 0]);
 }

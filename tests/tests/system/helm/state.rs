@@ -15,6 +15,7 @@ async fn clients_outlive_all_pods_that_have_volumes() {
     printed(&place.helm(&install).await);
     let pods = place.until_ready("shop", 2).await;
     place.until_together(&[("shop", &pods)]).await;
+
     let client = place
         .order(
             "shop",
@@ -34,6 +35,7 @@ async fn clients_outlive_all_pods_that_have_volumes() {
         new.iter().all(|(name, address)| pods[name] != *address),
         "{new:?} are the old pods"
     );
+
     let client = place
         .order("shop", new["shoal-0"], "GET /v1/clients/acme", "")
         .await;
@@ -48,6 +50,7 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
     let routes = "[auth.keys]\ntype = \"api_key\"\n[[route]]\nmatch = \"/hello\"\nauth = \"keys\"\n\
                   respond = { status = 204 }\n";
     std::fs::write(&file, routes).expect("a file");
+
     // The kubelet of the tests keeps the folder of a claim, as a volume with the policy `Retain`
     // does.
     let install = async |more: &str| {
@@ -59,6 +62,7 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
                 "",
             )
             .await;
+
         let values = format!(
             "region=eu,backup.claim=backups,backup.passphraseSecret=backup,backup.keep=2,{more},{QUICK}"
         );
@@ -70,20 +74,24 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
                 ))
                 .await,
         );
+
         place.until_ready("shop", 2).await
     };
+
     let pods = install("backup.every=3s").await;
     place.until_together(&[("shop", &pods)]).await;
     let pod = *pods.values().next().expect("a pod");
     place
         .order("shop", pod, "POST /v1/clients", r#"{"name":"acme"}"#)
         .await;
+
     let made = place
         .order("shop", pod, "POST /v1/apikeys", r#"{"client":"acme"}"#)
         .await;
     let key = made["key"]
         .as_str()
         .unwrap_or_else(|| panic!("no key: {made}"));
+
     let backups = || {
         place
             .kubelet
@@ -91,7 +99,9 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
             .matches("/var/backups/shoal/shoal-")
             .count()
     };
+
     let before = backups();
+
     // Each pod may be making one that lacks the key.
     let later = async {
         while backups() < before + 3 {
@@ -103,6 +113,7 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
         "no backups are made:\n{}",
         place.kubelet.logs()
     );
+
     place.kubectl("delete namespace shop", "").await;
 
     let begun = std::time::Instant::now();
@@ -115,6 +126,7 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
             .await
             .status
         };
+
         assert_eq!(
             (asked(key).await, asked("wrong").await),
             (204, 401),
@@ -122,6 +134,7 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
             place.kubelet.logs()
         );
     }
+
     println!(
         "from `helm install` to the first request with the key: {:?}",
         begun.elapsed()
@@ -138,6 +151,7 @@ impl Place {
              respond = { status = 204 }\n",
         )
         .expect("a file");
+
         self.kubectl("create namespace gateway", "").await;
         self.kubectl(
             "create secret generic backup --namespace gateway \
@@ -145,6 +159,7 @@ impl Place {
             "",
         )
         .await;
+
         let values = format!(
             "--set region=eu,replicas=1,{values}{QUICK} --set-file config={}",
             file.display()
@@ -154,6 +169,7 @@ impl Place {
                 .helm(&format!("install shoal CHART --namespace gateway {values}"))
                 .await,
         );
+
         let pod = self.only_pod().await;
         self.order("gateway", pod, "POST /v1/clients", r#"{"name":"acme"}"#)
             .await;
@@ -178,6 +194,7 @@ impl Place {
             "",
         )
         .await;
+
         eventually("no pods", async || {
             self.kubectl("get pods --namespace gateway --output name", "")
                 .await
@@ -189,6 +206,7 @@ impl Place {
             "",
         )
         .await;
+
         self.only_pod().await
     }
 
@@ -214,6 +232,7 @@ async fn a_key_moves_from_pods_without_volumes_to_pods_with_them() {
     let place = Place::new().await;
     let (pod, key) = place.install_with_key("").await;
     assert!(place.reports(pod, "records_in_memory").await);
+
     for line in recipe("kubernetes.md", "persistence.enabled=true --wait").lines() {
         printed(
             &place
@@ -221,12 +240,14 @@ async fn a_key_moves_from_pods_without_volumes_to_pods_with_them() {
                 .await,
         );
     }
+
     assert_eq!(
         place
             .kubectl("get deployments --namespace gateway --output name", "")
             .await,
         ""
     );
+
     let pod = place.lose_pods("statefulset").await;
     assert_eq!(
         (status_of(&key, pod).await, status_of("wrong", pod).await),
@@ -245,6 +266,7 @@ async fn pods_that_have_started_empty_keep_the_good_backup_and_say_how_to_restor
             "backup.claim=backups,backup.passphraseSecret=backup,backup.keep=1,backup.every=3s,",
         )
         .await;
+
     let backups = || place.kubelet.logs().matches(".backup\n").count();
     let before = backups();
     eventually("a backup with the key", async || backups() >= before + 2).await;
@@ -252,6 +274,7 @@ async fn pods_that_have_started_empty_keep_the_good_backup_and_say_how_to_restor
 
     let pod = place.lose_pods("deployment").await;
     assert_eq!(status_of(&key, pod).await, 401);
+
     let advice = "CHART --reset-then-reuse-values --set restore.file=latest";
     eventually("the advice", async || place.reports(pod, advice).await).await;
     printed(
@@ -261,6 +284,7 @@ async fn pods_that_have_started_empty_keep_the_good_backup_and_say_how_to_restor
             ))
             .await,
     );
+
     assert_eq!(
         status_of(&key, place.only_pod().await).await,
         204,

@@ -46,10 +46,12 @@ async fn three_with_a_backlog(
         .map(|(number, name)| ProcessNode::new(folder.path(), first + number, name, &rest));
     nodes[0].run(shoal, &["cluster", "init"]).await;
     nodes[0].start(shoal, None).await;
+
     for at in 1..3 {
         let token = nodes[0].run(shoal, &["cluster", "token"]).await;
         nodes[at].start(shoal, Some(&token)).await;
     }
+
     until_says(
         &nodes[0],
         shoal,
@@ -57,6 +59,7 @@ async fn three_with_a_backlog(
         &["on a", "on b", "on c"],
     )
     .await;
+
     for (node, number) in nodes.iter().cycle().zip(0..6) {
         assert_eq!(
             post_to(node.main(), &format!("/{number}"), &[], "")
@@ -65,6 +68,7 @@ async fn three_with_a_backlog(
             202
         );
     }
+
     nodes
 }
 
@@ -83,6 +87,7 @@ async fn what_a_node_leaves_behind_is_named_and_shown_until_it_is_given_up() {
             .is_some_and(|line| line.contains("2 waiting messages and 0 dead letters of queue q")),
         "{said}"
     );
+
     until_says(
         &a,
         &shoal,
@@ -90,6 +95,7 @@ async fn what_a_node_leaves_behind_is_named_and_shown_until_it_is_given_up() {
         &["b      stranded", "q is paused and has messages"],
     )
     .await;
+
     eventually("c has told its backlog", async || {
         a.run(&shoal, &["config", "dump"])
             .await
@@ -98,6 +104,7 @@ async fn what_a_node_leaves_behind_is_named_and_shown_until_it_is_given_up() {
             == 3
     })
     .await;
+
     c.kill().await;
     until_says(&a, &shoal, "force-leave c", &["c had 2 waiting messages"]).await;
     assert!(
@@ -106,6 +113,7 @@ async fn what_a_node_leaves_behind_is_named_and_shown_until_it_is_given_up() {
             .text()
             .contains("shoal_queue_stranded_messages{queue=\"q\"} 4")
     );
+
     until_says(
         &a,
         &shoal,
@@ -113,6 +121,7 @@ async fn what_a_node_leaves_behind_is_named_and_shown_until_it_is_given_up() {
         &["forgotten 2 on c"],
     )
     .await;
+
     assert_eq!(
         a.order("GET /v1/queues", "").await.json()["stranded"]
             .as_array()
@@ -134,6 +143,7 @@ async fn after_the_loss_of_all_disks_backups_bring_back_usage_and_messages_and_t
     let path = |name: &str| folder.path().join(name).display().to_string();
     let (code, before) = until_says(&nodes[0], &shoal, bill, &["\n6,"]).await;
     assert_eq!(code, 0, "{before}");
+
     fs::write(path("passphrase"), "a passphrase that is long enough").expect("a file");
     for node in &nodes {
         node.run(
@@ -149,16 +159,19 @@ async fn after_the_loss_of_all_disks_backups_bring_back_usage_and_messages_and_t
         )
         .await;
     }
+
     post_to(nodes[1].main(), "/later", &[], "").await;
     for node in &mut nodes {
         node.kill().await;
     }
+
     for node in &mut nodes {
         let file = fs::read(node.folder().join("shoal.toml")).expect("its file");
         fs::remove_dir_all(node.folder())
             .and_then(|()| fs::create_dir(node.folder()))
             .expect("an empty disk");
         fs::write(node.folder().join("shoal.toml"), file).expect("a file");
+
         let said = node
             .run(
                 &shoal,
@@ -176,8 +189,10 @@ async fn after_the_loss_of_all_disks_backups_bring_back_usage_and_messages_and_t
                 && line.contains("queues on disk")),
             "{said}"
         );
+
         node.launch(&shoal, None);
     }
+
     assert_eq!(
         until_says(
             &nodes[0],
@@ -189,6 +204,7 @@ async fn after_the_loss_of_all_disks_backups_bring_back_usage_and_messages_and_t
         .0,
         1
     );
+
     until_says(
         &nodes[0],
         &shoal,
@@ -196,6 +212,7 @@ async fn after_the_loss_of_all_disks_backups_bring_back_usage_and_messages_and_t
         &["on a", "on b", "on c"],
     )
     .await;
+
     until("all are delivered", || origin.count() == 6).await;
     assert_eq!(
         BTreeSet::from_iter(targets(&origin).chars()),
@@ -216,21 +233,25 @@ async fn a_key_that_the_release_before_has_stored_still_counts() {
     let mut node = ProcessNode::new(folder.path(), 181, "a", rest);
     node.run(&before, &["cluster", "init"]).await;
     node.start(&before, None).await;
+
     let key = node
         .order("POST /v1/apikeys", r#"{"client": "acme"}"#)
         .await
         .json()["key"]
         .take();
+
     let address = node.main();
     let caller = format!("x-api-key: {}", key.as_str().expect("a key"));
     let send = async |body| post_to(address, "/a", &[&caller, "idempotency-key: 1"], body).await;
     let first = send("tea").await.json();
     node.kill().await;
     node.start(&shoal, None).await;
+
     let again = send("tea").await;
     assert_eq!(
         (again.json(), again.fields.get("idempotent-replayed")),
         (first, Some("true"))
     );
+
     send("coffee").await.refuses(422, "E4220");
 }

@@ -31,12 +31,14 @@ fn with_queues(origin: &Origin, queues: &[(&str, String)]) -> String {
          endpoints = ['{}']\n",
         origin.url()
     );
+
     for (name, keys) in queues {
         let enqueue = format!("{{ queue = '{name}', group = 'path:group', id = 'header:x-id' }}");
         text += &format!(
             "[queue.{name}]\n{keys}\n[[route]]\nmatch = '/{name}/{{group}}'\nenqueue = {enqueue}\n"
         );
     }
+
     text
 }
 
@@ -65,6 +67,7 @@ async fn deliver_in_order(gateway: &Gateway, origin: &Origin) {
     for (target, statuses) in [("/q/a?1", "429 408"), ("/q/a?2", "400"), ("/q/a?3", "")] {
         until_accepted(gateway, target, &[], statuses).await;
     }
+
     until("all are delivered", || origin.count() == 5).await;
     assert_eq!(
         origin
@@ -81,6 +84,7 @@ async fn replay_the_dead_letter(gateway: &Gateway, origin: &Origin) {
         .await
         .json()["nodes"][0]
         .take();
+
     let letter = &dead["dead"][0];
     assert_eq!(
         [&dead["count"], &letter["failure"], &letter["path"]],
@@ -97,6 +101,7 @@ async fn replay_the_dead_letter(gateway: &Gateway, origin: &Origin) {
         .json()["nodes"][0]["count"],
         1
     );
+
     until("it is delivered", || origin.count() == 6).await;
     assert_eq!(
         origin.requests()[5].fields.get("x-shoal-message-id"),
@@ -116,6 +121,7 @@ async fn rabbitmq_has_what_was_confirmed_and_shoal_delivers_from_it() {
              password.file = {password:?}"
         )
     };
+
     let queues = [
         ("q", format!("{}\n{DELIVER}", at("load"))),
         ("out", at("orders")),
@@ -131,6 +137,7 @@ async fn rabbitmq_has_what_was_confirmed_and_shoal_delivers_from_it() {
         "é\n",
     )
     .await;
+
     post(&gateway, "/out/ana", &[], &"x".repeat(300_000))
         .await
         .refuses(413, "E4130");
@@ -139,6 +146,7 @@ async fn rabbitmq_has_what_was_confirmed_and_shoal_delivers_from_it() {
         202,
         "a message that is too large harms no other"
     );
+
     let read = client("amqp_client", &[&url, "/queues/orders", "receive", "2"])
         .await
         .remove(0);
@@ -160,6 +168,7 @@ async fn rabbitmq_has_what_was_confirmed_and_shoal_delivers_from_it() {
     for _ in 0..3 {
         until_accepted(&gateway, "/small/a", &[], "").await;
     }
+
     post(&gateway, "/small/a", &[], "")
         .await
         .refuses(503, "E5303");
@@ -172,11 +181,13 @@ async fn rabbitmq_has_what_was_confirmed_and_shoal_delivers_from_it() {
         client("amqp_client", &[&url, "/queues/dead", "receive", "1"]).await[0]["body"],
         "400"
     );
+
     client("amqp_client", &[&url, "/queues/load", "send", "200"]).await;
     until("the message of another program is delivered", || {
         origin.count() == 6
     })
     .await;
+
     assert_eq!(
         (
             &*origin.requests()[5].target,
@@ -202,8 +213,10 @@ async fn microsofts_client_reads_what_shoal_has_sent_after_its_links_were_droppe
     let gateway = start_with(&text, &[("BUS", &bus.connection_string())]).await;
     let first = until_accepted(&gateway, "/orders/a", &[], "1").await;
     bus.until_count("dropped_idle", 1).await;
+
     let second = until_accepted(&gateway, "/orders/a", &[], "2").await;
     bus.until_count("busy", 1).await;
+
     let read = client(
         "service_bus_client",
         &[&bus.connection_string(), "orders", "receive", "2"],
@@ -222,6 +235,7 @@ async fn microsofts_client_reads_what_shoal_has_sent_after_its_links_were_droppe
     post(&wrong, "/orders/a", &[], "")
         .await
         .refuses(503, "E5304");
+
     let report = admin(&wrong, "GET /v1/queues", json!({})).await.text();
     assert!(
         report.contains("unavailable")
@@ -243,6 +257,7 @@ async fn service_bus_keeps_messages_locked_while_they_wait_and_its_dead_letters_
             ),
         )],
     );
+
     let gateway = start_with(&text, &[("BUS", &bus.connection_string())]).await;
     deliver_in_order(&gateway, &origin).await;
     bus.until_count("dead", 1).await;
@@ -264,6 +279,7 @@ async fn redis(address: SocketAddr, folder: &TempDir) -> Peer {
         "--dir",
         &folder,
     ];
+
     peers::start(
         "redis-server",
         &[&["--bind", "127.0.0.1", "--port", &port][..], &keeps].concat(),
@@ -283,6 +299,7 @@ async fn a_redis_that_is_away_costs_503_and_one_that_is_killed_keeps_what_was_co
     let gateway = Gateway::start(&text).await;
     let refused = post(&gateway, "/q/a", &[], "").await;
     assert_eq!(refused.fields.get("retry-after"), Some("5"));
+
     refused.refuses(503, "E5304");
     let server = redis(address, &folder).await;
     deliver_in_order(&gateway, &origin).await;
@@ -301,6 +318,7 @@ async fn a_redis_that_is_away_costs_503_and_one_that_is_killed_keeps_what_was_co
             (202, is_repeated)
         );
     }
+
     post(&gateway, "/q/1", &["x-id: 1"], "201")
         .await
         .refuses(422, "E4220");
@@ -322,6 +340,7 @@ async fn a_status_page_follows_a_message_through_a_broker() {
         &(with_queues(&origin, &[("q", format!("type = 'redis'\n{DELIVER}"))]) + &more),
     )
     .await;
+
     let accepted = until_accepted(
         &gateway,
         "/q/a",
@@ -353,6 +372,7 @@ async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_reques
          address = '{address}'",
         issuer.url()
     );
+
     let gateway = Gateway::start(
         &(with_queues(
             &origin,
@@ -363,12 +383,14 @@ async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_reques
         ) + &provider),
     )
     .await;
+
     let token = format!(
         "authorization: Bearer {}",
         key.sign(&issuer.claims(json!({ "sub": "ana" })))
     );
     until_accepted(&gateway, "/q/a", &[&token], "").await;
     until("it is delivered", || origin.count() == 1).await;
+
     let forged = [
         "-p",
         &address.port().to_string(),
@@ -380,6 +402,7 @@ async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_reques
         "body",
         "200",
     ];
+
     let output = &peers::run("redis-cli", &forged).await;
     printed(output);
     until("the other is delivered", || origin.count() == 2).await;
@@ -410,6 +433,7 @@ async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type
         } else {
             ""
         });
+
         Box::pin(async move {
             exchange
                 .answer(if is_taken { "200 OK" } else { "503 Away" }, "", "")
@@ -417,6 +441,7 @@ async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type
         })
     })
     .await;
+
     let letters = "abcdefghijklmnopqrstuvwxyz";
     let state = tempfile::tempdir().expect("a folder");
     let text = |kind| {
@@ -426,10 +451,12 @@ async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type
             state.path()
         )
     };
+
     let gateway = Gateway::start(&text("redis")).await;
     for letter in letters.chars() {
         until_accepted(&gateway, &format!("/q/a?{letter}"), &[], "").await;
     }
+
     until("it has tried one", || origin.count() > 0).await;
     gateway.drain(Duration::ZERO, Duration::ZERO).await;
     drop(gateway);
@@ -447,12 +474,14 @@ async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type
         Some(left().await).filter(|it| it["waiting"] == 6 && it["state"] == "unconfigured")
     })
     .await;
+
     assert_eq!(
         admin(&gateway, "POST /v1/queues/q/move", json!({ "to": "q" }))
             .await
             .json()["nodes"][0]["count"],
         6
     );
+
     until("all are delivered", || is_up.load(SeqCst) == 0).await;
     assert_eq!(*taken.lock().expect("no panic"), letters);
 }
@@ -472,6 +501,7 @@ async fn a_renewal_that_service_bus_refuses_is_tried_again_while_the_lock_holds(
             ),
         )],
     );
+
     let gateway = start_with(&text, &[("BUS", &bus.connection_string())]).await;
     until_accepted(&gateway, "/q/a", &[], &"429 ".repeat(100)).await;
     let counts = bus.until_count("renewals", 1).await;

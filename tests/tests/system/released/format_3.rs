@@ -76,11 +76,13 @@ impl Opened {
                 body
             );
         }
+
         assert_eq!(
             self.call("GET /old", &[], "").await.status,
             404,
             "its document was removed"
         );
+
         for (body, status) in [(r#"{"qty": 1}"#, 200), ("{}", 400)] {
             assert_eq!(
                 self.call("POST /orders", &["content-type: application/json"], body)
@@ -90,10 +92,12 @@ impl Opened {
                 "{body}"
             );
         }
+
         assert_eq!(
             self.call("GET /me", &[], "").await.fields.get("x-email"),
             Some("ops@acme.example")
         );
+
         for text in self.expected("texts") {
             let [name, revision, text] = [0, 1, 2].map(|at| text[at].as_str().expect("text"));
             assert_eq!(
@@ -101,6 +105,7 @@ impl Opened {
                 text
             );
         }
+
         self.command(&format!(
             "rollback orders 24bf01ec78 --token {}",
             self.data.credential("ORDERS_CI")
@@ -117,12 +122,14 @@ impl Opened {
                     .expect("a certificate"),
             )
             .expect("a root");
+
         let caller = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
             .with_safe_default_protocol_versions();
         let caller = caller
             .expect("versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         tls(
             Arc::new(caller).into(),
             self.node.listener("https"),
@@ -143,6 +150,7 @@ impl Opened {
                 json!([it["id"], it["path"], it["client"], it["key"], it["sha256"]]).to_string()
             })
             .collect();
+
         until("the messages", || {
             service
                 .requests()
@@ -152,6 +160,7 @@ impl Opened {
                 >= sent.len()
         })
         .await;
+
         let arrived = service.requests().into_iter().map(|it| {
             let [id, client, key] = ["x-shoal-message-id", "x-shoal-client", "idempotency-key"]
                 .map(|name| it.fields.get(name));
@@ -186,10 +195,12 @@ async fn refusing_authority() -> Origin {
                 "newAccount": url("new-account"),
                 "newOrder": url("new-order"),
             });
+
             let refusal = json!({
                 "type": "urn:ietf:params:acme:error:rejectedIdentifier",
                 "status": 400,
             });
+
             match &*exchange.request.method {
                 "POST" => {
                     exchange
@@ -220,11 +231,13 @@ async fn a_state_directory_of_format_3_opens_whole() {
         node: data.start_at(DAY).await,
         data,
     };
+
     // Before any request, which would count on the last day.
     opened.check_answers("usage").await;
     opened.check_certificate().await;
 
     opened.check_arrived(&service, &["waiting"]).await;
+
     let of_group: Vec<String> = service
         .requests()
         .into_iter()
@@ -237,6 +250,7 @@ async fn a_state_directory_of_format_3_opens_whole() {
             .map(|number| format!("/hooks/ordered?n={number}"))
             .collect::<Vec<_>>()
     );
+
     opened.check_answers("queues").await;
     for message in opened.expected("messages") {
         let text = |name: &str| message[name].as_str();
@@ -251,6 +265,7 @@ async fn a_state_directory_of_format_3_opens_whole() {
                 state
             );
         }
+
         if let [Some(key), Some(path), Some(kind), Some(body)] =
             ["key", "path", "kind", "body"].map(text)
         {
@@ -267,6 +282,7 @@ async fn a_state_directory_of_format_3_opens_whole() {
             );
         }
     }
+
     assert_eq!(
         opened
             .call("POST /hooks/a", &["idempotency-key: key-done"], "another")
@@ -274,6 +290,7 @@ async fn a_state_directory_of_format_3_opens_whole() {
             .status,
         422
     );
+
     opened.command("queues resume later").await;
     opened.check_arrived(&service, &["waiting", "paused"]).await;
     opened.command("queues replay hooks --all").await;
@@ -306,6 +323,7 @@ async fn a_backup_of_format_3_is_restored_with_its_account_of_acme() {
             .into_iter()
             .find(|request| request.method == "POST" && request.complete)
     };
+
     let order = look_for(Duration::from_secs(60), posted)
         .await
         .expect("an order");
@@ -336,6 +354,7 @@ async fn the_copy_of_a_secret_of_key_vault_in_format_3_is_used_while_the_vault_i
          [admin.tokens.vault]\ntoken = {{ key_vault = \"https://{away}/secrets/viewer\" }}\n\
          roles = \"viewer\"\n[[route]]\nmatch = \"/\"\nrespond = {{}}\n"
     );
+
     let mut node = ProcessNode::new(folder.path(), 151, "a", &rest);
     let copy = data
         .text("state/key-vault.json")
@@ -343,6 +362,7 @@ async fn the_copy_of_a_secret_of_key_vault_in_format_3_is_used_while_the_vault_i
     fs::write(node.folder().join("key-vault.json"), copy).expect("a file");
     node.run(&release, &["cluster", "init"]).await;
     node.start(&release, None).await;
+
     let (code, said) = node
         .ask(&release, &["members", "--token", &data.credential("VAULT")])
         .await;

@@ -76,6 +76,7 @@ async fn check_all(region: &Region) {
         &region.expected["keyring"],
     );
     assert_has(&dependents(&node).await, &region.expected["dependents"]);
+
     check_records(region, &node).await;
     check_counts(region, &node).await;
 
@@ -99,6 +100,7 @@ async fn check_all(region: &Region) {
         &command_json(&node, "cluster rotate pepper --yes").await,
         &json!({ "old": [] }),
     );
+
     credentials::check_each_kind(region, &returned).await;
 
     assert_eq!(
@@ -152,6 +154,7 @@ async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gatew
         region.launch("eu-3", "", None).await,
         region.launch("eu-4", "", None).await,
     ];
+
     let with_ended_token = region
         .launch("eu-6", "", Some(text(&tokens["before"])))
         .await;
@@ -163,6 +166,7 @@ async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gatew
     for node in &locked_out {
         region::until_problem(node, "node_refused", "locked out").await;
     }
+
     region::until_problem(&with_ended_token, "actor_down", "does not let this node in").await;
     region::until_ready(&returned).await;
     region::until_ready(&joined).await;
@@ -173,6 +177,7 @@ async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gatew
         serving(first).await == admitted
     })
     .await;
+
     eventually("eu-2 to get the rotations", async || {
         has_all_of(
             &region.keyring_of("eu-2").await,

@@ -27,6 +27,7 @@ async fn an_idempotency_key_stands_for_the_body_that_was_sent_and_not_for_what_a
         .concat(),
     )
     .await;
+
     let key = key(&node, serde_json::json!({ "client": "ann" })).await;
     for (case, body, status) in [
         ("masked", "card 1234", 202),
@@ -46,6 +47,7 @@ async fn an_idempotency_key_stands_for_the_body_that_was_sent_and_not_for_what_a
             "{case} {body}"
         );
     }
+
     assert_eq!(
         origin
             .until("the message", |heard| heard.complete)

@@ -42,6 +42,7 @@ async fn a_response_that_is_compressed_or_a_part_unasked_is_masked_or_refused() 
         })
     })
     .await;
+
     let (node, _cluster) = node(
         &[
             mask,
@@ -51,11 +52,13 @@ async fn a_response_that_is_compressed_or_a_part_unasked_is_masked_or_refused() 
         .concat(),
     )
     .await;
+
     let unpacked = send(&node, "GET /gzip", &[MASKED, "accept-encoding: gzip"], "").await;
     assert_eq!(
         (&*unpacked.text(), unpacked.fields.get("content-encoding")),
         ("card ****", None)
     );
+
     for line in ["GET /unknown", "GET /part"] {
         send(&node, line, &[MASKED], "").await.refuses(502, "E5025");
     }
@@ -67,6 +70,7 @@ async fn a_processor_sees_a_file_whole_whichever_range_or_compression_is_asked_f
     let folder = tempfile::tempdir().expect("a folder");
     write(folder.path(), "a.txt", "card 1234");
     write(folder.path(), "a.txt.gz", PACKED);
+
     let files = format!(
         "files = {{ folder = {:?}, precompressed = true }}\nprocess = 'mask'",
         folder.path()
@@ -87,6 +91,7 @@ async fn the_tag_of_what_a_processor_has_made_for_one_caller_does_not_fit_the_ne
     let (_processor, mask) = processor("response = 'body'").await;
     let folder = tempfile::tempdir().expect("a folder");
     write(folder.path(), "a.txt", "made");
+
     let (node, _cluster) = node(
         &(mask
             + &route(
@@ -95,11 +100,13 @@ async fn the_tag_of_what_a_processor_has_made_for_one_caller_does_not_fit_the_ne
             )),
     )
     .await;
+
     let first = send(&node, "GET /a.txt", &["x-case: for ann"], "").await;
     assert_eq!(
         (&*first.text(), first.fields.get("last-modified")),
         ("made for ann", None)
     );
+
     let held = format!(
         "if-none-match: {}",
         first.fields.get("etag").expect("a tag")
@@ -130,6 +137,7 @@ async fn neither_a_processor_nor_a_header_of_nginx_lets_a_shared_cache_keep_the_
         })
     })
     .await;
+
     let routes = route("/**", "service = 'up'\nprocess = 'mask'");
     let (node, _cluster) = node(
         &[
@@ -141,6 +149,7 @@ async fn neither_a_processor_nor_a_header_of_nginx_lets_a_shared_cache_keep_the_
         .concat(),
     )
     .await;
+
     let key = key(&node, json!({ "client": "ann" })).await;
     assert_eq!(
         send(&node, "GET /", &[&key], "")

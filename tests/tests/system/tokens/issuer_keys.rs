@@ -17,6 +17,7 @@ async fn check_warns_of_a_public_key_that_is_too_small() {
         let output = run("openssl", arguments).await;
         printed(&output);
     }
+
     let text = format!(
         "[auth.staff]\ntype = \"jwt\"\npublic_key = {public:?}\n[[route]]\nmatch = \"/\"\n\
          respond = {{ status = 204 }}\n"

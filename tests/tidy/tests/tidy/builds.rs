@@ -18,12 +18,14 @@ fn resolved(selection: &[&str]) -> BTreeSet<String> {
         ])
         .args(selection)
         .current_dir(root());
+
     let output = cargo.output().expect("cargo runs");
     assert!(
         output.status.success(),
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
     String::from_utf8_lossy(&output.stdout)
         .lines()
         .filter(|line| !line.is_empty())
@@ -53,6 +55,7 @@ fn the_demo_and_the_simulator_share_the_build_of_the_tests() {
             ));
         }
     }
+
     none(
         found,
         "add the features that are missing to `as-tested` in node/Cargo.toml",
@@ -68,6 +71,7 @@ fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_
         "CFLAGS={} cargo install",
         config["env"]["CFLAGS"].as_str().expect("it has the flag")
     );
+
     let mut found = Vec::new();
     for file in texts().filter(|file| file.path.ends_with(".md") || file.path.starts_with("node/"))
     {
@@ -82,6 +86,7 @@ fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_
             }
         }
     }
+
     none(
         found,
         &format!(
@@ -95,6 +100,7 @@ fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_
 fn releases_optimise_every_crate_fully() {
     let profiles = &super::manifest("Cargo.toml")["profile"];
     assert_eq!(profiles["dist"]["opt-level"].as_integer(), Some(3));
+
     let mut found = Vec::new();
     for (package, inherited) in profiles["release"]["package"].as_table().expect("a table") {
         let settings = profiles["dist"]["package"]
@@ -104,6 +110,7 @@ fn releases_optimise_every_crate_fully() {
             found.push(package.clone());
         }
     }
+
     none(
         found,
         "`dist` inherits the level of `release`: set it to 3 in [profile.dist.package]",

@@ -11,6 +11,7 @@ fn alerts_and_dashboards_are_about_metrics_that_there_are() {
         .filter_map(|line| line.strip_prefix("| `")?.split_once('`'))
         .filter(|(name, _)| name.contains('_'))
         .collect();
+
     let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let is_label = |name: &str| rows.values().any(|row| row.contains(&format!("`{name}`")));
     let mut found = Vec::new();
@@ -35,16 +36,19 @@ fn alerts_and_dashboards_are_about_metrics_that_there_are() {
                 found.push(format!("{file}:{number}: {name} is not in docs/metrics.md"));
                 continue;
             };
+
             let matchers = rest
                 .strip_prefix('{')
                 .and_then(|rest| rest.split('}').next())
                 .unwrap_or_default();
+
             for label in matchers
                 .split(',')
                 .filter_map(|matcher| matcher.split(['=', '!']).next())
                 .filter(|label| !label.is_empty())
             {
                 let of_bucket = label == "le" && name.ends_with("_bucket");
+
                 // These come from Prometheus.
                 let of_scrape = label == "job"
                     || label == "instance"
@@ -55,6 +59,7 @@ fn alerts_and_dashboards_are_about_metrics_that_there_are() {
             }
         }
     }
+
     none(found, "they name metrics and labels of docs/metrics.md");
 }
 
@@ -64,18 +69,21 @@ fn every_alert_says_what_to_do() {
     let mut found = Vec::new();
     let rules: Vec<&str> = alerts.split("- alert: ").skip(1).collect();
     assert!(rules.len() >= 10, "{} rules", rules.len());
+
     for rule in rules {
         let name = rule.lines().next().unwrap_or_default();
         let lacking = ["expr: ", "severity: ", "summary: \"", "runbook: \""]
             .into_iter()
             .filter(|part| !rule.contains(part));
         found.extend(lacking.map(|part| format!("deploy/alerts.yml: {name} has no {part}")));
+
         if !rule.contains("shoal_") {
             found.push(format!(
                 "deploy/alerts.yml: {name} is about no metric of a node"
             ));
         }
     }
+
     none(found, "each alert says what it is and what to do");
 }
 
@@ -115,6 +123,7 @@ fn hosted_pipelines_provide_what_the_checks_need() {
             .filter(|step| !steps.contains(step));
         found.extend(lacking.map(|step| format!("{file} has no `{step}` before `{}`", run.trim())));
     }
+
     none(
         found,
         "the previous release is built from the history, and bubblewrap needs user namespaces",
@@ -130,7 +139,9 @@ fn the_manual_names_the_addresses_that_a_release_pushes_to() {
             .and_then(|(_, rest)| rest.lines().next())
             .expect("the workflow pushes both")
     };
+
     let image = after("IMAGE: ").replace("${{ github.repository }}", "OWNER/shoal");
+
     // Helm adds the name of the chart.
     let chart = format!(
         "{}/shoal",
@@ -142,6 +153,7 @@ fn the_manual_names_the_addresses_that_a_release_pushes_to() {
         read("docs/kubernetes.md").contains(&format!("helm install shoal oci://{chart} ")),
         "the chart is at {chart}"
     );
+
     let mut found = Vec::new();
     for file in texts().filter(|file| file.path.ends_with(".md")) {
         for (number, line) in numbered(&file.text) {
@@ -152,5 +164,6 @@ fn the_manual_names_the_addresses_that_a_release_pushes_to() {
             found.extend(wrong.map(|address| format!("{}:{number} says {address}", file.path)));
         }
     }
+
     none(found, &format!("a release is at {image} and {chart}"));
 }

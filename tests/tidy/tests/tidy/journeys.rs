@@ -25,6 +25,7 @@ fn a_journey_that_depends_on_time_has_a_paused_clock() {
             }
         }
     }
+
     none(
         found,
         "write `#[tokio::test(start_paused = true)]`, or move the test to tests/tests/system",

@@ -118,6 +118,7 @@ fn an_import_that_points_upwards_is_found_however_it_is_written() {
         });
         assert_eq!(found.len(), expected, "{path}: {text}: {found:?}");
     };
+
     check(
         "request/forward.rs",
         "use crate::{live::{listener, status}, request::Rejection, world};",
@@ -156,6 +157,7 @@ fn a_name_from_the_root_of_config_counts_for_the_module_that_exports_it() {
         });
         assert_eq!(found.len(), expected, "{path}: {text}: {found:?}");
     };
+
     check(
         "gateway/route.rs",
         "use crate::{Limit, RouteId, SourceLocation};",
@@ -166,6 +168,7 @@ fn a_name_from_the_root_of_config_counts_for_the_module_that_exports_it() {
         "use crate::{GatewayConfig, RouteId, RoutingTable, load_text};",
         3,
     );
+
     check("bodies.rs", "use crate::Route;", 1);
     assert_eq!(
         CONFIG_ROOT.matches('*').count(),
@@ -187,6 +190,7 @@ fn exporter_in_config(name: &str) -> &'static str {
             return module;
         }
     }
+
     "gateway"
 }
 
@@ -197,6 +201,7 @@ fn upward_imports(file: &File) -> Vec<String> {
     else {
         return Vec::new();
     };
+
     let module: Vec<&str> = module.trim_end_matches(".rs").split('/').collect();
     let rank = |name: &str| layers.iter().position(|layer| *layer == name);
     let own = match rank(module[0]) {
@@ -204,8 +209,10 @@ fn upward_imports(file: &File) -> Vec<String> {
         None if module == ["lib"] || module == ["main"] => 0,
         None => return vec![format!("{} is in no layer", file.path)],
     };
+
     let code = code(&file.text);
     let to_root = "super::".repeat(module.len());
+
     // In a test module, the first `super` is the file itself.
     let by_super = before_tests(&code)
         .match_indices(&to_root)
@@ -215,6 +222,7 @@ fn upward_imports(file: &File) -> Vec<String> {
         .map(|(at, path)| at + path.len())
         .chain(by_super);
     let named = starts.flat_map(|at| first_segments(&code[at..]));
+
     // The modules of `config` import through its root. In other crates, what the root exports
     // counts as the top layer.
     let exported_rank = |name: &str| {
@@ -224,6 +232,7 @@ fn upward_imports(file: &File) -> Vec<String> {
             None
         }
     };
+
     named
         .filter(|name| rank(name).or_else(|| exported_rank(name)).unwrap_or(0) < own)
         .map(|name| format!("{} imports {name}", file.path))
@@ -236,6 +245,7 @@ fn first_segments(path: &str) -> Vec<&str> {
     if !path.starts_with('{') {
         return first_word(0).into_iter().collect();
     }
+
     let mut depth = 0;
     let mut segments = Vec::new();
     for (at, c) in path.char_indices() {
@@ -246,6 +256,7 @@ fn first_segments(path: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     segments
 }
 
@@ -270,6 +281,7 @@ fn commands_and_handlers_read_no_reply_by_string_keys() {
                 .iter()
                 .any(|other| path.starts_with(other))
     };
+
     let mut found = Vec::new();
     for file in rust().filter(|file| is_checked(&file.path)) {
         let product = file.text.split("#[cfg(test)]").next().unwrap_or_default();
@@ -278,11 +290,13 @@ fn commands_and_handlers_read_no_reply_by_string_keys() {
                 line[..at]
                     .ends_with(|before: char| before.is_alphanumeric() || "_])?".contains(before))
             };
+
             if line.match_indices("[\"").any(is_index) && !line.trim_start().starts_with("//") {
                 found.push(format!("{}:{number}", file.path));
             }
         }
     }
+
     none(
         found,
         "give the reply a type in node/api, and read its field",

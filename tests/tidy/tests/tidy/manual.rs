@@ -18,6 +18,7 @@ fn every_relative_link_leads_to_a_file_and_a_heading() {
             } else {
                 folder.join(path).display().to_string()
             };
+
             if !root().join(&path).exists()
                 || !anchor.is_empty() && !anchors(&read(&path)).any(|known| known == anchor)
             {
@@ -25,6 +26,7 @@ fn every_relative_link_leads_to_a_file_and_a_heading() {
             }
         }
     }
+
     none(found, "the file or the heading does not exist");
 }
 
@@ -37,12 +39,14 @@ fn the_book_has_every_page_and_contributors_are_led_to_theirs() {
         .into_iter()
         .map(|(_, to)| to)
         .filter(|to| to.starts_with("docs/contributing/"));
+
     let named: BTreeSet<String> = in_book
         .chain(for_contributors.map(|to| to.split('#').take(1).collect()))
         .collect();
     let is_page = |path: &String| {
         path.starts_with("docs/") && path.ends_with(".md") && path != "docs/SUMMARY.md"
     };
+
     let pages: BTreeSet<String> = tree().into_iter().filter(is_page).collect();
     none(
         named.symmetric_difference(&pages).cloned().collect(),
@@ -70,6 +74,7 @@ fn links(markdown: &str) -> Vec<(usize, String)> {
             .filter_map(|after| after.split([')', ' ']).next());
         links.extend(targets.map(|target| (number, target.to_string())));
     }
+
     links
 }
 

@@ -38,6 +38,7 @@ fn dense_idioms_do_not_become_more() {
             .any(|folder| path.starts_with(folder))
             && path.contains("/src/")
     };
+
     let mut counts = [0; IDIOMS.len()];
     for file in rust().filter(|file| is_product(&file.path) && !file.path.contains("tests")) {
         let code = code(&file.text);
@@ -45,6 +46,7 @@ fn dense_idioms_do_not_become_more() {
             *count += before_tests(&code).matches(idiom).count();
         }
     }
+
     let mut found = Vec::new();
     for (count, (idiom, most, instead)) in counts.into_iter().zip(IDIOMS) {
         if count > most {
@@ -53,5 +55,6 @@ fn dense_idioms_do_not_become_more() {
             ));
         }
     }
+
     none(found, "plain statements are easier to read");
 }

@@ -8,6 +8,7 @@ use std::{sync::Arc, thread};
 fn requests_that_something_else_refuses_use_no_quota() {
     let mut scene = Scene::new(3, 100);
     assert_eq!(scene.send_requests(0, 10), 10);
+
     let limiter = Arc::clone(&scene.nodes[0].limiter);
     let policy = Arc::clone(&scene.nodes[0].policy);
     for _ in 0..300 {
@@ -19,10 +20,12 @@ fn requests_that_something_else_refuses_use_no_quota() {
             }],
             scene.now,
         );
+
         scene.run_for(40, nothing);
         reservation.cancel(scene.now);
         scene.run_for(10, nothing);
     }
+
     assert_eq!(scene.left(0), 90);
     assert_eq!(scene.left_on_each_node()[2], 87);
 }
@@ -31,6 +34,7 @@ fn requests_that_something_else_refuses_use_no_quota() {
 fn a_count_that_comes_back_from_a_peer_during_a_request_is_not_counted_again() {
     let scene = Scene::new(1, 100);
     assert_eq!(scene.send_requests(0, 10), 10);
+
     let Node {
         limiter, policy, ..
     } = &scene.nodes[0];
@@ -50,6 +54,7 @@ fn a_count_that_comes_back_from_a_peer_during_a_request_is_not_counted_again() {
                     .cancel(now);
             }
         });
+
         while !requests.is_finished() {
             limiter.restore_quotas(
                 "n0",
@@ -58,5 +63,6 @@ fn a_count_that_comes_back_from_a_peer_during_a_request_is_not_counted_again() {
             );
         }
     });
+
     assert_eq!(scene.left(0), 90);
 }

@@ -64,6 +64,7 @@ fn an_endpoint_drains_until_an_operator_ends_it() {
         .expect("two others are well");
     assert_eq!((drained.changed, drained.in_flight), (true, 1));
     assert!(!fixture.is_picked(1) && fixture.is_picked(2));
+
     flight.record_response(200, fixture.now);
     drop(flight);
     let judged = fixture.watch.report(fixture.now).endpoints[1].clone();
@@ -72,6 +73,7 @@ fn an_endpoint_drains_until_an_operator_ends_it() {
         (EndpointVerdict::Draining, Some(VerdictReason::DrainByHand))
     );
     assert_eq!(fixture.order(1, GENTLY), Ok(false));
+
     fixture.kill();
     fixture.pass(20);
     assert_eq!(
@@ -87,6 +89,7 @@ fn an_endpoint_drains_until_an_operator_ends_it() {
         ),
         (Ok(false), "healthy healthy healthy")
     );
+
     assert!(
         fixture
             .watch
@@ -105,17 +108,21 @@ fn a_drain_command_lasts_until_the_endpoint_is_removed() {
     fixture.order(2, GENTLY).expect("two others are well");
     fixture.follow(3);
     assert_eq!(fixture.verdicts(), "healthy healthy draining");
+
     fixture.replace_loads();
     assert_eq!(fixture.verdicts(), "healthy healthy draining");
     assert_eq!(fixture.order(2, DrainCommand::End), Ok(true));
+
     fixture.replace_loads();
     assert_eq!(fixture.verdicts(), "healthy healthy healthy");
+
     fixture.order(2, GENTLY).expect("two others are well");
     fixture.follow(2);
     assert_eq!(
         fixture.order(2, DrainCommand::End),
         Err(DrainError::UnknownEndpoint)
     );
+
     fixture.follow(3);
     assert_eq!(
         fixture.verdicts(),
@@ -129,6 +136,7 @@ fn the_last_healthy_endpoint_drains_only_by_force() {
     let mut fixture = ServiceActorFixture::new(3, 3);
     fixture.fails(0, 100);
     fixture.pass(20);
+
     assert_eq!(fixture.verdicts(), "unhealthy healthy healthy");
     assert_eq!(fixture.order(1, GENTLY), Ok(true));
     assert_eq!(
@@ -169,6 +177,7 @@ fn a_single_endpoint_drains_only_by_force() {
 fn draining_endpoints_take_no_place() {
     let mut fixture = ServiceActorFixture::new(4, 4);
     assert_eq!(fixture.watch.breaker().endpoints_out_max(), 2);
+
     fixture.order(0, GENTLY).expect("others are well");
     fixture.order(1, GENTLY).expect("others are well");
     assert_eq!(
@@ -178,13 +187,16 @@ fn draining_endpoints_take_no_place() {
         ),
         (0, 1)
     );
+
     for _ in 0..5 {
         fixture.loads[2]
             .force_admit(fixture.now)
             .record_failure(EndpointFailure::Timeout, fixture.now);
     }
+
     fixture.pass(1);
     assert_eq!(fixture.verdicts(), "draining draining ejected healthy");
+
     fixture.order(0, DrainCommand::End).expect("it drains");
     assert_eq!(
         (
@@ -204,8 +216,10 @@ fn a_level_that_drains_leaves_its_share_to_the_next() {
         &mut ActorContext::new(fixture.now, &|| 0, 64),
     );
     assert_eq!(format!("{:?}", fixture.shares()), "70 30");
+
     fixture.order(1, GENTLY).expect("the farther ones are well");
     assert!(!fixture.is_picked(1), "this works without the actor");
+
     fixture.life.handle(
         ServiceCommand::EndpointsChanged,
         &mut ActorContext::new(fixture.now, &|| 0, 64),
@@ -226,6 +240,7 @@ fn endpoints_without_weight_or_drained_by_configuration_take_no_place() {
             fixture.watch.breaker().endpoints_out_max(),
         )
     };
+
     assert_eq!(withdrawn(true), (0, 1));
     fixture.loads[0].set_healthy(false, now);
     assert_eq!(
@@ -242,6 +257,7 @@ fn endpoints_without_weight_or_drained_by_configuration_take_no_place() {
         located
     });
     weighted.located = located.collect();
+
     fixture.watch.set_endpoints(weighted, now);
     assert_eq!(
         fixture.watch.breaker().endpoints_out_max(),

@@ -30,12 +30,14 @@ impl ServiceEnvironment for NamedServiceEnvironment {
         self.0
             .asked
             .fetch_add(u64::from(question.kind == DnsRecordType::A), Relaxed);
+
         let says = match question.kind {
             DnsRecordType::A => lock(&self.0.says).clone(),
             DnsRecordType::Aaaa | DnsRecordType::Srv => {
                 DnsResponse::NotFound(DnsNotFound::NoRecord)
             }
         };
+
         Box::pin(std::future::ready(says))
     }
 
@@ -65,6 +67,7 @@ impl ServiceEnvironment for NamedServiceEnvironment {
             node.watch
                 .set_endpoints(node.roster(service, endpoints, *now), *now);
         }
+
         Box::pin(std::future::ready(()))
     }
 
@@ -98,6 +101,7 @@ fn made(
             prober: prober.clone(),
         })
         .collect();
+
     let target = |(at, watched): (usize, &ServiceEndpoint)| BalancerTarget {
         weight: 1,
         id: at as u64,
@@ -109,6 +113,7 @@ fn made(
         drain: false,
         load: watched.load.clone(),
     };
+
     let targets = endpoints.iter().enumerate().map(target).collect();
     let balancer = Arc::new(Balancer::new(
         &BalancePolicy::PeakEwma,
@@ -116,6 +121,7 @@ fn made(
         targets,
         now,
     ));
+
     EndpointSet {
         service,
         located,
@@ -168,6 +174,7 @@ impl NamedServiceFixture {
             breaker.clone(),
             made(&breaker, &loads, service, located, &prober, now),
         );
+
         let node = Arc::new(NamedServiceNode {
             watch,
             breaker,
@@ -198,6 +205,7 @@ impl NamedServiceFixture {
             self.now = self.now.max(due);
             let mut turn = ActorContext::new(self.now, &|| 0, 64);
             self.life.expire(&mut turn);
+
             let mut tasks = turn.take_tasks();
             while let Some(task) = tasks.pop() {
                 let mut turn = ActorContext::new(self.now, &|| 0, 64);
@@ -208,6 +216,7 @@ impl NamedServiceFixture {
                 tasks.extend(turn.take_tasks());
             }
         }
+
         self.now = until;
     }
 
@@ -255,11 +264,13 @@ fn every_address_of_a_name_is_an_endpoint_of_its_own() {
         "orders.test:80",
         "the name is in the list until it has addresses"
     );
+
     fixture.pass(0);
     assert_eq!(
         (fixture.endpoints().as_str(), fixture.state()),
         ("10.0.0.1:80 10.0.0.2:80", DiscoveryState::Fresh)
     );
+
     fixture.says(addresses(&["10.0.0.2", "10.0.0.3"]));
     let kept = fixture.node.watch.endpoint_set().endpoints[1].load.clone();
     fixture.pass(60_000);
@@ -280,6 +291,7 @@ fn a_restarted_actor_keeps_the_addresses_in_use() {
         let mut fixture = NamedServiceFixture::new();
         fixture.pass(0);
         fixture.says(answer);
+
         for _ in 0..3 {
             fixture.kill();
             fixture.pass(5_000);
@@ -291,6 +303,7 @@ fn a_restarted_actor_keeps_the_addresses_in_use() {
                 ("10.0.0.1:80 10.0.0.2:80", 1)
             );
         }
+
         assert!(
             matches!(fixture.state(), DiscoveryState::Stale { .. }),
             "{:?}",
@@ -305,6 +318,7 @@ fn a_publication_without_effect_is_repeated() {
     *lock(&fixture.node.refuses) = true;
     fixture.pass(2_000);
     assert_eq!(fixture.endpoints(), "orders.test:80");
+
     *lock(&fixture.node.refuses) = false;
     fixture.pass(500);
     assert_eq!(fixture.endpoints(), "10.0.0.1:80 10.0.0.2:80");
@@ -316,6 +330,7 @@ fn a_name_is_queried_again_when_no_request_can_connect() {
     fixture.pass(10_000);
     let asked = || fixture.node.asked.load(Relaxed);
     let before = asked();
+
     let loads: Vec<_> = fixture
         .node
         .watch
@@ -327,6 +342,7 @@ fn a_name_is_queried_again_when_no_request_can_connect() {
     loads[0]
         .force_admit(fixture.now)
         .record_failure(EndpointFailure::Connect, fixture.now);
+
     loads[1]
         .force_admit(fixture.now)
         .record_failure(EndpointFailure::Timeout, fixture.now);
@@ -336,10 +352,12 @@ fn a_name_is_queried_again_when_no_request_can_connect() {
         before,
         "one of the addresses accepted a connection"
     );
+
     for load in &loads {
         load.force_admit(fixture.now)
             .record_failure(EndpointFailure::Connect, fixture.now);
     }
+
     fixture.says(addresses(&["10.0.0.3"]));
     fixture.pass(1_000);
     assert_eq!(fixture.endpoints(), "10.0.0.3:80");
@@ -356,6 +374,7 @@ fn a_name_is_queried_again_when_no_probe_can_connect() {
         let mut fixture = NamedServiceFixture::probed(Some(health()));
         fixture.pass(20_000);
         fixture.says(addresses(&["10.0.0.3"]));
+
         // Probes alternate between the two endpoints.
         lock(&fixture.node.prober.answers).extend(
             [Err(other.clone()), Err(said.clone())]
@@ -363,6 +382,7 @@ fn a_name_is_queried_again_when_no_probe_can_connect() {
                 .cycle()
                 .take(40),
         );
+
         fixture.pass(11_000);
         assert_eq!(
             fixture.endpoints() == "10.0.0.3:80",
@@ -376,6 +396,7 @@ fn a_name_is_queried_again_when_no_probe_can_connect() {
 fn draining_endpoints_do_not_keep_a_name_from_being_queried_again() {
     let mut fixture = NamedServiceFixture::new();
     fixture.pass(10_000);
+
     let loads: Vec<_> = fixture
         .node
         .watch
@@ -384,6 +405,7 @@ fn draining_endpoints_do_not_keep_a_name_from_being_queried_again() {
         .iter()
         .map(|watched| watched.load.clone())
         .collect();
+
     fixture
         .node
         .watch
@@ -393,6 +415,7 @@ fn draining_endpoints_do_not_keep_a_name_from_being_queried_again() {
             fixture.now,
         )
         .expect("the other one is well");
+
     loads[0]
         .force_admit(fixture.now)
         .record_failure(EndpointFailure::Connect, fixture.now);
@@ -410,6 +433,7 @@ fn pods_are_followed_and_a_restarted_actor_keeps_them() {
         namespace: "shop".into(),
         name: "orders".into(),
     };
+
     let service = ServiceConfig::clone(&written(&["http://10.9.9.9:1".to_string()], None));
     let written = PodEndpoints::new(orders, KubernetesServicePort::Number(80), false);
     let mut fixture = NamedServiceFixture::of(Arc::new(ServiceConfig {
@@ -418,6 +442,7 @@ fn pods_are_followed_and_a_restarted_actor_keeps_them() {
         ..service
     }));
     fixture.pass(1_000);
+
     assert_eq!(
         (
             fixture.endpoints().as_str(),
@@ -429,15 +454,18 @@ fn pods_are_followed_and_a_restarted_actor_keeps_them() {
     let says = |fixture: &NamedServiceFixture, written: &str| {
         *lock(&fixture.node.pods) = Some(Arc::new(pods([slice("a", "IPv4", "http=80", written)])));
     };
+
     says(&fixture, "10.0.0.1/ready 10.0.0.2/ready");
     fixture.pass(500);
     assert_eq!(
         fixture.endpoints(),
         "orders.shop.svc@10.0.0.1:80 orders.shop.svc@10.0.0.2:80"
     );
+
     fixture.kill();
     fixture.pass(1_000);
     assert_eq!(fixture.node.published.load(Relaxed), 1);
+
     says(&fixture, "10.0.0.2/ready");
     fixture.pass(500);
     assert_eq!(

@@ -44,6 +44,7 @@ impl Converter<'_> {
             .iter()
             .map(|login| login.origin.name.as_str())
             .collect();
+
         let has_keys = names == ["key-auth"];
         let mut keys = Keys::new();
         let groups = plugins.remove("acl").map(|acl| {
@@ -52,6 +53,7 @@ impl Converter<'_> {
                 "hide_groups_header include_consumer_groups always_use_authenticated_groups",
                 &mut self.ledger,
             );
+
             let groups = [acl.config.texts("allow"), acl.config.texts("whitelist")].concat();
             if groups.is_empty() || !has_keys && names != ["jwt"] {
                 self.ledger.close(
@@ -68,8 +70,10 @@ impl Converter<'_> {
                     },
                 ));
             }
+
             groups
         });
+
         let mut choices: Vec<Vec<Value>> = Vec::new();
         for login in &logins {
             if login.config.text("anonymous").is_some() {
@@ -78,6 +82,7 @@ impl Converter<'_> {
                     "callers without a credential get 401; see `auth.optional`",
                 );
             }
+
             let providers = match login.origin.name.as_str() {
                 "key-auth" => self.key_providers(&login.config, edits),
                 "jwt" => self.token_providers(login, groups.as_deref(), edits),
@@ -91,6 +96,7 @@ impl Converter<'_> {
                         "write its users into `kong.htpasswd` with `htpasswd -B`; \
                          endpoints get no password",
                     );
+
                     vec![self.output.define(
                         "auth",
                         "users",
@@ -98,12 +104,15 @@ impl Converter<'_> {
                     )]
                 }
             };
+
             choices.push(providers.into_iter().map(Value::from).collect());
         }
+
         let needs_all = logins.len() > 1
             && logins
                 .iter()
                 .any(|login| login.config.text("anonymous").is_none());
+
         match choices.concat() {
             all if all.is_empty() => {}
             all if needs_all => {
@@ -117,6 +126,7 @@ impl Converter<'_> {
                         "`auth.all` cannot have a choice among its providers",
                     );
                 }
+
                 keys.insert(0, ("auth", json!({ "all": all })));
             }
             any => keys.insert(0, ("auth", one_or_many(any))),
@@ -132,6 +142,7 @@ impl Converter<'_> {
                 None => edits.remove("request.remove", header),
             }
         }
+
         if let Some(login) = logins.first() {
             let how = if has_keys {
                 "only `X-Consumer-Username` and `-Custom-ID`"
@@ -144,6 +155,7 @@ impl Converter<'_> {
             // Without a login there is no consumer.
             of_consumers.clear();
         }
+
         keys.extend(self.limits(plugins, of_consumers, &names));
         keys
     }
@@ -154,6 +166,7 @@ impl Converter<'_> {
             "run_on_preflight realm",
             &mut self.ledger,
         );
+
         self.needs_keys = true;
         if config.get("key_in_body") == true {
             self.ledger.lost(
@@ -161,18 +174,22 @@ impl Converter<'_> {
                 "shoal looks for no key in a body",
             );
         }
+
         if config.get("key_in_header") == false {
             self.ledger.differs(
                 &config.origin("key_in_header"),
                 "a key in the header counts, too",
             );
         }
+
         let mut names = config.texts("key_names");
         names.extend(names.is_empty().then(|| "apikey".into()));
+
         let provider = |name: &String| {
             if config.get("key_in_query") != false && config.get("hide_credentials") != true {
                 keep_parameter(name, edits);
             }
+
             let mut keys: Keys = vec![
                 ("type", "api_key".into()),
                 ("header", name.to_ascii_lowercase().into()),
@@ -183,6 +200,7 @@ impl Converter<'_> {
             keys.extend((config.get("hide_credentials") != true).then(|| ("forward", true.into())));
             self.output.define("auth", name, keys)
         };
+
         names.iter().map(provider).collect()
     }
 
@@ -203,12 +221,14 @@ impl Converter<'_> {
                 needless += &format!(" {field}");
             }
         }
+
         config.classify(
             "uri_param_names cookie_names header_names secret_is_base64 claims_to_verify anonymous",
             &needless,
             &mut self.ledger,
         );
         token_parameter(config).inspect(|name| keep_parameter(name, edits));
+
         let settings = json!(config.fields).to_string();
         let variant = self
             .known
@@ -219,6 +239,7 @@ impl Converter<'_> {
         let all = self.shared(format!("jwt {settings}"), |converter| {
             converter.providers_of_consumers(config, variant)
         });
+
         // Each entry has a name or pattern, and after a line break each group of its consumers.
         let is_member = |entry: &&String| {
             groups.is_none_or(|groups| {
@@ -228,18 +249,21 @@ impl Converter<'_> {
                     .any(|own| groups.iter().any(|group| group == own))
             })
         };
+
         let providers: Vec<String> = all
             .iter()
             .filter(is_member)
             .filter_map(|entry| entry.lines().next())
             .map(String::from)
             .collect();
+
         if providers.is_empty() {
             self.ledger.close_always(
                 origin,
                 "the file has no credential that may pass; write a provider of type `jwt`",
             );
         }
+
         providers
     }
 
@@ -261,6 +285,7 @@ impl Converter<'_> {
                     );
                     continue;
                 }
+
                 let kind = kinds
                     .iter()
                     .position(|known| *known == groups)
@@ -276,6 +301,7 @@ impl Converter<'_> {
                 }
             }
         }
+
         entries
     }
 
@@ -294,12 +320,14 @@ impl Converter<'_> {
             ("type", "jwt".into()),
             ("issuer", text(&secret.text("key")?)),
         ];
+
         if algorithm.starts_with("HS") {
             let written = secret.text("secret").unwrap_or_default();
             let variable = written
                 .strip_prefix("${")
                 .and_then(|rest| rest.strip_suffix('}'))
                 .map(String::from);
+
             if variable.is_none() && !written.starts_with("{vault") && written.len() < SECRET_MIN {
                 let why = format!(
                     "its tokens are refused, because shoal takes no secret of less than \
@@ -308,11 +336,13 @@ impl Converter<'_> {
                 self.ledger.lost(&origin, &why);
                 return None;
             }
+
             // Tokens show their issuer, but some use it as their secret.
             if secret.get("key") == secret.get("secret") {
                 keys[1].1 =
                     json!({ "env": variable_name(&format!("JWT_KEY_{}", consumer.name())) });
             }
+
             let variable = variable.unwrap_or_else(|| {
                 variable_name(&format!("JWT_SECRET_{}_{}", consumer.name(), secret.serial))
             });
@@ -320,6 +350,7 @@ impl Converter<'_> {
                 &origin,
                 &format!("the secret comes from the variable {variable}"),
             );
+
             keys.push(("secret", json!({ "env": variable })));
             keys.extend(
                 (config.get("secret_is_base64") == true)
@@ -331,6 +362,7 @@ impl Converter<'_> {
                 .differs(&origin, &format!("save `rsa_public_key` as {file}"));
             keys.extend([("public_key", file.into()), ("audiences", json!(["*"]))]);
         }
+
         keys.extend((algorithm != "HS256").then(|| ("algorithms", algorithm.into())));
         let first = |field: &str| config.texts(field).into_iter().next();
         keys.extend(
@@ -345,6 +377,7 @@ impl Converter<'_> {
             ("forward", true.into()),
             ("leeway", "0s".into()),
         ]);
+
         if !config
             .texts("claims_to_verify")
             .iter()
@@ -356,6 +389,7 @@ impl Converter<'_> {
             );
             keys.push(("require_exp", false.into()));
         }
+
         Some(
             self.output
                 .define("auth", &format!("{start}{}", consumer.name()), keys),

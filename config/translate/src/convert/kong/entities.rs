@@ -100,6 +100,7 @@ fn is_empty(value: &Value) -> bool {
 fn text_of(value: &Value) -> Option<String> {
     static VARIABLE: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"\$([A-Z][A-Z0-9_]*)").expect("it is valid"));
+
     match value {
         Value::String(text) => Some(VARIABLE.replace_all(text, "$${$1}").into_owned()),
         Value::Number(number) => Some(number.to_string()),
@@ -150,19 +151,23 @@ impl Entities {
             all.has_unmarked_expressions |= top
                 .text("_format_version")
                 .is_some_and(|version| version.starts_with(['1', '2']));
+
             top.classify(
                 "services routes plugins upstreams targets consumers jwt_secrets certificates snis",
                 OTHER_LISTS,
                 ledger,
             );
+
             if top.fields.contains_key("certificates") {
                 ledger.lost(
                     &top.origin("certificates"),
                     "save them as files, and name those in `tls` of a listener",
                 );
             }
+
             all.add_lists(&top, document, ledger);
         }
+
         for plugin in &all.plugins {
             for (kind, entities) in [("service", &all.services), ("route", &all.routes)] {
                 if plugin
@@ -177,6 +182,7 @@ impl Entities {
                 }
             }
         }
+
         all.closed = ledger.take_reasons();
         all
     }
@@ -202,6 +208,7 @@ impl Entities {
             {
                 ledger.close_always(&outer.origin(&field), "it has to be a list of tables");
             }
+
             for fields in list
                 .as_array()
                 .into_iter()
@@ -217,6 +224,7 @@ impl Entities {
                 };
                 fill(&mut entity.fields, &document["_info"]["defaults"][kind]);
                 read_quoted(&mut entity.fields);
+
                 for owner in ["service", "route", "upstream", "consumer", "consumer_group"] {
                     let written = entity.get(owner);
                     let reference = [
@@ -227,10 +235,12 @@ impl Entities {
                     ]
                     .into_iter()
                     .find_map(text_of);
+
                     let is_outer = outer
                         .place
                         .strip_prefix(owner)
                         .is_some_and(|rest| rest.starts_with(' '));
+
                     if let Some(reference) = reference.or(is_outer.then(|| outer.name())) {
                         entity.owners.insert(owner, reference);
                     } else if !written.is_null() {
@@ -240,6 +250,7 @@ impl Entities {
                         );
                     }
                 }
+
                 entity.place = format!("{kind} {}", entity.name());
                 if kind == "plugin" {
                     let owners: Vec<String> = entity
@@ -252,6 +263,7 @@ impl Entities {
                     } else {
                         owners.join(", ")
                     };
+
                     let shared = &document["_plugin_configs"]
                         [entity.get("_config").as_str().unwrap_or_default()];
                     let mut config = entity
@@ -265,6 +277,7 @@ impl Entities {
                 } else {
                     self.add_lists(&entity, document, ledger);
                 }
+
                 match kind {
                     "plugin" if entity.get("enabled") == false => {
                         ledger.needless(&entity.origin(&entity.name()))
@@ -307,6 +320,7 @@ fn read_quoted(fields: &mut Map<String, Value>) {
                          hide_credentials key_in_body key_in_header key_in_query credentials \
                          secret_is_base64 hide_client_headers require_content_length \
                          echo_downstream preflight_continue private_network";
+
     for (name, value) in fields {
         match value {
             Value::Object(inner) if ["healthchecks", "active", "healthy"].contains(&&**name) => {

@@ -51,6 +51,7 @@ fn any(rest: &mut &str, depth: usize) -> Option<Vec<Alternative>> {
     } else {
         "&&"
     };
+
     while take(rest, operator) {
         let next = term(rest, depth)?;
         all = if operator == "||" {
@@ -60,10 +61,12 @@ fn any(rest: &mut &str, depth: usize) -> Option<Vec<Alternative>> {
                 .flat_map(|a| next.iter().map(|b| a.and(b)))
                 .collect()
         };
+
         if all.len() > ALTERNATIVES_MAX {
             return None;
         }
     }
+
     Some(all)
 }
 
@@ -74,16 +77,19 @@ fn term(rest: &mut &str, depth: usize) -> Option<Vec<Alternative>> {
         if !take(rest, ")") {
             return None;
         }
+
         return Some(if is_negated {
             vec![Alternative::unknown()]
         } else {
             inner
         });
     }
+
     *rest = rest.trim_start();
     if is_negated {
         return None;
     }
+
     let found = PREDICATE.captures(rest)?;
     *rest = &rest[found[0].len()..];
     let unescaped = found
@@ -93,6 +99,7 @@ fn term(rest: &mut &str, depth: usize) -> Option<Vec<Alternative>> {
         .get(4)
         .map(|raw| raw.as_str().to_string())
         .or(unescaped);
+
     Some(vec![
         text.and_then(|text| Alternative::of(&found[2], &found[3], &text, found.get(1).is_some()))
             .unwrap_or_else(Alternative::unknown),
@@ -121,6 +128,7 @@ impl Alternative {
                 "~" => format!(".*(?:{text}).*"),
                 _ => return None,
             };
+
             let regex = Some(format!("{}{regex}", if ignores_case { "(?i)" } else { "" }))
                 .filter(|it| Regex::new(it).is_ok())?;
             let wanted = if operator == "==" && !ignores_case {
@@ -128,14 +136,17 @@ impl Alternative {
             } else {
                 json!({ "regex": regex })
             };
+
             match kind {
                 _ if crate::convert::secrets::may_be_secret(name, text) => return None,
                 "headers" => own.headers.insert(name.replace('_', "-"), wanted),
                 "queries" => own.query.insert(name.into(), wanted),
                 _ => return None,
             };
+
             return Some(own);
         }
+
         let (name, value) = match (field, operator) {
             ("http.path", "==") if !ignores_case => ("paths", format!("={text}")),
             ("http.path", "^=") if !ignores_case => ("paths", text.into()),
@@ -148,6 +159,7 @@ impl Alternative {
             ("net.protocol", "==") => ("protocols", text.into()),
             _ => return None,
         };
+
         own.fields.insert(name.into(), json!([value]));
         Some(own)
     }
@@ -166,6 +178,7 @@ impl Alternative {
                 both.is_too_wide |= own.entry(name).or_insert_with(|| value.clone()) != value;
             }
         }
+
         both
     }
 }
@@ -178,6 +191,7 @@ pub(super) fn with_joined_protocols(all: Vec<Alternative>) -> Vec<Alternative> {
             .fields
             .remove("protocols")
             .map_or(json!("http"), |mut list| list[0].take());
+
         let is_alike = |(other, _): &&mut (Alternative, _)| {
             (
                 &other.fields,
@@ -186,14 +200,17 @@ pub(super) fn with_joined_protocols(all: Vec<Alternative>) -> Vec<Alternative> {
                 other.is_too_wide,
             ) == (&own.fields, &own.headers, &own.query, own.is_too_wide)
         };
+
         match joined.iter_mut().find(is_alike) {
             Some((_, protocols)) => protocols.push(protocol),
             None => joined.push((own, vec![protocol])),
         }
     }
+
     let with_protocols = |(mut own, protocols): (Alternative, Vec<Value>)| {
         own.fields.insert("protocols".into(), protocols.into());
         own
     };
+
     joined.into_iter().map(with_protocols).collect()
 }

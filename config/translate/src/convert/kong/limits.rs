@@ -43,11 +43,13 @@ impl Converter<'_> {
             let of_own = self.shared(format!("{start} {logins:?} {serials:?}"), |it| {
                 it.own_limits(&own, &format!("{start}_{number}-"), logins)
             });
+
             let general = plugins.remove(name);
             hides_headers |= general
                 .as_ref()
                 .or(own.last())
                 .is_some_and(|plugin| plugin.config.get("hide_client_headers") == true);
+
             if let Some(general) = general {
                 let yields =
                     (!of_own.is_empty()).then(|| ("yields_to", format!("{start}_*").into()));
@@ -58,8 +60,10 @@ impl Converter<'_> {
                     .map_or(&*general.origin.place, |(_, name)| name);
                 names.extend(self.windows(&general, owner, Keys::from_iter(yields), logins));
             }
+
             names.extend(of_own);
         }
+
         for plugin in of_consumers {
             // `shoal keys import` takes these over.
             if !["ip-restriction", "request-termination"].contains(&&*plugin.origin.name)
@@ -72,9 +76,11 @@ impl Converter<'_> {
                 );
             }
         }
+
         if names.is_empty() {
             return Keys::new();
         }
+
         vec![
             (
                 "limit",
@@ -102,6 +108,7 @@ impl Converter<'_> {
                     .as_deref()
                     .is_some_and(|name| it.is_called(name))
             });
+
             let Some(clients) = consumer.and_then(|consumer| self.clients_of(consumer, logins))
             else {
                 self.ledger.close(
@@ -111,18 +118,21 @@ impl Converter<'_> {
                 );
                 continue;
             };
+
             if clients.len() > 1 {
                 self.ledger.differs(
                     &plugin.origin,
                     "each credential of the consumer has a count of its own",
                 );
             }
+
             let is_per_client = ["limit_by", "identifier"].iter().all(|field| {
                 plugin
                     .config
                     .text(field)
                     .is_none_or(|by| by == "consumer" || by == "credential")
             });
+
             let lists = alike
                 .entry(
                     json!([
@@ -132,6 +142,7 @@ impl Converter<'_> {
                     .to_string(),
                 )
                 .or_default();
+
             match lists.last_mut().filter(|(_, list)| {
                 list.iter().map(|name| name.len() + 4).sum::<usize>() < LIST_MAX
             }) {
@@ -139,6 +150,7 @@ impl Converter<'_> {
                 None => lists.push((plugin, clients)),
             }
         }
+
         let mut names = Vec::new();
         for (plugin, clients) in alike.into_values().flatten() {
             let when = match &clients[..] {
@@ -146,6 +158,7 @@ impl Converter<'_> {
                 [only] => format!("client == '{only}'"),
                 _ => format!("client in ['{}']", clients.join("', '")),
             };
+
             names.extend(self.windows(
                 plugin,
                 &format!("{start}{}", plugin.consumer.as_deref().unwrap_or_default()),
@@ -153,6 +166,7 @@ impl Converter<'_> {
                 logins,
             ));
         }
+
         if !plugins.iter().all(|plugin| plugin.is_for_all_routes)
             && plugins.iter().any(|plugin| plugin.is_for_all_routes)
         {
@@ -162,6 +176,7 @@ impl Converter<'_> {
                  separately there",
             );
         }
+
         if names.len() > NAMED_MAX {
             vec![format!("{start}*")]
         } else {
@@ -191,6 +206,7 @@ impl Converter<'_> {
                 _ => return None,
             }
         }
+
         Some(names)
     }
 
@@ -209,21 +225,25 @@ impl Converter<'_> {
         } else {
             ["limit_by", "policy"]
         };
+
         let own = if is_advanced {
             "limit window_size window_type namespace"
         } else {
             "second minute hour day month"
         };
+
         let off = if config.get("enforce_consumer_groups") == true {
             ""
         } else {
             "enforce_consumer_groups consumer_groups"
         };
+
         config.classify(
             &format!("{own} {by} {store} header_name hide_client_headers"),
             &format!("{OF_STORE} {off}"),
             &mut self.ledger,
         );
+
         let key = match config.text(by).as_deref() {
             None | Some("consumer") if !logins.is_empty() => "client".into(),
             Some("credential") if logins == ["key-auth"] => "api_key".into(),
@@ -239,6 +259,7 @@ impl Converter<'_> {
                     &config.origin(by),
                     "requests without the header share one count",
                 );
+
                 format!(
                     "header:{}",
                     config
@@ -256,12 +277,14 @@ impl Converter<'_> {
             }
             _ => "client_ip".to_string(),
         };
+
         // Plugins with the same namespace share their counts.
         let namespace = if more.iter().all(|(key, _)| *key != "when") {
             config.text("namespace")
         } else {
             None
         };
+
         let mut names = Vec::new();
         for (window, mut keys) in if is_advanced {
             self.advanced_windows(config)
@@ -277,6 +300,7 @@ impl Converter<'_> {
                     .is_none_or(|store| store == "local")
                     .then(|| ("scope", "node".into())),
             );
+
             let (name, serial) = namespace
                 .as_deref()
                 .map_or((name, origin.serial), |namespace| (namespace, 0));
@@ -287,10 +311,12 @@ impl Converter<'_> {
                 keys,
             ));
         }
+
         if names.is_empty() {
             self.ledger
                 .close(origin, "it names no window that shoal has");
         }
+
         names
     }
 
@@ -313,6 +339,7 @@ impl Converter<'_> {
                             "the window is a token bucket, so after a pause its size passes in \
                              addition",
                         );
+
                         let burst = count
                             .parse::<u64>()
                             .map_or_else(|_| text(count), Value::from);
@@ -327,6 +354,7 @@ impl Converter<'_> {
                 });
             }
         }
+
         windows
     }
 }
@@ -341,6 +369,7 @@ fn plain_windows(config: &Entity) -> Vec<(String, Keys)> {
         };
         Some((window.to_string(), vec![size]))
     };
+
     ["second", "minute", "hour", "day", "month"]
         .into_iter()
         .filter_map(keys)

@@ -50,6 +50,7 @@ impl Converter<'_> {
                         .any(|start| name.starts_with(start))
             }
         };
+
         let is_converted = |name: &str| CONVERTED.split_whitespace().any(|own| own == name);
         let needless: Vec<&str> = config
             .fields
@@ -59,16 +60,19 @@ impl Converter<'_> {
             .filter(|name| !is_converted(name))
             .collect();
         config.classify(CONVERTED, &needless.join(" "), &mut self.ledger);
+
         let Some(issuer) = config.text("issuer") else {
             self.ledger.close_always(origin, "it names no issuer");
             return Vec::new();
         };
+
         let issuer = issuer.trim_end_matches("/.well-known/openid-configuration");
         let claim = |field: &str, key| {
             Some(config.texts(field).join("."))
                 .filter(|name| !name.is_empty())
                 .map(|name| (key, Value::from(name)))
         };
+
         let mut common: Keys = vec![("issuer", text(issuer)), ("forward", true.into())];
         common.extend(claim("roles_claim", "roles_claim").filter(|(_, name)| name != "roles"));
         common.push((
@@ -91,6 +95,7 @@ impl Converter<'_> {
                     "one of `audiences` suffices; write several as `require`",
                 );
             }
+
             let mut own = [vec![("type", "jwt".into())], common.clone()].concat();
             own.push((
                 "audiences",
@@ -101,6 +106,7 @@ impl Converter<'_> {
             own.extend(claim("scopes_claim", "scopes_claim").filter(|(_, name)| name != "scope"));
             names.push(self.output.define("auth", "bearer", own));
         }
+
         if let Some(client) = config.texts("client_id").first()
             && has("authorization_code")
         {
@@ -109,17 +115,20 @@ impl Converter<'_> {
                 &config.origin("redirect_uri"),
                 "register /login/callback of each host at the issuer",
             );
+
             if audiences.is_some() {
                 self.ledger.differs(
                     &config.origin("audience_required"),
                     "a login has to be for `client_id`, whatever its access token is for",
                 );
             }
+
             let mut own = [
                 vec![("type", "oidc".into()), ("client_id", text(client))],
                 common,
             ]
             .concat();
+
             if let Some(secret) = config.texts("client_secret").first() {
                 let variable = text(secret)
                     .get("env")
@@ -134,6 +143,7 @@ impl Converter<'_> {
                 );
                 own.push(("client_secret", json!({ "env": variable })));
             }
+
             own.push((
                 "scopes",
                 config
@@ -144,6 +154,7 @@ impl Converter<'_> {
             ));
             names.push(self.output.define("auth", "login", own));
         }
+
         if names.is_empty() {
             self.ledger.close_always(
                 &config.origin("auth_methods"),
@@ -168,6 +179,7 @@ impl Converter<'_> {
             self.required(config, "roles_required")
                 .map(|values| ("roles", values)),
         );
+
         let groups = claim("groups_claim", "").map_or("groups".into(), |(_, name)| {
             name.as_str().unwrap_or_default().to_string()
         });
@@ -175,6 +187,7 @@ impl Converter<'_> {
             self.required(config, "groups_required")
                 .map(|values| ("claims", json!({ groups: values }))),
         );
+
         for (claim, header) in config
             .texts("upstream_headers_claims")
             .iter()
@@ -186,6 +199,7 @@ impl Converter<'_> {
                 format!("{{claim.{claim}}}").into(),
             );
         }
+
         names
     }
 

@@ -50,6 +50,7 @@ impl Converter<'_> {
                         "status message",
                         &mut self.ledger,
                     );
+
                     for (key, older) in [("allow", "whitelist"), ("deny", "blacklist")] {
                         let networks: Vec<Value> = [config.texts(key), config.texts(older)]
                             .concat()
@@ -58,6 +59,7 @@ impl Converter<'_> {
                             .collect();
                         keys.extend((!networks.is_empty()).then(|| (key, networks.into())));
                     }
+
                     if !keys.iter().any(|(key, _)| ["allow", "deny"].contains(key)) {
                         self.ledger.close(origin, "it names no network");
                     }
@@ -69,6 +71,7 @@ impl Converter<'_> {
                         "require_content_length"
                     };
                     config.classify("allowed_payload_size size_unit", needless, &mut self.ledger);
+
                     let unit = [("bytes", "B"), ("kilobytes", "KiB")]
                         .iter()
                         .find(|it| config.get("size_unit") == it.0)
@@ -89,11 +92,13 @@ impl Converter<'_> {
                         "echo",
                         &mut self.ledger,
                     );
+
                     let message = json!({
                         "message": config
                             .text("message")
                             .unwrap_or_else(|| "Request terminated".into()),
                     });
+
                     let content_type = config
                         .text("content_type")
                         .unwrap_or_else(|| "application/json; charset=utf-8".into());
@@ -103,6 +108,7 @@ impl Converter<'_> {
                     } else {
                         config.text("body").unwrap_or_else(|| message.to_string())
                     };
+
                     keys.insert(
                         0,
                         (
@@ -121,6 +127,7 @@ impl Converter<'_> {
                         "the endpoint's `Cache-Control` counts, any type is stored, \
                          and callers share no answers to credentials",
                     );
+
                     keys.push((
                         "cache",
                         json!({
@@ -139,6 +146,7 @@ impl Converter<'_> {
                         origin,
                         "the id is a UUID, and replaces one that the caller has sent",
                     );
+
                     let header = config
                         .text("header_name")
                         .unwrap_or_else(|| "kong-request-id".into())
@@ -162,6 +170,7 @@ impl Converter<'_> {
                 ),
             }
         }
+
         keys.push(("max_body", max_body));
         keys.extend(edits.keys());
         keys
@@ -176,9 +185,11 @@ impl Converter<'_> {
                 .get(kind)
                 .is_none_or(|reference| own.is_some_and(|own| own.is_called(reference)))
         };
+
         let applies = |plugin: &&Entity| {
             is_for(plugin, "route", Some(route)) && is_for(plugin, "service", service)
         };
+
         let mut all: Vec<&Entity> = self.entities.plugins.iter().filter(applies).collect();
         all.sort_by_key(|plugin| {
             (
@@ -186,12 +197,14 @@ impl Converter<'_> {
                 plugin.owners.contains_key("service"),
             )
         });
+
         let mut plugins = Plugins::new();
         let mut of_consumers = BTreeMap::new();
         for entity in all {
             let name = entity.name();
             let origin = entity.origin(&entity.name());
             self.ledger.converted(&origin);
+
             let own = Entity {
                 place: format!("{name}, {}", entity.place),
                 ..entity.clone()
@@ -201,6 +214,7 @@ impl Converter<'_> {
                 "config _config enabled protocols service route consumer consumer_group ordering",
                 &mut self.ledger,
             );
+
             let group = entity.owners.get("consumer_group").map(|_| String::new());
             let consumer = entity.owners.get("consumer").cloned().or(group);
             let is_for_all_routes = !["route", "service"]
@@ -212,12 +226,14 @@ impl Converter<'_> {
                 consumer,
                 is_for_all_routes,
             };
+
             if plugin.consumer.is_none() {
                 plugins.insert(name, plugin);
             } else if !OBSERVING.contains(&&*name) {
                 of_consumers.insert((name, plugin.consumer.clone()), plugin);
             }
         }
+
         (plugins, of_consumers.into_values().collect())
     }
 
@@ -225,12 +241,14 @@ impl Converter<'_> {
         let converted = "origins methods headers exposed_headers max_age credentials \
                          preflight_continue private_network";
         config.classify(converted, "allow_origin_absent", &mut self.ledger);
+
         let mut origins = config.texts("origins");
         let is_for_all = origins.is_empty() || origins.iter().any(|origin| origin == "*");
         let is_plain = |origin: &String| {
             origin.starts_with("${")
                 || origin.contains("://") && !origin.contains(['*', '\\', '(', '[', '?', '+'])
         };
+
         if is_for_all {
             origins = vec!["*".into()];
         } else if !origins.iter().all(is_plain) {
@@ -240,12 +258,14 @@ impl Converter<'_> {
             );
             origins.retain(is_plain);
         }
+
         let mut cors = json!({
             "origins": origins
                 .iter()
                 .map(|origin| text(origin.trim_end_matches('/')))
                 .collect::<Vec<_>>(),
         });
+
         for (key, field) in [
             ("methods", "methods"),
             ("headers", "headers"),
@@ -256,9 +276,11 @@ impl Converter<'_> {
                 cors[key] = names.into();
             }
         }
+
         if let Some(seconds) = config.get("max_age").as_u64() {
             cors["max_age"] = duration(seconds.saturating_mul(1_000));
         }
+
         cors["endpoint_headers"] = "keep".into();
         if config.get("credentials") == true && is_for_all {
             self.ledger.lost(
@@ -268,6 +290,7 @@ impl Converter<'_> {
         } else if config.get("credentials") == true {
             cors["credentials"] = true.into();
         }
+
         for field in ["preflight_continue", "private_network"]
             .into_iter()
             .filter(|field| config.get(field) == true)
@@ -277,6 +300,7 @@ impl Converter<'_> {
                 "shoal answers preflights by itself, and without this",
             );
         }
+
         (!origins.is_empty()).then_some(cors)
     }
 }

@@ -39,6 +39,7 @@ impl Converter<'_> {
                 self.route(route, None, &mut ranked);
                 continue;
             };
+
             for alternative in
                 expressions::with_joined_protocols(expressions::alternatives(expression))
             {
@@ -54,11 +55,13 @@ impl Converter<'_> {
                 self.route(&own, Some(&alternative), &mut ranked);
             }
         }
+
         ranked.sort_by_key(|(rank, ..)| Reverse(*rank));
         let all_paths: Vec<Paths> = ranked
             .iter()
             .map(|(_, rule, _)| rule.paths.clone())
             .collect();
+
         let mut rules = Vec::new();
         for (index, (_, mut rule, base)) in ranked.into_iter().enumerate() {
             // `/a` also takes `/ab`, which must not go to a later route.
@@ -68,6 +71,7 @@ impl Converter<'_> {
                 Some(rest) => !rest.starts_with('/'),
                 None => start.starts_with(later.start()),
             };
+
             if let Some(base) = base
                 && all_paths[index + 1..].iter().any(takes_more)
             {
@@ -81,8 +85,10 @@ impl Converter<'_> {
                     .keys
                     .push(("request.path", format!("{base}/{{rest}}").into()));
             }
+
             rules.push(rule);
         }
+
         rules
     }
 
@@ -101,10 +107,12 @@ impl Converter<'_> {
                 .iter()
                 .find(|service| service.is_called(reference))
         });
+
         let protocols = route.texts("protocols");
         if let Some(service) = service.filter(|service| service.get("enabled") == false) {
             return self.ledger.needless(&service.origin("enabled"));
         }
+
         if !protocols.is_empty()
             && !protocols
                 .iter()
@@ -114,17 +122,20 @@ impl Converter<'_> {
                 .ledger
                 .lost(&route.origin("protocols"), "shoal proxies only HTTP");
         }
+
         route.classify(CONVERTED, NEEDLESS, &mut self.ledger);
         if reference.is_some() && service.is_none() {
             self.ledger
                 .close_always(&route.origin("service"), "it is not in this file");
         }
+
         if expression.is_some_and(|it| it.is_too_wide) {
             self.ledger.close_always(
                 &route.origin("expression"),
                 "`match` cannot express this, so all that it might match is closed",
             );
         }
+
         let mut hosts: Vec<String> = route
             .texts("hosts")
             .into_iter()
@@ -137,6 +148,7 @@ impl Converter<'_> {
             })
             .collect();
         let has_plain_hosts = !hosts.is_empty() && !hosts.iter().any(|host| host.contains('*'));
+
         if hosts
             .iter()
             .any(|host| host.contains(':') || host.trim_start_matches("*.").contains('*'))
@@ -149,15 +161,18 @@ impl Converter<'_> {
                 .iter()
                 .map(|host| host.split(':').next().unwrap_or_default().into())
                 .collect();
+
             if hosts.iter().any(|host| host.ends_with('*')) {
                 hosts.clear();
             }
         }
+
         let methods: Vec<String> = route
             .texts("methods")
             .iter()
             .map(|method| method.to_ascii_uppercase())
             .collect();
+
         let headers =
             expression.map_or_else(|| self.header_conditions(route), |it| it.headers.clone());
         let has = |field: &&str| !route.texts(field).is_empty();
@@ -167,6 +182,7 @@ impl Converter<'_> {
             .filter(has)
             .count()
             + usize::from(!headers.is_empty());
+
         let header_count = headers.len();
         let strips = route.get("strip_path") != false;
 
@@ -180,11 +196,13 @@ impl Converter<'_> {
                 .differs(&route.origin("protocols"), "a request without TLS gets 403");
             policies.push(("require", "scheme == 'https'".into()));
         }
+
         let service = if policies.iter().any(|(key, _)| *key == "respond") {
             None
         } else {
             service
         };
+
         let mut written = route.texts("paths");
         written.extend(written.is_empty().then(|| "/".into()));
         let closed = [self.entities.closed.clone(), self.ledger.take_reasons()].concat();
@@ -215,6 +233,7 @@ impl Converter<'_> {
                              closed",
                         );
                     }
+
                     (
                         expression.paths,
                         route.get("regex_priority").as_i64().unwrap_or(0),
@@ -225,6 +244,7 @@ impl Converter<'_> {
                 }
                 None => (Paths::prefix(&path), path.len() as i64),
             };
+
             let mut keys: Keys =
                 Keys::from_iter((!headers.is_empty()).then(|| ("headers", headers.clone().into())));
             keys.extend(
@@ -232,17 +252,20 @@ impl Converter<'_> {
                     .filter(|it| !it.query.is_empty())
                     .map(|it| ("query", it.query.clone().into())),
             );
+
             let mut base = None;
             match service {
                 Some(service) => base = Some(self.forwarding(route, service, &paths, &mut keys)),
                 None if policies.iter().any(|(key, _)| *key == "respond") => {}
                 None => keys.push(("respond", json!({ "status": 503 }))),
             }
+
             // `replace.uri` takes the place of the route's own change.
             keys.retain(|(key, _)| {
                 !key.starts_with("request.")
                     || !policies.iter().any(|(key, _)| *key == "request.path")
             });
+
             let has_own_path =
                 policies.iter().any(|(key, _)| *key == "request.path") || service.is_none();
             keys.extend(policies.clone());
@@ -250,11 +273,13 @@ impl Converter<'_> {
                 Paths::Directory(start) if has_own_path => Paths::prefix(&start),
                 paths => paths,
             };
+
             let base = if matches!(paths, Paths::Directory(_)) {
                 base
             } else {
                 None
             };
+
             let comments = [Comment::Heading(route.place.clone())]
                 .into_iter()
                 .chain(self.ledger.take_comments())
@@ -265,6 +290,7 @@ impl Converter<'_> {
                 closed: [closed.clone(), self.ledger.take_reasons()].concat(),
                 ..Table::default()
             };
+
             let id = route
                 .text("name")
                 .or_else(|| service?.text("name"))
@@ -277,6 +303,7 @@ impl Converter<'_> {
                 position: route.serial,
                 table,
             };
+
             let rank = match expression {
                 Some(_) => (
                     usize::MAX,
@@ -293,6 +320,7 @@ impl Converter<'_> {
                     order,
                 ),
             };
+
             ranked.push((rank, rule, base));
         }
     }
@@ -315,6 +343,7 @@ impl Converter<'_> {
                 "paths are joined as by `v0`",
             );
         }
+
         keys.push(("service", name.into()));
         if strips && is_expression {
             keys.push(("request.path", format!("{base}/{{rest}}").into()));
@@ -326,6 +355,7 @@ impl Converter<'_> {
             };
             keys.extend(paths.replace_start(&format!("{base}{slash}")));
         }
+
         keys.extend([
             ("transparent", true.into()),
             ("above_root", "reject".into()),
@@ -334,6 +364,7 @@ impl Converter<'_> {
         keys.extend(
             (route.get("request_buffering") != false).then(|| ("buffer_uploads", true.into())),
         );
+
         base
     }
 
@@ -353,6 +384,7 @@ impl Converter<'_> {
                         .join("|")
                 ),
             };
+
             let joined = values.join(" ");
             let is_variable = may_be_secret(name, &joined) || joined.contains("${");
             let condition = if is_variable {
@@ -360,14 +392,17 @@ impl Converter<'_> {
             } else {
                 json!({ "regex": regex })
             };
+
             if is_variable && values.len() > 1 {
                 self.ledger.close_always(
                     &route.origin("headers"),
                     "a variable has only one of these values",
                 );
             }
+
             conditions.insert(name.to_ascii_lowercase(), condition);
         }
+
         conditions
     }
 }

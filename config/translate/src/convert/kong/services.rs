@@ -31,6 +31,7 @@ impl Converter<'_> {
                 service.text("path").unwrap_or_default()
             )
         });
+
         let (protocol, rest) = url.split_once("://").unwrap_or(("", &url));
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let base = path
@@ -39,12 +40,14 @@ impl Converter<'_> {
             .unwrap_or_default()
             .trim_end_matches('/')
             .to_string();
+
         let scheme = match protocol {
             "grpc" => "h2c://",
             "https" | "grpcs" | "wss" => "https://",
             "" => "",
             _ => "http://",
         };
+
         if scheme.is_empty() {
             self.ledger.differs(
                 &service.origin("url"),
@@ -56,6 +59,7 @@ impl Converter<'_> {
                 "shoal verifies the endpoint's certificate; see `tls.ca` and `tls.server_name`",
             );
         }
+
         // Kong does not send a password that stands there.
         let authority = authority.rsplit('@').next().unwrap_or_default();
         let host = authority
@@ -70,6 +74,7 @@ impl Converter<'_> {
             Some(upstream) => self.upstream(upstream, scheme, service),
             None => vec![("endpoints", json!([text(&format!("{scheme}{authority}"))]))],
         };
+
         if !keeps_host {
             keys.push((
                 "host",
@@ -80,7 +85,9 @@ impl Converter<'_> {
                 ),
             ));
         }
+
         keys.extend((has_base_path && !base.is_empty()).then(|| ("base_path", text(&base))));
+
         (
             self.output.define(
                 "service",
@@ -99,12 +106,14 @@ impl Converter<'_> {
             needless,
             &mut self.ledger,
         );
+
         let mut endpoints = Vec::new();
         let targets: Vec<&Entity> = owned(&self.entities.targets, "upstream", upstream).collect();
         let weight = |target: &Entity| target.text("weight").unwrap_or_else(|| "100".into());
         let are_equal = targets
             .iter()
             .all(|target| weight(target) == weight(targets[0]) && weight(target) != "0");
+
         for target in &targets {
             let address = target.text("target").unwrap_or_default();
             let url = text(&format!(
@@ -115,6 +124,7 @@ impl Converter<'_> {
                     ":8000"
                 }
             ));
+
             let weight = weight(target)
                 .parse::<u32>()
                 .map_or_else(|_| text(&weight(target)), Value::from);
@@ -124,6 +134,7 @@ impl Converter<'_> {
                 json!({ "url": url, "weight": weight })
             });
         }
+
         let named = |field: &str| upstream.text(field).unwrap_or_default();
         let balance = match (&*named("hash_on"), &*named("algorithm")) {
             ("ip", _) => balance_by_hash("client_ip"),
@@ -141,17 +152,20 @@ impl Converter<'_> {
                 "round_robin".into()
             }
         };
+
         // Kong repeats a request only if its connection fails.
         let retry = if service.get("retries") == 0 {
             json!({ "max": 0 })
         } else {
             json!({ "statuses": [] })
         };
+
         let mut keys: Keys = vec![
             ("endpoints", endpoints.into()),
             ("balance", balance),
             ("retry", retry),
         ];
+
         let active = &upstream.get("healthchecks")["active"];
         if let Some(interval) = active["healthy"]["interval"]
             .as_f64()
@@ -161,13 +175,16 @@ impl Converter<'_> {
                 &upstream.origin("healthchecks"),
                 "only path and interval are taken over; see `health` and `outlier`",
             );
+
             let mut health = json!({ "interval": duration((interval.max(1.0) * 1_000.0) as u64) });
             match active["type"].as_str() {
                 Some(kind @ ("tcp" | "grpc")) => health["kind"] = kind.into(),
                 _ => health["path"] = active["http_path"].as_str().unwrap_or("/").into(),
             }
+
             keys.push(("health", health));
         }
+
         keys
     }
 }
@@ -182,5 +199,6 @@ pub(super) fn deadlines(service: &Entity) -> Value {
     {
         deadlines["connect"] = duration(connect);
     }
+
     deadlines
 }

@@ -39,11 +39,13 @@ impl Converter<'_> {
             "",
             &mut self.ledger,
         );
+
         let mut keys = Keys::from_iter(
             config
                 .text("http_method")
                 .map(|method| ("request.method", method.into())),
         );
+
         for action in ACTIONS {
             let part = config.part(action, format!("{action} of {}", config.place));
             part.classify("headers querystring uri", "", &mut self.ledger);
@@ -54,6 +56,7 @@ impl Converter<'_> {
                 ["request.remove", "request.set", "request.add"],
                 edits,
             );
+
             self.edits(
                 &part,
                 action,
@@ -65,6 +68,7 @@ impl Converter<'_> {
                 ],
                 edits,
             );
+
             match part.text("uri") {
                 Some(uri) if uri.contains("$(") => self
                     .ledger
@@ -73,6 +77,7 @@ impl Converter<'_> {
                 None => {}
             }
         }
+
         keys
     }
 
@@ -92,12 +97,14 @@ impl Converter<'_> {
                 "json_types",
                 &mut self.ledger,
             );
+
             if only_adds && !part.texts("json").is_empty() {
                 self.ledger.lost(
                     &part.origin("json"),
                     "write it as `response.json.set` if all responses are JSON",
                 );
             }
+
             if action != "rename" {
                 self.edits(
                     &part,
@@ -131,6 +138,7 @@ impl Converter<'_> {
             } else {
                 name.into()
             };
+
             if written.contains("$(") {
                 self.ledger.close(
                     &origin,
@@ -138,6 +146,7 @@ impl Converter<'_> {
                 );
                 continue;
             }
+
             if action == "remove" || action == "rename" {
                 edits.remove(remove, &name);
                 if action == "rename" {
@@ -145,6 +154,7 @@ impl Converter<'_> {
                         &origin,
                         "if the old name is missing, the new one is removed",
                     );
+
                     edits.set(
                         set,
                         written,
@@ -159,8 +169,10 @@ impl Converter<'_> {
                         .into(),
                     );
                 }
+
                 continue;
             }
+
             let value = self.ledger.value(&origin, &name, written);
             if let Some(value) = value.as_str()
                 && action == "add"
@@ -175,10 +187,12 @@ impl Converter<'_> {
                 );
                 continue;
             }
+
             if action != "append" {
                 self.ledger
                     .differs(&origin, "it is set whether or not there is one already");
             }
+
             edits.set(if action == "append" { add } else { set }, &name, value);
         }
     }

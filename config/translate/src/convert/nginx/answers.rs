@@ -39,16 +39,19 @@ impl<'a> Converter<'a> {
             }
             return;
         }
+
         let requests = &self.with_auth_variables(requests);
         let Some(guards) = self.guards(requests) else {
             let keys = self.status(requests, 403);
             return self.add_rule(requests, keys, rules);
         };
+
         let try_files = if requests.is_within_condition {
             None
         } else {
             requests.location.scope.own().one("try_files")
         };
+
         if let Some((try_files, [file, name])) =
             try_files.and_then(|it| Some((it, <&[String; 2]>::try_from(&it.args[..]).ok()?)))
             && NO_FILES.contains(&&**file)
@@ -57,6 +60,7 @@ impl<'a> Converter<'a> {
         {
             return self.enter_named(requests, try_files, &named, guards, rules);
         }
+
         let (requests, mut keys) = match (requests.pass, try_files) {
             (Some(pass), try_files) => {
                 if let Some(try_files) = try_files {
@@ -65,6 +69,7 @@ impl<'a> Converter<'a> {
                         "it is not supported together with `proxy_pass`",
                     );
                 }
+
                 (
                     requests.clone(),
                     if self.is_for_ingress {
@@ -76,6 +81,7 @@ impl<'a> Converter<'a> {
             }
             (None, _) => self.files(requests, try_files, &guards),
         };
+
         keys.extend(guards);
         let size = self.body_size(&requests);
         let has_size = !self.is_for_ingress || requests.scope.one("client_max_body_size").is_some();
@@ -88,6 +94,7 @@ impl<'a> Converter<'a> {
                 self.ledger
                     .differs(&it.origin, "a request with a body gets 413")
             });
+
             keys.push((
                 "max_body",
                 if drops_body.is_some() {
@@ -97,6 +104,7 @@ impl<'a> Converter<'a> {
                 },
             ));
         }
+
         let pages = self.error_pages(&requests, &keys);
         keys.extend((!pages.is_empty()).then(|| ("errors", pages.into())));
         self.add_rule(&requests, keys, rules);
@@ -114,6 +122,7 @@ impl<'a> Converter<'a> {
             .location
             .directive
             .is_some_and(|it| it.arg(0).starts_with('@'));
+
         requests
             .earlier_size
             .clone()
@@ -136,6 +145,7 @@ impl<'a> Converter<'a> {
             }
             return;
         }
+
         if let Some((page, named)) = self.named_error_page(requests, directive.arg(0))
             && directive.args.len() == 1
         {
@@ -147,6 +157,7 @@ impl<'a> Converter<'a> {
                 rules,
             );
         }
+
         if directive
             .args
             .iter()
@@ -158,6 +169,7 @@ impl<'a> Converter<'a> {
                 "`$server_name` is a pattern here, so the requested host takes its place",
             );
         }
+
         let resolved = |index: usize| requests.resolve(directive.arg(index));
         let mut keys = match directive.arg(0).parse::<u16>() {
             Err(_) => self.redirect(requests, directive, &resolved(0), 302),
@@ -180,6 +192,7 @@ impl<'a> Converter<'a> {
                 vec![("respond", respond)]
             }
         };
+
         keys.extend(requests.earlier_guards.iter().cloned());
         self.add_rule(requests, keys, rules);
     }
@@ -195,15 +208,18 @@ impl<'a> Converter<'a> {
             );
             body = body.replace("$(", "(");
         }
+
         let added = requests
             .scope
             .all(&["add_header"])
             .into_iter()
             .find(|it| it.arg(0).eq_ignore_ascii_case("content-type"));
+
         let default = requests
             .scope
             .one("default_type")
             .inspect(|it| self.ledger.converted(&it.origin));
+
         match added
             .map(|it| it.arg(1))
             .or(default.map(|it| it.arg(0)))
@@ -234,6 +250,7 @@ impl<'a> Converter<'a> {
                 rest.find(start)
             }
         };
+
         let ends = [
             "/",
             "?",
@@ -244,6 +261,7 @@ impl<'a> Converter<'a> {
             "$(is_args)",
         ]
         .map(begins_path);
+
         let end = ends
             .into_iter()
             .flatten()
@@ -253,6 +271,7 @@ impl<'a> Converter<'a> {
         let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
         let own_query = without_own_query(rest);
         let keeps_query = own_query.is_some() || rest.ends_with("$(request_uri)");
+
         let path = own_query
             .unwrap_or(rest)
             .replace("$(request_uri)", "$(uri)");
@@ -261,6 +280,7 @@ impl<'a> Converter<'a> {
         } else {
             path
         };
+
         let path = path.replace("$(uri)", &requests.paths.template());
         let keeps_path = path == requests.paths.template();
         let path = Some(path).filter(|path| !path.contains("$("));
@@ -270,6 +290,7 @@ impl<'a> Converter<'a> {
         let is_known = (keeps_host || !host.contains("$(") && !has_capture(host))
             && !port.contains("$(")
             && !host.contains('@');
+
         let Some(path) =
             path.filter(|path| is_known && (path.is_empty() || path.starts_with(['/', '{', '?'])))
         else {
@@ -277,11 +298,13 @@ impl<'a> Converter<'a> {
                 .close_always(&directive.origin, "`redirect` cannot express this address");
             return Keys::new();
         };
+
         let path = if keeps_path {
             String::new()
         } else {
             with_slash(&path)
         };
+
         let mut redirect = json!({ "status": status });
         if ["http", "https"].contains(&scheme) && !keeps_host || scheme.is_empty() && !keeps_path {
             redirect["to"] = text(&if scheme.is_empty() {
@@ -295,6 +318,7 @@ impl<'a> Converter<'a> {
             } else {
                 ""
             };
+
             for (key, value) in [
                 ("scheme", scheme),
                 ("host", if keeps_host { "" } else { host }),
@@ -308,9 +332,11 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+
         if !keeps_query {
             redirect["query"] = "drop".into();
         }
+
         vec![("redirect", redirect)]
     }
 }

@@ -42,6 +42,7 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+
         asked
     }
 
@@ -57,10 +58,12 @@ impl<'a> Converter<'a> {
             self.ledger.close(&request.origin, why);
             return None;
         };
+
         self.ledger.differs(
             &request.origin,
             "callers get the service's own refusal, and 503 if it fails",
         );
+
         let mut keys: Keys = vec![
             ("type", "external".into()),
             ("url", text(&url)),
@@ -68,6 +71,7 @@ impl<'a> Converter<'a> {
         ];
         let mut same = Vec::new();
         let mut renamed = Map::new();
+
         // The named location behind `try_files` has the variables, too.
         let behind = requests
             .location
@@ -75,6 +79,7 @@ impl<'a> Converter<'a> {
             .own()
             .one("try_files")
             .and_then(|it| self.named.get(&**it.args.last()?));
+
         for set in behind
             .map_or(&requests.scope, |named| &named.scope)
             .all(&["proxy_set_header"])
@@ -86,6 +91,7 @@ impl<'a> Converter<'a> {
                 None => {}
             }
         }
+
         keys.extend((!same.is_empty()).then(|| ("endpoint_headers", same.into())));
         keys.extend((!renamed.is_empty()).then(|| ("renamed_headers", renamed.into())));
         keys.extend(
@@ -93,11 +99,13 @@ impl<'a> Converter<'a> {
                 .into_iter()
                 .flat_map(|login| [("login", text(&login)), ("login_for", "all".into())]),
         );
+
         let name = request
             .arg(0)
             .split('/')
             .find(|word| !["", "internal"].contains(word))
             .unwrap_or("auth");
+
         Some(self.output.define("auth", name, keys))
     }
 
@@ -133,14 +141,17 @@ impl<'a> Converter<'a> {
                 None => return None,
             }
         }
+
         if answer_header(&target).is_some_and(|name| name == "location") {
             self.ledger.converted(origin);
             return Some("{location}".into());
         }
+
         let target = target
             .replace("$(http_host)", "$(host)")
             .replace("$(forwarded_proto)", "$(scheme)")
             .replace("$(escaped_url)", "{url}");
+
         let own = [
             "$(scheme)://$(host)".to_string(),
             format!("{}://$(host)", requests.variables.facts.get("scheme")?),
@@ -153,15 +164,18 @@ impl<'a> Converter<'a> {
             .find_map(|origin| login.strip_prefix(origin))
             .unwrap_or(&login)
             .replace("$(request_uri)", "{path}");
+
         login = login.replace("$(request_method)", "{method}");
         if login.contains("$(") || !login.starts_with(['/', 'h', '$']) {
             return None;
         }
+
         self.ledger.differs(
             origin,
             "the redirect is a 302 with only the headers that have `always`, and the address to \
              return to is escaped in it",
         );
+
         Some(login)
     }
 
@@ -169,6 +183,7 @@ impl<'a> Converter<'a> {
         if target.contains(['$', '?']) {
             return None;
         }
+
         let location = self.location_of(target)?;
         let own = location.scope.own();
         self.ledger.reasons.extend(own.closed.iter().cloned());
@@ -178,11 +193,13 @@ impl<'a> Converter<'a> {
         {
             return None;
         }
+
         let pass = location.pass()?;
         let mut inner = requests.in_location(&location);
         for set in own.all("set") {
             inner.variables.set(set.arg(0), &inner.resolve(set.arg(1)));
         }
+
         let changes = location
             .scope
             .one("proxy_method")
@@ -191,6 +208,7 @@ impl<'a> Converter<'a> {
                 .scope
                 .one("proxy_pass_request_headers")
                 .is_some_and(|it| it.arg(0) == "off");
+
         for set in location.scope.all(&["proxy_set_header"]) {
             let name = set.arg(0).to_ascii_lowercase();
             if FOR_REDIRECTS.contains(&&*name) {
@@ -202,6 +220,7 @@ impl<'a> Converter<'a> {
                 return None;
             }
         }
+
         let resolved = inner.resolve(pass.arg(0));
         let destination = Destination::parse(&resolved)
             .filter(|it| !changes && !it.uri.contains('$') && !it.authority.starts_with("unix:"))?;
@@ -210,6 +229,7 @@ impl<'a> Converter<'a> {
             uri if pass.arg(0).contains('$') && resolved != pass.arg(0) => uri.into(),
             uri => format!("{uri}{}", target.strip_prefix(location.start.as_deref()?)?),
         };
+
         let mut endpoint = destination.endpoint();
         if let Some((upstream, block)) = self
             .upstreams
@@ -222,8 +242,10 @@ impl<'a> Converter<'a> {
                     "only its first server is asked about callers",
                 );
             }
+
             endpoint = destination.endpoint_of(block.all("server").first()?);
         }
+
         self.ledger.converted(&pass.origin);
         Some(endpoint + &path)
     }

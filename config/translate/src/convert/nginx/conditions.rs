@@ -51,10 +51,12 @@ impl<'t> Condition<'t> {
         if step.name() != "if" {
             return None;
         }
+
         let mut words: Vec<&str> = step.args.iter().map(String::as_str).collect();
         *words.first_mut()? = words.first()?.strip_prefix('(')?;
         *words.last_mut()? = words.last()?.strip_suffix(')')?;
         words.retain(|word| !word.is_empty());
+
         let operator = words.get(1).copied().unwrap_or_default();
         let comparison = match (
             operator.trim_start_matches('!'),
@@ -66,6 +68,7 @@ impl<'t> Condition<'t> {
             ("~" | "~*", [pattern]) => Comparison::Matches(pattern, operator.ends_with('*')),
             _ => return None,
         };
+
         Some(Self {
             variable: words.first().filter(|word| word.starts_with('$'))?,
             comparison,
@@ -90,9 +93,11 @@ impl Comparison<'_> {
             ))
             .ok()?,
         };
+
         let Some(found) = regex.captures(text) else {
             return Some(None);
         };
+
         let mut groups = Vec::new();
         for (index, name) in regex.capture_names().enumerate().skip(1) {
             let value = found.get(index).map_or("", |group| group.as_str());
@@ -103,6 +108,7 @@ impl Comparison<'_> {
                     .map(|name| (name, value.into())),
             );
         }
+
         Some(Some(groups))
     }
 
@@ -138,12 +144,14 @@ pub(super) fn holds_for(step: &Directive, method: &str) -> Option<bool> {
         let names = |method: &str| step.args.iter().any(|arg| arg.eq_ignore_ascii_case(method));
         return Some(!(names(method) || method == "HEAD" && names("GET")));
     }
+
     let condition = Condition::of(step).filter(|it| it.variable == "$request_method")?;
     let has_variable =
         matches!(condition.comparison, Comparison::Equals(value) if value.contains('$'));
     if has_variable {
         return None;
     }
+
     Some(condition.comparison.groups(method)?.is_some() != condition.is_negated)
 }
 
@@ -160,6 +168,7 @@ pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec
         .iter()
         .flat_map(|it| &it.args)
         .flat_map(|arg| arg.split(|it: char| !it.is_ascii_alphabetic()));
+
     let is_further = |word: &&str| {
         word.len() > 2 && !METHODS.contains(word) && !["TRACE", "CONNECT"].contains(word)
     };
@@ -168,17 +177,20 @@ pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec
         .chain(methods.iter().map(|it| &**it))
         .filter(is_further)
         .collect();
+
     let requests = |method: &str| {
         conditions
             .iter()
             .map(|condition| holds_for(condition, method))
             .collect::<Vec<_>>()
     };
+
     // A route for GET also takes HEAD, unless another one names it.
     let is_apart = |method: &&str| {
         requests(method) != requests(OTHER_METHOD)
             || *method == "HEAD" && requests("HEAD") != requests("GET")
     };
+
     let is_named = |method: &&str| {
         if methods.is_empty() {
             is_apart(method)
@@ -186,6 +198,7 @@ pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec
             methods.iter().any(|own| own == method)
         }
     };
+
     let mut groups: Vec<Vec<String>> = Vec::new();
     for method in METHODS.into_iter().chain(further).filter(is_named) {
         match groups
@@ -196,9 +209,11 @@ pub(super) fn method_groups(steps: &[&Directive], methods: &[String]) -> Vec<Vec
             None => groups.push(vec![method.into()]),
         }
     }
+
     for group in &mut groups {
         group.sort();
     }
+
     groups.extend(methods.is_empty().then(Vec::new));
     groups
 }
@@ -233,6 +248,7 @@ impl<'a> Converter<'a> {
             }
             other => other,
         };
+
         if resolved == "$(http_host)"
             && ["80", "443"].contains(&&**requests.variables.facts.get("server_port")?)
         {
@@ -240,6 +256,7 @@ impl<'a> Converter<'a> {
                 .differs(&step.origin, "the host is compared without a port");
             resolved = "$(host)".into();
         }
+
         let Some(text) = requests.variables.known(&resolved) else {
             // Each host that is compared with has routes of its own.
             let is_other_host = resolved == "$(host)"
@@ -247,6 +264,7 @@ impl<'a> Converter<'a> {
                     comparison,
                     Comparison::Equals(_) | Comparison::EqualsInAnyCase(_)
                 );
+
             let is_filled = resolved.starts_with('/') || resolved.starts_with("http");
             return if is_other_host {
                 Some(false)
@@ -254,10 +272,12 @@ impl<'a> Converter<'a> {
                 (is_filled && matches!(comparison, Comparison::IsSet)).then_some(true)
             };
         };
+
         let groups = comparison.groups(&text)?;
         if let Some(groups) = groups.clone().filter(|groups| !groups.is_empty()) {
             requests.variables.set_groups(groups.into_iter().collect());
         }
+
         Some(groups.is_some())
     }
 
@@ -282,11 +302,13 @@ impl<'a> Converter<'a> {
         {
             return None;
         }
+
         let exact = if let Comparison::Equals(value) = comparison {
             Some(value)
         } else {
             None
         };
+
         let mut wanted = match comparison {
             Comparison::Equals("") | Comparison::EqualsInAnyCase("") => {
                 Some(json!({ "present": false }))
@@ -295,6 +317,7 @@ impl<'a> Converter<'a> {
                 .map(Value::from)
                 .or_else(|| Some(json!({ "regex": comparison.regex()? }))),
         };
+
         let (is_header, field) = match name.split_once('_').unwrap_or((name, "")) {
             ("uri", "") | ("document" | "request", "uri") => {
                 return self.divide_by_path(requests, step, name, comparison, guards);
@@ -321,15 +344,18 @@ impl<'a> Converter<'a> {
             }
             _ => return None,
         };
+
         if is_forwarding_header(&field) && guards {
             return None;
         }
+
         if is_forwarding_header(&field) && !self.has_trusted_proxies() {
             self.ledger.differs(
                 &step.origin,
                 "the header counts only from a proxy that you add to `trusted_proxies`",
             );
         }
+
         let wanted = wanted?;
         let test = format!("{name} {wanted}");
         let mut fitting = requests.clone();
@@ -352,6 +378,7 @@ impl<'a> Converter<'a> {
                 } else {
                     comparison.groups(earlier.as_str()?)?.is_some()
                 };
+
                 return Some(Divided {
                     fitting: Vec::from_iter(fits.then(|| requests.clone())),
                     others: (!fits).then(|| requests.clone()),
@@ -366,8 +393,10 @@ impl<'a> Converter<'a> {
             }
             None => {}
         }
+
         let mut others = requests.clone();
         others.failed.push(test);
+
         Some(Divided {
             fitting: vec![fitting],
             others: Some(others),
@@ -388,10 +417,12 @@ impl<'a> Converter<'a> {
             Comparison::EqualsInAnyCase(path) => (format!("^{}$", escape(path)), guards),
             Comparison::Matches(pattern, ignores_case) => (pattern.to_string(), ignores_case),
         };
+
         if matches!(comparison, Comparison::EqualsInAnyCase(_)) && !guards {
             self.ledger
                 .differs(&step.origin, "paths are compared in their letter case");
         }
+
         if name == "request_uri" {
             // It is the text that the caller has sent, with the query.
             let only_begins = listed_paths(&pattern)
@@ -403,11 +434,13 @@ impl<'a> Converter<'a> {
             {
                 return None;
             }
+
             self.ledger.differs(
                 &step.origin,
                 "the path is compared in normal form, and without the query",
             );
         }
+
         let uses_groups = step
             .block
             .iter()
@@ -416,6 +449,7 @@ impl<'a> Converter<'a> {
         let Matched { parts, is_for_all } = self
             .matched(requests, &pattern, ignores_case, uses_groups)
             .ok()?;
+
         Some(Divided {
             fitting: parts,
             others: (!is_for_all).then(|| requests.clone()),

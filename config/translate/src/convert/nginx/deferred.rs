@@ -27,6 +27,7 @@ pub(super) struct Computation<'a> {
 fn only_sets(step: &Directive) -> bool {
     let is_set =
         |it: &Directive| it.name() == "set" && !["$args", "$limit_rate"].contains(&it.arg(0));
+
     // A named group is a variable, too.
     is_set(step)
         || step.name() == "if"
@@ -47,6 +48,7 @@ pub(super) fn captured_variables(directives: &[Directive]) -> Names {
     let groups = texts
         .flat_map(|text| text.split("(?").skip(1))
         .filter_map(|group| group.split(['<', '>', '\'']).nth(1));
+
     groups
         .map(str::to_ascii_lowercase)
         .chain(
@@ -67,6 +69,7 @@ impl<'a> Converter<'a> {
         if self.needs_steps_in_order(steps, server) {
             return Vec::new();
         }
+
         // `break` and `rewrite … last` skip the steps after them, and any `rewrite` changes what
         // those before them have read.
         let has_rewrite = |step: &&Directive| {
@@ -75,17 +78,20 @@ impl<'a> Converter<'a> {
                 .chain(&step.block)
                 .any(|it| ["rewrite", "break"].contains(&it.name()))
         };
+
         let first_rewrite = steps
             .iter()
             .copied()
             .find(has_rewrite)
             .map(|step| step.origin.serial);
+
         let mut all: Vec<Computation<'a>> = Vec::new();
         for step in steps.iter() {
             let (variables, others): (Names, Names) = self
                 .mentioned([*step])
                 .into_iter()
                 .partition(|name| self.assigned.contains(name));
+
             let is_fixed = |name: &String| {
                 [
                     "http",
@@ -99,6 +105,7 @@ impl<'a> Converter<'a> {
                 .iter()
                 .any(|it| name.starts_with(it))
             };
+
             let mut joined = Computation {
                 steps: vec![step],
                 reads_target: !others.iter().all(is_fixed),
@@ -109,9 +116,11 @@ impl<'a> Converter<'a> {
                 joined.variables.extend(other.variables);
                 joined.reads_target |= other.reads_target;
             }
+
             joined.steps.sort_by_key(|step| step.origin.serial);
             all.push(joined);
         }
+
         let is_plain = |step: &&Directive| {
             let mut targets = [*step]
                 .into_iter()
@@ -121,12 +130,14 @@ impl<'a> Converter<'a> {
                 && first_rewrite.is_none_or(|first| step.origin.serial < first)
                 && targets.all(|it| self.assigned.contains(&variable_name(it.arg(0))))
         };
+
         all.retain(|it| {
             it.steps.iter().any(|step| step.name() == "if")
                 && it.steps.iter().all(is_plain)
                 && it.variables.is_disjoint(&self.captured)
                 && !(it.reads_target && first_rewrite.is_some())
         });
+
         if !all.is_empty() {
             let inherited = server
                 .blocks()
@@ -134,6 +145,7 @@ impl<'a> Converter<'a> {
                 .copied()
                 .filter(|it| !STEPS.contains(&it.name()));
             let inherited: Vec<_> = inherited.collect();
+
             // Such a directive may lead to a `rewrite` before a location reads the variable.
             let may_leave = inherited
                 .iter()
@@ -143,11 +155,13 @@ impl<'a> Converter<'a> {
                 it.variables.is_disjoint(&inherited) && !(it.reads_target && may_leave)
             });
         }
+
         steps.retain(|step| {
             !all.iter()
                 .flat_map(|it| &it.steps)
                 .any(|other| std::ptr::eq(*other, *step))
         });
+
         all.into_iter().map(Rc::new).collect()
     }
 
@@ -164,10 +178,12 @@ impl<'a> Converter<'a> {
             .chain(steps.iter().copied())
             .flat_map(|it| [it].into_iter().chain(&it.block))
             .collect();
+
         let has_error_page = server
             .blocks()
             .flat_map(|block| &block.in_order)
             .any(|it| it.name() == "error_page");
+
         all.iter().any(|it| match it.name() {
             "set" => !self.assigned.contains(&variable_name(it.arg(0))),
             "rewrite" => has_error_page && !["break", "redirect", "permanent"].contains(&it.arg(2)),
@@ -215,6 +231,7 @@ impl<'a> Converter<'a> {
             if directive.name() == "if" {
                 directives.extend(&directive.block);
             }
+
             if ["auth_request", "error_page", "try_files"].contains(&directive.name()) {
                 let target = directive
                     .args
@@ -226,6 +243,7 @@ impl<'a> Converter<'a> {
                         || it.directive.is_some_and(|it| it.arg(0) == target)
                         || it.paths.contains(target)
                 };
+
                 directives.extend(
                     others
                         .extract_if(.., |it| is_reached(it))
@@ -233,6 +251,7 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+
         self.mentioned(
             directives
                 .into_iter()
@@ -253,6 +272,7 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+
         names
     }
 }

@@ -215,6 +215,7 @@ pub(super) fn treatment(name: &str, args: &[String], block: BlockKind) -> Treatm
             .find(|(names, _)| has(names))
             .map(|(_, text)| *text)
     };
+
     let mut forms = CONVERTED.iter().filter(|(.., names)| has(names)).peekable();
     if forms.peek().is_some() {
         let fits = forms.any(|(blocks, least, most, _)| {
@@ -226,6 +227,7 @@ pub(super) fn treatment(name: &str, args: &[String], block: BlockKind) -> Treatm
             Treatment::Closes("nginx does not take it here, or not with these arguments")
         };
     }
+
     match (text(DIFFERENT), text(LOST)) {
         _ if NEEDLESS_WITH
             .iter()

@@ -49,6 +49,7 @@ impl<'a> Converter<'a> {
             page.and_then(|page| page.new_status?.parse().ok())
         };
         respond["status"] = new_status.unwrap_or(status).into();
+
         vec![("respond", respond)]
     }
 
@@ -75,6 +76,7 @@ impl<'a> Converter<'a> {
                 .enabled("proxy_intercept_errors")
                 .inspect(|it| self.ledger.converted(&it.origin))
                 .is_some();
+
         let has_fallback = keys.iter().any(|(key, files)| {
             *key == "files" && (has("service") || files.get("fallback").is_some())
         });
@@ -89,6 +91,7 @@ impl<'a> Converter<'a> {
             let Some(page) = page_for(requests, status) else {
                 continue;
             };
+
             let can_occur = match &**status {
                 // The provider has it as `login`.
                 "401"
@@ -115,21 +118,25 @@ impl<'a> Converter<'a> {
                         .contains(&&**status)
                 }
             };
+
             let Some(mut body) = can_occur.then(|| self.page_body(requests, &page)).flatten()
             else {
                 continue;
             };
+
             if page.new_status.is_some_and(|new| {
                 new != status && !(new.is_empty() && self.returns(&page, status))
             }) {
                 self.ledger
                     .differs(&page.directive.origin, "errors keep their status");
             }
+
             if intercepts {
                 body["endpoint"] = true.into();
             }
             pages.insert(status.clone(), body);
         }
+
         let are_alike = ["502", "503", "504"].iter().all(|status| {
             pages
                 .get(*status)
@@ -140,6 +147,7 @@ impl<'a> Converter<'a> {
             pages.retain(|status, own| !status.starts_with('5') || *own != page);
             pages.insert("5xx".into(), page);
         }
+
         pages
     }
 
@@ -160,6 +168,7 @@ impl<'a> Converter<'a> {
                 .iter()
                 .all(|name| it.scope.own().one(name).is_none() || it.modifier == Modifier::Server)
         });
+
         let inner = location.map(|location| requests.in_location(&location));
         let returning = inner.as_ref().and_then(|it| it.scope.own().one("return"));
         if let Some((inner, returning)) = inner
@@ -170,6 +179,7 @@ impl<'a> Converter<'a> {
             self.ledger.converted(origin);
             return Some(self.body(inner, returning));
         }
+
         let added = |requests: &RequestSet<'a>| {
             requests
                 .scope
@@ -177,12 +187,14 @@ impl<'a> Converter<'a> {
                 .first()
                 .map(|first| first.origin.serial)
         };
+
         let has_other_headers = inner
             .as_ref()
             .is_some_and(|inner| added(inner) != added(requests));
         let is_file = |inner: &RequestSet<'a>| {
             returning.is_none() && inner.pass.is_none() && page.target.starts_with('/')
         };
+
         let Some(file) = inner
             .filter(is_file)
             .and_then(|inner| self.page_file(requests, &inner, page.target))
@@ -194,6 +206,7 @@ impl<'a> Converter<'a> {
             );
             return None;
         };
+
         // shoal does not start without a file that its configuration names.
         let content = self.source.read(Path::new(&file)).ok();
         if !content.is_some_and(|content| {
@@ -208,6 +221,7 @@ impl<'a> Converter<'a> {
             );
             return None;
         }
+
         self.ledger.converted(origin);
         if has_other_headers {
             self.ledger.differs(
@@ -215,6 +229,7 @@ impl<'a> Converter<'a> {
                 "the page has the headers of this location, and not of its own",
             );
         }
+
         Some(json!({ "file": file }))
     }
 
@@ -237,6 +252,7 @@ impl<'a> Converter<'a> {
                     .is_some_and(|it| it.origin == own.origin)
             })
         });
+
         let below = if root.name() == "root" {
             target
         } else {

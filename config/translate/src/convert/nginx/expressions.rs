@@ -46,6 +46,7 @@ impl<'a> Converter<'a> {
         let is_computed =
             |name: &str| self.maps.contains_key(name) || variables.computed.contains_key(name);
         super::values::variables_in(resolved).find(|name| is_computed(name))?;
+
         let text = self.in_cel(variables, header, resolved, Use::Value)?;
         let may_be_empty = [
             "? \"\"",
@@ -109,6 +110,7 @@ impl<'a> Converter<'a> {
             &variables.resolve(variable),
             Use::Refusal,
         )?;
+
         Some(match comparison {
             Comparison::IsSet => format!("{text} in [\"\", \"0\"]"),
             Comparison::Equals(value) | Comparison::Matches(value, _)
@@ -152,6 +154,7 @@ impl<'a> Converter<'a> {
             },
             &mut maps,
         )?;
+
         for map in maps {
             if text.contains("\"x-forwarded-") && !self.has_trusted_proxies() {
                 self.ledger.differs(
@@ -162,6 +165,7 @@ impl<'a> Converter<'a> {
                 self.ledger.converted(&map.origin);
             }
         }
+
         Some(text)
     }
 
@@ -181,6 +185,7 @@ impl<'a> Converter<'a> {
             } else {
                 piece.split_once(')')?
             };
+
             if index > 0 {
                 parts.push(self.variable_in_cel(variable, name, reading, maps)?);
             }
@@ -191,6 +196,7 @@ impl<'a> Converter<'a> {
                 parts.push(json!(literal).to_string());
             }
         }
+
         Some(if parts.len() == 1 {
             parts.remove(0)
         } else {
@@ -208,6 +214,7 @@ impl<'a> Converter<'a> {
         if let Some(computed) = reading.variables.computed.get(variable) {
             return computed.clone();
         }
+
         if let Some(map) = self.maps.get(variable) {
             maps.push(map);
             let reading = Some(Reading {
@@ -221,6 +228,7 @@ impl<'a> Converter<'a> {
                 self.map_in_cel(map, name, reading, maps)
             };
         }
+
         let is_value = reading.used_for == Use::Value;
         let (table, field) = match variable.split_once('_').unwrap_or((variable, "")) {
             ("request", "method") => return Some("method".into()),
@@ -239,6 +247,7 @@ impl<'a> Converter<'a> {
                     .map(|fact| json!(fact).to_string());
             }
         };
+
         let is_removed = is_forwarding_header(&field)
             || matches!(&*field, "connection" | "upgrade" | "te" | "x-request-id");
         (is_value || !is_removed).then(|| format!("{table}[?{}].orValue(\"\")", json!(field)))
@@ -257,11 +266,13 @@ impl<'a> Converter<'a> {
             reading,
             maps,
         )?;
+
         let Entries { keys, default } = maps::entries(map)?;
         let mut value = |written: &str| {
             self.text_in_cel(&reading.variables.resolve(written), name, reading, maps)
         };
         let default = value(default)?;
+
         // A header, or something else in its place.
         if let ([(Comparison::EqualsInAnyCase(""), own)], Some(optional)) =
             (&keys[..], source.strip_suffix(".orValue(\"\")"))
@@ -269,6 +280,7 @@ impl<'a> Converter<'a> {
         {
             return Some(format!("{optional}.orValue({})", value(own)?));
         }
+
         let mut choices = String::new();
         for (key, own) in keys {
             let fits = match key {
@@ -298,11 +310,13 @@ impl<'a> Converter<'a> {
                 },
                 Comparison::IsSet | Comparison::Equals(_) => return None,
             };
+
             choices += &format!("{fits} ? {} : ", value(own)?);
             if choices.len() > LENGTH_MAX {
                 return None;
             }
         }
+
         Some(format!("({choices}{default})"))
     }
 }
@@ -323,6 +337,7 @@ fn geo_in_cel(geo: &Directive) -> Option<String> {
             ),
         }
     }
+
     entries.sort_by_key(|(network, _)| Reverse(network.prefix_len()));
     let choices: String = entries
         .iter()
@@ -333,6 +348,7 @@ fn geo_in_cel(geo: &Directive) -> Option<String> {
             )
         })
         .collect();
+
     (is_by_caller && choices.len() <= LENGTH_MAX).then(|| format!("({choices}{})", json!(default)))
 }
 

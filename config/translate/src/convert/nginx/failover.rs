@@ -37,11 +37,13 @@ impl<'a> Converter<'a> {
         for directive in [next, tries].into_iter().flatten() {
             self.ledger.converted(&directive.origin);
         }
+
         let is_off = next.is_some_and(|it| it.has_arg("off"));
         if let Some(next) = next {
             if next.has_arg("non_idempotent") {
                 self.ledger.differs(&next.origin, NO_REPEATED_POST);
             }
+
             if !(is_off || next.has_arg("error") && next.has_arg("timeout")) {
                 self.ledger.differs(
                     &next.origin,
@@ -49,6 +51,7 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+
         let statuses = retried_statuses(next.iter().flat_map(|it| &it.args).map(String::as_str));
         let allowed = retries_for(tries.and_then(|it| it.arg(0).parse().ok()).unwrap_or(0));
         let max = if is_off {
@@ -56,6 +59,7 @@ impl<'a> Converter<'a> {
         } else {
             allowed.min(retries_for(if has_name { 0 } else { servers.len() }))
         };
+
         let mut keys = vec![
             (
                 "retry",
@@ -65,6 +69,7 @@ impl<'a> Converter<'a> {
             ("outlier", self.ejection(servers, &statuses)),
         ];
         keys.extend((servers.len() > 1).then(|| ("panic_threshold", "0%".into())));
+
         // A backup gets requests only while no other server does.
         keys.extend(
             servers
@@ -72,6 +77,7 @@ impl<'a> Converter<'a> {
                 .any(|it| it.has_arg("backup"))
                 .then(|| ("locality", json!({ "spill": 100, "hysteresis": "0s" }))),
         );
+
         keys
     }
 
@@ -92,9 +98,11 @@ impl<'a> Converter<'a> {
                     .min(3_600_000),
             )
         };
+
         let [first, _, ..] = servers else {
             return json!({ "enabled": false });
         };
+
         let (fails, time) = rule(first);
         if let Some(other) = servers.iter().find(|it| rule(it) != (fails, time)) {
             self.ledger.differs(
@@ -102,15 +110,18 @@ impl<'a> Converter<'a> {
                 "`max_fails` and `fail_timeout` of the first server hold for all",
             );
         }
+
         if fails == 0 || time == 0 {
             return json!({ "enabled": false });
         }
+
         if fails > 1 {
             self.ledger.differs(
                 &first.origin,
                 "only failures in a row count towards `max_fails`",
             );
         }
+
         let after = |counted: &[u16]| {
             if counted.iter().all(|status| statuses.contains(status)) {
                 fails
@@ -118,12 +129,14 @@ impl<'a> Converter<'a> {
                 0
             }
         };
+
         if statuses.iter().any(|status| *status >= 429) && after(&[502, 503, 504]) == 0 {
             self.ledger.differs(
                 &first.origin,
                 "the statuses of `proxy_next_upstream` are retried, and take no server out",
             );
         }
+
         let time = crate::convert::toml_text::duration(time);
         json!({
             "consecutive_local_origin_failure": fails,

@@ -23,6 +23,7 @@ impl<'a> Converter<'a> {
         let behind = by_name
             .or_else(|| self.named_error_page(requests, "404"))
             .and_then(|(by, named)| self.behind_files(requests, by, &named, guards));
+
         let Some(root) = requests.scope.all(&["root", "alias"]).first().copied() else {
             // The nginx of ingress-nginx has no files either.
             if let Some(directive) = requests.location.directive
@@ -34,8 +35,10 @@ impl<'a> Converter<'a> {
                     "it has no `root`, and shoal has no default directory",
                 );
             }
+
             return behind.unwrap_or_else(|| (requests.clone(), self.status(requests, 404)));
         };
+
         let is_tried = try_files.is_none_or(|it| it.has_arg("$uri"));
         let path_change = |keys: &Keys| {
             keys.iter()
@@ -43,6 +46,7 @@ impl<'a> Converter<'a> {
                 .cloned()
                 .collect::<Keys>()
         };
+
         let found = self.directory(requests, root).filter(|(_, change)| {
             behind
                 .as_ref()
@@ -58,8 +62,10 @@ impl<'a> Converter<'a> {
                     .ledger
                     .close_always(&root.origin, "`files` cannot say which file this is"),
             }
+
             return behind.unwrap_or_else(|| (requests.clone(), Keys::new()));
         };
+
         self.ledger.differs(
             &root.origin,
             "a directory without an index counts as missing, as do names that begin with a dot",
@@ -69,11 +75,13 @@ impl<'a> Converter<'a> {
             "files have shoal's content types, and `application/octet-stream` in place of \
              `default_type`",
         );
+
         let mut files = json!({ "folder": text(&directory) });
         let index = self.index(requests, try_files, root, guards);
         if index != "index.html" {
             files["index"] = index.into();
         }
+
         let mut headers = behind
             .as_ref()
             .map(|(behind, _)| self.file_headers(requests, behind))
@@ -82,12 +90,14 @@ impl<'a> Converter<'a> {
             self.type_of_all_files(requests)
                 .map(|content_type| ("content-type".into(), content_type.into())),
         );
+
         if !headers.is_empty() {
             files["headers"] = headers.into();
         }
         if behind.is_some() {
             files["other_methods"] = "refuse".into();
         }
+
         if let Some(precompressed) = requests
             .scope
             .enabled("gzip_static")
@@ -96,9 +106,11 @@ impl<'a> Converter<'a> {
             self.ledger.converted(&precompressed.origin);
             files["precompressed"] = true.into();
         }
+
         if let Some(try_files) = try_files {
             self.try_files(requests, try_files, root, guards, &mut files);
         }
+
         if let Some(page) = page_for(requests, "404").filter(|page| {
             behind.is_none() && page.new_status == Some("200") && page.target.starts_with('/')
         }) {
@@ -111,6 +123,7 @@ impl<'a> Converter<'a> {
                 &mut files,
             );
         }
+
         let files = vec![(
             "files",
             if files.as_object().is_some_and(|it| it.len() == 1) {
@@ -119,6 +132,7 @@ impl<'a> Converter<'a> {
                 files
             },
         )];
+
         match behind {
             Some((behind, keys)) => (behind, [files, keys].concat()),
             None => (requests.clone(), [files, change].concat()),
@@ -139,6 +153,7 @@ impl<'a> Converter<'a> {
                 .map_or(Some(directory.clone()), |start| {
                     Some(format!("{directory}{}", path.strip_prefix(start)?))
                 })?;
+
             let is_directory = requests.location.start.is_some()
                 && has_capture(&whole)
                 && !has_capture(&directory);
@@ -151,9 +166,11 @@ impl<'a> Converter<'a> {
                     .unwrap_or(whole.len())]
                     .rfind('/')?
             };
+
             path = format!("/{}", whole[end..].trim_start_matches('/'));
             directory = whole[..end].into();
         }
+
         let change = self.target_keys(requests, root, &path, true)?;
         (!directory.contains("$(") && !has_capture(&directory)).then_some((directory, change))
     }
@@ -163,6 +180,7 @@ impl<'a> Converter<'a> {
     /// `mime.types` counts as a `types` with an argument.
     fn type_of_all_files(&mut self, requests: &RequestSet<'a>) -> Option<&'a str> {
         let tables = requests.scope.all(&["types"]);
+
         // A table in `http` adds to the usual one, also where the file that includes that is not
         // converted.
         let is_usual = |table: &&Directive| {
@@ -175,10 +193,12 @@ impl<'a> Converter<'a> {
                         .iter()
                         .any(|it| it.origin == table.origin)
         };
+
         let first = tables.first()?;
         if tables.iter().any(is_usual) {
             return None;
         }
+
         let mut entries = tables.iter().flat_map(|table| &table.block).peekable();
         if entries.peek().is_none() {
             self.ledger.converted(&first.origin);
@@ -188,6 +208,7 @@ impl<'a> Converter<'a> {
                 .inspect(|it| self.ledger.converted(&it.origin));
             return Some(default.map_or("text/plain", |it| it.arg(0)));
         }
+
         if !entries.any(|entry| {
             ["include", "types"].contains(&entry.name())
                 || entry.name() == "text/html" && entry.has_arg("html")
@@ -198,6 +219,7 @@ impl<'a> Converter<'a> {
                  set `content-type`",
             );
         }
+
         None
     }
 
@@ -218,6 +240,7 @@ impl<'a> Converter<'a> {
         }) {
             self.ledger.differs(&index.origin, "only one name is tried");
         }
+
         let name = index
             .filter(|index| !index.has_arg("index.html"))
             .map_or("index.html", |index| index.arg(0));
@@ -227,10 +250,12 @@ impl<'a> Converter<'a> {
         } else {
             format!("{start}/")
         };
+
         let directories: Vec<String> = [format!("{top}folder/"), top]
             .into_iter()
             .filter(|directory| requests.paths.contains(directory))
             .collect();
+
         if directories.is_empty()
             || try_files.is_some_and(|it| {
                 !it.args
@@ -240,6 +265,7 @@ impl<'a> Converter<'a> {
         {
             return "";
         }
+
         // nginx looks the index up among the locations again.
         let own = requests.location.directive.map(|it| &it.origin);
         let exact = self
@@ -247,6 +273,7 @@ impl<'a> Converter<'a> {
             .iter()
             .map(|it| it.paths.start().to_string())
             .filter(|path| path.starts_with(start) && path.ends_with(name));
+
         let paths: Vec<String> = exact
             .chain(
                 directories
@@ -254,6 +281,7 @@ impl<'a> Converter<'a> {
                     .map(|directory| format!("{directory}{name}")),
             )
             .collect();
+
         if paths
             .iter()
             .all(|path| self.serves_alike(requests, path, root, guards))
@@ -261,16 +289,19 @@ impl<'a> Converter<'a> {
             let below = |it: &Rc<Location<'a>>| {
                 format!("{}/{name}", it.paths.start().trim_end_matches('/'))
             };
+
             let deeper: Vec<String> = self
                 .locations
                 .iter()
                 .map(below)
                 .filter(|path| path.starts_with(start))
                 .collect();
+
             let is_own_directory = |path: &str, all: &Self| {
                 all.location_of(&path[..path.len() - name.len()])
                     .is_some_and(|it| it.directive.map(|it| &it.origin) == own)
             };
+
             if deeper.iter().any(|path| {
                 is_own_directory(path, self) && !self.serves_alike(requests, path, root, guards)
             }) {
@@ -279,12 +310,15 @@ impl<'a> Converter<'a> {
                     "a directory whose index belongs to another location counts as missing",
                 );
             }
+
             return name;
         }
+
         self.ledger.lost(
             &index.unwrap_or(root).origin,
             "directories get no index here, because another location has that file",
         );
+
         ""
     }
 
@@ -304,6 +338,7 @@ impl<'a> Converter<'a> {
         else {
             return true;
         };
+
         let has_steps = ["return", "rewrite", "if", "internal", "limit_except"]
             .iter()
             .any(|name| other.scope.own().one(name).is_some());
@@ -312,6 +347,7 @@ impl<'a> Converter<'a> {
             .all(&["root", "alias"])
             .first()
             .is_some_and(|it| it.args == root.args);
+
         let is_open =
             other.closed.is_empty() && other.scope.blocks().all(|block| block.closed.is_empty());
         let is_plain = other.pass().is_none() && !has_steps && has_same_root && is_open;
@@ -337,6 +373,7 @@ impl<'a> Converter<'a> {
             it.strip_prefix("$uri")
                 .is_some_and(|end| !end.contains('$'))
         };
+
         let fixed = tried
             .extract_if(.., |it| it.starts_with('/') && !it.contains('$'))
             .count();
@@ -346,12 +383,14 @@ impl<'a> Converter<'a> {
                 "only `$uri`, extensions after it, and a file or a named location are understood",
             );
         }
+
         if fixed > 0 {
             self.ledger.lost(
                 &directive.origin,
                 "a file that answers for all paths while it exists is not looked for",
             );
         }
+
         let endings: Vec<&str> = tried
             .iter()
             .map(|it| &it["$uri".len()..])
@@ -360,12 +399,14 @@ impl<'a> Converter<'a> {
         if !endings.is_empty() {
             files["endings"] = endings.into();
         }
+
         if tried.iter().any(|it| it.starts_with("$uri/i")) && !tried.contains(&"$uri/") {
             self.ledger.differs(
                 &directive.origin,
                 "a directory without its slash is redirected before its index is served",
             );
         }
+
         if let Some(fallback) = fallback {
             self.fallback(requests, (directive, fallback), root, guards, files);
         }
@@ -385,6 +426,7 @@ impl<'a> Converter<'a> {
         } else {
             None
         };
+
         let is_same_file = other.is_none() || self.serves_alike(requests, path, root, guards);
         let below = if root.name() == "alias" {
             requests
@@ -395,12 +437,14 @@ impl<'a> Converter<'a> {
         } else {
             Some(path)
         };
+
         let (Some(file), true) = (below, is_same_file) else {
             return self.ledger.close(
                 &directive.origin,
                 "its last argument leads to a location with other settings",
             );
         };
+
         let written = |scope: &super::scope::Scope<'a>| {
             ["add_header", "expires"].map(|name| {
                 scope
@@ -410,12 +454,14 @@ impl<'a> Converter<'a> {
                     .collect::<Vec<_>>()
             })
         };
+
         if other.is_some_and(|other| written(&other.scope) != written(&requests.scope)) {
             self.ledger.differs(
                 &directive.origin,
                 &format!("in place of a missing file, {path} has the headers of this location"),
             );
         }
+
         files["fallback"] = file.trim_start_matches('/').into();
         files["fallback_for"] = "all".into();
     }
@@ -440,12 +486,14 @@ impl<'a> Converter<'a> {
                 .blocks()
                 .flat_map(|block| block.closed.clone()),
         );
+
         let own = named.scope.own();
         for set in own.all("set") {
             behind
                 .variables
                 .set(set.arg(0), &behind.resolve(set.arg(1)));
         }
+
         let has_steps = ["return", "rewrite", "if", "limit_except", "try_files"]
             .iter()
             .any(|name| own.one(name).is_some());
@@ -457,6 +505,7 @@ impl<'a> Converter<'a> {
         } else {
             None
         };
+
         let Some(pass) = pass else {
             self.ledger.close(
                 &by.origin,
@@ -465,6 +514,7 @@ impl<'a> Converter<'a> {
             );
             return None;
         };
+
         let keys = self.proxy(&behind, pass);
         Some((behind, keys))
     }

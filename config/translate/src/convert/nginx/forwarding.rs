@@ -66,9 +66,11 @@ impl<'a> Converter<'a> {
             .iter()
             .flat_map(|name| server.all(&[name]))
             .collect();
+
         for directive in &self.real_ip {
             self.ledger.converted(&directive.origin);
         }
+
         let networks = server
             .all(&[TRUSTED])
             .into_iter()
@@ -76,6 +78,7 @@ impl<'a> Converter<'a> {
         let networks: Vec<Value> = networks
             .map(|it| text(&Variables::default().resolve(it.arg(0))))
             .collect();
+
         let header = self.address_header();
         if header != "proxy_protocol" {
             self.output.add(
@@ -86,11 +89,13 @@ impl<'a> Converter<'a> {
                 ],
             );
         }
+
         if self.takes_last_address() {
             let how = "without `real_ip_recursive`, nginx takes the last address, \
                        and shoal skips those of trusted proxies";
             self.ledger.differs(&self.real_ip[0].origin, how);
         }
+
         networks
     }
 
@@ -121,6 +126,7 @@ impl<'a> Converter<'a> {
                 && networks::parse([it.arg(0)])
                     .is_some_and(|all| all.iter().any(|network| network.prefix_len() < 7))
         };
+
         if self.has_trusted_proxies() {
             self.real_ip.iter().copied().find(is_wide)
         } else {
@@ -137,6 +143,7 @@ impl<'a> Converter<'a> {
                 .required
                 .iter()
                 .any(|condition| condition.contains("client_ip"));
+
         let asks_service = requests.scope.enabled("auth_request").is_some();
         let own: Vec<&Directive> = REAL_IP
             .iter()
@@ -146,6 +153,7 @@ impl<'a> Converter<'a> {
             .iter()
             .map(|it| &it.args)
             .eq(self.real_ip.iter().map(|it| &it.args));
+
         if let Some(first) = own
             .iter()
             .chain(&self.real_ip)
@@ -158,9 +166,11 @@ impl<'a> Converter<'a> {
                 self.ledger.close(&first.origin, why)
             }
         }
+
         let Some(wide) = self.trust_in_everybody() else {
             return;
         };
+
         if asks_service {
             self.ledger.close(
                 &wide.origin,

@@ -34,6 +34,7 @@ impl NamePattern {
                 _ => regex += &literal(next),
             }
         }
+
         Some(Self {
             regex: Regex::new(&format!("^(?s:{regex})$")).ok()?,
             takes_hidden: pattern
@@ -60,6 +61,7 @@ fn class(text: &str) -> Option<(String, &str)> {
         }),
         members.chars(),
     );
+
     loop {
         let is_first = rest.as_str().len() == members.len();
         match rest.next()? {

@@ -23,6 +23,7 @@ impl<'a> Converter<'a> {
                 .and_then(|basic| self.basic(requests, basic))
                 .map(Value::from),
         );
+
         providers.extend(
             requests
                 .scope
@@ -30,14 +31,17 @@ impl<'a> Converter<'a> {
                 .and_then(|request| self.external(requests, request))
                 .map(Value::from),
         );
+
         for line in &access {
             self.ledger.converted(&line.origin);
         }
+
         let any = requests
             .scope
             .one("satisfy")
             .inspect(|it| self.ledger.converted(&it.origin))
             .filter(|it| it.arg(0) == "any" && !providers.is_empty());
+
         let mut auth = Some(providers.clone())
             .filter(|all| !all.is_empty())
             .map(|all| {
@@ -47,6 +51,7 @@ impl<'a> Converter<'a> {
                     json!({ "all": all })
                 }
             });
+
         let mut keys = Keys::new();
         if any.is_none() {
             keys = self.networks(requests, &access)?;
@@ -60,6 +65,7 @@ impl<'a> Converter<'a> {
                 args: vec!["all".into()],
                 block: Vec::new(),
             });
+
             let exempt = end
                 .as_ref()
                 .and_then(|end| self.networks(requests, &[&access[..], &[end]].concat()));
@@ -74,6 +80,7 @@ impl<'a> Converter<'a> {
                 Some(_) => None,
             };
         }
+
         let limits = self.limits(requests);
         keys.extend((!limits.is_empty()).then(|| ("limit", one_or_many(limits))));
         self.check_trust(
@@ -81,6 +88,7 @@ impl<'a> Converter<'a> {
             !keys.is_empty() || any.is_some() && !access.is_empty(),
         );
         keys.extend(auth.map(|auth| ("auth", auth)));
+
         Some(self.with_earlier_guards(requests, keys))
     }
 
@@ -102,6 +110,7 @@ impl<'a> Converter<'a> {
                 (_, None) => {}
             }
         }
+
         keys
     }
 
@@ -118,8 +127,10 @@ impl<'a> Converter<'a> {
                     it.to_string()
                 }
             };
+
             IpNet::aggregate(&list.to_vec()).iter().map(text).collect()
         };
+
         let mut variables = Vec::new();
         for line in access.iter().filter(|line| line.arg(0) != "unix:") {
             let is_allow = line.name() == "allow";
@@ -127,20 +138,24 @@ impl<'a> Converter<'a> {
             if written == "all" && is_allow {
                 break;
             }
+
             if written == "all" {
                 let mut allow = texts(&allowed);
                 allow.as_array_mut()?.extend(variables.clone());
                 return (allow != json!([])).then(|| vec![("allow", allow)]);
             }
+
             if written.contains("${") && is_allow && denied.is_empty() {
                 variables.push(text(&written));
                 continue;
             }
+
             let (own, earlier) = if is_allow {
                 (&mut allowed, &denied)
             } else {
                 (&mut denied, &allowed)
             };
+
             match networks::parse([&*written])
                 .and_then(|network| networks::without_all(network, earlier))
             {
@@ -151,6 +166,7 @@ impl<'a> Converter<'a> {
                 ),
             }
         }
+
         Some(if denied.is_empty() {
             Keys::new()
         } else {
@@ -169,12 +185,14 @@ impl<'a> Converter<'a> {
                 .close(&basic.origin, "it needs one fixed file of users");
             return None;
         };
+
         self.ledger.converted(&file.origin);
         self.ledger.differs(
             &basic.origin,
             "endpoints get the user in `X-Shoal-Client`, and no `Authorization`; \
              the realm is `shoal`",
         );
+
         Some(self.output.define(
             "auth",
             "users",
@@ -195,6 +213,7 @@ fn all_but(denied: &Value) -> Value {
     let rest = networks::parse(["0.0.0.0/0", "::/0"])
         .zip(denied)
         .and_then(|(all, denied)| networks::without_all(all, &denied));
+
     rest.unwrap_or_default()
         .iter()
         .map(ToString::to_string)

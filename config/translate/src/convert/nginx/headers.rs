@@ -49,10 +49,12 @@ impl<'a> Converter<'a> {
             let value = requests.resolve(directive.arg(1));
             let is_callers_own =
                 value == format!("$(http_{})", name.replace('-', "_")) && name != "host";
+
             // shoal passes on what a trusted proxy has sent, where nginx replaces it.
             let replaces_proxys = self.has_trusted_proxies()
                 && (name == "x-forwarded-host" && value != "$(forwarded_host)"
                     || value == "$(remote_addr)");
+
             if name == "x-forwarded-proto" && value == "$(scheme)" && self.has_trusted_proxies() {
                 self.ledger.differs(
                     &directive.origin,
@@ -67,6 +69,7 @@ impl<'a> Converter<'a> {
                     "the header counts only from a proxy that you add to `trusted_proxies`",
                 );
             }
+
             if name == "x-request-id" && value == "$(request_id)" {
                 // ingress-nginx keeps it, too.
                 if !self.is_for_ingress {
@@ -75,12 +78,14 @@ impl<'a> Converter<'a> {
                 }
                 continue;
             }
+
             if OF_CONNECTION.contains(&&*name)
                 || SENT_ANYWAY.contains(&(&name, &value)) && !replaces_proxys
                 || is_callers_own
             {
                 continue;
             }
+
             self.ledger.converted(&directive.origin);
             match (&*name, &*value) {
                 (
@@ -110,17 +115,20 @@ impl<'a> Converter<'a> {
                                     + ", which the endpoint may rely on"),
                             );
                         }
+
                         removed.push(name);
                     }
                 },
             }
         }
+
         let (more_set, more_removed) = self.more_headers(
             requests,
             ["more_set_input_headers", "more_clear_input_headers"],
         );
         set.extend(more_set);
         removed.extend(more_removed);
+
         let mut keys = Keys::new();
         keys.extend((!set.is_empty()).then(|| ("request.set", set.into())));
         keys.extend((!removed.is_empty()).then(|| ("request.remove", removed.into())));
@@ -129,6 +137,7 @@ impl<'a> Converter<'a> {
             self.ledger.converted(&headers.origin);
             keys.push(("request.keep", json!([])));
         }
+
         if let Some(method) = requests
             .scope
             .one("proxy_method")
@@ -137,6 +146,7 @@ impl<'a> Converter<'a> {
             self.ledger.differs(&method.origin, "HEAD stays as it is");
             keys.push(("request.method", method.arg(0).into()));
         }
+
         let hidden = requests
             .scope
             .all(&[&pass.name().replace("pass", "hide_header")]);
@@ -146,6 +156,7 @@ impl<'a> Converter<'a> {
             .map(|it| it.arg(0).to_ascii_lowercase())
             .collect();
         keys.extend((!hidden.is_empty()).then(|| ("response.remove", hidden.into())));
+
         (keys, host)
     }
 
@@ -163,17 +174,20 @@ impl<'a> Converter<'a> {
         if let Some(expression) = self.mapped_origin(resolved) {
             return Ok(json!({ "expr": expression }));
         }
+
         if let Some(expression) =
             self.computed_header(&requests.variables, directive.arg(0), resolved)
         {
             return Ok(json!({ "expr": expression }));
         }
+
         if resolved.contains("$(remote_user)") && requests.scope.enabled("auth_basic").is_none() {
             self.ledger.differs(
                 &directive.origin,
                 "without `auth_basic`, shoal takes no name from `Authorization`",
             );
         }
+
         let https = requests
             .variables
             .facts
@@ -195,6 +209,7 @@ impl<'a> Converter<'a> {
             .all("map")
             .iter()
             .find(|map| map.args == ["$http_origin", &variable])?;
+
         let mut patterns = Vec::new();
         for entry in &map.block {
             match (entry.name(), entry.arg(0)) {
@@ -209,12 +224,14 @@ impl<'a> Converter<'a> {
                 }),
             }
         }
+
         let pattern = Some(patterns.join("|"))
             .filter(|it| !it.is_empty() && !it.contains('"') && regex::Regex::new(it).is_ok())?;
         self.ledger.differs(
             &map.origin,
             "shoal's own errors lack the header; `cors` also covers those",
         );
+
         Some(format!(
             r#""origin" in headers && headers["origin"].matches(r"{pattern}") ? dyn(headers["origin"]) : null"#
         ))
@@ -232,6 +249,7 @@ impl<'a> Converter<'a> {
             let name = directive.arg(0).to_ascii_lowercase();
             let value = requests.resolve(directive.arg(1));
             self.ledger.converted(&directive.origin);
+
             // shoal passes on the cookies of a service that it asks.
             let is_of_service =
                 name == "set-cookie" && answer_header(&value).as_ref() == Some(&name);
@@ -242,6 +260,7 @@ impl<'a> Converter<'a> {
             {
                 continue;
             }
+
             let added = &mut all[usize::from(directive.arg(2) != "always")];
             match (
                 self.header_value(requests, directive, &value),
@@ -263,6 +282,7 @@ impl<'a> Converter<'a> {
                     .lost(&directive.origin, &values::why_refused(&variable)),
             }
         }
+
         all
     }
 
@@ -276,6 +296,7 @@ impl<'a> Converter<'a> {
             time => values::milliseconds(time.trim_start_matches('+'))
                 .map(|time| format!("max-age={}", time / 1_000)),
         };
+
         match control {
             Some(_) => self.ledger.differs(
                 &expires.origin,
@@ -286,6 +307,7 @@ impl<'a> Converter<'a> {
                 "only a fixed time can be written as `Cache-Control`",
             ),
         }
+
         control
     }
 
@@ -308,8 +330,10 @@ impl<'a> Converter<'a> {
                     .unwrap_or_default();
                 all.insert("cache-control".into(), format!("{control}{added}").into());
             }
+
             all
         });
+
         let written = |requests: &RequestSet<'a>, name: &str| {
             let of_name = requests
                 .scope
@@ -318,6 +342,7 @@ impl<'a> Converter<'a> {
                 .find(|it| it.arg(0).eq_ignore_ascii_case(name));
             of_name.or(requests.scope.one("expires"))
         };
+
         for (name, value) in of_service.iter().filter(|(_, value)| *value != "{cache}") {
             if let Some(directive) = written(behind, name)
                 && own.get(name) != Some(value)
@@ -328,6 +353,7 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+
         own.retain(|name, value| {
             let is_fixed = value.as_str().is_some_and(|text| !text.contains('{'));
             let is_shared = of_service.get(name) == Some(value);
@@ -338,6 +364,7 @@ impl<'a> Converter<'a> {
                 self.ledger
                     .lost(&directive.origin, "`files.headers` has only fixed values");
             }
+
             if let Some(directive) =
                 written(requests, name).filter(|it| it.arg(2) == "always" && !is_shared)
             {
@@ -346,8 +373,10 @@ impl<'a> Converter<'a> {
                     "only files get this header, and no errors",
                 );
             }
+
             is_fixed && !is_shared
         });
+
         own
     }
 
@@ -389,6 +418,7 @@ impl<'a> Converter<'a> {
             .blocks()
             .flat_map(|block| block.in_order.clone())
             .collect();
+
         for directive in blocks.into_iter().filter(|it| names.contains(&it.name())) {
             self.ledger.converted(&directive.origin);
             for line in &directive.args {
@@ -398,6 +428,7 @@ impl<'a> Converter<'a> {
                     requests.resolve(value.trim()),
                 );
                 set.remove(&name);
+
                 let is_of_response = names[0] == "more_set_headers";
                 match self.header_value(requests, directive, &value) {
                     _ if name.starts_with('-') || name.contains('*') => {
@@ -416,6 +447,7 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+
         (set, removed)
     }
 
@@ -430,6 +462,7 @@ impl<'a> Converter<'a> {
             self.lifetime(requests)
                 .map(|control| ("set".into(), json!({ "cache-control": control }))),
         );
+
         let (set, removed) =
             self.more_headers(requests, ["more_set_headers", "more_clear_headers"]);
         let mut keys =
@@ -440,12 +473,14 @@ impl<'a> Converter<'a> {
                 ("response.always", true.into()),
             ]);
         }
+
         if !always.is_empty() {
             keys.extend([
                 ("response.add", always.into()),
                 ("response.always", true.into()),
             ]);
         }
+
         keys.extend((!edits.is_empty()).then(|| ("response.on_success", edits.into())));
         if let Some(gzip) = requests.scope.enabled("gzip") {
             self.ledger.differs(
@@ -454,6 +489,7 @@ impl<'a> Converter<'a> {
             );
             keys.push(("compress", true.into()));
         }
+
         if let Some(off) = requests
             .scope
             .one("access_log")
@@ -462,6 +498,7 @@ impl<'a> Converter<'a> {
             self.ledger.converted(&off.origin);
             keys.push(("access_log", false.into()));
         }
+
         keys
     }
 }
@@ -481,5 +518,6 @@ pub(super) fn joined(keys: Keys) -> Keys {
             (None, value) => all.push((key, value)),
         }
     }
+
     all
 }

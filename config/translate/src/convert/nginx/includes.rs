@@ -43,6 +43,7 @@ pub(super) fn read(
             break;
         }
     }
+
     let main = first.unwrap_or(path);
     let text = sections.get(main).map_or(text, String::as_str);
     let mut reader = Reader {
@@ -86,6 +87,7 @@ impl Reader<'_> {
                 "convert its servers in several parts",
             ));
         }
+
         let name = path
             .strip_prefix(self.directory)
             .unwrap_or(path)
@@ -111,9 +113,11 @@ impl Reader<'_> {
                 }
                 continue;
             }
+
             directive.block = self.with_includes(directive.block, depth + 1)?;
             all.push(directive);
         }
+
         Ok(all)
     }
 
@@ -125,22 +129,26 @@ impl Reader<'_> {
         } else {
             None
         };
+
         for path in copy
             .into_iter()
             .chain([written])
             .map(|name| self.directory.join(name))
         {
             let files = self.files_of(&path);
+
             // The file of this machine must not take the place of a copy that may not be read.
             let is_denied = || {
                 self.source
                     .read(&path)
                     .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
             };
+
             if files.is_some() || copy.is_some() && is_denied() {
                 return files;
             }
         }
+
         None
     }
 
@@ -152,6 +160,7 @@ impl Reader<'_> {
         } else {
             vec![path.into()]
         };
+
         let text = |path: &Path| match self.sections.is_empty() {
             true => self
                 .source
@@ -160,6 +169,7 @@ impl Reader<'_> {
                 .map(|content| String::from_utf8_lossy(&content).into_owned()),
             false => self.sections.get(path).cloned(),
         };
+
         paths
             .into_iter()
             .map(|path| text(&path).map(|text| (path, text)))
@@ -178,6 +188,7 @@ impl Reader<'_> {
                         .to_string_lossy(),
                 )
         })?;
+
         let mut found = vec![start.to_path_buf()];
         for segment in pattern.strip_prefix(start).ok()? {
             let name = NamePattern::new(segment.to_str()?)?;
@@ -198,11 +209,13 @@ impl Reader<'_> {
                             ) => {}
                     Err(_) => return None,
                 }
+
                 if found.len() > FILES_MAX {
                     return None;
                 }
             }
         }
+
         found.sort_by_key(|path| path.as_os_str().to_owned());
         Some(found)
     }
@@ -217,11 +230,13 @@ impl Reader<'_> {
                 .filter_map(|path| Some(path.iter().next()?.into()))
                 .collect());
         }
+
         let paths = self.source.list(if directory.as_os_str().is_empty() {
             Path::new(".")
         } else {
             directory
         })?;
+
         Ok(paths
             .iter()
             .filter_map(|path| Some(path.file_name()?.into()))

@@ -133,6 +133,7 @@ impl LocationVariables {
         for (name, value) in ALIASES {
             variables.set(name, &variables.resolve(value));
         }
+
         for (name, value) in &self.0 {
             variables.set(name, value);
         }
@@ -197,12 +198,14 @@ impl Writer {
                     SNIPPET_SIZE_MAX >> 10
                 )),
             };
+
             match parsed.and_then(|mut directives| self.sift(&mut directives).map(|()| directives))
             {
                 Ok(directives) => all.extend(directives),
                 Err(why) => self.closed = Some(why),
             }
         }
+
         all
     }
 
@@ -214,6 +217,7 @@ impl Writer {
                 .split_whitespace()
                 .any(|name| name == directive.name())
         };
+
         let is_off = |directive: &Directive| directive.args == ["off"];
         if let Some(refused) = directives
             .iter()
@@ -221,6 +225,7 @@ impl Writer {
         {
             return Err(format!("{}: a snippet cannot have it", refused.origin));
         }
+
         for directive in directives.extract_if(.., |it| {
             is_among(REFUSED, it) || is_among(WITHOUT_EFFECT, it)
         }) {
@@ -231,6 +236,7 @@ impl Writer {
                 ));
             }
         }
+
         directives
             .iter_mut()
             .try_for_each(|directive| self.sift(&mut directive.block))
@@ -250,7 +256,9 @@ impl Writer {
                 Vec::new(),
             ));
         }
+
         let module = if location.is_grpc { "grpc" } else { "proxy" };
+
         // With this, nginx ignores the headers that the server sets.
         block.push(self.directive(
             &format!("{module}_set_header"),
@@ -261,11 +269,13 @@ impl Writer {
         if let Some((pattern, target)) = &location.rewrite {
             block.push(self.directive("rewrite", &[pattern, target, "break"], Vec::new()));
         }
+
         block.push(self.directive(
             &format!("{module}_pass"),
             &[&format!("http://{position}")],
             Vec::new(),
         ));
+
         self.directive(
             "location",
             &pattern.iter().map(String::as_str).collect::<Vec<_>>(),
@@ -290,6 +300,7 @@ impl IngressServer {
                 .iter()
                 .flat_map(|location| &location.snippets),
         );
+
         let reads = |condition: &str| {
             variables.iter().any(|name| {
                 condition
@@ -298,6 +309,7 @@ impl IngressServer {
                     .is_some_and(|it| it.contains(name))
             })
         };
+
         snippets.any(|(_, text)| {
             text.split("if")
                 .skip(1)
@@ -317,12 +329,14 @@ impl IngressServer {
         if self.locations.len() > RULES_MAX / 2 {
             return Err(too_many());
         }
+
         let mut writer = Writer::default();
         let mut block: Vec<_> = ALIASES
             .iter()
             .map(|(name, value)| writer.directive("set", &[&format!("${name}"), value], Vec::new()))
             .collect();
         block.extend(writer.snippets(&self.snippets));
+
         let of_server = writer.finish(0);
         let mut of_locations = Vec::new();
         for (position, location) in self.locations.iter().enumerate() {
@@ -335,6 +349,7 @@ impl IngressServer {
             );
             of_locations.push(writer.finish(first));
         }
+
         let mut facts = BTreeMap::from_iter(host.map(|host| ("host", host.to_string())));
         if let Some(is_tls) = is_tls {
             let (scheme, https) = if is_tls {
@@ -344,6 +359,7 @@ impl IngressServer {
             };
             facts.extend([("scheme", scheme.into()), ("https", https.into())]);
         }
+
         let source = WithoutExternalValues(None);
         let convert = || {
             let mut converter = Converter::new(
@@ -353,6 +369,7 @@ impl IngressServer {
                 Ledger::keeping_secrets(),
             );
             converter.is_for_ingress = true;
+
             let server = converter
                 .http
                 .enter(Block::read(&block, 's', &mut converter.ledger));
@@ -360,11 +377,13 @@ impl IngressServer {
             converter.read_locations(&server);
             (converter.server_rules(&server, facts), comments)
         };
+
         let (rules, comments) = config::catch_panic(convert)
             .map_err(|why| format!("shoal has failed at a snippet: {why}; report this as a bug"))?;
         if rules.len() > RULES_MAX {
             return Err(too_many());
         }
+
         // The routes that end a host are made with it.
         let is_rest = |rule: &Rule| {
             rule.position == usize::MAX
@@ -373,6 +392,7 @@ impl IngressServer {
                     .get("respond")
                     .is_some_and(|it| it["status"] == 404)
         };
+
         let finish = |rule| snippet_rule(rule, &comments, &of_server, &of_locations);
         Ok(rules
             .into_iter()
@@ -398,6 +418,7 @@ fn snippet_rule(
     let entered = of_locations
         .iter()
         .position(|location| location.serials.contains(&position));
+
     let forwarding = table
         .keys
         .extract_if(.., |(key, _)| *key == "service")
@@ -410,10 +431,12 @@ fn snippet_rule(
             .map(|position| &of_locations[position])
             .chain([of_server])
     };
+
     let said = comments
         .iter()
         .chain(&table.comments)
         .filter_map(Comment::difference);
+
     SnippetRule {
         location: forwarding.or(entered),
         forwards: forwarding.is_some(),
@@ -444,11 +467,13 @@ impl<'a> Converter<'a> {
                 );
                 Keys::new()
             });
+
         let mut keys = vec![("service", pass.arg(0).trim_start_matches("http://").into())];
         keys.extend(self.rewritten_links(requests, pass, false, !path.is_empty()));
         keys.extend(path);
         keys.extend(self.request_headers(requests, pass).0);
         keys.extend(self.cookie_flags(requests));
+
         if let Some(buffering) = requests
             .scope
             .one("proxy_request_buffering")
@@ -459,6 +484,7 @@ impl<'a> Converter<'a> {
                 "only the annotation `proxy-request-buffering` turns buffering off",
             );
         }
+
         let mut deadlines = self.deadlines(requests, pass);
         if requests
             .scope
@@ -468,6 +494,7 @@ impl<'a> Converter<'a> {
         {
             all.retain(|name, _| name == "connect");
         }
+
         keys.push(("deadlines", deadlines));
         keys
     }
@@ -486,6 +513,7 @@ pub(crate) fn auth_headers(
     if let Some(why) = writer.closed.or_else(|| block.closed.first().cloned()) {
         return Err(why);
     }
+
     let header = |directive: &&Directive| match directive.name() {
         "proxy_set_header" => Some(Ok((
             directive.arg(0).to_ascii_lowercase(),
@@ -501,5 +529,6 @@ pub(crate) fn auth_headers(
             directive.origin
         ))),
     };
+
     block.in_order.iter().filter_map(header).collect()
 }

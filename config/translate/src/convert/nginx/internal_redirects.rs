@@ -27,11 +27,13 @@ impl<'a> Converter<'a> {
         if requests.location.modifier != Modifier::Server {
             self.leave_location(&mut requests);
         }
+
         let paths = if requests.redirects <= REDIRECTS_MAX {
             requests.current_paths()
         } else {
             None
         };
+
         let Some(paths) = paths else {
             return self.close_requests(
                 &requests,
@@ -40,6 +42,7 @@ impl<'a> Converter<'a> {
                 rules,
             );
         };
+
         for location in self.locations.clone() {
             let common = paths.common(&location.paths);
             let is_for_all = !matches!(common, Common::None) && paths.is_within(&location.paths);
@@ -54,6 +57,7 @@ impl<'a> Converter<'a> {
                 }
                 Common::Unknown => None,
             };
+
             let Some(part) = part else {
                 let place = location.directive.map_or("", |it| &it.origin.place);
                 return self.close_requests(
@@ -64,6 +68,7 @@ impl<'a> Converter<'a> {
                     rules,
                 );
             };
+
             self.enter_location(&part, &location, rules);
             if is_for_all {
                 return;
@@ -81,6 +86,7 @@ impl<'a> Converter<'a> {
             Some(directive) => self.ledger.close_always(&directive.origin, why),
             None => self.ledger.reasons.push(why.into()),
         }
+
         self.add_rule(requests, Keys::new(), rules);
     }
 
@@ -111,6 +117,7 @@ impl<'a> Converter<'a> {
         } else {
             self.take_needed(&mut deferred, location)
         };
+
         if !needed.is_empty() {
             return self.follow_by_method(
                 &RequestSet {
@@ -122,10 +129,12 @@ impl<'a> Converter<'a> {
                 rules,
             );
         }
+
         let mut inner = requests.in_location(location);
         if requests.target.is_none() {
             inner.entry = Rc::clone(location);
         }
+
         if !location.captures.is_empty() {
             // After a rewrite, the groups are known only for a fixed path.
             let paths = requests
@@ -137,10 +146,12 @@ impl<'a> Converter<'a> {
                     rebased(value, &location.paths, paths.as_ref()?),
                 ))
             };
+
             inner
                 .variables
                 .set_groups(location.captures.iter().filter_map(group).collect());
         }
+
         let keys = match (location.modifier, location.scope.one("internal")) {
             (_, Some(internal)) if requests.redirects == 0 => {
                 if !leads_to(&self.http.own().in_order, &location.paths) {
@@ -150,6 +161,7 @@ impl<'a> Converter<'a> {
                          location",
                     );
                 }
+
                 self.status(&inner, 404)
             }
             (Modifier::AddsSlash, _) if requests.target.is_some() => {
@@ -163,6 +175,7 @@ impl<'a> Converter<'a> {
             }
             _ => return self.run(&inner, rules),
         };
+
         self.add_rule(&inner, keys, rules);
     }
 
@@ -186,9 +199,11 @@ impl<'a> Converter<'a> {
         if requests.redirects > REDIRECTS_MAX {
             return self.close_requests(&requests, "it leads in a circle", rules);
         }
+
         if !requests.earlier_guards.is_empty() {
             self.note_headers_of_refusals(&requests, &requests.in_location(named));
         }
+
         self.leave_location(&mut requests);
         self.run(&requests.in_location(named), rules);
     }
@@ -205,6 +220,7 @@ fn leads_to(directives: &[&Directive], paths: &Paths) -> bool {
             "mirror",
         ]
         .contains(&it.name());
+
         let names = |arg: &String| paths.contains(arg.split('?').next().unwrap_or_default());
         is_redirect && it.args.iter().any(names) || leads_to(&Vec::from_iter(&it.block), paths)
     })
@@ -216,6 +232,7 @@ fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) ->
     let (Paths::Prefix(old), Paths::Prefix(new)) = (&requests.paths, changed) else {
         return None;
     };
+
     let start = format!("{old}{}", common.start().strip_prefix(new)?);
     let Paths::Regex { regex, .. } = common else {
         return Some(if matches!(common, Paths::Exact(_)) {
@@ -224,6 +241,7 @@ fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) ->
             Paths::Prefix(start)
         });
     };
+
     // An expression that searches for something with a dot finds it in the rest, which is the same
     // in both paths.
     let searched = regex
@@ -231,6 +249,7 @@ fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) ->
         .strip_prefix(".*")
         .map(|it| it.trim_start_matches('?'))
         .filter(|it| !it.contains("^/"));
+
     let are_directories = old.ends_with('/') && new.ends_with('/');
     let is_in_rest = searched
         .is_some_and(|it| it.starts_with("\\.") || are_directories && it.starts_with("/\\."))
@@ -243,5 +262,6 @@ fn before_rewrite(requests: &RequestSet<'_>, changed: &Paths, common: &Paths) ->
         None if is_in_rest => regex.clone(),
         None => return None,
     };
+
     is_plain(&start).then_some(Paths::Regex { start, regex })
 }

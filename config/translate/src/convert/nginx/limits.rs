@@ -24,10 +24,12 @@ impl<'a> Converter<'a> {
             } else {
                 limit.arg(0)
             };
+
             let is_named = |zone: &&&Directive| {
                 zone.parameter("zone")
                     .is_some_and(|zone| zone.split(':').next() == Some(name))
             };
+
             let zone = self
                 .http
                 .own()
@@ -35,6 +37,7 @@ impl<'a> Converter<'a> {
                 .iter()
                 .find(is_named)
                 .copied();
+
             let Some((zone, mut keys)) = zone.and_then(|zone| {
                 Some((
                     zone,
@@ -52,6 +55,7 @@ impl<'a> Converter<'a> {
                 );
                 continue;
             };
+
             if by_forwarded_address(zone) {
                 self.ledger.differs(
                     &zone.origin,
@@ -59,6 +63,7 @@ impl<'a> Converter<'a> {
                      may name",
                 );
             }
+
             self.ledger.converted(&zone.origin);
             self.ledger.converted(&limit.origin);
             if requests
@@ -69,13 +74,16 @@ impl<'a> Converter<'a> {
                 self.ledger
                     .differs(&zone.origin, "requests beyond the limit get 429");
             }
+
             if limit.parameter("burst").is_some() && !limit.has_arg("nodelay") {
                 self.ledger
                     .differs(&limit.origin, "requests within the burst are not delayed");
             }
+
             if requests.scope.enabled("limit_req_dry_run").is_some() && is_rate {
                 keys.push(("mode", "shadow".into()));
             }
+
             let defined = self.output.define("limit", name, keys);
             if defined.len() > name.len() {
                 self.ledger.differs(
@@ -83,8 +91,10 @@ impl<'a> Converter<'a> {
                     "each size has a count of its own, where nginx has one for the zone",
                 );
             }
+
             names.push(defined.into());
         }
+
         names
     }
 
@@ -107,17 +117,20 @@ impl<'a> Converter<'a> {
                 .into();
             when = Some(self.is_not_empty(&requests.variables, &resolved)?);
         }
+
         // shoal removes a forwarding header that a caller has sent, so a limit by it would count
         // nothing.
         let is_removed = |key: &String| {
             key.strip_prefix("header:")
                 .is_some_and(is_forwarding_header)
         };
+
         let key = match written.contains('$') {
             _ if by_forwarded_address(zone) => "client_ip".into(),
             true => values::key(&written).filter(|key| !is_removed(key))?,
             false => "all".into(),
         };
+
         let skips = key.contains(':').then(|| ("missing", "skip".into()));
         Some(
             [("key", key.into())]
@@ -142,14 +155,17 @@ fn limit_size(requests: &RequestSet<'_>, zone: &Directive, limit: &Directive) ->
             limit.arg(1).parse::<u32>().ok()?.into(),
         )]);
     };
+
     let rate = requests
         .resolve(rate)
         .replace("r/s", "/s")
         .replace("r/m", "/min");
+
     // nginx admits one request, and the burst beside it.
     let burst = limit
         .parameter("burst")
         .map_or(Some(0), |burst| burst.parse::<u32>().ok())?
         .checked_add(1)?;
+
     Some(vec![("rate", text(&rate)), ("burst", burst.into())])
 }

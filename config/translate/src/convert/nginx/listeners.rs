@@ -29,11 +29,13 @@ impl Listener {
         } else {
             ("http", "")
         };
+
         let port = if self.port.contains('$') {
             None
         } else {
             Some(("server_port", &*self.port))
         };
+
         let protocol = (!self.is_tls).then_some(("ssl_protocol", ""));
         [("scheme", scheme), ("https", https)]
             .into_iter()
@@ -65,6 +67,7 @@ impl<'a> Converter<'a> {
     ) -> Vec<Listener> {
         let trusted = self.trusted_proxies(servers);
         let mut sockets = self.sockets(servers);
+
         // nginx tells the addresses of a port apart after it has accepted a connection.
         let wildcard_of = |address: &str| {
             if address.starts_with('[') {
@@ -73,6 +76,7 @@ impl<'a> Converter<'a> {
                 "0.0.0.0"
             }
         };
+
         for own in (0..sockets.len()).rev() {
             let address = &sockets[own].addresses[0];
             let port = &sockets[own].port;
@@ -81,9 +85,11 @@ impl<'a> Converter<'a> {
                     && other.addresses[0] == wildcard_of(address)
                     && other.addresses[0] != *address
             };
+
             let Some(wide) = sockets.iter().position(is_wider) else {
                 continue;
             };
+
             for index in sockets[own].servers.iter().chain(&sockets[wide].servers) {
                 if let Some(listen) = servers[sockets[own].servers[0]].own().one("listen") {
                     self.ledger.close_always(
@@ -93,8 +99,10 @@ impl<'a> Converter<'a> {
                     closed[*index].extend(self.ledger.take_reasons());
                 }
             }
+
             sockets.remove(own);
         }
+
         let mut joined: Vec<Socket<'a>> = Vec::new();
         for socket in sockets {
             let is_alike = |it: &&mut Socket<'_>| {
@@ -112,11 +120,13 @@ impl<'a> Converter<'a> {
                     socket.proxy_protocol.is_some(),
                 )
             };
+
             match joined.iter_mut().find(is_alike) {
                 Some(alike) => alike.addresses.extend(socket.addresses),
                 None => joined.push(socket),
             }
         }
+
         joined
             .into_iter()
             .map(|socket| self.listener(socket, servers, &trusted, closed))
@@ -138,6 +148,7 @@ impl<'a> Converter<'a> {
                     || "80".into(),
                     |listen| Variables::default().resolve(listen.arg(0)),
                 );
+
                 if let Some(listen) = listen {
                     if written.starts_with("unix:") || has("quic") {
                         self.ledger
@@ -146,6 +157,7 @@ impl<'a> Converter<'a> {
                     }
                     self.ledger.converted(&listen.origin);
                 }
+
                 let (address, port) = match written.rsplit_once(':') {
                     Some(both) if !written.ends_with(']') => both,
                     _ if written.starts_with('$') || written.parse::<u16>().is_ok() => {
@@ -153,12 +165,14 @@ impl<'a> Converter<'a> {
                     }
                     _ => (&*written, "80"),
                 };
+
                 let addresses = match address {
                     "*" => vec!["0.0.0.0"],
                     "localhost" => vec!["127.0.0.1"],
                     "[::]" if has("ipv6only=off") => vec!["0.0.0.0", "[::]"],
                     address => vec![address],
                 };
+
                 for address in addresses {
                     let at = sockets
                         .iter()
@@ -171,6 +185,7 @@ impl<'a> Converter<'a> {
                             });
                             sockets.len() - 1
                         });
+
                     let socket = &mut sockets[at];
                     socket
                         .servers
@@ -185,9 +200,11 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+
         for socket in &mut sockets {
             socket.default = socket.default.or(socket.servers.first().copied());
         }
+
         sockets
     }
 
@@ -213,12 +230,14 @@ impl<'a> Converter<'a> {
                 "none".into()
             },
         ));
+
         if let Some(listen) = socket.proxy_protocol {
             self.ledger.differs(
                 &listen.origin,
                 "only the networks in `proxy_protocol` send the header, and its address always \
                  counts",
             );
+
             keys.push((
                 "proxy_protocol",
                 if trusted.is_empty() {
@@ -228,6 +247,7 @@ impl<'a> Converter<'a> {
                 },
             ));
         }
+
         // Transparent routes have other defaults than nginx for these.
         let underscores = servers[default]
             .enabled("underscores_in_headers")
@@ -241,6 +261,7 @@ impl<'a> Converter<'a> {
             }
             .into(),
         ));
+
         keys.push(("bounds", self.timeouts(&socket, servers)));
         let scheme = if socket.is_tls { "https" } else { "http" };
         let is_usual = ["80", "443"].contains(&&*socket.port) || socket.port.starts_with('$');
@@ -253,6 +274,7 @@ impl<'a> Converter<'a> {
             },
             keys,
         );
+
         Listener {
             name,
             servers: socket.servers,
@@ -278,6 +300,7 @@ impl<'a> Converter<'a> {
                     .iter()
                     .flat_map(|location| &location.block)
                     .filter(|it| it.name() == name);
+
                 let time = |it: &'a Directive| {
                     (
                         Some(it),
@@ -286,12 +309,14 @@ impl<'a> Converter<'a> {
                             .unwrap_or(usual),
                     )
                 };
+
                 times.extend(
                     inner
                         .map(time)
                         .chain([server.one(name).map_or((None, usual), time)]),
                 );
             }
+
             let longest = times.iter().map(|(_, time)| *time).max().unwrap_or(usual);
             for (directive, time) in times
                 .iter()
@@ -306,10 +331,12 @@ impl<'a> Converter<'a> {
                     );
                 }
             }
+
             if key != "keep_alive" || longest != usual {
                 bounds[key] = crate::convert::toml_text::duration(longest);
             }
         }
+
         bounds
     }
 
@@ -341,17 +368,20 @@ impl<'a> Converter<'a> {
                     );
                     continue;
                 }
+
                 self.ledger.converted(&cert.origin);
                 self.ledger.converted(&key.origin);
                 let pair = json!({ "cert": file(cert), "key": file(key) });
                 pairs.extend((!pairs.contains(&pair)).then_some(pair));
             }
         }
+
         let mut tls = match pairs.len() {
             0 => json!({ "cert": { "env": "TLS_CERT" }, "key": { "env": "TLS_KEY" } }),
             1 => pairs.remove(0),
             _ => json!({ "certificates": pairs }),
         };
+
         if let Some(reject) = default.enabled("ssl_reject_handshake") {
             self.ledger.differs(
                 &reject.origin,
@@ -359,6 +389,7 @@ impl<'a> Converter<'a> {
             );
             tls["strict_sni"] = true.into();
         }
+
         match default.one("ssl_protocols") {
             Some(protocols) if protocols.args == ["TLSv1.3"] => tls["min"] = "1.3".into(),
             Some(old) if old.has_arg("TLSv1") || old.has_arg("TLSv1.1") => self
@@ -366,11 +397,13 @@ impl<'a> Converter<'a> {
                 .differs(&old.origin, "shoal has no TLS before 1.2"),
             _ => {}
         }
+
         let verified = |server: &Scope<'a>| {
             server
                 .enabled("ssl_verify_client")
                 .map(|it| (it, server.one("ssl_client_certificate")))
         };
+
         let words = |server: &Scope<'a>| {
             verified(server).map(|(verify, ca)| (verify.arg(0), ca.map(|ca| ca.arg(0))))
         };
@@ -378,6 +411,7 @@ impl<'a> Converter<'a> {
             .servers
             .iter()
             .all(|index| words(&servers[*index]) == words(default));
+
         for index in &socket.servers {
             match verified(&servers[*index]) {
                 Some((verify, Some(ca)))
@@ -387,6 +421,7 @@ impl<'a> Converter<'a> {
                         &verify.origin,
                         "a caller without a good certificate fails the handshake, and gets no 400",
                     );
+
                     tls["client_ca"] = file(ca);
                     tls["client_auth"] = if verify.arg(0) == "on" {
                         "required"
@@ -401,8 +436,10 @@ impl<'a> Converter<'a> {
                 ),
                 None => {}
             }
+
             closed[*index].extend(self.ledger.take_reasons());
         }
+
         tls
     }
 }

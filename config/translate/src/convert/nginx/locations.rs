@@ -111,6 +111,7 @@ impl<'a> Converter<'a> {
         for directive in outer.scope.own().all("location") {
             own.extend(self.location(directive, &outer));
         }
+
         let (own_expressions, mut own): (Vec<_>, Vec<_>) = own
             .into_iter()
             .partition(|it| it.modifier == Modifier::Expression);
@@ -141,6 +142,7 @@ impl<'a> Converter<'a> {
                 });
             }
         }
+
         ranked.extend(own.extract_if(.., |it| it.modifier == Modifier::Exact));
 
         // Expressions can stand once before most prefixes. They are repeated for those within a
@@ -148,12 +150,14 @@ impl<'a> Converter<'a> {
         let is_strong = |it: &Location<'a>| {
             it.modifier == Modifier::BeforeExpressions || it.scope.own().one("location").is_some()
         };
+
         let strong: Vec<String> = own
             .iter()
             .filter(|it| is_strong(it))
             .map(|it| it.paths.start().into())
             .collect();
         own.sort_by_key(|it| Reverse(it.paths.start().len()));
+
         for location in own
             .extract_if(.., |it| {
                 strong
@@ -167,10 +171,12 @@ impl<'a> Converter<'a> {
             } else {
                 &all_expressions
             };
+
             if ranked.len() <= RULES_MAX {
                 ranked.extend(self.ranked(location, tried));
             }
         }
+
         ranked.extend(
             all_expressions
                 .into_iter()
@@ -196,9 +202,11 @@ impl<'a> Converter<'a> {
                 outer.clone()
             }
         };
+
         for value in location.captures.values_mut() {
             *value = rebased(value, &location.paths, &paths);
         }
+
         Some(Location { paths, ..location })
     }
 
@@ -212,6 +220,7 @@ impl<'a> Converter<'a> {
             .find(|mark| joined.starts_with(mark))
             .unwrap_or_default();
         let text = &joined[mark.len()..];
+
         let scope = outer
             .scope
             .enter(Block::read(&directive.block, 'l', &mut self.ledger));
@@ -232,11 +241,13 @@ impl<'a> Converter<'a> {
                         "`path_regex` cannot express this, so all that it might match is closed",
                     );
                 }
+
                 let plain = if mark == "~" {
                     plain_paths(text, reads_groups(&directive.block, text))
                 } else {
                     None
                 };
+
                 let groups = expression
                     .captures
                     .iter()
@@ -254,6 +265,7 @@ impl<'a> Converter<'a> {
             ),
             _ => (Modifier::Prefix, one(Paths::prefix(&encode(text)))),
         };
+
         self.ledger.converted(origin);
         let closed = self.ledger.take_reasons();
         let location = Location {
@@ -267,10 +279,12 @@ impl<'a> Converter<'a> {
             closed: [closed, outer.closed.clone()].concat(),
             ..outer.clone()
         };
+
         if text.starts_with('@') {
             self.named.insert(directive.arg(0), Rc::new(location));
             return Vec::new();
         }
+
         let all = all
             .into_iter()
             .filter(|(paths, _)| paths.start().starts_with('/'));
@@ -283,6 +297,7 @@ impl<'a> Converter<'a> {
                 },
                 &outer.paths,
             )?;
+
             for (name, value) in outer
                 .captures
                 .iter()
@@ -292,8 +307,10 @@ impl<'a> Converter<'a> {
                     .entry(name.clone())
                     .or_insert_with(|| rebased(value, &outer.paths, &own.paths));
             }
+
             Some(own)
         };
+
         all.filter_map(with_paths).collect()
     }
 }

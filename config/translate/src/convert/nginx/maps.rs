@@ -40,6 +40,7 @@ pub(super) fn entries(map: &Directive) -> Option<Entries<'_>> {
         .block
         .iter()
         .any(|entry| entry.name() == "hostnames" && entry.args.is_empty());
+
     let (mut texts, mut patterns, mut default) = (Vec::new(), Vec::new(), "");
     for entry in map.block.iter().filter(|entry| !entry.args.is_empty()) {
         let (key, value) = (entry.name(), entry.arg(0));
@@ -64,6 +65,7 @@ pub(super) fn entries(map: &Directive) -> Option<Entries<'_>> {
             )),
         }
     }
+
     (map.name() == "map").then(|| Entries {
         keys: [texts, patterns].concat(),
         default,
@@ -94,6 +96,7 @@ impl<'a> Converter<'a> {
         let value = match (variables.known(&source), only_variable(&source), &keys[..]) {
             (Some(text), ..) => {
                 let mut value = default;
+
                 // nginx tries no expression on an empty text.
                 for (key, own) in keys
                     .iter()
@@ -105,6 +108,7 @@ impl<'a> Converter<'a> {
                         break;
                     }
                 }
+
                 value
             }
             (_, _, []) => default,
@@ -125,6 +129,7 @@ impl<'a> Converter<'a> {
             }
             _ => return None,
         };
+
         // What `set` or a location gives a value is read later.
         let resolved = variables.resolve(value);
         let is_late = |name: &str| self.assigned.contains(name) || name.parse::<u8>().is_ok();
@@ -146,9 +151,11 @@ impl<'a> Converter<'a> {
         let is_map = |name: &&str| {
             self.maps.contains_key(*name) && !requests.variables.computed.contains_key(*name)
         };
+
         if usize::from(requests.forks) >= DEPTH_MAX {
             return None;
         }
+
         let name = values::variables_in(&resolved).find(is_map)?;
         let map = self.maps[name];
         let Entries { keys, default } = entries(map)?;
@@ -160,6 +167,7 @@ impl<'a> Converter<'a> {
             part.forks += 1;
             part
         };
+
         let mut parts = Vec::new();
         let mut left = requests.clone();
         for (key, value) in keys {
@@ -170,12 +178,14 @@ impl<'a> Converter<'a> {
                     .divide(&left, map, map.arg(0), key, guards)
                     .map(|divided| (divided.fitting, divided.others))?,
             };
+
             parts.extend(fitting.into_iter().map(|part| with_value(part, value)));
             let Some(others) = others else {
                 return Some(self.with_notes_of(map, parts));
             };
             left = others;
         }
+
         parts.push(with_value(left, default));
         Some(self.with_notes_of(map, parts))
     }

@@ -37,6 +37,7 @@ impl<'t> Destination<'t> {
         .iter()
         .find(|it| it.0 == scheme)?
         .1;
+
         let (authority, uri) = match rest.strip_prefix("unix:") {
             Some(path) => path
                 .split_once(':')
@@ -54,9 +55,11 @@ impl<'t> Destination<'t> {
                 .unwrap_or(rest.len()),
             ),
         };
+
         let begins_path = ["/", "$(request_uri)", "$(uri)", "{g"]
             .iter()
             .any(|start| uri.starts_with(start));
+
         // A capture right after a host without a port might be a part of the host.
         let begins_path = begins_path && (!uri.starts_with('{') || authority.contains(':'));
         (!authority.is_empty()
@@ -105,15 +108,18 @@ impl<'a> Converter<'a> {
                 "its address depends on the request in a way that no route can tell, \
                  such as by a `map` of the method; write a route for each"
             };
+
             self.ledger.close_always(&pass.origin, why);
             return Keys::new();
         };
+
         if destination.scheme.is_empty() {
             self.ledger.differs(
                 &pass.origin,
                 "the variable has to be an address without a path",
             );
         }
+
         let has_variables = Variables::default().resolve(pass.arg(0)).contains("$(");
         let path = self
             .sent_path(requests, pass, destination.uri, has_variables)
@@ -124,6 +130,7 @@ impl<'a> Converter<'a> {
                 );
                 Keys::new()
             });
+
         let (headers, host) = self.request_headers(requests, pass);
         let tells_own_name = host.as_deref() != Some("keep");
         let service = self.service(requests, pass, &destination, host);
@@ -134,6 +141,7 @@ impl<'a> Converter<'a> {
             tells_own_name && !has_variables,
             !path.is_empty(),
         ));
+
         keys.extend(self.cookie_flags(requests));
         keys.extend(self.cache(requests));
         keys.extend([
@@ -145,6 +153,7 @@ impl<'a> Converter<'a> {
             self.buffers_uploads(requests, pass)
                 .then(|| ("buffer_uploads", true.into())),
         );
+
         keys
     }
 
@@ -156,6 +165,7 @@ impl<'a> Converter<'a> {
         let Some(off) = written.filter(|it| it.arg(0) == "off") else {
             return pass.name() == "proxy_pass";
         };
+
         if requests
             .scope
             .one("proxy_http_version")
@@ -167,6 +177,7 @@ impl<'a> Converter<'a> {
                  it all the same",
             );
         }
+
         false
     }
 
@@ -184,14 +195,17 @@ impl<'a> Converter<'a> {
             ),
             None => (requests.paths.template(), ""),
         };
+
         let keeps_query = !query.ends_with('?');
         if uri.is_empty() || !has_variables && requests.phase == Phase::AfterBreak {
             return self.target_keys(requests, pass, &format!("{changed}{query}"), keeps_query);
         }
+
         if !has_variables {
             if uri.contains(['?', '$']) {
                 return None;
             }
+
             let rest = changed.strip_prefix(requests.location.start.as_deref()?)?;
             return self.target_keys(
                 requests,
@@ -200,6 +214,7 @@ impl<'a> Converter<'a> {
                 keeps_query,
             );
         }
+
         // With variables, it replaces the whole path and the query.
         if let Some(before) = uri
             .strip_suffix("$(request_uri)")
@@ -211,6 +226,7 @@ impl<'a> Converter<'a> {
                 ),
             );
         }
+
         match without_own_query(uri) {
             Some(path) => self.target_keys(
                 requests,
@@ -240,28 +256,33 @@ impl<'a> Converter<'a> {
             .scope
             .enabled("proxy_redirect")
             .filter(|it| it.arg(0) != "default");
+
         for directive in of_cookies.into_iter().chain([of_redirects]).flatten() {
             self.ledger.differs(
                 &directive.origin,
                 "shoal undoes the route's own change of path and host, and no other",
             );
         }
+
         let is_off = requests
             .scope
             .one("proxy_redirect")
             .is_some_and(|it| it.arg(0) == "off");
+
         if of_cookies.iter().any(Option::is_some) {
             return vec![("response.links", "rewrite".into())];
         }
         if of_redirects.is_none() && (is_off || !by_default || pass.name() == "grpc_pass") {
             return Keys::new();
         }
+
         if changes_path {
             self.ledger.differs(
                 &pass.origin,
                 "the change of the path is also undone in a `Location` without a host",
             );
         }
+
         vec![("response.links", "redirects".into())]
     }
 
@@ -272,6 +293,7 @@ impl<'a> Converter<'a> {
             .all(&["proxy_cookie_path"])
             .into_iter()
             .filter(|it| it.arg(1).contains(';'));
+
         for directive in requests
             .scope
             .all(&["proxy_cookie_flags"])
@@ -286,6 +308,7 @@ impl<'a> Converter<'a> {
                     &directive.origin,
                     "all cookies get these attributes, and keep their path",
                 );
+
                 written = directive
                     .arg(1)
                     .split(';')
@@ -299,6 +322,7 @@ impl<'a> Converter<'a> {
                     "all cookies get these flags, unless `except` names them",
                 );
             }
+
             for flag in written {
                 match flag.to_ascii_lowercase().as_str() {
                     "secure" => _ = flags.insert("secure".into(), true.into()),
@@ -312,6 +336,7 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+
         if flags.is_empty() {
             Keys::new()
         } else {
@@ -323,6 +348,7 @@ impl<'a> Converter<'a> {
         let Some(cache) = requests.scope.enabled("proxy_cache") else {
             return Keys::new();
         };
+
         let is_usual_part = |part: &str| {
             [
                 "scheme",
@@ -336,12 +362,14 @@ impl<'a> Converter<'a> {
             ]
             .contains(&part)
         };
+
         let is_usual = |key: &&Directive| {
             key.arg(0)
                 .split('$')
                 .skip(1)
                 .all(|part| is_usual_part(part.trim_matches(|it: char| !it.is_alphanumeric())))
         };
+
         let conditions = requests
             .scope
             .all(&["proxy_cache_bypass"])
@@ -353,6 +381,7 @@ impl<'a> Converter<'a> {
                 .one("proxy_cache_key")
                 .filter(|it| !is_usual(it)),
         );
+
         if let Some(unusual) = unusual.next() {
             self.ledger.lost(
                 &unusual.origin,
@@ -360,11 +389,13 @@ impl<'a> Converter<'a> {
             );
             return Keys::new();
         }
+
         self.ledger.differs(
             &cache.origin,
             "the cache is in memory, and shares no answer to a request with a cookie or a \
              credential",
         );
+
         let mut times = Map::new();
         for valid in requests.scope.all(&["proxy_cache_valid"]) {
             let Some((time, statuses)) = valid
@@ -374,6 +405,7 @@ impl<'a> Converter<'a> {
             else {
                 continue;
             };
+
             self.ledger.converted(&valid.origin);
             let usual = ["200", "301", "302"].map(String::from);
             for status in if statuses.is_empty() || statuses == ["any"] {
@@ -384,16 +416,19 @@ impl<'a> Converter<'a> {
                 times.entry(status.clone()).or_insert(time.clone());
             }
         }
+
         let mut policy = Map::from_iter(
             (!times.is_empty()).then(|| ("ttl_by_status".to_string(), times.into())),
         );
         if let Some(stale) = requests.scope.enabled("proxy_cache_use_stale") {
             self.ledger.converted(&stale.origin);
+
             // nginx keeps a response until it has had no request for this long.
             let is_own = |path: &&&Directive| {
                 path.parameter("keys_zone")
                     .is_some_and(|zone| zone.split(':').next() == Some(cache.arg(0)))
             };
+
             let inactive = self
                 .http
                 .own()
@@ -408,6 +443,7 @@ impl<'a> Converter<'a> {
                     .unwrap_or_else(|| "10m".into()),
             );
         }
+
         vec![(
             "cache",
             if policy.is_empty() {
@@ -427,6 +463,7 @@ impl<'a> Converter<'a> {
             let Some(directive) = requests.scope.one(&pass.name().replace("pass", end)) else {
                 continue;
             };
+
             let Some(time) = values::milliseconds(directive.arg(0)) else {
                 self.ledger.differs(
                     &directive.origin,
@@ -434,11 +471,13 @@ impl<'a> Converter<'a> {
                 );
                 continue;
             };
+
             self.ledger.converted(&directive.origin);
             for key in keys {
                 deadlines[*key] = crate::convert::toml_text::duration(time);
             }
         }
+
         deadlines
     }
 }

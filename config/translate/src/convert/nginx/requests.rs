@@ -144,6 +144,7 @@ impl<'a> RequestSet<'a> {
         if self.target.is_none() {
             return Some(self.paths.clone());
         }
+
         let path = Some(self.path()).filter(|path| path.starts_with('/') && !path.contains('$'))?;
         let Some((start, _)) = path.split_once('{') else {
             return Some(Paths::Exact(path));
@@ -151,6 +152,7 @@ impl<'a> RequestSet<'a> {
         if matches!(self.paths, Paths::Prefix(_)) && path.strip_prefix(start) == Some("{rest}") {
             return Some(Paths::prefix(start));
         }
+
         let own = self.paths.regex();
         let mut regex = String::new();
         for (index, piece) in path.split(['{', '}']).enumerate() {
@@ -160,6 +162,7 @@ impl<'a> RequestSet<'a> {
                 format!("(?:{})", group_of(&own, piece).unwrap_or(".*"))
             };
         }
+
         Some(Paths::Regex {
             start: start.into(),
             regex,
@@ -177,6 +180,7 @@ fn group_of<'r>(regex: &'r str, name: &str) -> Option<&'r str> {
     let is_optional = after.starts_with(['?', '*', '{'])
         || after.contains(")?")
         || regex.replace(inner, "").contains('|');
+
     (!inner.contains(['(', '$'])
         && !inner.ends_with('\\')
         && !regex.contains("(?i")
@@ -190,10 +194,12 @@ pub(super) fn rebased(text: &str, old: &Paths, new: &Paths) -> String {
     if old == new || !values::has_capture(text) {
         return text.into();
     }
+
     let text = match new.template().strip_prefix(old.start()) {
         Some(rest) => text.replace("{rest}", rest),
         None => text.replace("{rest}", "$(1)"),
     };
+
     match new {
         Paths::Regex { regex, .. } if *regex == old.regex() => text,
         Paths::Exact(path) => {

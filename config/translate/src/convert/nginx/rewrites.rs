@@ -67,10 +67,12 @@ impl<'a> Converter<'a> {
                 is_for_all: false,
             });
         }
+
         let widest = || match requests.paths.common(&expression.paths) {
             Common::Some(paths) if requests.target.is_none() => paths,
             _ => requests.paths.clone(),
         };
+
         let groups: BTreeMap<String, String> = expression
             .captures
             .iter()
@@ -87,15 +89,18 @@ impl<'a> Converter<'a> {
             );
             part
         };
+
         let all = |part| {
             Ok(Matched {
                 parts: vec![part],
                 is_for_all: true,
             })
         };
+
         if !expression.is_exact {
             return Err(widest());
         }
+
         if let Some(rest) = group_after_start(pattern, &requests.path())
             && !ignores_case
         {
@@ -105,10 +110,12 @@ impl<'a> Converter<'a> {
                 &current,
             ));
         }
+
         let is_for_all = current.is_within(&expression.paths);
         if is_for_all && !uses_groups {
             return all(requests.clone());
         }
+
         if matches!(current, Paths::Exact(_)) {
             return all(with_groups(
                 requests.clone(),
@@ -116,11 +123,13 @@ impl<'a> Converter<'a> {
                 &current,
             ));
         }
+
         let plain = if ignores_case {
             None
         } else {
             plain_paths(pattern, uses_groups)
         };
+
         let mut parts = Vec::new();
         for own in plain.unwrap_or_else(|| vec![(expression.paths.clone(), groups)]) {
             match requests.paths.common(&own.0) {
@@ -138,6 +147,7 @@ impl<'a> Converter<'a> {
                 _ => return Err(widest()),
             }
         }
+
         Ok(Matched { parts, is_for_all })
     }
 
@@ -157,6 +167,7 @@ impl<'a> Converter<'a> {
             .take_while(|it| it.name() != "rewrite")
             .chain([step])
             .chain(requests.pass);
+
         let uses_groups = readers
             .flat_map(|it| &it.args)
             .any(|arg| arg != pattern && values::reads_group(arg, pattern));
@@ -169,17 +180,21 @@ impl<'a> Converter<'a> {
                         "no route can tell which paths it changes; give them a route with \
                          `request.path`",
                     );
+
                     if self.ledger.reasons.is_empty() {
                         return Some(requests);
                     }
+
                     let is_for_all = paths == requests.paths;
                     self.add_rule(&requests.narrowed(paths), Keys::new(), rules);
                     return (!is_for_all).then_some(requests);
                 }
             };
+
         self.ledger.converted(&step.origin);
         for mut part in parts {
             let written = part.resolve(step.arg(1)).replace("$(uri)", &part.path());
+
             // The query of an earlier `rewrite` takes the place of the caller's.
             let earlier = part
                 .target
@@ -195,11 +210,13 @@ impl<'a> Converter<'a> {
                 ),
                 None => written,
             };
+
             if is_redirect(step) {
                 let keys = self.rewrite_as_redirect(&part, step, &target);
                 self.add_rule(&part, keys, rules);
                 continue;
             }
+
             if target.trim_end_matches('?').contains('?') {
                 self.ledger.differs(
                     &step.origin,
@@ -207,6 +224,7 @@ impl<'a> Converter<'a> {
                      name",
                 );
             }
+
             self.take_notes(&mut part);
             part.target = Some(target);
             let stays = step.arg(2) == "break" && part.location.modifier != Modifier::Server;
@@ -215,8 +233,10 @@ impl<'a> Converter<'a> {
             } else {
                 Phase::Searching
             };
+
             self.follow(part, if step.args.len() == 2 { later } else { &[] }, rules);
         }
+
         (!is_for_all).then_some(requests)
     }
 
@@ -240,6 +260,7 @@ impl<'a> Converter<'a> {
             None if path.contains('$') => return None,
             None => vec![("request.path", with_slash(path).into())],
         };
+
         if let Some((_, group)) = path
             .rsplit_once("/{g")
             .filter(|(before, _)| !before.is_empty() && path.ends_with('}'))
@@ -252,6 +273,7 @@ impl<'a> Converter<'a> {
                 "if the last group is empty, the slash before it is left out",
             );
         }
+
         let mut parameters = Map::new();
         for pair in query
             .trim_end_matches('?')
@@ -267,10 +289,12 @@ impl<'a> Converter<'a> {
                 self.ledger.value(&directive.origin, name, &value),
             );
         }
+
         if !keeps_query && !query.contains("$(args)") && !query.contains("$(query_string)") {
             keys.push(("request.query.keep", json!([])));
         }
         keys.extend((!parameters.is_empty()).then(|| ("request.query.set", parameters.into())));
+
         Some(keys)
     }
 
@@ -293,6 +317,7 @@ impl<'a> Converter<'a> {
             None if target.ends_with("$(request_uri)") => target.into(),
             None => format!("{target}$(is_args)$(args)"),
         };
+
         self.redirect(
             requests,
             rewrite,
@@ -314,6 +339,7 @@ fn group_after_start(pattern: &str, path: &str) -> Option<String> {
     let rest = path
         .strip_prefix(&found[2].replace('\\', ""))
         .filter(|rest| rest.starts_with(&found[4]))?;
+
     // Whether a slash follows may depend on the request. The replacement usually has one, and two
     // are merged.
     let rest = if found.get(3).is_some() {
@@ -321,6 +347,7 @@ fn group_after_start(pattern: &str, path: &str) -> Option<String> {
     } else {
         rest
     };
+
     Some(rest.into())
 }
 
@@ -338,6 +365,7 @@ pub(super) fn plain_paths(
                 .collect(),
         );
     }
+
     let found = START_AND_REST
         .captures(pattern)
         .filter(|found| &found[1] == "^" && found.get(3).is_none())?;

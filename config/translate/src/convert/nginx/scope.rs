@@ -37,6 +37,7 @@ impl<'a> Block<'a> {
                     let why = format!("`{}` is missing, or cannot be read", directive.arg(0));
                     let reasons = ledger.reasons.len();
                     ledger.close(origin, &why);
+
                     // `--ignore` may have accepted it.
                     if ledger.reasons.len() > reasons {
                         block
@@ -58,6 +59,7 @@ impl<'a> Block<'a> {
                 Treatment::Closes(why) => ledger.close(origin, why),
             }
         }
+
         block.closed = std::mem::replace(&mut ledger.reasons, earlier);
         block
     }
@@ -103,6 +105,7 @@ impl<'a> Scope<'a> {
                 .copied()
                 .collect::<Vec<_>>()
         };
+
         let mut found = self
             .0
             .iter()

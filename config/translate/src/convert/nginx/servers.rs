@@ -58,6 +58,7 @@ impl<'a> Converter<'a> {
             comments.push(self.ledger.take_comments());
             servers.push(server);
         }
+
         let mut closed = vec![Vec::new(); servers.len()];
         let listeners = self.listeners(&servers, &mut closed);
         self.output
@@ -68,10 +69,12 @@ impl<'a> Converter<'a> {
         for directive in &directives {
             self.add_asked_hosts(&directive.block, 0, &mut asked);
         }
+
         let hosts: Vec<Vec<Hosts>> = listeners
             .iter()
             .map(|listener| hosts_on(listener, &names, &unnamed, &asked))
             .collect();
+
         for (index, server) in servers.iter().enumerate() {
             self.read_locations(server);
             let title = if servers.len() > 1 {
@@ -79,6 +82,7 @@ impl<'a> Converter<'a> {
             } else {
                 ""
             };
+
             let own = listeners
                 .iter()
                 .zip(hosts.iter().map(|hosts| &hosts[index]));
@@ -94,11 +98,13 @@ impl<'a> Converter<'a> {
                             .insert(0, ("listen", json!(audience.listeners)));
                     }
                 }
+
                 let mut routes = order::routes(&rules, &audience.hosts).unwrap_or_else(|error| {
                     self.ledger.close_always(
                         &directives[index].origin,
                         &format!("{}; {}", error.message, error.help),
                     );
+
                     let table = Table {
                         keys: vec![("listen", json!(audience.listeners))],
                         closed: self.ledger.take_reasons(),
@@ -112,6 +118,7 @@ impl<'a> Converter<'a> {
                         position: 0,
                         table,
                     };
+
                     audience
                         .hosts
                         .chunks(1)
@@ -120,6 +127,7 @@ impl<'a> Converter<'a> {
                         })
                         .collect()
                 });
+
                 if let Some(first) = routes.first_mut() {
                     let hosts: Vec<&str> = audience
                         .hosts
@@ -132,11 +140,13 @@ impl<'a> Converter<'a> {
                             }
                         })
                         .collect();
+
                     let hosts = if servers.len() == 1 && audience.hosts == [""] {
                         "any host".into()
                     } else {
                         hosts.join(", ")
                     };
+
                     let heading = Comment::Heading(format!(
                         "== {}: server for {hosts}",
                         directives[index].origin.place
@@ -146,6 +156,7 @@ impl<'a> Converter<'a> {
                         [heading].into_iter().chain(comments[index].iter().cloned()),
                     );
                 }
+
                 self.output.add_routes(routes);
             }
         }
@@ -179,6 +190,7 @@ impl<'a> Converter<'a> {
                     (reads_host && !host.is_empty() && !host.contains(['*', '$']))
                         .then(|| ("host", host.clone())),
                 );
+
                 let is_rejected = listener.is_tls
                     && !is_default
                     && server.enabled("ssl_reject_handshake").is_some();
@@ -189,11 +201,13 @@ impl<'a> Converter<'a> {
                         .get_or_insert_with(|| self.server_rules(server, facts))
                         .clone(),
                 };
+
                 if host.is_empty() {
                     for rule in &mut rules {
                         rule.table.closed.extend(unknown.iter().cloned());
                     }
                 }
+
                 match of_listener
                     .iter_mut()
                     .find(|(_, other)| are_alike(other, &rules))
@@ -203,6 +217,7 @@ impl<'a> Converter<'a> {
                     None => of_listener.push((vec![host], rules)),
                 }
             }
+
             for (hosts, rules) in of_listener {
                 match all
                     .iter_mut()
@@ -217,6 +232,7 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+
         all
     }
 
@@ -233,6 +249,7 @@ impl<'a> Converter<'a> {
         for directive in directives {
             if let Some(condition) = Condition::of(directive) {
                 reads_host |= is_host(condition.variable);
+
                 // A `set` may have copied the host.
                 if let Comparison::Equals(host) = condition.comparison {
                     asked.extend(
@@ -240,6 +257,7 @@ impl<'a> Converter<'a> {
                     );
                 }
             }
+
             reads_host |= directive.name() == "set" && is_host(directive.arg(1));
             for arg in directive
                 .args
@@ -264,6 +282,7 @@ impl<'a> Converter<'a> {
                                 .map(|entry| entry.name().to_ascii_lowercase()),
                         );
                     }
+
                     let source = Directive {
                         origin: map.origin.clone(),
                         args: vec![map.arg(0).into()],
@@ -273,8 +292,10 @@ impl<'a> Converter<'a> {
                         | self.add_asked_hosts(&map.block, depth + 1, asked);
                 }
             }
+
             reads_host |= self.add_asked_hosts(&directive.block, depth, asked);
         }
+
         asked.retain(|host| config::pattern::is_host(host));
         reads_host
     }
@@ -286,18 +307,21 @@ impl<'a> Converter<'a> {
             &std::rc::Rc::new(super::locations::Location::of_server(server)),
             Variables::default(),
         );
+
         if let Some(reject) = server.one("ssl_reject_handshake") {
             self.ledger.differs(
                 &reject.origin,
                 "requests for this host get 421, where the handshake succeeds",
             );
         }
+
         let mut rules = Vec::new();
         self.add_rule(
             &requests,
             vec![("respond", json!({ "status": 421 }))],
             &mut rules,
         );
+
         rules
     }
 
@@ -312,6 +336,7 @@ impl<'a> Converter<'a> {
                 } else {
                     resolved.to_ascii_lowercase()
                 };
+
                 let is_name = |it: char| it.is_ascii_alphanumeric() || "-._${}".contains(it);
                 match name.strip_prefix('.') {
                     _ if ["_", "", "-"].contains(&&*name) => {}
@@ -332,6 +357,7 @@ impl<'a> Converter<'a> {
                 }
             }
         }
+
         names
     }
 }
@@ -361,11 +387,13 @@ fn hosts_on(
             all[index].names.push(String::from(name));
         }
     };
+
     for index in &listener.servers {
         for name in &names[*index] {
             add(&mut owners, name.as_str(), *index);
         }
     }
+
     for host in asked {
         let ends = host
             .match_indices('.')
@@ -379,12 +407,14 @@ fn hosts_on(
             .unwrap_or(listener.default);
         add(&mut owners, host.as_str(), owner);
     }
+
     let others = || {
         listener
             .servers
             .iter()
             .filter(|index| **index != listener.default)
     };
+
     let default = &mut all[listener.default];
     default.is_default = true;
     default.unknown = others().flat_map(|index| unnamed[*index].clone()).collect();
@@ -392,5 +422,6 @@ fn hosts_on(
     default.needs_names = !default.unknown.is_empty()
         || others().any(has_wildcard)
         || has_wildcard(&listener.default) && !asked.is_empty();
+
     all
 }

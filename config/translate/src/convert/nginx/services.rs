@@ -30,6 +30,7 @@ impl<'a> Converter<'a> {
             }
             None => vec![("endpoints", json!([text(&destination.endpoint())]))],
         };
+
         let servers: Vec<_> = upstream
             .iter()
             .flat_map(|(_, block)| block.all("server"))
@@ -41,6 +42,7 @@ impl<'a> Converter<'a> {
         } else {
             is_name(destination.authority)
         };
+
         if has_name || servers.len() > 1 {
             keys.extend(
                 keys.iter()
@@ -49,6 +51,7 @@ impl<'a> Converter<'a> {
             );
             keys.extend(self.failover(requests, &servers, has_name));
         }
+
         let host = host.unwrap_or_else(|| {
             if upstream.is_some() {
                 destination.authority.into()
@@ -57,6 +60,7 @@ impl<'a> Converter<'a> {
             }
         });
         keys.extend((host != "keep").then(|| ("host", text(&host))));
+
         if destination.scheme == "https" {
             if requests.scope.enabled("proxy_ssl_verify").is_none() {
                 self.ledger.differs(
@@ -64,6 +68,7 @@ impl<'a> Converter<'a> {
                     "shoal verifies the endpoint's certificate; see `tls.ca` and `tls.server_name`",
                 );
             }
+
             let mut tls = Map::new();
             for (end, key) in [
                 ("name", "server_name"),
@@ -74,6 +79,7 @@ impl<'a> Converter<'a> {
                 let Some(directive) = requests.scope.one(&format!("proxy_ssl_{end}")) else {
                     continue;
                 };
+
                 let value = requests.resolve(directive.arg(0));
                 if value.contains("$(") {
                     self.ledger
@@ -83,14 +89,17 @@ impl<'a> Converter<'a> {
                     tls.insert(key.into(), text(&value));
                 }
             }
+
             keys.extend((!tls.is_empty()).then(|| ("tls", tls.into())));
         }
+
         let name = destination
             .authority
             .strip_prefix("unix:")
             .map_or(destination.authority, |path| {
                 path.rsplit('/').next().unwrap_or(path)
             });
+
         let is_local = name.starts_with(|it: char| it.is_ascii_digit())
             || name.starts_with("localhost")
             || name.starts_with("host.");
@@ -99,12 +108,14 @@ impl<'a> Converter<'a> {
                 .output
                 .define("service", name.split(':').next().unwrap_or(name), keys);
         }
+
         // Such an address says nothing, so the service is named after its first use.
         let segment = requests
             .paths
             .start()
             .split('/')
             .find(|segment| segment.starts_with(char::is_alphabetic));
+
         let host = requests
             .scope
             .one("server_name")
@@ -117,6 +128,7 @@ impl<'a> Converter<'a> {
             .service_names
             .entry(name.into())
             .or_insert_with(|| of_use.into());
+
         self.output.define("service", name, keys)
     }
 
@@ -136,27 +148,32 @@ impl<'a> Converter<'a> {
             {
                 endpoint["weight"] = weight.into();
             }
+
             if server.has_arg("backup") {
                 endpoint["priority"] = 1.into();
             }
+
             if server.parameter("max_conns").is_some() {
                 self.ledger.lost(
                     &server.origin,
                     "for `max_conns`, see `breaker.max_requests_per_endpoint`",
                 );
             }
+
             endpoints.push(if endpoint.as_object().is_some_and(|it| it.len() == 1) {
                 endpoint["url"].take()
             } else {
                 endpoint
             });
         }
+
         let mut keys: Keys = vec![("endpoints", endpoints.into())];
         let method = block
             .in_order
             .iter()
             .find(|it| !["server", "keepalive_timeout"].contains(&it.name()))
             .inspect(|it| self.ledger.converted(&it.origin));
+
         let balance: Value = match method.map(|it| (it, it.name(), values::key(it.arg(0)))) {
             None => "round_robin".into(),
             Some((random, "random", _)) if random.args.is_empty() => "round_robin".into(),
@@ -177,6 +194,7 @@ impl<'a> Converter<'a> {
                 "round_robin".into()
             }
         };
+
         keys.extend(method.map(|_| ("balance", balance)));
         keys
     }

@@ -66,6 +66,7 @@ fn steps_of<'a>(block: &Block<'a>) -> Vec<&'a Directive> {
         .copied()
         .filter(|step| STEPS.contains(&step.name()))
         .collect();
+
     // nginx chooses this block before it runs the others.
     steps.sort_by_key(|step| step.name() != "limit_except");
     steps
@@ -97,6 +98,7 @@ impl<'a> Converter<'a> {
                 },
             );
         }
+
         self.set_known_maps(&mut variables);
         for name in self
             .assigned
@@ -105,11 +107,13 @@ impl<'a> Converter<'a> {
         {
             variables.set(name, "");
         }
+
         let mut rules = Vec::new();
         self.run(
             &RequestSet::new(&Rc::new(Location::of_server(server)), variables),
             &mut rules,
         );
+
         rules
     }
 
@@ -123,6 +127,7 @@ impl<'a> Converter<'a> {
         } else {
             Vec::new()
         };
+
         let mut requests = requests.clone();
         if has_steps && requests.location.modifier == Modifier::Server {
             requests.deferred = self.defer(&mut steps, &requests.location.scope);
@@ -160,6 +165,7 @@ impl<'a> Converter<'a> {
             if rules.len() > RULES_MAX {
                 return;
             }
+
             match step.name() {
                 "return" => return self.returned(&requests, step, rules),
                 "break" => {
@@ -202,11 +208,14 @@ impl<'a> Converter<'a> {
                     requests = left;
                 }
             }
+
             self.take_notes(&mut requests);
         }
+
         if let Some(location) = requests.entering.take() {
             return self.enter_location(&requests, &location, rules);
         }
+
         if requests.phase == Phase::Searching {
             self.search_location(&requests, rules)
         } else {
@@ -245,6 +254,7 @@ impl<'a> Converter<'a> {
                 )
             })
         });
+
         if let Some(holds) = known {
             self.ledger.converted(&step.origin);
             return if holds {
@@ -253,10 +263,12 @@ impl<'a> Converter<'a> {
                 Some(requests)
             };
         }
+
         let answers_403 = refusal(step).is_some_and(|it| ["403", "444"].contains(&it.arg(0)));
         if answers_403 && self.require(&mut requests, step) {
             return Some(requests);
         }
+
         let ends = step.block.iter().any(|inner| inner.name() == "return");
         if let Some(Condition {
             variable,
@@ -272,6 +284,7 @@ impl<'a> Converter<'a> {
                 self.ledger.converted(&step.origin);
                 return self.fork(divided, step, is_negated, later, rules);
             }
+
             if let Some(parts) = self.divide_by_map(&requests, variable, guards) {
                 for part in parts {
                     if let Some(left) = self.condition(part, step, later, rules) {
@@ -281,9 +294,11 @@ impl<'a> Converter<'a> {
                 return None;
             }
         }
+
         if refusal(step).is_some() && !answers_403 && self.require(&mut requests, step) {
             return Some(requests);
         }
+
         if !step
             .block
             .iter()
@@ -296,6 +311,7 @@ impl<'a> Converter<'a> {
             );
             return Some(requests);
         }
+
         self.ledger.converted(&step.origin);
         let unless = condition.and_then(|condition| self.unless(&requests.variables, condition));
         for inner in &step.block {
@@ -311,6 +327,7 @@ impl<'a> Converter<'a> {
                 );
             }
         }
+
         Some(requests)
     }
 
@@ -329,6 +346,7 @@ impl<'a> Converter<'a> {
             mut fitting,
             mut others,
         } = divided;
+
         let comments = self.ledger.take_comments();
         let goes_on = is_negated || !step.block.iter().any(|inner| inner.name() == "return");
         let is_divided = goes_on && !fitting.is_empty() && others.is_some();
@@ -337,19 +355,23 @@ impl<'a> Converter<'a> {
             part.comments.extend(comments.iter().cloned());
             part.forks += u8::from(is_divided);
         }
+
         let begin = rules.len();
         for part in fitting {
             self.branch(part, step, !is_negated, later, rules);
         }
+
         if !goes_on {
             return others;
         }
+
         let middle = rules.len();
         self.branch(others?, step, is_negated, later, rules);
         let of_others = rules.split_off(middle);
         let of_fitting = rules.split_off(begin);
         rules.extend(without_needless(of_fitting, &of_others));
         rules.extend(of_others);
+
         None
     }
 
@@ -377,10 +399,12 @@ impl<'a> Converter<'a> {
             requests.scope = requests.location.scope.enter(block);
             self.take_notes(&mut requests);
         }
+
         if !holds || step.name() == "if" {
             steps.extend(later.iter());
         }
         self.follow(requests, &steps, rules);
+
         None
     }
 
@@ -392,15 +416,18 @@ impl<'a> Converter<'a> {
         else {
             return false;
         };
+
         for inner in &step.block {
             self.ledger.converted(&inner.origin);
         }
+
         self.ledger.differs(
             &step.origin,
             "`require` answers 403 with the route's headers, after the route has asked for \
              credentials",
         );
         requests.required.push(condition);
+
         true
     }
 
@@ -411,12 +438,14 @@ impl<'a> Converter<'a> {
         rules: &mut Vec<Rule>,
     ) {
         let rule = self.rule(requests, keys);
+
         // If nothing follows the start, `request.path` leaves out the slash before the rest, and
         // nginx does not.
         let path = rule
             .table
             .get("request.path")
             .and_then(|path| path.as_str()?.strip_suffix("{rest}"));
+
         let start = rule.paths.start();
         if let Some(path) = path.filter(|path| {
             path.len() > 1
@@ -436,8 +465,10 @@ impl<'a> Converter<'a> {
             {
                 *value = path.into();
             }
+
             rules.push(bare);
         }
+
         rules.push(rule);
     }
 
@@ -450,6 +481,7 @@ impl<'a> Converter<'a> {
                 one_or_many(requests.required.iter().map(|it| json!(it)).collect()),
             )
         });
+
         let mut closed = Vec::new();
         let blocks = requests.entry.scope.blocks().chain(requests.scope.blocks());
         for reason in blocks
@@ -460,12 +492,14 @@ impl<'a> Converter<'a> {
         {
             closed.extend((!closed.contains(&reason)).then_some(reason));
         }
+
         let conditions = [("headers", &requests.headers), ("query", &requests.query)]
             .into_iter()
             .filter(|(_, values)| !values.is_empty());
         let mut all: Keys = conditions
             .map(|(key, values)| (key, values.clone().into()))
             .collect();
+
         if requests.location.is_too_wide {
             closed.push(
                 "this route has more paths than the location's own directives are for; \
@@ -475,6 +509,7 @@ impl<'a> Converter<'a> {
         } else {
             all.extend(keys.into_iter().chain(required));
         }
+
         let entry = &requests.entry;
         let is_whole = requests.paths == entry.paths
             && requests.methods.is_empty()
@@ -494,11 +529,13 @@ impl<'a> Converter<'a> {
             (None, _) if is_whole => ("other", "all other requests".into(), usize::MAX),
             (None, _) => ("server", "of the server itself".into(), 0),
         };
+
         let name = if name.contains(char::is_alphanumeric) {
             name
         } else {
             "root"
         };
+
         let comments = [Comment::Heading(origin)]
             .into_iter()
             .chain(requests.comments.iter().cloned())
@@ -511,6 +548,7 @@ impl<'a> Converter<'a> {
             ..Table::default()
         };
         let id = format!("{name} {}", requests.methods.join(" "));
+
         Rule {
             id,
             hosts: Vec::new(),
@@ -536,12 +574,14 @@ fn without_needless(rules: Vec<Rule>, others: &[Rule]) -> Vec<Rule> {
                 .collect::<Keys>();
             (rule.methods.clone(), keys, rule.table.closed.clone())
         };
+
         rules
             .iter()
             .filter(|rule| rule.position == position)
             .map(effect)
             .collect()
     };
+
     // Among several rules of a location, their conditions would have to be compared, too.
     let is_same = |position: usize| {
         let own = effects(&rules, position);
@@ -550,6 +590,7 @@ fn without_needless(rules: Vec<Rule>, others: &[Rule]) -> Vec<Rule> {
                 .windows(2)
                 .all(|pair| pair[0].0 != pair[1].0 || pair[0] == pair[1])
     };
+
     let mut kept: Vec<Rule> = Vec::new();
     for rule in rules.iter().rev() {
         if !is_same(rule.position)
@@ -560,6 +601,7 @@ fn without_needless(rules: Vec<Rule>, others: &[Rule]) -> Vec<Rule> {
             kept.push(rule.clone());
         }
     }
+
     kept.reverse();
     kept
 }

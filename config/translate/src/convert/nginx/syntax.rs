@@ -70,6 +70,7 @@ impl Parser<'_> {
                 "look for a file that includes itself",
             ));
         }
+
         let mut directives = Vec::new();
         let mut words = Vec::<String>::new();
         let mut first_line = self.line;
@@ -91,8 +92,10 @@ impl Parser<'_> {
                             self.error(&format!("there is no directive before this `{end}`"))
                         );
                     }
+
                     self.advance(1);
                     *self.serial += 1;
+
                     let origin = Origin {
                         serial: *self.serial,
                         name: words.remove(0),
@@ -103,6 +106,7 @@ impl Parser<'_> {
                         '{' => self.block(depth + 1, true)?,
                         _ => Vec::new(),
                     };
+
                     directives.push(Directive {
                         origin,
                         args: std::mem::take(&mut words),
@@ -128,6 +132,7 @@ impl Parser<'_> {
             .next()
             .filter(|first| matches!(first, '"' | '\''));
         self.advance(usize::from(quote.is_some()));
+
         let mut word = String::new();
         while let Some(next) = self.rest.chars().next() {
             if let Some((name, length)) = template_variable(self.rest) {
@@ -135,12 +140,14 @@ impl Parser<'_> {
                 self.advance(length);
                 continue;
             }
+
             if quote.is_none()
                 && (matches!(next, ' ' | '\t' | '\r' | '\n' | ';')
                     || next == '{' && !word.ends_with('$'))
             {
                 break;
             }
+
             self.advance(next.len_utf8());
             if Some(next) == quote {
                 let is_apart = self.rest.is_empty()
@@ -153,11 +160,13 @@ impl Parser<'_> {
                     Err(self.error("a space or `;` has to follow the closing quote"))
                 };
             }
+
             let escaped = if next == '\\' {
                 self.rest.chars().next()
             } else {
                 None
             };
+
             match escaped {
                 Some(escaped) => {
                     self.advance(escaped.len_utf8());
@@ -172,6 +181,7 @@ impl Parser<'_> {
                 None => word.push(next),
             }
         }
+
         if quote.is_some() {
             Err(self.error("the file ends within quotes"))
         } else {
@@ -189,6 +199,7 @@ impl Parser<'_> {
                     .find(end)
                     .map_or(rest.len(), |at| 2 + at + end.len())
             };
+
             // `[[`, or `[==[` with any number of signs.
             let opened = rest.strip_prefix("--").unwrap_or(rest).strip_prefix('[');
             let signs = opened.and_then(|after| {
@@ -196,6 +207,7 @@ impl Parser<'_> {
                     .find(|it| it != '=')
                     .filter(|at| after[*at..].starts_with('['))
             });
+
             let length = match rest
                 .chars()
                 .next()
@@ -217,8 +229,10 @@ impl Parser<'_> {
                     other.len_utf8()
                 }
             };
+
             self.advance(length);
         }
+
         Ok(Vec::new())
     }
 

@@ -57,6 +57,7 @@ impl Variables {
 
     pub(super) fn compute(&mut self, name: &str, expression: Option<String>) {
         let name = variable_name(name);
+
         // Other values may have the earlier expression of this variable.
         let key = if self.computed.contains_key(&name) {
             format!("{name}_{}", self.computed.len())
@@ -97,6 +98,7 @@ impl Variables {
                 None => format!("$({name})"),
             }
         };
+
         VARIABLE.replace_all(text, replacement).into_owned()
     }
 
@@ -125,11 +127,13 @@ pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
         } else {
             placeholder(&found[1])
         };
+
         if placeholder.is_none() {
             unknown = Some(found[1].to_string());
         }
         format!("{{{}}}", placeholder.unwrap_or_default())
     });
+
     unknown.map_or(Ok(text.into_owned()), Err)
 }
 
@@ -185,8 +189,10 @@ pub(super) fn assigned_variables(directives: &[Directive]) -> BTreeSet<String> {
                     .filter(|name| placeholder(name).is_none() && name != "args"),
             );
         }
+
         names.extend(assigned_variables(&directive.block));
     }
+
     names
 }
 
@@ -210,6 +216,7 @@ fn placeholder(variable: &str) -> Option<String> {
             };
         }
     };
+
     Some(simple.into())
 }
 
@@ -243,6 +250,7 @@ pub(super) fn milliseconds(mut text: &str) -> Option<u64> {
         ("y", 365 * DAY),
         ("", 1_000),
     ];
+
     let mut total: Option<u64> = None;
     while !text.is_empty() {
         let (number, rest) = text.split_at(
@@ -259,6 +267,7 @@ pub(super) fn milliseconds(mut text: &str) -> Option<u64> {
         );
         text = rest.trim_start();
     }
+
     total
 }
 
@@ -277,6 +286,7 @@ pub(super) fn bytes(text: &str) -> Option<u64> {
         .iter()
         .position(|own| own.eq_ignore_ascii_case(unit))?
         * 10;
+
     number
         .parse::<u64>()
         .ok()?

@@ -71,12 +71,14 @@ impl Listener {
                 ..Self::default()
             };
             listener.read_kinds(&written.allowed_routes.kinds);
+
             let passes_tls = listener.is_tls
                 && written
                     .tls
                     .mode
                     .as_ref()
                     .is_some_and(|mode| mode != "Terminate");
+
             if !listener.is_http() || passes_tls || listener.port == 0 {
                 let message = format!(
                     "shoal serves HTTP, and HTTPS that terminates at it; it has no routes for {}",
@@ -87,8 +89,10 @@ impl Listener {
                 listener.read_certificates(owner, &written.tls.certificate_refs, files, cx);
                 listener.read_client_authorities(gateway, files, cx);
             }
+
             listener
         };
+
         written.iter().map(read).collect()
     }
 
@@ -102,9 +106,11 @@ impl Listener {
         } else {
             &[]
         };
+
         if written.is_empty() {
             self.kinds = served.to_vec();
         }
+
         for kind in written {
             match served.iter().find(|it| {
                 kind.kind == it.name()
@@ -137,6 +143,7 @@ impl Listener {
                 "HTTPS needs a Secret in `tls.certificateRefs`".into(),
             ));
         }
+
         for reference in references {
             let secret = cx.reference(
                 owner,
@@ -144,6 +151,7 @@ impl Listener {
                 &[ObjectKind::Secret],
                 Reason::InvalidCertificateRef,
             );
+
             match secret.and_then(|secret| {
                 cx.certificate(&secret, files)
                     .map_err(|why| invalid(why.to_string()))
@@ -152,6 +160,7 @@ impl Listener {
                 Err(problem) => self.unresolved = Some(problem),
             }
         }
+
         self.broken_renewal = cx
             .take_notes()
             .into_iter()
@@ -171,6 +180,7 @@ impl Listener {
         let Some(validation) = &of_port.map_or(&frontend.default, |it| &it.tls).validation else {
             return;
         };
+
         if validation
             .mode
             .as_ref()
@@ -182,6 +192,7 @@ impl Listener {
             ));
             return;
         }
+
         let owner = |it| {
             cx.reference(
                 gateway,
@@ -190,11 +201,13 @@ impl Listener {
                 Reason::InvalidCACertificateKind,
             )
         };
+
         let owners = validation
             .ca_certificate_refs
             .iter()
             .map(owner)
             .collect::<Result<Vec<_>, _>>();
+
         match owners.and_then(|owners| {
             cx.authorities(&owners, files)
                 .map_err(|why| Problem::new(Reason::InvalidCACertificateRef, why.to_string()))
@@ -236,6 +249,7 @@ impl Listener {
             &self.narrower_of_gateway,
             self.refused.is_some(),
         );
+
         (
             &self.name,
             self.port,
@@ -256,16 +270,19 @@ impl Listener {
                 Reason::ProtocolConflict | Reason::HostnameConflict
             )
         });
+
         let invalid = if self.is_valid() {
             None
         } else {
             self.refused.as_ref().or(self.unresolved.as_ref())
         };
+
         let invalid = invalid.map(|problem| Problem::new(Reason::Invalid, problem.message.clone()));
         let conflicted = conflict.map_or_else(
             || condition("Conflicted", false, "NoConflicts", ""),
             |it| condition("Conflicted", true, it.reason.name(), &it.message),
         );
+
         json!({
             "name": self.name,
             "attachedRoutes": attached,
@@ -303,14 +320,17 @@ pub(super) fn settle(
                     .flatten()
                     .map(|(group, position)| (groups[*group].0, &groups[*group].1[*position]))
             };
+
             let is_compatible = |other: &Listener| {
                 other.protocol == own.protocol
                     || own.protocol == "UDP"
                     || other.is_tls && own.protocol == "TLS"
             };
+
             let conflict = |reason, (owner, other): (&ObjectKey, &Listener)| {
                 Problem::new(reason, format!("`{}` of {owner} comes first", other.name))
             };
+
             let by_protocol = earlier()
                 .find(|(_, other)| !is_compatible(other))
                 .map(|other| conflict(Reason::ProtocolConflict, other));
@@ -319,6 +339,7 @@ pub(super) fn settle(
                     .find(|(_, other)| own.is_http() && other.hostname == own.hostname)
                     .map(|it| conflict(Reason::HostnameConflict, it))
             };
+
             let conflict = by_protocol.or_else(by_host);
             let port = own.port;
             let own = &mut groups[group].1[position];
@@ -329,6 +350,7 @@ pub(super) fn settle(
             }
         }
     }
+
     for on_port in by_port.values() {
         let listeners = on_port
             .iter()
@@ -353,6 +375,7 @@ pub(super) fn settle(
             }
         }
     }
+
     by_port
 }
 
@@ -384,6 +407,7 @@ pub(in crate::objects) fn is_admitted(
             else {
                 return false;
             };
+
             let holds = |condition: &LabelCondition| {
                 let label = labels.get(&condition.key);
                 let is_listed = label.is_some_and(|label| condition.values.contains(label));
@@ -395,6 +419,7 @@ pub(in crate::objects) fn is_admitted(
                     _ => false,
                 }
             };
+
             selector
                 .match_labels
                 .iter()

@@ -90,6 +90,7 @@ impl<'a> GatewayServices<'a> {
             .filter(|service| service.key.namespace == settings.service_namespace)
             .collect();
         all.sort_by_key(|service| service.age());
+
         let mut unused = BTreeMap::new();
         let mut owners = BTreeMap::new();
         for (key, service) in all
@@ -103,6 +104,7 @@ impl<'a> GatewayServices<'a> {
             {
                 continue;
             }
+
             for target in service
                 .spec
                 .ports
@@ -111,8 +113,10 @@ impl<'a> GatewayServices<'a> {
             {
                 owners.entry(target).or_insert_with(|| key.clone());
             }
+
             unused.insert(key.clone(), service);
         }
+
         let claimed: BTreeSet<u16> = owners.keys().copied().collect();
         if let Some(now) = history.now {
             history
@@ -125,6 +129,7 @@ impl<'a> GatewayServices<'a> {
                     .map(|port| (*port, now)),
             );
         }
+
         let taken = claimed
             .iter()
             .chain(history.resting.keys())
@@ -133,6 +138,7 @@ impl<'a> GatewayServices<'a> {
             .collect();
         history.claimed = claimed;
         owners.retain(|port, _| !history.unbound.contains(port));
+
         Self {
             settings,
             unused,
@@ -176,12 +182,14 @@ impl<'a> GatewayServices<'a> {
             .bind
             .first()
             .map_or(0, |address| address.port());
+
         let range = first..first + GatewayApiSettings::PORTS;
         let pairs = present
             .spec
             .ports
             .iter()
             .filter_map(|it| Some((it.port, it.target_number()?)));
+
         let mut state = ServiceState::default();
         for (port, target) in pairs
             .filter(|(_, target)| range.contains(target) && self.owners.get(target) == Some(&key))
@@ -190,11 +198,13 @@ impl<'a> GatewayServices<'a> {
                 state.targets.insert(port, target);
             }
         }
+
         if may_have_more {
             ports.extend(state.targets.keys());
             ports.sort();
             ports.dedup();
         }
+
         let mut wanted = Vec::new();
         for port in &ports {
             // Where the search begins differs between Gateways, so that two pods seldom choose one
@@ -209,6 +219,7 @@ impl<'a> GatewayServices<'a> {
                     .take(range.len())
                     .find(|target| !self.taken.contains(target))
             };
+
             let Some(target) = state.targets.get(port).copied().or_else(free) else {
                 state.problem = Some(Problem::new(
                     Reason::NoResources,
@@ -216,6 +227,7 @@ impl<'a> GatewayServices<'a> {
                 ));
                 continue;
             };
+
             self.taken.insert(target);
             wanted.push(json!({
                 "name": format!("port-{port}"),
@@ -224,12 +236,14 @@ impl<'a> GatewayServices<'a> {
                 "targetPort": target,
             }));
         }
+
         let asked: Vec<&str> = spec
             .addresses
             .iter()
             .map(|it| it.value.as_str())
             .filter(|it| !it.is_empty())
             .collect();
+
         let can_ask =
             asked.is_empty() || asked.len() == 1 && &*settings.service_type == "LoadBalancer";
         if !wanted.is_empty() && can_ask {
@@ -241,6 +255,7 @@ impl<'a> GatewayServices<'a> {
                     .into(),
             ));
         }
+
         state.addresses = addresses_of(&present)
             .map(|(kind, value)| {
                 json!({
@@ -249,12 +264,14 @@ impl<'a> GatewayServices<'a> {
                 })
             })
             .collect();
+
         let has_asked = asked.iter().all(|asked| {
             state
                 .addresses
                 .iter()
                 .any(|address| address["value"] == *asked)
         });
+
         state.problem = state.problem.take().or_else(|| match () {
             () if !can_ask => Some(Problem::new(
                 Reason::AddressNotUsable,
@@ -274,6 +291,7 @@ impl<'a> GatewayServices<'a> {
             )),
             () => None,
         });
+
         state
     }
 
@@ -292,15 +310,18 @@ impl<'a> GatewayServices<'a> {
                 .iter()
                 .any(|word| name.to_ascii_lowercase().contains(word))
         };
+
         let limits_reach = settings
             .service_annotations
             .keys()
             .any(|name| is_of_reach(name));
+
         let mut annotations: Texts = settings
             .service_annotations
             .iter()
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect();
+
         for (name, value) in &infrastructure.annotations {
             match annotations.get(name) {
                 Some(own) if own == value => {}
@@ -316,6 +337,7 @@ impl<'a> GatewayServices<'a> {
                 }
             }
         }
+
         let mut labels = infrastructure.labels.clone();
         labels.insert(CLASS_LABEL.into(), settings.class.to_string());
         labels.insert(
@@ -324,15 +346,18 @@ impl<'a> GatewayServices<'a> {
                 .trim_end_matches(['-', '.'])
                 .into(),
         );
+
         annotations.insert(
             "shoal/gateway".into(),
             format!("{}/{}", gateway.namespace, gateway.name),
         );
+
         let written = json!({
             "labels": labels.keys().collect::<Vec<_>>(),
             "annotations": annotations.keys().collect::<Vec<_>>(),
         });
         annotations.insert(WRITTEN.into(), written.to_string());
+
         json!({ "labels": labels, "annotations": annotations })
     }
 
@@ -344,6 +369,7 @@ impl<'a> GatewayServices<'a> {
             } else {
                 "Cluster"
             });
+
         json!({
             "metadata": metadata,
             "spec": {
@@ -375,6 +401,7 @@ pub(in crate::objects) fn addresses_of(
             .map(|ip| ("ip", ip))
             .or(it.hostname.as_ref().map(|name| ("hostname", name)))
     });
+
     let inside = spec.cluster_ip.as_ref().filter(|it| {
         spec.r#type != "LoadBalancer" && *it != "None" && spec.external_ips.is_empty()
     });
@@ -402,19 +429,23 @@ pub(in crate::objects) fn service_patch(wish: &Value, present: &Value) -> Option
             patch["metadata"][kind][key] = Value::Null;
         }
     }
+
     for (key, _) in members(&present["spec"]["selector"])
         .filter(|(key, _)| wish["spec"]["selector"][key].is_null())
     {
         patch["spec"]["selector"][key] = Value::Null;
     }
+
     let ports = |service: &Value| {
         items(&service["spec"]["ports"])
             .iter()
             .map(|it| [&it["port"], &it["targetPort"]].map(Value::clone))
             .collect::<Vec<_>>()
     };
+
     is_same &= ports(wish) == ports(present)
         && members(&wish["spec"])
             .all(|(key, value)| key == "ports" || present["spec"][key] == *value);
+
     (!is_same).then_some(patch)
 }

@@ -47,6 +47,7 @@ impl Access {
         if annotations.asks_for_certificates() {
             return Err(AnnotationError::ClientCertificates);
         }
+
         let mut access = Self::default();
         for (key, name) in [
             ("allow", ALLOW_LISTS[0]),
@@ -62,6 +63,7 @@ impl Access {
             {
                 return Err(AnnotationError::EmptyNetworks { annotation: name });
             }
+
             if annotations.get(name).is_some() {
                 let networks: Vec<_> = annotations
                     .list(name)
@@ -71,15 +73,18 @@ impl Access {
                 if networks.is_empty() {
                     return Err(AnnotationError::NoNetwork { annotation: name });
                 }
+
                 access.keys.set(key, networks);
                 access.keys.mark_origin(&Origin::required(name));
             }
         }
+
         access.read_limits(annotations, cx)?;
         access.read_basic(ingress, annotations, cx)?;
         access.external = External::read(annotations, cx)?;
         access.keeps_global_login = annotations.switch("enable-global-auth") != Some(false);
         access.is_any_enough = annotations.get("satisfy") == Some("any");
+
         Ok(access)
     }
 
@@ -98,6 +103,7 @@ impl Access {
             .number("limit-burst-multiplier")
             .filter(|factor| *factor > 0)
             .unwrap_or(5);
+
         for (name, unit) in [
             ("limit-rps", Some("s")),
             ("limit-rpm", Some("min")),
@@ -106,6 +112,7 @@ impl Access {
             let Some(written) = annotations.get(name) else {
                 continue;
             };
+
             let count: u64 = written
                 .parse()
                 .map_err(|source| AnnotationError::InvalidNumber {
@@ -113,6 +120,7 @@ impl Access {
                     written: written.into(),
                     source,
                 })?;
+
             let mut table = match unit {
                 _ if count == 0 => continue,
                 Some(unit) => Table::default()
@@ -120,6 +128,7 @@ impl Access {
                     .with("burst", count.saturating_mul(factor).min(1_000_000_000)),
                 None => Table::default().with("concurrent", count.min(1_000_000)),
             };
+
             table.mark_origin(&Origin::required(name));
             self.limits.push((name, table));
             cx.note(
@@ -128,6 +137,7 @@ impl Access {
                  in ingress-nginx each pod counts, and answers 503",
             );
         }
+
         for name in ["limit-whitelist", "limit-allowlist"]
             .into_iter()
             .filter(|name| annotations.get(name).is_some())
@@ -137,6 +147,7 @@ impl Access {
                 format!("`{name}` has no effect: the limits hold for all callers"),
             );
         }
+
         Ok(())
     }
 
@@ -160,12 +171,14 @@ impl Access {
                 return Err(AnnotationError::AuthType);
             }
         };
+
         let mut table = Table::default().with("type", "basic").with(
             "file",
             cx.file(&secret, "auth", &mut self.files)?
                 .display()
                 .to_string(),
         );
+
         match realm {
             Some(realm) if config::is_realm(realm) => table.set("realm", realm),
             Some(_) => cx.note(
@@ -174,8 +187,10 @@ impl Access {
             ),
             None => {}
         }
+
         table.mark_origin(&Origin::required("auth-secret"));
         self.basic = Some(table);
+
         Ok(())
     }
 
@@ -195,6 +210,7 @@ impl Access {
             part.definitions.insert((kind.into(), name.clone()), table);
             name
         };
+
         if !self.limits.is_empty() {
             keys.set(
                 "limit",
@@ -204,28 +220,34 @@ impl Access {
                     .collect::<Vec<_>>(),
             );
         }
+
         if path.is_challenge() {
             return Ok(keys);
         }
+
         let mut providers: Vec<_> = self
             .basic
             .iter()
             .map(|table| define("auth", "basic", table.clone()))
             .collect();
+
         let shared = cx.shared()?;
         let global = if self.keeps_global_login {
             shared.default_auth()
         } else {
             None
         };
+
         if let Some(external) = &self.external {
             let table = external.table(ingress, host, &path.variables(ingress), cx)?;
+
             // Paths of one host share the provider, unless its address has a variable of the path.
             let identity = if external.depends_on_path() {
                 format!("{host}{}", path.path)
             } else {
                 host.to_string()
             };
+
             providers.push(define(
                 "auth",
                 &format!("auth-{:08x}", stable_hash(&identity) >> 32),
@@ -246,6 +268,7 @@ impl Access {
             }
             providers.extend(global.names.iter().map(|name| name.value.to_string()));
         }
+
         match &providers[..] {
             [] if !self.keeps_global_login => keys.set("auth", "none"),
             [] => {}
@@ -257,6 +280,7 @@ impl Access {
             [only] => keys.set("auth", only.as_str()),
             all => keys.set("auth.all", all),
         }
+
         Ok(keys)
     }
 }
@@ -273,6 +297,7 @@ fn exempt_networks(lists: &Table) -> Result<Value, AnnotationError> {
                 .flat_map(|entry| texts(&entry.value)),
         )
     };
+
     let exempt = read("allow")
         .zip(read("deny"))
         .and_then(|(allowed, denied)| networks::without_all(allowed, &denied));

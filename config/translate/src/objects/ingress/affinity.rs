@@ -22,8 +22,10 @@ impl AffinityCookie {
                     format!("`{name}` has no effect: `{value}` cannot be its value"),
                 );
             }
+
             is_valid.then_some(value)
         };
+
         let mut others = "HttpOnly".to_string();
         for (annotation, name) in [
             ("session-cookie-domain", "Domain"),
@@ -31,9 +33,11 @@ impl AffinityCookie {
         ] {
             others.extend(attribute(annotation).map(|value| format!("; {name}={value}")));
         }
+
         if annotations.is_on("session-cookie-secure") {
             others += "; Secure";
         }
+
         let path = attribute("session-cookie-path").map(String::from);
         (annotations.get("affinity") == Some("cookie")).then_some(Self { path, others })
     }
@@ -55,6 +59,7 @@ impl AffinityCookie {
                 .rsplit_once('/')
                 .map_or("", |(directory, _)| directory)
         };
+
         let own = format!("/{}", own.trim_matches('/'));
         format!(
             "Path={}; {}",

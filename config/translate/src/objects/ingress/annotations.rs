@@ -116,6 +116,7 @@ impl<'a> Annotations<'a> {
                 .split('.')
                 .all(config::is_dns_label)
         };
+
         self.written_aliases().into_iter().filter(is_name).collect()
     }
 
@@ -157,12 +158,14 @@ impl<'a> Annotations<'a> {
             } else {
                 self.all.contains_key(&format!("{PREFIX}{name}"))
             };
+
             let is_off = ["", "false", "off"].contains(&value)
                 || name.starts_with("auth-tls-") && is_own
                 || name == "modsecurity-snippet"
                     && value
                         .trim_end_matches(';')
                         .eq_ignore_ascii_case("SecRuleEngine Off");
+
             let admits_all = name.ends_with("list-source-range")
                 && !name.starts_with("deny")
                 && value == "0.0.0.0/0";
@@ -172,6 +175,7 @@ impl<'a> Annotations<'a> {
                     name: name.into(),
                 });
             }
+
             if !(is_handled || is_needless || is_off) {
                 cx.note(
                     Reason::NoEffect,
@@ -179,6 +183,7 @@ impl<'a> Annotations<'a> {
                 );
             }
         }
+
         Ok(())
     }
 }

@@ -69,6 +69,7 @@ impl Behaviour {
         if annotations.is_on("ssl-passthrough") {
             return Err(AnnotationError::SslPassthrough);
         }
+
         let named = annotations.settings();
         let redirects = [
             ("temporal-redirect", "temporal-redirect-code", 302),
@@ -78,6 +79,7 @@ impl Behaviour {
             let status = annotations.number(code).unwrap_or(usual);
             Some((name, status, annotations.get(name)?.to_string()))
         };
+
         let [temporal, permanent] = redirects.map(redirect);
         let mut behaviour = Self {
             headers: HEADERS
@@ -112,6 +114,7 @@ impl Behaviour {
         };
         behaviour.read_protocol(ingress, annotations, settings, cx)?;
         behaviour.read_balance(ingress, annotations, cx);
+
         let variant = &mut behaviour.variant;
         let own: Vec<_> = variant
             .keys
@@ -120,6 +123,7 @@ impl Behaviour {
             .filter(|it| it.path[0] == "balance" || it.path == ["tls", "server_name"])
             .map(|it| it.value.to_string())
             .collect();
+
         variant.label = [
             "ingress".to_string(),
             own.concat(),
@@ -130,11 +134,13 @@ impl Behaviour {
             "deadlines",
             json!({ "connect": "5s", "first_byte": "60s", "idle": "60s" }),
         );
+
         // ingress-nginx takes all ready pods in turn, whatever they have answered, and tries three
         // of them.
         if !variant.keys.has("balance") {
             variant.keys.set("balance", "round_robin");
         }
+
         variant.keys.set("outlier.enabled", false);
         variant.keys.set("slow_start.window", "0s");
         variant.keys.set("locality.zones", false);
@@ -143,6 +149,7 @@ impl Behaviour {
             json!({ "max": 2, "statuses": [], "budget": "100%" }),
         );
         behaviour.read_keys(annotations, cx);
+
         // The facts of the host have these.
         for name in [
             "use-regex",
@@ -154,6 +161,7 @@ impl Behaviour {
         ] {
             annotations.get(name);
         }
+
         annotations.check_rest(cx).map(|()| behaviour)
     }
 
@@ -180,13 +188,16 @@ impl Behaviour {
                 });
             }
         };
+
         if !variant.is_tls {
             return Ok(());
         }
+
         let secret = annotations
             .get("proxy-ssl-secret")
             .map(|written| own_secret(ingress, "proxy-ssl-secret", written))
             .transpose()?;
+
         if let Some(secret) = secret.as_ref().filter(|secret| {
             cx.data(secret)
                 .is_ok_and(|data| data.files.contains_key("tls.key"))
@@ -198,10 +209,12 @@ impl Behaviour {
                 .set("tls.cert", files.cert.display().to_string());
             variant.keys.set("tls.key", files.key.display().to_string());
         }
+
         let name = annotations.get("proxy-ssl-name");
         if let Some(name) = name {
             variant.keys.set("tls.server_name", name);
         }
+
         match (annotations.get("proxy-ssl-verify"), secret, name) {
             (Some("on"), Some(secret), Some(_)) => {
                 variant.keys.set(
@@ -218,6 +231,7 @@ impl Behaviour {
                 return Err(AnnotationError::UnverifiedTls);
             }
         }
+
         Ok(())
     }
 
@@ -233,6 +247,7 @@ impl Behaviour {
             Some("ewma") => keys.set("balance", "peak_ewma"),
             _ => {}
         }
+
         if let Some(written) = annotations.get("upstream-hash-by") {
             let template = IngressPath::default()
                 .variables(ingress)
@@ -240,9 +255,11 @@ impl Behaviour {
             self.hash_by = template
                 .is_ok_and(|text| text.contains('{') && !written.contains('{'))
                 .then(|| written.into());
+
             match self.hash_by {
                 Some(_) => {
                     keys.set("balance.hash", "host");
+
                     // ingress-nginx keeps a key at its pod however busy that is.
                     keys.set("balance.bound", 100);
                 }
@@ -252,7 +269,9 @@ impl Behaviour {
                 ),
             }
         }
+
         let name = annotations.get("session-cookie-name");
+
         // The cookie is set anew when its pod has failed.
         for name in [
             "session-cookie-change-on-failure",
@@ -265,6 +284,7 @@ impl Behaviour {
                 cx.note(Reason::NoEffect, format!("`{name}` has no effect"));
             }
         }
+
         let age =
             ["session-cookie-max-age", "session-cookie-expires"].map(|it| annotations.number(it));
         if annotations.get("affinity") == Some("cookie") {
@@ -273,6 +293,7 @@ impl Behaviour {
                 "balance",
                 json!({ "cookie": name.unwrap_or("INGRESSCOOKIE") }),
             );
+
             if let Some(seconds) = age[0].or(age[1]).filter(|seconds| *seconds > 0) {
                 keys.set(
                     "balance",
@@ -282,6 +303,7 @@ impl Behaviour {
                     }),
                 );
             }
+
             for entry in keys
                 .entries
                 .iter_mut()
@@ -304,8 +326,10 @@ impl Behaviour {
                     format!("`{name}` has no effect: `{value}` cannot be its value"),
                 );
             }
+
             keys.mark_origin(&Origin::optional(name));
         };
+
         read("proxy-body-size", &|value, keys| {
             values::set_body_size(value, keys)
         });
@@ -324,6 +348,7 @@ impl Behaviour {
                 .ok()
                 .map(|tries| keys.set("retry.max", retries_for(tries)))
         });
+
         read("proxy-next-upstream", &|value, keys| {
             let (key, value) = if value == "off" {
                 ("retry.max", json!(0))
@@ -333,20 +358,24 @@ impl Behaviour {
                     json!(retried_statuses(value.split_whitespace())),
                 )
             };
+
             keys.set(key, value);
             Some(())
         });
+
         if annotations
             .get("proxy-next-upstream")
             .is_some_and(|value| value.contains("non_idempotent"))
         {
             cx.note(Reason::Differs, NO_REPEATED_POST);
         }
+
         read("enable-access-log", &|_, keys| {
             annotations
                 .switch("enable-access-log")
                 .map(|is_on| keys.set("access_log", is_on))
         });
+
         self.read_cors(annotations, cx);
     }
 
@@ -357,11 +386,13 @@ impl Behaviour {
                 .filter(|list| !list.is_empty())
                 .unwrap_or_else(|| default.to_vec())
         };
+
         let origins = list("cors-allow-origin", &["*"]);
         let methods = list(
             "cors-allow-methods",
             &["GET", "PUT", "POST", "DELETE", "PATCH", "OPTIONS"],
         );
+
         let usual = [
             "DNT",
             "Keep-Alive",
@@ -373,6 +404,7 @@ impl Behaviour {
             "Range",
             "Authorization",
         ];
+
         let headers = list("cors-allow-headers", &usual);
         let exposed = annotations.list("cors-expose-headers");
         let has_credentials = annotations.switch("cors-allow-credentials").unwrap_or(true);
@@ -387,6 +419,7 @@ impl Behaviour {
                     json!(list)
                 }
             };
+
             let written = origins
                 .iter()
                 .map(|origin| origin.trim_end_matches('/').to_ascii_lowercase());
@@ -402,6 +435,7 @@ impl Behaviour {
                     );
                 }
             }
+
             keys.set(
                 "cors.origins",
                 if is_any { vec!["*".into()] } else { valid },
@@ -440,6 +474,7 @@ impl Behaviour {
         let [Some(from), Some(to)] = &self.redirect_edit else {
             return None;
         };
+
         let (from, to) = (from.trim_matches(['"', '\'']), to.trim_matches(['"', '\'']));
         let variables = path.variables(ingress);
         let groups: BTreeMap<_, _> = (1..=9)
@@ -451,6 +486,7 @@ impl Behaviour {
                     text.replace(&format!("{{{group}}}"), group)
                 })
             };
+
             RedirectEdit::regex(from)
                 .and(Some(from.into()))
                 .zip(variables.template(to, &groups).ok().map(with_groups))
@@ -460,6 +496,7 @@ impl Behaviour {
                 .ok()
                 .zip(variables.template(to, &BTreeMap::new()).ok())
         };
+
         if edit.is_none() {
             cx.note(
                 Reason::NoEffect,
@@ -467,6 +504,7 @@ impl Behaviour {
                  the expression",
             );
         }
+
         edit.map(Into::into)
     }
 
@@ -488,8 +526,10 @@ impl Behaviour {
                     format!("`{annotation}` has no effect: shoal has no `${variable}`"),
                 ),
             }
+
             keys.mark_origin(&Origin::optional(annotation));
         }
+
         if let Some((annotation, status, address)) = &self.redirect {
             if self.access.restricts() {
                 cx.note(
@@ -500,14 +540,17 @@ impl Behaviour {
                     ),
                 );
             }
+
             if values::set_redirect(*status, &variables.resolve(address), &mut keys).is_none() {
                 cx.note(
                     Reason::NoEffect,
                     format!("`{annotation}` has no effect: `{address}` cannot be its value"),
                 );
             }
+
             keys.mark_origin(&Origin::required(annotation));
         }
+
         keys
     }
 
@@ -524,6 +567,7 @@ impl Behaviour {
         table.overlay(&self.keys);
         table.overlay(&self.keys_with(&path.variables(ingress), &found.captures, cx));
         part.files.extend(self.files.clone());
+
         // The rules of a host that is converted as a whole have it already.
         let is_rewritten = name.facts.converted.is_none() && !path.is_challenge();
         if let Some(target) = self
@@ -554,9 +598,11 @@ impl Behaviour {
                     },
                 );
             }
+
             keys.mark_origin(&Origin::required("rewrite-target"));
             table.overlay(&keys);
         }
+
         let mut access = self.access.keys((ingress, path), name.name, part, cx)?;
         let mut of_snippets = placement.rule.map(snippets::keys_of).unwrap_or_default();
         if let Some(key) = ["allow", "deny"]
@@ -565,6 +611,7 @@ impl Behaviour {
         {
             return Err(AnnotationError::SnippetConflict { key });
         }
+
         if self.access.is_any_enough
             && ["allow", "deny", "respond"]
                 .into_iter()
@@ -576,10 +623,12 @@ impl Behaviour {
                  `allowlist-source-range`",
             );
         }
+
         access.overlay(&of_snippets.take(&["allow", "deny"]));
         if of_snippets.has("redirect") || of_snippets.has("respond") || path.is_challenge() {
             table.take(&["redirect"]);
         }
+
         table.overlay(&of_snippets);
         let of_both = ["auth", "allow", "deny", "limit"]
             .into_iter()
@@ -587,9 +636,11 @@ impl Behaviour {
         if let Some(key) = of_both {
             return Err(AnnotationError::SettingsConflict { key });
         }
+
         table.overlay(&access);
         table.overlay(&self.settings.keys);
         self.settings.define_in(part);
+
         Ok(())
     }
 }

@@ -51,11 +51,13 @@ impl Canary {
                 .find(|own| own.host == path.host && own.path == path.path)?;
             Some(Self::read(&body.key, &ingress, &own, cx))
         };
+
         let canary = all
             .iter()
             .filter(|body| body.key.namespace == main.namespace)
             .find_map(with_path)?
             .ok()?;
+
         canary.backend.has_pods(cx).then_some(canary)
     }
 
@@ -99,12 +101,14 @@ impl Canary {
                 ]),
             }
         }
+
         if let Some(cookie) = annotations.get("canary-by-cookie") {
             let with = |value: &str| {
                 json!({
                     "regex": format!("(?:.*; *)?(?i:{})={value}(?:;.*)?", escape(cookie)),
                 })
             };
+
             choices.extend([
                 CanaryChoice {
                     header: "cookie".into(),
@@ -118,6 +122,7 @@ impl Canary {
                 },
             ]);
         }
+
         let total = annotations
             .number("canary-weight-total")
             .unwrap_or(100)
@@ -149,9 +154,11 @@ impl Canary {
         else {
             return;
         };
+
         let Some(mut main) = part.routes.pop_if(|_| own != service) else {
             return;
         };
+
         for (
             number,
             CanaryChoice {
@@ -170,6 +177,7 @@ impl Canary {
             {
                 continue;
             }
+
             let mut route = main.clone();
             route
                 .table
@@ -180,6 +188,7 @@ impl Canary {
             }
             part.routes.push(route);
         }
+
         if self.weight > 0 {
             main.table.take(&["service"]);
             let shares = json!([
@@ -188,6 +197,7 @@ impl Canary {
             ]);
             main.table.set("split", shares);
         }
+
         part.routes.push(main);
     }
 }
@@ -207,6 +217,7 @@ pub(super) fn report(key: &ObjectKey, ingress: &Ingress, cx: &Context<'_>) {
                 ),
             );
         }
+
         let try_alone = |canary: Canary| {
             let mut part = PartDraft::default();
             let service = canary.backend.define(&ServiceVariant::default(), &mut part);
@@ -218,6 +229,7 @@ pub(super) fn report(key: &ObjectKey, ingress: &Ingress, cx: &Context<'_>) {
                 table: plain.clone().with("id", "main"),
                 ..RouteDraft::default()
             });
+
             for (
                 number,
                 CanaryChoice {
@@ -232,8 +244,10 @@ pub(super) fn report(key: &ObjectKey, ingress: &Ingress, cx: &Context<'_>) {
                     ..RouteDraft::default()
                 });
             }
+
             part.build(key, cx).map_err(IngressError::Part)
         };
+
         if let Err(why) = Canary::read(key, ingress, &path, cx).and_then(try_alone) {
             cx.note(
                 Reason::Closed,
@@ -241,6 +255,7 @@ pub(super) fn report(key: &ObjectKey, ingress: &Ingress, cx: &Context<'_>) {
             );
         }
     }
+
     let annotations = Annotations::of(ingress);
     if annotations.get("canary-weight").is_some() && annotations.number("canary-weight").is_none() {
         cx.note(

@@ -31,15 +31,18 @@ pub(super) fn add(
     if host.is_empty() {
         return;
     }
+
     let secret = |entry: &IngressTls| {
         ObjectKey::new(ObjectKind::Secret, &ingress.namespace, &entry.secret_name)
     };
+
     let lists = |entry: &IngressTls, fits: fn(&str, &str) -> bool| {
         entry
             .hosts
             .iter()
             .any(|own| fits(&own.to_ascii_lowercase(), host))
     };
+
     // `None` while the Secret cannot be read.
     let has_host = |entry: &IngressTls| {
         Some(
@@ -48,6 +51,7 @@ pub(super) fn add(
                 .any(|name| is_valid_for(name, host)),
         )
     };
+
     let with_secret = || entries.iter().filter(|entry| !entry.secret_name.is_empty());
     let chosen = (entries
         .iter()
@@ -57,6 +61,7 @@ pub(super) fn add(
     let Some(entry) = chosen.filter(|entry| !entry.secret_name.is_empty()) else {
         return;
     };
+
     match cx.certificate(&secret(entry), &mut outcome.files) {
         Ok(files) => {
             let has_host = has_host(entry) != Some(false);
@@ -68,6 +73,7 @@ pub(super) fn add(
                 );
                 cx.note(Reason::SameAsNginx, message);
             }
+
             outcome.certificates.push(HostCertificate {
                 host: host_pattern(host),
                 files,

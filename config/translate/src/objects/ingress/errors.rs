@@ -44,6 +44,7 @@ impl CustomErrors {
             is_for_endpoints: !annotations.is_on("disable-proxy-intercept-errors"),
             ..Self::default()
         };
+
         for written in annotations.list("custom-http-errors") {
             match written.parse() {
                 Ok(status @ 400..600) => errors.statuses.push(status),
@@ -56,6 +57,7 @@ impl CustomErrors {
                 ),
             }
         }
+
         match annotations.get("default-backend").map(|name| {
             Backend::first_of(
                 ObjectKey::new(ObjectKind::Service, &ingress.namespace, name),
@@ -74,6 +76,7 @@ impl CustomErrors {
                  as their body",
             ),
         }
+
         errors
     }
 
@@ -97,10 +100,13 @@ impl CustomErrors {
                     );
                 }
             }
+
             return;
         };
+
         let service = backend.define(&ServiceVariant::default(), part);
         let headers = headers(ingress, path);
+
         if !own.has_pods(cx) && backend.has_pods(cx) {
             route.table.set("service", service);
             route

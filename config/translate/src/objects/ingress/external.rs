@@ -44,11 +44,13 @@ impl External {
         let login = annotations
             .get("auth-signin")
             .map(|login| (login.into(), parameter.into()));
+
         // shoal passes on the cookies of the service anyway.
         let headers = annotations
             .list("auth-response-headers")
             .into_iter()
             .filter(|name| !name.eq_ignore_ascii_case("set-cookie"));
+
         let snippet = annotations.get("auth-snippet").map(String::from);
         let method = annotations.get("auth-method");
         if annotations.get("auth-request-redirect").is_some() {
@@ -58,12 +60,14 @@ impl External {
                  `auth-signin` names",
             );
         }
+
         let Some(url) = annotations.get("auth-url") else {
             return Ok(None);
         };
         if method.is_some_and(|method| method != "GET") {
             return Err(AnnotationError::AuthMethod);
         }
+
         Ok(Some(Self {
             url: url.into(),
             login,
@@ -102,6 +106,7 @@ impl External {
             } else {
                 resolved
             };
+
             match text
                 .split_once("$(")
                 .and_then(|(_, rest)| rest.split(')').next())
@@ -113,6 +118,7 @@ impl External {
                 None => Ok(text),
             }
         };
+
         let url = filled("auth-url", variables.resolve(&self.url))?;
         check_url(&url, ingress, cx).map_err(AnnotationError::AuthUrl)?;
         let headers = self
@@ -120,6 +126,7 @@ impl External {
             .as_ref()
             .map(|text| auth_headers(text, variables))
             .transpose();
+
         for (name, value) in headers
             .map_err(|why| AnnotationError::AuthSnippet { why })?
             .unwrap_or_default()
@@ -136,12 +143,14 @@ impl External {
                 return Err(AnnotationError::AuthHeader { name });
             }
         }
+
         let mut table = Table::default()
             .with("type", "external")
             .with("url", url)
             .with("timeout", "10s")
             .with("endpoint_headers", self.headers.clone());
         table.mark_origin(&Origin::required("auth-url"));
+
         if let Some((login, parameter)) = &self.login {
             table.set(
                 "login",
@@ -153,6 +162,7 @@ impl External {
             table.set("login_for", "all");
             table.mark_origin(&Origin::required("auth-signin"));
         }
+
         Ok(table)
     }
 }
@@ -166,13 +176,16 @@ pub(in crate::objects) fn login_address(resolved: &str, parameter: &str) -> Stri
     for scheme in ["$(scheme)", "https", "http"] {
         login = login.replace(&format!("={scheme}://$(host)$(request_uri)"), "={url}");
     }
+
     login = login
         .replace("$(request_uri)", "{path}")
         .replace("$(request_method)", "{method}");
+
     // A path stays on the host that the caller has asked for.
     if let Some(path) = login.strip_prefix("$(scheme)://$(host)/") {
         login = format!("/{path}");
     }
+
     match login.split_once('?') {
         Some((_, query))
             if query

@@ -118,10 +118,12 @@ impl IngressHosts {
             Some((known, summary)) if Arc::ptr_eq(known, body) => Arc::clone(summary),
             _ => Arc::new(Summary::of(&body.read().unwrap_or_default(), own)),
         };
+
         let all: Vec<_> = bodies
             .into_iter()
             .map(|body| (body, summary(body)))
             .collect();
+
         if !settings.shared_hosts {
             let claims = claims(&all, base);
             self.owners = HostOwners::decide(
@@ -129,6 +131,7 @@ impl IngressHosts {
                 [record, &earlier.owners.granted],
             );
         }
+
         let mut to_convert = HashSet::new();
         for (body, summary) in &all {
             for host in &summary.hosts {
@@ -137,6 +140,7 @@ impl IngressHosts {
                 }
             }
         }
+
         self.add_further_names(&all);
         for host in to_convert {
             self.convert(
@@ -148,10 +152,12 @@ impl IngressHosts {
                     .and_then(|facts| facts.converted.as_ref()),
             );
         }
+
         self.summaries = all
             .iter()
             .map(|(body, summary)| (body.key.clone(), (Arc::clone(body), Arc::clone(summary))))
             .collect();
+
         let with_tls = base
             .listeners
             .iter()
@@ -184,12 +190,14 @@ impl IngressHosts {
                 None
             }
         };
+
         facts
             .refused
             .extend(rival.map(|owner| (body.key.clone(), Arc::clone(owner))));
         if rival.is_some() || summary.role != Role::Main {
             return false;
         }
+
         facts.first.get_or_insert_with(|| body.key.clone());
         facts.is_regex |= summary.is_regex;
         facts.has_tls |= summary.has_tls;
@@ -200,8 +208,10 @@ impl IngressHosts {
         if let Some(text) = &summary.server_snippet {
             facts.snippets.add(namespace, text);
         }
+
         self.paths
             .extend(summary.paths.iter().filter(|(own, _)| own == host).cloned());
+
         true
     }
 
@@ -221,6 +231,7 @@ impl IngressHosts {
                             .owners
                             .rival(&claim(&name, &body.key.namespace, ClaimKind::Alias))
                             .is_some();
+
                     let Some(facts) = self
                         .facts
                         .get_mut(host)
@@ -228,10 +239,12 @@ impl IngressHosts {
                     else {
                         continue;
                     };
+
                     if is_taken || facts.aliases.len() >= ALIASES_MAX || !given.insert(name.clone())
                     {
                         continue;
                     }
+
                     if is_alias {
                         facts.aliases.push(name)
                     } else {
@@ -258,6 +271,7 @@ impl IngressHosts {
         let ingresses: Vec<_> = of_host
             .map(|(body, _)| (body.key.clone(), body.read().unwrap_or_default()))
             .collect();
+
         let names = facts.names(host).collect();
         let inputs = HostInputs {
             names,
@@ -295,23 +309,27 @@ fn claims(all: &Summaries<'_>, base: &GatewayConfig) -> Vec<Claim> {
             )
         })
         .collect();
+
     for (body, summary) in all {
         let kind = match summary.role {
             Role::Main => ClaimKind::Routes,
             Role::Solver => ClaimKind::Challenge,
             Role::Canary => continue,
         };
+
         claims.extend(
             summary
                 .hosts
                 .iter()
                 .map(|host| claim(host, &body.key.namespace, kind)),
         );
+
         let further = [true, false]
             .into_iter()
             .flat_map(|is_alias| summary.further_names(is_alias));
         claims.extend(further.map(|(_, name)| claim(&name, &body.key.namespace, ClaimKind::Alias)));
     }
+
     claims
 }
 
@@ -320,6 +338,7 @@ impl Summary {
         if !is_of_class(ingress, settings) {
             return Self::default();
         }
+
         let annotations = Annotations::of(ingress);
         let paths = IngressPath::all_of(ingress);
         let role = match () {
@@ -327,6 +346,7 @@ impl Summary {
             () if !paths.is_empty() && paths.iter().all(IngressPath::is_challenge) => Role::Solver,
             () => Role::Main,
         };
+
         let paths: Vec<_> = paths
             .into_iter()
             .filter(|it| it.kind != PathType::Fallback)
@@ -335,6 +355,7 @@ impl Summary {
         let rewrites = annotations
             .get("rewrite-target")
             .is_some_and(|target| paths.iter().any(|(_, path)| path != target));
+
         Self {
             role,
             hosts: hosts_of(ingress),
@@ -362,10 +383,12 @@ impl Summary {
                 .flat_map(|host| self.aliases.iter().map(move |alias| (host, alias.clone())))
                 .collect();
         }
+
         let other = |host: &String| {
             host.strip_prefix("www.")
                 .map_or_else(|| format!("www.{host}"), String::from)
         };
+
         hosts
             .filter(|host| self.redirects_www && !host.starts_with('*'))
             .map(|host| (host, other(host)))

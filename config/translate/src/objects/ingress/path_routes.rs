@@ -46,16 +46,19 @@ impl IngressTranslation<'_, '_> {
         for difference in placement.rule.iter().flat_map(|rule| &rule.differences) {
             self.cx.note(Reason::Differs, difference.as_str());
         }
+
         let why = match self.build(placement) {
             Ok(built) => return self.outcome.parts.push(built),
             Err(why) => why.to_string(),
         };
+
         let (parts, dropped) = closed(
             &[self.route(&placement.id, &placement.found.keys)],
             &why,
             self.key,
             self.cx,
         );
+
         match dropped {
             Some(why) => {
                 let path = placement.path.map_or("", |path| &path.path);
@@ -66,6 +69,7 @@ impl IngressTranslation<'_, '_> {
             }
             None => self.cx.note(Reason::Closed, why),
         }
+
         self.outcome.parts.extend(parts);
     }
 
@@ -80,11 +84,13 @@ impl IngressTranslation<'_, '_> {
         if let Some(why) = rule.and_then(|rule| rule.closed.as_ref()) {
             return Err(IngressError::RestrictingSnippet { why: why.clone() });
         }
+
         let is_binding = |other: &&_| {
             *other != self.key
                 && (name.facts.first.as_ref() == Some(other)
                     || other.namespace == self.key.namespace)
         };
+
         if let Some(other) = name
             .facts
             .closers
@@ -95,9 +101,11 @@ impl IngressTranslation<'_, '_> {
                 ingress: other.clone(),
             });
         }
+
         if let Some(why) = &found.problem {
             return Err(why.clone().into());
         }
+
         let shared = self.cx.shared()?;
         let mut part = PartDraft::default();
         let forwards = placement.is_whole || rule.is_none_or(|rule| rule.forwards);
@@ -110,8 +118,10 @@ impl IngressTranslation<'_, '_> {
             part.routes.push(route);
             return Ok(self.build_leniently(&mut part)?);
         };
+
         let behaviour = self.behaviour.as_ref().map_err(Arc::clone)?;
         self.add_redirects(placement, path, behaviour, &mut part);
+
         let mut route = self.route_with_defaults(placement, shared, path.is_challenge());
         route.extras.has_one_label_origins = behaviour.has_cors_of_nginx();
         route.extras.hash_by = behaviour.hash_by(self.key, path);
@@ -120,12 +130,14 @@ impl IngressTranslation<'_, '_> {
             .as_ref()
             .map(|cookie| cookie.attributes(path));
         route.extras.redirect_edit = behaviour.redirect_edit(self.key, path, self.cx);
+
         if !behaviour.variant.is_h2
             && !shared.has_default("buffer_uploads")
             && !shared.is_locked("buffer_uploads")
         {
             route.table.set("buffer_uploads", true);
         }
+
         behaviour
             .apply(
                 (self.key, path),
@@ -135,6 +147,7 @@ impl IngressTranslation<'_, '_> {
                 self.cx,
             )
             .map_err(Arc::new)?;
+
         if route.table.has("redirect") || route.table.has("respond") {
             route
                 .table
@@ -142,6 +155,7 @@ impl IngressTranslation<'_, '_> {
             part.routes.push(route);
             return Ok(self.build_leniently(&mut part)?);
         }
+
         let backend = find_backend(self.key, &path.backend, self.cx)?;
         route
             .table
@@ -150,6 +164,7 @@ impl IngressTranslation<'_, '_> {
             .errors
             .apply((self.key, path), &backend, &mut route, &mut part, self.cx);
         part.routes.push(route);
+
         if let Some(canary) = Canary::of_path(&name.facts.canaries, self.key, path, self.cx) {
             let mut divided = part.clone();
             canary.add_to(&mut divided, &behaviour.variant, (self.key, id));
@@ -164,6 +179,7 @@ impl IngressTranslation<'_, '_> {
                 ),
             }
         }
+
         Ok(self.build_leniently(&mut part)?)
     }
 
@@ -180,6 +196,7 @@ impl IngressTranslation<'_, '_> {
                         Reason::NoEffect,
                         format!("{origin} has no effect: {source}"),
                     );
+
                     let services = part.services.values_mut().map(|service| &mut service.table);
                     for table in part
                         .routes
@@ -195,6 +212,7 @@ impl IngressTranslation<'_, '_> {
                 built => return built,
             }
         }
+
         part.build(self.key, self.cx)
     }
 
@@ -218,6 +236,7 @@ impl IngressTranslation<'_, '_> {
                 json!({ "scheme": "https" }),
             ));
         }
+
         if let Some(keys) = &found.without_slash {
             let keys = keys.clone().with("priority", FALLBACK_PRIORITY);
             part.routes.push(self.redirect(
@@ -243,6 +262,7 @@ impl IngressTranslation<'_, '_> {
         if !shared.has_default("auth") || skips_login && !shared.is_locked("auth") {
             table.set("auth", "none");
         }
+
         let is_free = |key: &'static str| !shared.has_default(key) && !shared.is_locked(key);
         let forwards = placement.rule.is_none_or(|rule| rule.forwards);
         if forwards && is_free("transparent") {
@@ -263,6 +283,7 @@ impl IngressTranslation<'_, '_> {
                 }
             }
         }
+
         if forwards {
             let told = [
                 ("x-real-ip", "{client_ip}"),
@@ -273,6 +294,7 @@ impl IngressTranslation<'_, '_> {
             for (name, value) in told {
                 table.set_in("request.set", name, value);
             }
+
             // CGI programs take `Proxy` for the address of their proxy, and pods trust the other
             // two to come from the controller.
             table.set(
@@ -285,6 +307,7 @@ impl IngressTranslation<'_, '_> {
             );
             table.set("request.inherit", true);
         }
+
         if facts.has_tls && !shared.sets_response_header("strict-transport-security") {
             table.set_in(
                 "response.set",
@@ -292,6 +315,7 @@ impl IngressTranslation<'_, '_> {
                 "max-age=31536000; includeSubDomains",
             );
         }
+
         table.set("response.inherit", true);
         route
     }

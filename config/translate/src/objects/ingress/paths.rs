@@ -46,6 +46,7 @@ impl IngressPath {
                 backend: written.backend.clone(),
             }));
         }
+
         if let Some(backend) = &ingress.spec.default_backend {
             let fallback = |host| Self {
                 host,
@@ -53,6 +54,7 @@ impl IngressPath {
                 kind: PathType::Fallback,
                 backend: backend.clone(),
             };
+
             paths.extend(hosts_of(ingress).into_iter().map(fallback));
         } else if answers_by_itself(ingress) {
             // ingress-nginx applies the annotations to the location that a host has for all other
@@ -68,6 +70,7 @@ impl IngressPath {
                 ..Self::default()
             }));
         }
+
         paths
     }
 
@@ -93,6 +96,7 @@ impl IngressPath {
             .port()
             .map(|port| port.to_string())
             .unwrap_or_default();
+
         LocationVariables(vec![
             (
                 "proxy_upstream_name",
@@ -117,6 +121,7 @@ fn answers_by_itself(ingress: &Ingress) -> bool {
         ("configuration-snippet", "return "),
         ("configuration-snippet", "rewrite "),
     ];
+
     signs.into_iter().any(|(name, sign)| {
         annotations
             .get(name)
@@ -146,6 +151,7 @@ impl PathMatch {
         let mut found = Self::default();
         let whole = literal(path);
         let length = path.len().min(100_000);
+
         if !is_regex && path.contains(['*', '(', '[', '|']) {
             cx.note(
                 Reason::SameAsNginx,
@@ -155,6 +161,7 @@ impl PathMatch {
                 ),
             );
         }
+
         let keys = &mut found.keys;
         if *kind == PathType::Fallback {
             keys.set("match", format!("{host}/**"));
@@ -165,6 +172,7 @@ impl PathMatch {
             // nginx tries the longest text first.
             keys.set("match", format!("{host}/**"));
             keys.set("priority", length);
+
             let expression = of_nginx(&format!("^{}", path.trim_start_matches('^')), true);
             let start = path
                 .split(|it| r"\.+*?()|[{^$".contains(it))
@@ -174,6 +182,7 @@ impl PathMatch {
                 Paths::Regex { regex, .. } => (regex, expression.is_exact),
                 _ => (format!("(?i){}.*", escape(&encode(start))), false),
             };
+
             keys.set("path_regex", regex);
             found.captures = expression.captures;
             found.problem = (!is_exact).then(|| MatchError::Regex { path: path.into() });
@@ -198,6 +207,7 @@ impl PathMatch {
                 keys.set("path_regex", format!("{}.*", escape(&encode(path))));
                 keys.set("priority", length);
             }
+
             // The match of `/a/` takes `/a`, too, unless this is more specific.
             matches.extend(
                 cx.host_has_path(&written.host, &format!("{path}/"))
@@ -205,6 +215,7 @@ impl PathMatch {
             );
             keys.set("match", one_or_many(matches));
         }
+
         found
     }
 
@@ -231,6 +242,7 @@ impl PathMatch {
         narrowed
             .keys
             .overlay(&snippets::keys_of(rule).take(&["headers", "query"]));
+
         if let Some(all) = self.keys.get("match").map(|entry| &entry.value)
             && !rule.methods.is_empty()
         {
@@ -239,6 +251,7 @@ impl PathMatch {
             } else {
                 vec![text(all)]
             };
+
             let with_methods = rule.methods.iter().flat_map(|method| {
                 matches
                     .iter()
@@ -248,6 +261,7 @@ impl PathMatch {
                 .keys
                 .set("match", one_or_many(with_methods.collect()));
         }
+
         narrowed
     }
 
@@ -266,6 +280,7 @@ impl PathMatch {
             template.extend(self.captures.get(number).map(|name| format!("{{{name}}}")));
             template += &literal_braces(&piece[1..]);
         }
+
         Ok(template)
     }
 }

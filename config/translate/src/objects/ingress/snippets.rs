@@ -81,14 +81,17 @@ impl ServerSnippets {
         } else {
             self.of(&key.namespace)
         };
+
         snippets.extend(
             annotations
                 .get("configuration-snippet")
                 .map(|text| ("configuration-snippet", text.to_string())),
         );
+
         let is_grpc = annotations
             .get("backend-protocol")
             .is_some_and(|it| it.to_ascii_uppercase().starts_with("GRPC"));
+
         IngressLocation {
             patterns: vec![vec!["/".into()]],
             variables: path.variables(key),
@@ -128,6 +131,7 @@ pub(super) fn depend_on_path(annotations: &Annotations<'_>) -> bool {
         snippets: snippet("server-snippet"),
         locations: vec![location],
     };
+
     let mut texts = server
         .snippets
         .iter()
@@ -137,10 +141,12 @@ pub(super) fn depend_on_path(annotations: &Annotations<'_>) -> bool {
     if texts.peek().is_none() {
         return false;
     }
+
     let has_step = |text: &String| {
         text.split([' ', '\t', '\n', ';', '{', '}'])
             .any(|word| word == "rewrite" || word == "location")
     };
+
     let has_captures = |list: &RuleList| list.rules.iter().any(SnippetRule::depends_on_path);
     texts.any(has_step)
         || lists(&server, "any.invalid").is_ok_and(|lists| lists.iter().any(has_captures))
@@ -154,6 +160,7 @@ fn lists(server: &IngressServer, name: &str) -> Result<Vec<RuleList>, MatchError
     } else {
         &[None]
     };
+
     schemes
         .iter()
         .map(|is_tls| {
@@ -193,6 +200,7 @@ impl ConvertedHost {
                     .map(|(position, path)| (key, ingress, position, path)),
             );
         }
+
         // Of two with one location the older counts, and nginx tries the longest expression first.
         all.sort_by_key(|(.., path)| (path.kind == PathType::Fallback, Reverse(path.path.len())));
         let mut seen = HashSet::new();
@@ -200,6 +208,7 @@ impl ConvertedHost {
             snippets: inputs.snippets.of(&inputs.first.namespace),
             locations: Vec::new(),
         };
+
         let mut paths = Vec::new();
         for (key, ingress, position, path) in all {
             let mut location = inputs
@@ -209,6 +218,7 @@ impl ConvertedHost {
             location
                 .patterns
                 .retain(|pattern| seen.insert(pattern.clone()));
+
             let target = Annotations::of(ingress)
                 .get("rewrite-target")
                 .filter(|target| *target != path.path);
@@ -218,13 +228,16 @@ impl ConvertedHost {
                     target.to_string(),
                 )
             });
+
             server.locations.push(location);
             paths.push((key.clone(), position));
         }
+
         let fingerprint = fingerprint(&(&server, &paths, &inputs.names));
         if let Some(earlier) = earlier.filter(|earlier| earlier.fingerprint == fingerprint) {
             return Arc::clone(earlier);
         }
+
         let own = lists(&server, inputs.names[0]);
         let reads_host = server.has_condition_on(&["host"]);
         let of_aliases = inputs.names[1..].iter().map(|alias| {
@@ -234,6 +247,7 @@ impl ConvertedHost {
                 own.clone()
             }
         });
+
         Arc::new(Self {
             fingerprint,
             paths,
@@ -270,6 +284,7 @@ pub(super) fn keys_of(rule: &SnippetRule) -> Table {
         .rev()
         .map(|(key, value)| (key.split('.').map(String::from).collect(), value))
         .collect();
+
     while let Some((path, value)) = open.pop() {
         let is_merged = match (path[0].as_str(), path[path.len() - 1].as_str()) {
             ("headers" | "query" | "deadlines", _) => path.len() == 1,
@@ -278,6 +293,7 @@ pub(super) fn keys_of(rule: &SnippetRule) -> Table {
             }
             _ => false,
         };
+
         match value {
             Value::Object(members) if is_merged => open.extend(
                 members
@@ -291,6 +307,7 @@ pub(super) fn keys_of(rule: &SnippetRule) -> Table {
                     }
                     _ => Origin::Required("a snippet".into()),
                 };
+
                 table.put(Entry {
                     path,
                     value: value.clone(),
@@ -299,5 +316,6 @@ pub(super) fn keys_of(rule: &SnippetRule) -> Table {
             }
         }
     }
+
     table
 }

@@ -18,6 +18,7 @@ pub(in crate::objects) fn set_body_size(written: &str, keys: &mut Table) -> Opti
             format!("{number}{unit}")
         },
     );
+
     Some(())
 }
 
@@ -36,6 +37,7 @@ pub(in crate::objects) fn set_timeouts(
             format!("{number}{}", if unit.is_empty() { "s" } else { unit }),
         );
     }
+
     Some(())
 }
 
@@ -60,6 +62,7 @@ pub(super) fn set_redirect(status: u64, resolved: &str, keys: &mut Table) -> Opt
     } else {
         rest.find('/').unwrap_or(rest.len())
     });
+
     let keeps_host = matches!(host, "$(host)" | "$(http_host)");
     if path.contains(['$', '{'])
         || keeps_uri && !path.is_empty()
@@ -67,6 +70,7 @@ pub(super) fn set_redirect(status: u64, resolved: &str, keys: &mut Table) -> Opt
     {
         return None;
     }
+
     if !keeps_host && scheme != "$(scheme)" {
         redirect["to"] = if path.is_empty() && !keeps_uri {
             format!("{start}/")
@@ -80,6 +84,7 @@ pub(super) fn set_redirect(status: u64, resolved: &str, keys: &mut Table) -> Opt
         } else {
             path
         };
+
         for (key, value, is_kept) in [
             ("scheme", scheme, scheme == "$(scheme)"),
             ("host", host, keeps_host),
@@ -90,10 +95,12 @@ pub(super) fn set_redirect(status: u64, resolved: &str, keys: &mut Table) -> Opt
             }
         }
     }
+
     if !keeps_uri {
         redirect["query"] = "drop".into();
     }
     keys.set("redirect", redirect);
+
     Some(())
 }
 
@@ -111,12 +118,14 @@ pub(super) fn is_origin(text: &str) -> bool {
     let Some((scheme, host)) = text.split_once("://") else {
         return text == "null";
     };
+
     let is_made_of = |text: &str, more: &str| {
         !text.is_empty()
             && text
                 .chars()
                 .all(|it| it.is_ascii_alphanumeric() || more.contains(it))
     };
+
     is_made_of(scheme, "+-.") && is_made_of(host.strip_prefix("*.").unwrap_or(host), "-.:[]")
 }
 

@@ -92,6 +92,7 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
         config: String::new(),
         problems: Vec::new(),
     };
+
     let written: Vec<(&str, String)> = members(&object["data"])
         .map(|(key, value)| {
             (
@@ -102,21 +103,25 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
             )
         })
         .collect();
+
     let mut data = Data(
         written
             .iter()
             .map(|(key, value)| (*key, value.trim()))
             .collect(),
     );
+
     let mut defaults = Table::default();
     if let Some(provider) = login(&mut data) {
         provider.write("[auth.global]", &mut settings.config);
         defaults.set("auth", "global");
     }
+
     read_defaults(&mut data, &mut defaults);
     if !defaults.entries.is_empty() {
         defaults.write("[defaults]", &mut settings.config);
     }
+
     settings.read_proxies(&mut data);
     for (key, value) in data.0 {
         let is_usual = matches!(
@@ -126,6 +131,7 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
                 "true"
             ) | ("force-ssl-redirect", "false")
         );
+
         let may_restrict = RESTRICTING.iter().any(|part| key.contains(part));
         if is_usual
             || NEEDLESS.iter().any(|start| key.starts_with(start))
@@ -134,6 +140,7 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
         {
             continue;
         }
+
         settings.problems.push(match may_restrict {
             true => Problem::new(
                 Reason::Invalid,
@@ -145,6 +152,7 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
             false => Problem::new(Reason::NoEffect, format!("`{key}` is not converted")),
         });
     }
+
     if !settings.config.is_empty() {
         settings.problems.insert(
             0,
@@ -154,6 +162,7 @@ pub(super) fn convert(object: &Value) -> GlobalSettings {
             ),
         );
     }
+
     settings
 }
 
@@ -168,15 +177,18 @@ fn login(data: &mut Data<'_>) -> Option<Table> {
     data.take("global-auth-url");
     data.0
         .retain(|key, value| (*key, *value) != ("global-auth-method", "GET"));
+
     let headers = data
         .list("global-auth-response-headers")
         .into_iter()
         .filter(|name| !name.eq_ignore_ascii_case("set-cookie"));
+
     let mut provider = Table::default()
         .with("type", "external")
         .with("url", url)
         .with("timeout", "10s");
     provider.set("endpoint_headers", headers.collect::<Vec<_>>());
+
     let parameter = data
         .take("global-auth-signin-redirect-param")
         .unwrap_or("rd");
@@ -184,10 +196,12 @@ fn login(data: &mut Data<'_>) -> Option<Table> {
         .0
         .get("global-auth-signin")
         .map(|written| login_address(&LocationVariables::default().resolve(written), parameter));
+
     if let Some(address) = address.filter(|address| !address.contains('$')) {
         data.take("global-auth-signin");
         provider = provider.with("login", address).with("login_for", "all");
     }
+
     Some(provider)
 }
 
@@ -208,6 +222,7 @@ fn read_defaults(data: &mut Data<'_>, defaults: &mut Table) {
             defaults.set(key, networks);
         }
     }
+
     data.0.retain(|key, value| {
         let read = match *key {
             "proxy-body-size" => values::set_body_size(value, defaults),
@@ -216,15 +231,19 @@ fn read_defaults(data: &mut Data<'_>, defaults: &mut Table) {
             "proxy-read-timeout" => values::set_timeouts(&["first_byte", "idle"], value, defaults),
             _ => None,
         };
+
         read.is_none()
     });
+
     if data.is_on("use-gzip") | data.is_on("enable-brotli") {
         defaults.set("compress", true);
     }
+
     let hidden = data.list("hide-headers");
     if !hidden.is_empty() {
         defaults.set("response.remove", hidden);
     }
+
     if let (age, subdomains, preload) = (
         data.take("hsts-max-age"),
         data.take("hsts-include-subdomains"),
@@ -236,6 +255,7 @@ fn read_defaults(data: &mut Data<'_>, defaults: &mut Table) {
         } else {
             "; includeSubDomains"
         };
+
         let value = format!(
             "max-age={}{subdomains}{}",
             age.unwrap_or("31536000"),
@@ -255,6 +275,7 @@ impl GlobalSettings {
         } else {
             json!(networks)
         };
+
         let header = data.take("forwarded-for-header");
         if data.is_on("use-forwarded-headers") | data.is_on("enable-real-ip") {
             let header = header
@@ -265,6 +286,7 @@ impl GlobalSettings {
                 format!("trusted_proxies = {networks}{header} in the chart's `settings.node`"),
             ));
         }
+
         if data.is_on("use-proxy-protocol") {
             self.problems.push(Problem::new(
                 Reason::Needs,

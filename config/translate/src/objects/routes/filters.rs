@@ -26,6 +26,7 @@ pub(super) fn headers(modifier: &HeaderModifier, side: &str, table: &mut Table) 
             table.set_header(&format!("{side}.{key}"), &header.name, &header.value);
         }
     }
+
     if !modifier.remove.is_empty() {
         table.set(&format!("{side}.remove"), modifier.remove.clone());
     }
@@ -42,12 +43,14 @@ pub(super) fn redirect(filter: &Redirect, place: &Place<'_>, route: &mut RouteDr
             table.set(key, value.as_str());
         }
     }
+
     match filter.port {
         Some(port) => table.set("redirect.port", port),
         // Another scheme has its own port.
         None if filter.scheme.is_some() => {}
         None => {
             table.set("redirect.port", place.port);
+
             // A proxy in front may have ended TLS, and then the listener's usual port is not the
             // caller's.
             route.extras.keeps_port = place.port == if place.is_tls { 443 } else { 80 };
@@ -76,6 +79,7 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
     if origins.is_empty() {
         return;
     }
+
     let is_any = origins.iter().any(|origin| origin == "*");
     let table = &mut route.table;
     table.set(
@@ -88,6 +92,7 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
     );
     table.set("cors.credentials", has_credentials && !is_any);
     route.extras.allows_each_origin = has_credentials && is_any;
+
     // An empty list allows all in shoal, and in a filter only what browsers always allow.
     for (key, listed, always) in [
         (
@@ -103,6 +108,7 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
             table.set(key, listed.clone());
         }
     }
+
     table.set("cors.expose", filter.expose_headers.clone());
     table.set("cors.max_age", format!("{}s", filter.max_age.unwrap_or(5)));
 }
@@ -115,20 +121,24 @@ pub(super) fn timeouts(written: &Timeouts, table: &mut Table) -> Result<(), Rule
             written: text.clone(),
         })
     };
+
     let request = written.request.as_ref().map(read).transpose()?;
     let attempt = written.backend_request.as_ref().map(read).transpose()?;
     if let Some(total) = request.filter(|total| *total > 0) {
         table.set("deadlines.total", duration(total));
     }
+
     if let Some(wait) = attempt.filter(|wait| *wait > 0).or(request).or(attempt) {
         table.set(
             "deadlines.first_byte",
             duration(if wait == 0 { UNBOUNDED_MS } else { wait }),
         );
     }
+
     if request == Some(0) {
         table.set("deadlines.idle", duration(UNBOUNDED_MS));
     }
+
     Ok(())
 }
 
@@ -143,5 +153,6 @@ fn milliseconds(mut text: &str) -> Option<u64> {
         sum = sum.checked_add(number.parse::<u64>().ok()?.checked_mul(unit)?)?;
         text = &rest[name.len()..];
     }
+
     Some(sum)
 }

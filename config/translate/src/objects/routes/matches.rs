@@ -35,6 +35,7 @@ impl Match {
         } else {
             &rule.matches
         };
+
         let read = |written: &RuleMatch| {
             let mut one = match &written.method {
                 Some(MethodCondition::Grpc(call)) if kind == ObjectKind::GrpcRoute => {
@@ -42,6 +43,7 @@ impl Match {
                 }
                 _ => Self::of_request(written, captures_rest),
             };
+
             for (conditions, table) in [
                 (&written.headers, "headers"),
                 (&written.query_params, "query"),
@@ -53,6 +55,7 @@ impl Match {
                     } else {
                         condition.name.clone()
                     };
+
                     let is_regex = condition.r#type == Some(MatchType::RegularExpression);
                     one.conditions.set_in(
                         table,
@@ -65,8 +68,10 @@ impl Match {
                     );
                 }
             }
+
             one
         };
+
         written.iter().map(read).collect()
     }
 
@@ -76,6 +81,7 @@ impl Match {
         } else {
             String::new()
         };
+
         let value = written.path.value.as_deref().unwrap_or("/");
         let mut conditions = Table::default();
         let (path, prefix) = match written.path.r#type.unwrap_or(MatchType::PathPrefix) {
@@ -96,6 +102,7 @@ impl Match {
                 ("/**".into(), None)
             }
         };
+
         Self {
             method,
             path,
@@ -120,6 +127,7 @@ impl Match {
                             .trim_end_matches('$'))
                     )
                 };
+
                 conditions.set("path_regex", format!("/{}/{}", part(service), part(method)));
                 "/**".into()
             }
@@ -127,6 +135,7 @@ impl Match {
             (None, Some(method)) => format!("/{{service}}{}", segment(method)),
             (Some(service), Some(method)) => segment(service) + &segment(method),
         };
+
         Self {
             method: String::new(),
             path,
@@ -156,6 +165,7 @@ pub(super) fn is_for_challenges(rule: &Rule) -> bool {
                 .as_deref()
                 .is_some_and(challenges::is_challenge)
     };
+
     !rule.matches.is_empty() && rule.matches.iter().all(is_challenge)
 }
 
@@ -185,21 +195,25 @@ fn starting_like(regex: &str) -> String {
         depth += i32::from(character == '(') - i32::from(character == ')');
         has_alternatives |= character == '|' && (depth <= 0 || regex.contains('['));
     }
+
     let text = regex.trim_start_matches("(?i)").trim_start_matches('^');
     let end = text
         .find(|it: char| !it.is_ascii_alphanumeric() && !"/-_".contains(it))
         .unwrap_or(text.len());
+
     // The last character may be left out.
     let end = if text[end..].starts_with(['?', '*', '{']) {
         end.saturating_sub(1)
     } else {
         end
     };
+
     let start = if has_alternatives || !text.starts_with('/') {
         ""
     } else {
         &text[..end]
     };
+
     format!(
         "{}{start}.*",
         if regex.starts_with("(?i)") {

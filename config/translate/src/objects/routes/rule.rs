@@ -67,6 +67,7 @@ impl RuleTranslation<'_, '_> {
                 .iter()
                 .find(|filter| filter.r#type == kind)
         };
+
         let (path_key, modifier) = match (of_type("RequestRedirect"), of_type("URLRewrite")) {
             (Some(filter), _) => ("redirect.path", filter.request_redirect.path.as_ref()),
             (None, filter) => (
@@ -74,12 +75,14 @@ impl RuleTranslation<'_, '_> {
                 filter.and_then(|filter| filter.url_rewrite.path.as_ref()),
             ),
         };
+
         let matches = Match::all_of(
             self.rule,
             self.route.kind,
             modifier.is_some_and(|it| it.r#type == "ReplacePrefixMatch"),
         );
         self.outcome.has_own_guards |= self.may_protect();
+
         let mut part = PartDraft::default();
         let action = self.action(&mut part);
         let mut placed = Vec::new();
@@ -90,11 +93,13 @@ impl RuleTranslation<'_, '_> {
                 } else {
                     format!("{}-{tables}", self.position)
                 };
+
                 *tables += 1;
                 let mut table = Table::default()
                     .with("id", self.route.part_name(&suffix))
                     .with("listen", self.place.sockets.clone());
                 table.overlay(&one.table(&self.place.hosts));
+
                 placed.push((
                     one,
                     RouteDraft {
@@ -104,6 +109,7 @@ impl RuleTranslation<'_, '_> {
                 ));
             }
         }
+
         let built = action.and_then(|action| {
             for (one, route) in &placed {
                 let mut table = route.table.clone();
@@ -111,17 +117,20 @@ impl RuleTranslation<'_, '_> {
                 if let Some(modifier) = modifier {
                     table.set(path_key, filters::new_path(modifier, one)?);
                 }
+
                 part.routes.push(RouteDraft {
                     table,
                     extras: action.extras.clone(),
                 });
             }
+
             Ok(if placed.is_empty() {
                 Vec::new()
             } else {
                 self.build(&part)?
             })
         });
+
         let mut parts = built.unwrap_or_else(|closure| {
             self.close(
                 closure,
@@ -132,6 +141,7 @@ impl RuleTranslation<'_, '_> {
                 part,
             )
         });
+
         for part in &mut parts {
             part.gateway = Some(self.place.gateway.key.clone());
         }
@@ -165,11 +175,13 @@ impl RuleTranslation<'_, '_> {
             "CORS",
             "RequestMirror",
         ];
+
         let of_backends = self
             .rule
             .backend_refs
             .iter()
             .flat_map(|backend| &backend.filters);
+
         self.rule
             .filters
             .iter()
@@ -183,6 +195,7 @@ impl RuleTranslation<'_, '_> {
         for route in &mut intended.routes {
             matches::widen(&mut route.table);
         }
+
         let is_open = |built: BuiltPart| {
             !built.routes.is_empty()
                 && built
@@ -190,6 +203,7 @@ impl RuleTranslation<'_, '_> {
                     .iter()
                     .all(|route| !route.protection().has_guards())
         };
+
         self.may_protect() && !intended.build(self.route, self.cx).is_ok_and(is_open)
     }
 
@@ -211,6 +225,7 @@ impl RuleTranslation<'_, '_> {
                 .or_insert_with(|| why.to_string())
                 .clone(),
         };
+
         let mut parts = Vec::new();
         let mut unreadable = Vec::new();
         for route in routes {
@@ -221,12 +236,14 @@ impl RuleTranslation<'_, '_> {
                 unreadable.push(route.clone());
             }
         }
+
         if !unreadable.is_empty() && self.protects(intended) {
             for route in &mut unreadable {
                 matches::widen(&mut route.table);
             }
             parts.extend(closed(&unreadable, &why, self.route, self.cx).0);
         }
+
         parts
     }
 
@@ -249,11 +266,13 @@ impl RuleTranslation<'_, '_> {
             ..RouteDraft::default()
         };
         let backends = &self.rule.backend_refs[..];
+
         // First, so that the status says what is wrong with them whatever else is.
         let shares: Vec<_> = backends
             .iter()
             .map(|backend| self.service(backend, part))
             .collect();
+
         let gateway = self.place.gateway;
         let named = gateway.settings.clone().map_err(|source| {
             Closure::NoBackend(BackendError::GatewaySettings {
@@ -261,6 +280,7 @@ impl RuleTranslation<'_, '_> {
                 source,
             })
         })?;
+
         let settings = named
             .map(|name| Settings::read(&gateway.key, &name, self.cx))
             .transpose()?
@@ -270,14 +290,17 @@ impl RuleTranslation<'_, '_> {
         } else {
             settings
         };
+
         let mut own = Settings::default();
         let mut mirrors = Vec::new();
+
         // The filters of the only backend are those of the rule.
         let of_only = if let [only] = backends {
             &only.filters[..]
         } else {
             &[]
         };
+
         for (filter, is_of_backend) in self
             .rule
             .filters
@@ -320,6 +343,7 @@ impl RuleTranslation<'_, '_> {
                 }
             }
         }
+
         for (key, _) in [
             ("retry", &self.rule.retry),
             ("sessionPersistence", &self.rule.session_persistence),
@@ -335,19 +359,23 @@ impl RuleTranslation<'_, '_> {
                 ),
             );
         }
+
         if !route.table.has("redirect") {
             filters::timeouts(&self.rule.timeouts, &mut route.table)?;
             forward(backends, shares, mirrors, &mut route)?;
         }
+
         own.define_in(part);
         settings.define_in(part);
         route.extras.allows_each_origin &= !own.keys.has("cors");
+
         // The route's own filters come before the defaults of its Gateway.
         let mut keys = route
             .table
             .take(&["cors", "deadlines", "request", "response"]);
         keys.overlay(&own.keys);
         route.table.overlay(&settings.as_defaults_for(&keys)?);
+
         Ok(route)
     }
 
@@ -384,6 +412,7 @@ impl RuleTranslation<'_, '_> {
             is_h2: backend.speaks_h2 || self.route.kind == ObjectKind::GrpcRoute,
             ..ServiceVariant::default()
         };
+
         let gateway = self.place.gateway;
         let with_tls = tls_policy::apply(
             (&backend, &gateway.key),
@@ -401,6 +430,7 @@ impl RuleTranslation<'_, '_> {
             } else {
                 None
             };
+
             if let Some(secret) = secret {
                 let files = self
                     .cx
@@ -412,9 +442,11 @@ impl RuleTranslation<'_, '_> {
                 variant.keys.set("tls.key", files.key.display().to_string());
                 variant.label = secret.to_string();
             }
+
             Ok(())
         });
         with_tls.inspect_err(|why| self.cx.note(Reason::InvalidBackendTLS, why.to_string()))?;
+
         Ok(backend.define(&variant, part))
     }
 
@@ -452,6 +484,7 @@ fn forward(
             service: service.map_err(|invalid| why = Some(invalid)).ok(),
             ..ShareDraft::default()
         };
+
         for filter in &backend.filters {
             if filter.r#type != "RequestHeaderModifier" && backends.len() > 1 {
                 return Err(RuleError::FilterOnSplit {
@@ -459,14 +492,17 @@ fn forward(
                 }
                 .into());
             }
+
             let modifier = &filter.request_header_modifier;
             let pair = |header: &NamedValue| (header.name.clone(), header.value.clone());
             share.set.extend(modifier.set.iter().map(pair));
             share.add.extend(modifier.add.iter().map(pair));
             share.remove.extend(modifier.remove.iter().cloned());
         }
+
         shares.extend((weight > 0).then_some(share));
     }
+
     let mut split = Vec::<(&String, u32)>::new();
     for (service, weight) in shares
         .iter()
@@ -477,6 +513,7 @@ fn forward(
             None => split.push((service, weight)),
         }
     }
+
     match split[..] {
         [] => return Err(Closure::NoBackend(why.unwrap_or(BackendError::NoWeight))),
         [(only, _)] => {
@@ -491,17 +528,21 @@ fn forward(
                 .collect::<Value>(),
         ),
     }
+
     if !mirrors.is_empty() {
         route.table.set("mirror", mirrors);
     }
+
     let is_plain = |share: &ShareDraft| {
         share.service.is_some()
             && share.set.is_empty()
             && share.add.is_empty()
             && share.remove.is_empty()
     };
+
     if !shares.iter().all(is_plain) {
         route.extras.shares = shares;
     }
+
     Ok(())
 }

@@ -32,6 +32,7 @@ impl ParentRef {
             (GATEWAY_GROUP, "ListenerSet") => ObjectKind::ListenerSet,
             _ => return None,
         };
+
         Some(ObjectKey::new(
             kind,
             self.namespace.as_deref().unwrap_or(namespace),

@@ -75,6 +75,7 @@ impl Run {
             if has_global_login { GLOBAL_LOGIN } else { "" }
         ));
         site.apply(GATEWAY);
+
         for namespace in NAMESPACES {
             site.put(json!({ "kind": "Namespace", "metadata": { "name": namespace } }));
             site.put(json!({
@@ -82,16 +83,19 @@ impl Run {
                 "metadata": { "namespace": namespace, "name": "web" },
                 "spec": { "ports": [{ "port": 80 }] },
             }));
+
             site.put(json!({
                 "kind": "Secret",
                 "metadata": { "namespace": namespace, "name": "users" },
                 "data": { "auth": "a:b" },
             }));
+
             site.settings(
                 &format!("{namespace}/staff"),
                 "[auth.staff]\ntype = 'basic'\nfile = 'secret:users/auth'\n",
             );
         }
+
         Self {
             site,
             dice: Dice(seed),
@@ -117,6 +121,7 @@ impl Run {
             self.drawn.remove(&(namespace, name));
             return;
         }
+
         let drawn = match name {
             "open" => Drawn::Open {
                 alias: dice.pick(&[None, Some("www.test"), Some("www.test"), Some(HOSTS[0])]),
@@ -133,8 +138,10 @@ impl Run {
             },
             _ => Drawn::Listeners,
         };
+
         self.drawn.insert((namespace, name), (host, drawn));
         let backend = "backendRefs: [{name: web, port: 80}]";
+
         match drawn {
             Drawn::Open { alias } => {
                 let annotations = Vec::from_iter(alias.map(|alias| ("server-alias", alias)));
@@ -155,6 +162,7 @@ impl Run {
                     ],
                     Guard::Unknown => &[("enable-modsecurity", "true")],
                 };
+
                 self.site.put(ingress(
                     &full,
                     annotations,
@@ -206,6 +214,7 @@ impl Run {
             .filter(|(key, _)| key.kind != kind)
             .for_each(|(key, object)| store.put(Object::read(key.kind, object)));
         store.set_unknown(kind, "");
+
         let mut translator = Translator::default();
         translator.translate(&store, (&site.base, true), &site.host, site.now);
         let wishes = translator.wishes(&store, &site.host);
@@ -227,6 +236,7 @@ impl Run {
                 .into_iter()
                 .flat_map(move |host| ["/", "/admin/a"].map(|path| (door, host, path)))
         });
+
         all.map(|(door, host, path)| {
             (
                 (door, host, path),
@@ -243,6 +253,7 @@ impl Run {
                 Some((of, Drawn::Open { alias })) if *of == host => *alias,
                 _ => None,
             };
+
             // On a shared host, an older Ingress of another namespace may have the same path, but
             // then that one's pods answer.
             let targets = match drawn {
@@ -254,6 +265,7 @@ impl Run {
                     .collect(),
                 Drawn::Route { .. } => vec![format!("{host}/admin/a")],
             };
+
             for target in targets {
                 let route = self
                     .site
@@ -268,12 +280,14 @@ impl Run {
                 }) else {
                     continue;
                 };
+
                 let has = |part: &str| {
                     route
                         .providers
                         .iter()
                         .any(|provider| provider.name.as_str().contains(part))
                 };
+
                 let fault = match drawn {
                     Drawn::Route { .. } if !has("staff") => {
                         "access: an open rule serves the path of a protected one"
@@ -292,6 +306,7 @@ impl Run {
                     }
                     _ => continue,
                 };
+
                 self.broken.insert(fault);
             }
         }
@@ -308,10 +323,12 @@ impl Run {
             if route.is_none() || self.site.answer(&format!("http://{host}/admin/a")) != "503" {
                 continue;
             }
+
             if !matches!(drawn, Drawn::Admin(Guard::Unknown)) {
                 self.broken
                     .insert("truth: an Ingress with usual annotations is closed");
             }
+
             if !faults.iter().any(|note| note.object == object) {
                 self.broken.insert("truth: a closed Ingress is no problem");
             }
@@ -335,22 +352,26 @@ impl Run {
             }
             namespace => self.change(namespace),
         }
+
         let after = self.answers();
         if actor == "pod" && after != before {
             self.broken
                 .insert("truth: a new pod answers in another way than the others");
         }
+
         for (request @ (door, host, _), answer) in before.iter().filter(|_| self.has_owners) {
             let Some((owner, _)) = answer.split_once('/').filter(|(owner, _)| *owner != actor)
             else {
                 continue;
             };
+
             // An alias yields to a host.
             let names_it = |((namespace, name), (own, _)): (&(&str, &str), &(&str, Drawn))| {
                 *namespace == owner
                     && own == host
                     && door.is_empty() == matches!(*name, "route" | "set")
             };
+
             if self.drawn.iter().any(names_it) && !after[request].starts_with(owner) {
                 self.broken.insert(if door.is_empty() {
                     "teams: a namespace loses its host at the Gateway"
@@ -359,6 +380,7 @@ impl Run {
                 });
             }
         }
+
         self.check_access();
         self.check_truth();
     }
@@ -378,5 +400,6 @@ fn drawn_objects_keep_their_protection_and_their_hosts_and_are_reported_truly() 
             }
         }
     }
+
     assert!(first.is_empty(), "{first:#?}");
 }

@@ -23,6 +23,7 @@ pub(super) fn ingress(
             json!(value),
         )
     };
+
     let rule = |(target, kind, service): &(&str, &str, &str)| {
         let (host, path) = target.split_at(target.find('/').expect("a path"));
         let backend = json!({ "service": { "name": service, "port": { "number": 80 } } });
@@ -31,6 +32,7 @@ pub(super) fn ingress(
             "http": { "paths": [{ "path": path, "pathType": kind, "backend": backend }] },
         })
     };
+
     json!({
         "kind": "Ingress",
         "metadata": {
@@ -52,6 +54,7 @@ fn with_open_shop() -> Site {
 fn each_type_of_path_takes_the_requests_that_it_takes_in_nginx() {
     let mut site = Site::new();
     site.put(ingress("blog/any", &[], &[("/", "Prefix", "web")]));
+
     let paths = [
         ("/exact", "Exact"),
         ("/prefix", "Prefix"),
@@ -65,6 +68,7 @@ fn each_type_of_path_takes_the_requests_that_it_takes_in_nginx() {
             &[(&format!("shop.test{path}"), kind, "api")],
         ));
     }
+
     site.put(ingress(
         "shop/wild",
         &[],
@@ -132,6 +136,7 @@ fn what_may_restrict_access_and_is_not_understood_closes_its_ingress_and_no_othe
             &[annotation],
             &[("shop.test/admin", "Prefix", "api")],
         ));
+
         assert_eq!(
             [
                 site.answer("http://shop.test/admin/1"),
@@ -168,6 +173,7 @@ fn an_expression_that_cannot_be_read_closes_its_literal_start() {
             "api",
         )],
     ));
+
     site.check(&[
         ("http://shop.test/admin/users", "503"),
         ("http://shop.test/", "shop/web"),
@@ -225,6 +231,7 @@ fn annotations_are_values_and_reach_nothing_outside_their_ingress() {
 fn a_challenge_of_cert_manager_needs_neither_tls_nor_the_certificate_nor_a_password() {
     let mut site = Site::new();
     site.apply("{kind: Secret, metadata: {namespace: shop, name: users}, data: {auth: 'a:b'}}");
+
     let paths = [
         ("shop.test/", "Prefix", "web"),
         ("shop.test/.well-known/acme-challenge/t", "Exact", "api"),
@@ -234,6 +241,7 @@ fn a_challenge_of_cert_manager_needs_neither_tls_nor_the_certificate_nor_a_passw
         &[("auth-type", "basic"), ("auth-secret", "users")],
         &paths,
     );
+
     shop["spec"]["tls"] = json!([{ "hosts": ["shop.test"], "secretName": "not-yet" }]);
     site.put(shop);
     site.check(&[
@@ -241,6 +249,7 @@ fn a_challenge_of_cert_manager_needs_neither_tls_nor_the_certificate_nor_a_passw
         ("https://shop.test/", "shop/web"),
     ]);
     site.check(&[("http://shop.test/.well-known/acme-challenge/t", "shop/api")]);
+
     let providers = |site: &mut Site, target| site.route(target).expect("a route").providers.len();
     assert_eq!(
         [
@@ -264,12 +273,14 @@ fn a_canary_has_the_protection_of_its_main_ingress_and_only_its_own_namespace_ca
         &[("limit-rps", "5")],
         &[("shop.test/", "Prefix", "web")],
     ));
+
     let canary = [("canary", "true"), ("canary-weight", "50")];
     site.put(ingress(
         "blog/next",
         &canary,
         &[("shop.test/", "Prefix", "api")],
     ));
+
     let services = |site: &mut Site| {
         site.served()
             .services
@@ -277,6 +288,7 @@ fn a_canary_has_the_protection_of_its_main_ingress_and_only_its_own_namespace_ca
             .filter_map(|service| service.place.object())
             .collect::<Vec<_>>()
     };
+
     assert_eq!(services(&mut site), ["Service shop/web"]);
     site.put(ingress(
         "shop/next",
@@ -288,6 +300,7 @@ fn a_canary_has_the_protection_of_its_main_ingress_and_only_its_own_namespace_ca
         ["Service shop/web"],
         "a canary without pods is passed over"
     );
+
     site.add_pod("shop/api");
     assert_eq!(
         services(&mut site),
@@ -313,6 +326,7 @@ fn an_ingress_of_another_class_is_left_alone() {
         ],
         &[("shop.test/", "Prefix", "web")],
     ));
+
     site.check(&[("http://shop.test/", "404")]);
     assert_eq!(
         (
@@ -337,6 +351,7 @@ fn convert_says_of_a_list_which_will_not_work() {
             &[("vault.test/", "Prefix", "vault")],
         ),
     ];
+
     let report = convert_objects(
         &[json!({ "kind": "List", "items": items })],
         &Host(Files::default()),
@@ -361,6 +376,7 @@ fn a_host_gets_the_certificate_that_has_its_name_and_no_neighbours() {
             "data": { "tls.crt": hosts, "tls.key": "k" },
         }));
     }
+
     let paths =
         ["shop.test/", "a.apps.test/", "other.test/"].map(|target| (target, "Prefix", "web"));
     let mut shop = ingress("shop/web", &[], &paths);
@@ -368,6 +384,7 @@ fn a_host_gets_the_certificate_that_has_its_name_and_no_neighbours() {
         { "hosts": ["shop.test"], "secretName": "shop" },
         { "hosts": ["b.apps.test"], "secretName": "apps" },
     ]);
+
     site.put(shop);
     site.check(&[
         ("http://shop.test/", "redirect"),
@@ -381,6 +398,7 @@ fn a_host_gets_the_certificate_that_has_its_name_and_no_neighbours() {
 fn with_satisfy_any_a_listed_network_needs_no_password_and_others_may_show_one() {
     let mut site = Site::new();
     site.apply("{kind: Secret, metadata: {namespace: shop, name: users}, data: {auth: 'a:b'}}");
+
     let annotations = [
         ("auth-type", "basic"),
         ("auth-secret", "users"),
@@ -392,6 +410,7 @@ fn with_satisfy_any_a_listed_network_needs_no_password_and_others_may_show_one()
         &annotations,
         &[("shop.test/", "Prefix", "web")],
     ));
+
     let route = site.route("http://shop.test/").expect("a route").describe();
     assert_has(&route["auth_except"].to_string(), "10.0.0.0/8");
     assert!(!route["allow"].to_string().contains("10.0.0.0"), "{route}");
@@ -410,6 +429,7 @@ fn a_wildcard_origin_has_one_label_and_an_alias_that_is_an_expression_is_reporte
         &annotations,
         &[("shop.test/", "Prefix", "web")],
     ));
+
     let route = site.route("http://shop.test/").expect("a route");
     assert_eq!(
         ["https://x.a.test", "https://x.y.a.test"].map(|it| route
@@ -430,6 +450,7 @@ fn a_wildcard_origin_has_one_label_and_an_alias_that_is_an_expression_is_reporte
 fn a_challenge_is_not_redirected_and_a_password_has_its_realm() {
     let mut site = Site::new();
     site.apply("{kind: Secret, metadata: {namespace: shop, name: users}, data: {auth: 'a:b'}}");
+
     let paths = [
         ("shop.test/", "Prefix", "web"),
         ("shop.test/.well-known/acme-challenge/t", "Exact", "api"),
@@ -443,6 +464,7 @@ fn a_challenge_is_not_redirected_and_a_password_has_its_realm() {
         ("http://shop.test/", "redirect"),
         ("http://shop.test/.well-known/acme-challenge/t", "shop/api"),
     ]);
+
     let annotations = [
         ("auth-type", "basic"),
         ("auth-secret", "users"),
@@ -453,6 +475,7 @@ fn a_challenge_is_not_redirected_and_a_password_has_its_realm() {
         &annotations,
         &[("staff.test/", "Prefix", "web")],
     ));
+
     assert_has(
         &format!(
             "{:?}",
@@ -473,6 +496,7 @@ fn an_alias_yields_to_a_host_and_www_is_redirected_unless_an_ingress_has_it() {
         ],
         &[("shop.test/", "Prefix", "web")],
     ));
+
     site.check(&[
         ("http://blog.test/", "shop/web"),
         ("http://www.shop.test/a", "redirect"),
@@ -485,6 +509,7 @@ fn an_alias_yields_to_a_host_and_www_is_redirected_unless_an_ingress_has_it() {
             ("www.shop.test/", "Prefix", "api"),
         ],
     ));
+
     site.check(&[
         ("http://blog.test/", "404"),
         ("http://blog.test/posts", "blog/web"),
@@ -503,6 +528,7 @@ fn convert_makes_defaults_of_the_config_map_and_does_not_pass_over_what_restrict
         let web = ingress("shop/web", &[], &[("shop.test/", "Prefix", "web")]);
         convert_objects(&[map, web], &Host(Files::default()), Site::new().now).expect("it is read")
     };
+
     assert_has(
         &convert(json!({ "whitelist-source-range": "10.0.0.0/8" })).text,
         "10.0.0.0/8",
@@ -521,6 +547,7 @@ fn a_tenant_cannot_publish_a_port_that_shoal_binds_and_keeps_the_other_ports_of_
             "name": "web",
             "labels": { "kubernetes.io/service-name": "web" },
         });
+
         let pods = json!([{ "addresses": ["127.0.0.1"] }]);
         site.put(json!({
             "kind": "EndpointSlice",
@@ -529,6 +556,7 @@ fn a_tenant_cannot_publish_a_port_that_shoal_binds_and_keeps_the_other_ports_of_
             "ports": [{ "port": port }],
             "endpoints": pods,
         }));
+
         assert_eq!(
             site.served().services[0].endpoints.len(),
             endpoints,
@@ -545,9 +573,11 @@ fn pods_are_balanced_and_uploads_buffered_as_in_ingress_nginx() {
         &[("proxy-request-buffering", "off")],
         &[("shop.test/files", "Prefix", "api")],
     ));
+
     let [web, files] = ["http://shop.test/", "http://shop.test/files"]
         .map(|target| site.route(target).expect("a route"));
     assert!(web.buffers_uploads && !files.buffers_uploads);
+
     let service = json!(web.services()[0]);
     assert_eq!(
         json!([
@@ -587,6 +617,7 @@ fn an_affinity_cookie_is_for_the_path_of_its_service() {
             &[("affinity", "cookie"), more],
             &[(&format!("shop.test{path}"), "ImplementationSpecific", "api")],
         ));
+
         let route = site.route("http://shop.test/api/1").expect("a route");
         assert_eq!(
             route
@@ -618,6 +649,7 @@ fn redirects_of_pods_are_changed_by_a_prefix_or_an_expression() {
             &[("proxy-redirect-from", from), ("proxy-redirect-to", to)],
             &[("shop.test/", "Prefix", "web")],
         ));
+
         let route = site.route("http://shop.test/").expect("a route");
         let edit = route
             .object_rules()

@@ -27,6 +27,7 @@ fn a_bad_rule_costs_only_itself_and_keeps_its_place() {
           {matches: [{path: {value: /odd}}], filters: [{type: ExternalAuth}], backendRefs: [{name: api, port: 80}]},
           {matches: [{path: {type: RegularExpression, value: '/(('}}], backendRefs: [{name: api, port: 80}]}]",
     ));
+
     site.check(&[
         ("shop.test/", "shop/web"),
         ("shop.test/later/1", "500"),
@@ -38,6 +39,7 @@ fn a_bad_rule_costs_only_itself_and_keeps_its_place() {
         &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
         "False BackendNotFound: there is no Service shop/later",
     );
+
     let partly = site.condition("HTTPRoute shop/all", "PartiallyInvalid");
     assert!(
         partly.contains("Rule 2: the filter ExternalAuth") && partly.contains("Rule 3"),
@@ -62,6 +64,7 @@ fn another_namespace_is_reached_only_while_it_grants_that() {
         "shop.test",
         "[{backendRefs: [{namespace: blog, name: api, port: 80}]}]",
     ));
+
     let grant = |name: &str, from: &str, to: &str| {
         format!(
             "kind: ReferenceGrant\nmetadata: {{namespace: blog, name: {name}}}\n\
@@ -69,6 +72,7 @@ fn another_namespace_is_reached_only_while_it_grants_that() {
              {from}}}], to: [{{group: '', kind: Service, name: {to}}}]}}"
         )
     };
+
     site.apply(&grant("other-service", "shop", "web"));
     site.apply(&grant("other-namespace", "edge", "api"));
     site.check(&[("shop.test/", "500")]);
@@ -76,6 +80,7 @@ fn another_namespace_is_reached_only_while_it_grants_that() {
         &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
         "False RefNotPermitted",
     );
+
     site.apply(&grant("right", "shop", "api"));
     site.check(&[("shop.test/", "blog/api")]);
     site.delete("ReferenceGrant blog/right");
@@ -90,6 +95,7 @@ fn the_status_of_a_route_follows_a_change_of_its_gateway() {
         site.status("Gateway edge/main")["listeners"][0]["attachedRoutes"],
         1
     );
+
     site.apply(
         "{kind: Gateway, metadata: {namespace: edge, name: main}, spec: {gatewayClassName: shoal, \
          listeners: [{name: http, port: 80, protocol: HTTP}]}}",
@@ -102,6 +108,7 @@ fn the_status_of_a_route_follows_a_change_of_its_gateway() {
         site.status("Gateway edge/main")["listeners"][0]["attachedRoutes"],
         0
     );
+
     site.check(&[("shop.test/", "404")]);
 }
 
@@ -115,6 +122,7 @@ fn of_two_equal_rules_the_older_wins_and_both_namespaces_hear_of_it() {
         "shop.test",
         "[{matches: [{path: {value: /pay}}], backendRefs: [{name: api, port: 80}]}]",
     ));
+
     site.check(&[("shop.test/", "shop/web"), ("shop.test/pay", "blog/api")]);
     assert_has(
         &site.events("HTTPRoute blog/all"),
@@ -137,6 +145,7 @@ fn a_host_that_is_not_shared_stays_with_its_first_namespace() {
         &site.condition("HTTPRoute blog/pay", "Accepted"),
         "False HostTaken",
     );
+
     site.delete("HTTPRoute shop/all");
     site.check(&[("pay.shop.test/", "blog/web")]);
 }
@@ -151,6 +160,7 @@ fn a_namespace_beyond_its_bound_loses_only_its_youngest_objects() {
     ] {
         site.apply(&http_route(name, host, TO_WEB));
     }
+
     site.check(&[
         ("old.test/", "shop/web"),
         ("young.test/", "404"),
@@ -187,6 +197,7 @@ fn a_rule_is_closed_while_its_settings_are_missing_or_wrong_and_the_condition_ha
         site.route("shop.test/admin").expect("a route").limits.len(),
         1
     );
+
     site.check(&[("shop.test/admin", "shop/api")]);
 
     site.delete("ConfigMap shop/admin");
@@ -201,6 +212,7 @@ fn settings_reach_nothing_of_the_node_or_of_another_namespace() {
     );
     site.apply(&http_route("shop/all", "shop.test", WITH_SETTINGS));
     site.apply("{kind: Secret, metadata: {namespace: blog, name: users}, data: {auth: 'a:b'}}");
+
     for text in [
         "auth = \"staff\"",
         "limit = \"all\"",
@@ -243,6 +255,7 @@ fn an_allowance_shares_a_provider_with_one_namespace() {
         ));
         site.settings(&format!("{namespace}/admin"), "auth = \"staff\"");
     }
+
     site.check(&[("shop.test/admin", "shop/api"), ("blog.test/admin", "500")]);
     assert_eq!(
         site.route("shop.test/admin").expect("a route").providers[0]
@@ -268,6 +281,7 @@ fn the_settings_of_a_gateway_are_defaults_that_it_can_lock() {
          ConfigMap, name: all}}\n  listeners: [{name: http, port: 80, protocol: HTTP, \
          allowedRoutes: {namespaces: {from: All}}}]",
     );
+
     site.settings(
         "edge/all",
         "limit = \"5/s per client_ip\"\nlocked = [\"limit\"]",
@@ -275,11 +289,13 @@ fn the_settings_of_a_gateway_are_defaults_that_it_can_lock() {
     site.settings("shop/admin", "limit = \"1000/s per client_ip\"");
     site.apply(&http_route("shop/all", "shop.test", WITH_SETTINGS));
     assert_eq!(site.route("shop.test/").expect("a route").limits.len(), 1);
+
     site.check(&[("shop.test/admin", "500")]);
     assert_has(
         &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
         "`limit` is locked",
     );
+
     site.delete("ConfigMap edge/all");
     assert_ne!(
         site.answer("shop.test/"),
@@ -293,6 +309,7 @@ fn a_change_of_pods_or_of_another_route_rebuilds_no_route() {
     let mut site = Site::new();
     site.apply(&http_route("shop/all", "shop.test", TO_WEB));
     let before = site.route("shop.test/").expect("a route");
+
     site.put(json!({
         "kind": "EndpointSlice",
         "metadata": {
@@ -302,6 +319,7 @@ fn a_change_of_pods_or_of_another_route_rebuilds_no_route() {
         },
         "endpoints": [{ "addresses": ["10.1.0.7"] }],
     }));
+
     site.apply(&http_route("blog/all", "blog.test", TO_WEB));
     assert!(Arc::ptr_eq(
         &before,
@@ -323,6 +341,7 @@ fn a_copy_of_the_objects_serves_the_same() {
     site.apply(&http_route("shop/all", "shop.test", WITH_SETTINGS));
     site.settings("shop/admin", "limit = \"10/s per client_ip\"");
     site.served();
+
     let copy = site.store.copy()();
     (site.store, site.translator) = (
         ObjectStore::of_copy(&copy).expect("it is whole"),
@@ -355,6 +374,7 @@ fn change(site: &mut Site, (what, is_shop, is_a, is_present): (u8, bool, bool, b
     ][usize::from(what)];
     let object = object.replace("NS", namespace);
     let name = object.split_once(' ').expect("a kind").1;
+
     match what {
         _ if !is_present => site.delete(&object),
         0 => site.apply(&http_route(name, host, WITH_SETTINGS)),
@@ -409,6 +429,7 @@ proptest! {
                     site.translator.wishes(&site.store, &site.host),
                 )
             };
+
             let followed = result(&mut site);
             let kept = std::mem::take(&mut site.translator);
             prop_assert_eq!(followed, result(&mut site));

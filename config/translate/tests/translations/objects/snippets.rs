@@ -35,6 +35,7 @@ fn a_refusal_by_a_header_becomes_a_condition_unless_it_would_copy_a_secret() {
         &snippet("if ($http_x_key != 'a') { return 403; }"),
         &[("shop.test/", "Prefix", "web")],
     ));
+
     site.put(ingress(
         "blog/web",
         &snippet("if ($http_x_team != 'a') { return 403; }"),
@@ -44,6 +45,7 @@ fn a_refusal_by_a_header_becomes_a_condition_unless_it_would_copy_a_secret() {
         ("http://shop.test/", "503"),
         ("http://blog.test/", "blog/web"),
     ]);
+
     assert_eq!(
         site.route("http://blog.test/")
             .expect("a route")
@@ -65,6 +67,7 @@ fn the_snippet_of_one_namespace_takes_no_path_of_an_older_one() {
         )],
         &[("shop.test/blog", "Prefix", "web")],
     ));
+
     site.check(&[
         ("http://shop.test/pay", "shop/web"),
         ("http://shop.test/blog", "blog/web"),

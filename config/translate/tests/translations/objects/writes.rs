@@ -23,6 +23,7 @@ fn due(site: &mut Site, plan: &mut WritePlan, rank: u32, seconds: u64) -> Vec<Wr
     site.served();
     site.now += Duration::from_secs(seconds);
     plan.set_wishes(site.translator.wishes(&site.store, &site.host));
+
     let wall = SystemTime::UNIX_EPOCH + Duration::from_secs(site.version);
     plan.due(
         (&site.store, "shoal/shoal"),
@@ -57,6 +58,7 @@ fn nothing_is_written_while_nothing_changes_not_even_by_a_new_node() {
             .collect::<Vec<_>>(),
         ["GatewayClass shoal", "Gateway edge/main", ROUTE]
     );
+
     carry_out(&mut site, &mut plan, writes);
     assert!(due(&mut site, &mut plan, 0, 3_600).is_empty());
     assert!(due(&mut site, &mut WritePlan::default(), 0, 0).is_empty());
@@ -89,12 +91,14 @@ fn the_entries_of_other_controllers_keep_their_places() {
         "conditions": [],
     });
     set_status(&mut site, ROUTE, json!({ "parents": [foreign] }));
+
     let parents = |site: &Site| {
         site.objects[&key(ROUTE)]["status"]["parents"]
             .as_array()
             .expect("a list")
             .clone()
     };
+
     let writes = due(&mut site, &mut plan, 0, 0);
     carry_out(&mut site, &mut plan, writes);
     assert_eq!((parents(&site).len(), &parents(&site)[0]), (2, &foreign));

@@ -80,12 +80,14 @@ impl SeenNames {
                 _ => {}
             }
         }
+
         let words = sent.flat_map(|text| {
             text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_-@$".contains(byte))
         });
         for word in words.filter(|word| !word.is_empty()) {
             names.remove(&hash(word));
         }
+
         Self { request, names }
     }
 }
@@ -97,11 +99,13 @@ impl CommonNames {
                 requests.push(request);
             }
         };
+
         note(&mut self.requests);
         if self.seen.len() >= NAMES_MAX {
             self.seen
                 .retain(|_, requests| requests.len() == REQUESTS_NEEDED);
         }
+
         for name in names {
             if self.seen.len() < NAMES_MAX || self.seen.contains_key(&name) {
                 note(self.seen.entry(name).or_default());

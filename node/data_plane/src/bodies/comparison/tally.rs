@@ -81,10 +81,12 @@ impl Tally {
         if let Some(names) = names {
             self.names.get_or_insert_default().add(names);
         }
+
         let keys: BTreeSet<_> = differences
             .iter()
             .map(|difference| self.key(operation, difference))
             .collect();
+
         let mut is_check_due = false;
         for key in keys {
             let row = self.rows.entry(key).or_insert(Row {
@@ -96,16 +98,19 @@ impl Tally {
                 noisy: 0,
             });
             (row.requests, row.last) = (row.requests + 1, now);
+
             if let Some(client) = client.filter(|client| {
                 row.clients.len() < CLIENTS_MAX || row.clients.contains_key(*client)
             }) {
                 *row.clients.entry(client.clone()).or_default() += 1;
             }
+
             if is_repeatable && (row.asked < CHECKS || row.requests.is_multiple_of(CHECKS)) {
                 row.asked += 1;
                 is_check_due = true;
             }
         }
+
         is_check_due
     }
 
@@ -131,6 +136,7 @@ impl Tally {
             path: vec![JsonStep::AnyDepth],
             kind: super::DifferenceKind::Value,
         };
+
         if self.rows.len() < ROWS_MAX || self.rows.contains_key(&key) {
             key
         } else {
@@ -145,6 +151,7 @@ impl Tally {
             (JsonStep::Name(name), Some(common)) if !common.contains(name) => JsonStep::AnyName,
             _ => step.clone(),
         };
+
         self.rows
             .iter()
             .map(move |((operation, difference), row)| DifferenceReport {

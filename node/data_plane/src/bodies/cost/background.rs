@@ -49,6 +49,7 @@ impl ChargedWork {
         {
             all.tokens.remove(&oldest);
         }
+
         before
     }
 }

@@ -100,6 +100,7 @@ impl FieldReader {
             .reduce(u64::saturating_add)
             .max(self.total)
             .max(self.batch_results);
+
         Reported {
             sum,
             has_invalid: self.terms.contains(&Some(Err(()))),
@@ -147,6 +148,7 @@ impl FieldReader {
         let (plain, rest) =
             bytes.split_at(memchr::memchr3(b'"', b'\\', b'\n', bytes).unwrap_or(bytes.len()));
         self.keep(plain);
+
         match rest.first() {
             None => return rest,
             Some(b'"') => self.end_word(),
@@ -157,6 +159,7 @@ impl FieldReader {
             // No text has a line break, so this line of a stream was cut off.
             Some(_) => self.start_over(),
         }
+
         &rest[1..]
     }
 
@@ -170,11 +173,13 @@ impl FieldReader {
                 } else {
                     self.levels.pop();
                 }
+
                 self.next = if self.levels.is_empty() && self.skipped == 0 {
                     PathSet::MAX
                 } else {
                     0
                 };
+
                 self.expects_name = false;
             }
             b',' if self.skipped == 0 => self.begin_entry(),
@@ -191,12 +196,14 @@ impl FieldReader {
         if depth == 0 {
             self.steps = 0;
         }
+
         self.has_count &= self.skipped > 0 || self.levels.iter().any(|level| level.is_object);
         let paths = self.select(self.next, |path| {
             path.0
                 .get(depth)
                 .is_some_and(|step| (*step == JsonStep::Each) != is_object)
         });
+
         if paths == 0 {
             self.skipped += 1;
             self.next = 0;
@@ -231,6 +238,7 @@ impl FieldReader {
         let Some(level) = self.levels.last().copied() else {
             return;
         };
+
         if std::mem::take(&mut self.expects_name) {
             self.next = self.follow_name(level.paths);
         } else if self.next != 0 {
@@ -257,6 +265,7 @@ impl FieldReader {
         if !is_text && self.word == b"null" {
             return;
         }
+
         let ending = self.select(self.next, |path| path.0.len() == self.levels.len());
         let settings = Arc::clone(&self.settings);
         for (_, (meaning, _)) in paths(&settings)
@@ -271,6 +280,7 @@ impl FieldReader {
                     None
                 }
             };
+
             let is_news = match meaning {
                 Ok(term) => match (number(), self.terms[term]) {
                     (Some(number @ 1..), before) => {
@@ -285,6 +295,7 @@ impl FieldReader {
                 },
                 Err(sign) => self.take_sign(sign, number(), is_text),
             };
+
             // A count that stays the same, as that of the prompt alone, does not cover the text
             // beside it.
             if is_news {
@@ -327,6 +338,7 @@ impl FieldReader {
                     matches!(&*self.word, b"queued" | b"in_progress" | b"validating")
             }
         }
+
         before != (self.total.unwrap_or(0), self.batch_results)
     }
 
@@ -334,6 +346,7 @@ impl FieldReader {
         if among == 0 {
             return 0;
         }
+
         let wanted = paths(&self.settings)
             .enumerate()
             .filter(|(index, (_, path))| among >> index & 1 == 1 && is_wanted(path));

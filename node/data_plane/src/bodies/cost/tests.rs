@@ -30,6 +30,7 @@ fn meter(fields: CostFields, coding: &str) -> CostMeter {
         StatusCode::OK,
         &HeaderMap::from_iter([(CONTENT_ENCODING, coding.parse().expect("a value"))]),
     );
+
     meter
 }
 
@@ -47,9 +48,11 @@ fn charge(mut meter: CostMeter, body: &[u8], piece: usize, is_complete: bool) ->
     for piece in body.chunks(piece) {
         meter.read_data(piece);
     }
+
     if is_complete {
         meter.end();
     }
+
     let charge = meter
         .charge(
             RequestEnd {
@@ -59,6 +62,7 @@ fn charge(mut meter: CostMeter, body: &[u8], piece: usize, is_complete: bool) ->
             &ChargedWork::default(),
         )
         .0;
+
     (charge.cost, charge.basis)
 }
 
@@ -71,6 +75,7 @@ fn check(fields: &CostFields, body: &str, is_complete: bool, expected: (u64, Cos
     } else {
         &["\n", "\r\n"]
     };
+
     for (ending, piece) in endings
         .iter()
         .flat_map(|ending| [1, 2, 7, usize::MAX].map(|piece| (ending, piece)))
@@ -97,6 +102,7 @@ fn the_tokens_of_each_api_are_counted_once() {
              data: {{\"type\":\"message_stop\"}}\n\n"
         )
     };
+
     for (api, body, cost) in [
         (
             ModelApi::OpenAi,
@@ -193,6 +199,7 @@ fn a_stream_without_its_last_count_is_estimated() {
         false,
         (121 + 3, Partial),
     );
+
     let text = "data: {\"choices\":[{\"delta\":{\"content\":\"eight by\"}}]}\n\n".repeat(5);
     check(
         &ModelApi::OpenAi.fields(),
@@ -206,6 +213,7 @@ fn a_stream_without_its_last_count_is_estimated() {
         true,
         (100 + 10, Missing),
     );
+
     check(
         &ModelApi::OpenAi.fields(),
         &(text + "data: {\"usage\":{\"total_tokens\":31}}\n\n"),
@@ -218,6 +226,7 @@ fn a_stream_without_its_last_count_is_estimated() {
         true,
         (1, Missing),
     );
+
     let of_prompt = r#"data: {"candidates":[{"content":{"parts":[{"text":"eight by"}]}}],"usageMetadata":{"totalTokenCount":10}}"#;
     check(
         &ModelApi::Gemini.fields(),
@@ -351,6 +360,7 @@ fn each_kind_of_value_has_its_outcome() {
             expected,
         );
     }
+
     check(&nested(), "{\"a\":{\"n\":12", false, (1, Partial));
     check(
         &nested(),
@@ -378,8 +388,10 @@ fn packed(coding: &str, plain: &[u8]) -> Vec<u8> {
                 .auto_finish(),
         ),
     };
+
     encoder.write_all(plain).expect("memory is there");
     drop(encoder);
+
     packed
 }
 
@@ -388,6 +400,7 @@ fn compressed_bodies_are_read_up_to_a_bound() {
     let body = |padding: usize| {
         format!("{{\"pad\":\"{}\",\"a\":{{\"n\":42}}}}", "x".repeat(padding)).into_bytes()
     };
+
     for coding in ["gzip", "deflate", "br", "zstd"] {
         for piece in [1, 13, usize::MAX] {
             assert_eq!(
@@ -401,12 +414,14 @@ fn compressed_bodies_are_read_up_to_a_bound() {
                 "{coding}, {piece}"
             );
         }
+
         assert_eq!(
             charge(meter(nested(), coding), &[0x11; 64], 5, true),
             (1, Invalid),
             "{coding}"
         );
     }
+
     assert_eq!(
         charge(meter(nested(), "compress"), &body(0), 5, true),
         (1, Invalid)
@@ -427,6 +442,7 @@ fn values() -> impl Strategy<Value = serde_json::Value> {
         (1..1000_u64).prop_map(serde_json::Value::from),
         r#"[x"\\{}\[\],:\n]{1,6}"#.prop_map(serde_json::Value::from)
     ];
+
     leaf.prop_recursive(4, 40, 4, |inner| {
         let object = prop::collection::vec(("[anx]", inner.clone()), 0..4)
             .prop_map(serde_json::Value::from_iter);

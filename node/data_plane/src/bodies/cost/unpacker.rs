@@ -61,6 +61,7 @@ impl Unpacker {
                 Decoder::Zstd(Box::new(decoder))
             }
         };
+
         Some(Self {
             decoder,
             has_begun: false,
@@ -76,6 +77,7 @@ impl Unpacker {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         let reader = self.reader_mut();
         reader.room = reader.room.saturating_add(RATIO_MAX * packed.len() as u64);
+
         let decoder: &mut dyn Write = match &mut self.decoder {
             Decoder::Identity(reader) => reader,
             Decoder::Gzip(decoder) => decoder,
@@ -86,10 +88,12 @@ impl Unpacker {
             }
             Decoder::Brotli(decoder) => decoder,
         };
+
         self.has_failed = decoder
             .write_all(packed)
             .and_then(|()| decoder.flush())
             .is_err();
+
         if self.has_failed {
             // Decoders write what they still have when they are dropped.
             self.reader_mut().room = 0;
@@ -104,6 +108,7 @@ impl Unpacker {
             Decoder::Zstd(decoder) => decoder.get_ref(),
             Decoder::Brotli(decoder) => decoder.get_ref(),
         };
+
         let reported = reader.events.reported();
         Reported {
             has_invalid: reported.has_invalid || self.has_failed,

@@ -24,6 +24,7 @@ fn edited(edits: &str, text: &str, rules: EditRules) -> Result<String, JsonError
     else {
         panic!("no edits")
     };
+
     let fixed = |value: &JsonSetValue| {
         if let JsonSetValue::Fixed(json) = value {
             Some(json.to_string())
@@ -31,6 +32,7 @@ fn edited(edits: &str, text: &str, rules: EditRules) -> Result<String, JsonError
             None
         }
     };
+
     apply(
         edits,
         &edits
@@ -162,6 +164,7 @@ fn an_error_is_not_wrapped_and_need_not_have_what_is_unwrapped() {
         },
     );
     check(edits, "{'a':{'b':[{'key':1}]},'e':0}", "{'c':{'d':[{}]}}");
+
     assert_eq!(
         edited(edits, r#"{"key":1,"why":2}"#, RULES),
         Err(JsonError::Missing)
@@ -191,6 +194,7 @@ fn every_edit_refuses_a_text_that_is_malformed_or_has_its_field_twice() {
             "{edits}"
         );
     }
+
     for edits in [
         "remove = 'a'",
         "keep = 'a'",
@@ -213,6 +217,7 @@ fn every_edit_refuses_a_text_that_is_malformed_or_has_its_field_twice() {
             );
         }
     }
+
     assert_eq!(
         edited("remove = '**.a'", &"[{\"b\":".repeat(100_000), RULES),
         Err(JsonError::TooDeep)

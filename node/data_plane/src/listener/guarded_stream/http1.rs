@@ -80,6 +80,7 @@ impl GuardedStream {
         {
             self.timer.set_uploading(is_uploading);
         }
+
         if let Poll::Ready(Err(error)) = &polled
             && let Some(why @ (MalformedMessage::Head | MalformedMessage::Fragment)) =
                 MalformedMessage::of(error)
@@ -87,6 +88,7 @@ impl GuardedStream {
             // hyper would close the connection without a response.
             (self.http1.keeps_connection, self.http1.malformed) = (true, Some(why));
         }
+
         polled
     }
 
@@ -102,6 +104,7 @@ impl GuardedStream {
             if read.is_empty() {
                 return Poll::Ready(Ok(()));
             }
+
             match lines.escape(read, messages.is_between(), &self.timer)? {
                 None => {
                     let taken = messages.take_message_bytes(read)?;
@@ -124,8 +127,10 @@ impl GuardedStream {
             )? {
                 (self.ahead, self.ahead_read) = (changed, 0);
             }
+
             self.take_ahead(buf)?;
         }
+
         self.timer.head_received();
         Poll::Ready(Ok(()))
     }
@@ -201,6 +206,7 @@ impl GuardedStream {
         if self.http1.half_closed || !self.timer.has_active_request() {
             return Ok(());
         }
+
         self.note_body_length();
         while self.http1.messages.is_between()
             && !self.has_next_request()
@@ -212,6 +218,7 @@ impl GuardedStream {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -239,6 +246,7 @@ impl GuardedStream {
             half_closed: self.http1.half_closed,
             ..Http1Guard::default()
         };
+
         if !unread.is_empty() {
             self.ahead = [unread, &self.ahead[self.ahead_read..]].concat();
             self.ahead_read = 0;

@@ -72,6 +72,7 @@ fn a_write_is_stalled_no_longer_than_its_flush() {
         Vec::new(),
         timer.clone(),
     );
+
     let mut cx = Context::from_waker(Waker::noop());
     let bounds = bounds();
 

@@ -105,6 +105,7 @@ impl Authority {
                 directory["renewalInfo"].as_str()?.trim_end_matches('/')
             ))
             .await?;
+
         let time = |name: &str| {
             u64::try_from(
                 advice["suggestedWindow"][name]
@@ -115,6 +116,7 @@ impl Authority {
             )
             .ok()
         };
+
         Some((time("start")?, time("end")?)).filter(|(start, end)| start < end)
     }
 
@@ -138,10 +140,12 @@ impl Authority {
         if !self.is_plain && !url.starts_with("https://") {
             return Err(CaRequestError::NotHttps { url });
         }
+
         request.headers_mut().insert(
             header::USER_AGENT,
             HeaderValue::from_static(concat!("shoal/", env!("CARGO_PKG_VERSION"))),
         );
+
         let Outbound {
             world,
             proxy,
@@ -156,6 +160,7 @@ impl Authority {
             within: TIMEOUT,
             body: BodyLimit::Whole(ANSWER_MAX),
         };
+
         let mut answer =
             fetch(&**world, request, options)
                 .await
@@ -168,20 +173,24 @@ impl Authority {
             retry_after(&answer.headers, Some(world.wall_time()))
                 .map(|wait| wait.as_secs_f64().ceil() as u64),
         ));
+
         // The library would add it to the system's clock, and panic at a large number.
         answer.headers.remove(header::RETRY_AFTER);
         let is_problem = || {
             serde_json::from_slice::<Value>(&answer.body)
                 .is_ok_and(|problem| problem["type"].is_string())
         };
+
         if !answer.status.is_success() && !is_problem() {
             return Err(CaRequestError::Status {
                 url,
                 status: answer.status,
             });
         }
+
         let mut response = Response::new(Bytes::from(answer.body));
         (*response.status_mut(), *response.headers_mut()) = (answer.status, answer.headers);
+
         Ok(response)
     }
 }
@@ -200,6 +209,7 @@ impl HttpClient for Authority {
                 .send(Request::from_parts(head, Full::new(body.to_bytes())))
                 .await;
             let (parts, body) = sent.map_err(|why| Error::Other(why.into()))?.into_parts();
+
             // The library reads a directory whatever the status is.
             if is_directory
                 && !parts.status.is_success()
@@ -207,6 +217,7 @@ impl HttpClient for Authority {
             {
                 return Err(Error::Api(problem));
             }
+
             Ok(BytesResponse {
                 parts,
                 body: Box::new(body),

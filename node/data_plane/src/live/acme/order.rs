@@ -98,6 +98,7 @@ impl Ordering<'_> {
                         Err(error) => self.wait_to_repeat(error, repeats).await?,
                     }
                 }
+
                 match self.place(&account).await {
                     Err(error) if self.is_gone(&account, &error, replaced_at).await => {
                         self.place_with_new_account(now).await?
@@ -107,6 +108,7 @@ impl Ordering<'_> {
             }
             None => self.place_with_new_account(0).await?,
         };
+
         self.keep(OpenOrder {
             url: order.url().into(),
             account: account.id().into(),
@@ -131,6 +133,7 @@ impl Ordering<'_> {
         {
             return is_problem(error, "accountDoesNotExist");
         }
+
         let asked = account.update_contacts(&texts(&self.contact())).await;
         asked.is_err_and(|error| {
             is_problem(&error, "unauthorized") || is_problem(&error, "accountDoesNotExist")
@@ -162,6 +165,7 @@ impl Ordering<'_> {
             self.is_hopeless = key.is_none();
             return Ok((key.ok_or_else(|| other(OrderError::UnreadableKey))?, sealed));
         }
+
         let key = KeyPair::generate().map_err(other)?;
         let sealed = self.seal(key.serialized_der())?;
         self.keep(OpenOrder {
@@ -180,30 +184,37 @@ impl Ordering<'_> {
         {
             self.wait_to_repeat(error, &mut repeats).await?;
         }
+
         self.wait_while(&mut order, OrderStatus::Pending, &mut repeats)
             .await?;
 
         let (key, sealed) = self.key().await?;
         let mut wanted = CertificateParams::new([self.name.to_string()]).map_err(other)?;
         wanted.distinguished_name = DistinguishedName::new();
+
         let request = wanted.serialize_request(&key).map_err(other)?;
         while order.state().status == OrderStatus::Ready
             && let Err(error) = order.finalize_csr(request.der()).await
         {
             self.wait_to_repeat(error, &mut repeats).await?;
+
             // The authority may have issued the certificate, and only its answer be lost.
             let _ = order.refresh().await;
         }
+
         self.wait_while(&mut order, OrderStatus::Processing, &mut repeats)
             .await?;
+
         let chain = loop {
             match order.certificate().await {
                 Ok(chain) => break chain.ok_or_else(|| other(OrderError::NotIssued))?,
                 Err(error) => self.wait_to_repeat(error, &mut repeats).await?,
             }
         };
+
         let issued = IssuedCertificate::new(self.name, &chain, key.serialize_der());
         self.is_hopeless = issued.is_err();
+
         let issued = issued.map_err(|error| other(OrderError::Unusable(error)))?;
         let host = self.name.clone();
         let directory = self.config.directory.clone();
@@ -229,6 +240,7 @@ impl Ordering<'_> {
             || refusal.is_some_and(|(status, _)| status == StatusCode::TOO_MANY_REQUESTS);
         let is_refused = refusal.is_some_and(|(status, _)| status.is_client_error())
             && matches!(error, Error::Api(_));
+
         let text = match error {
             Error::Api(problem) => problem_text(problem),
             Error::Json(error) => format!(
@@ -236,6 +248,7 @@ impl Ordering<'_> {
             ),
             other => other.to_string(),
         };
+
         let is_final = is_refused && !is_problem(error, "badNonce");
         let is_counted = match &self.open {
             Some(_) if refusal.is_some_and(|(status, _)| status == StatusCode::NOT_FOUND) => {
@@ -244,6 +257,7 @@ impl Ordering<'_> {
             Some(_) => is_final && !is_rate_limited || self.is_given_up(),
             None => is_final,
         };
+
         OrderFailure {
             text,
             is_counted,
@@ -266,6 +280,7 @@ impl Ordering<'_> {
             .authority
             .latest()
             .is_some_and(|(status, _)| status.is_success());
+
         let is_counted = self.is_given_up();
         let is_waiting = self.open.is_some() && is_answering && !self.is_given_up();
         let text = match is_waiting {
@@ -273,6 +288,7 @@ impl Ordering<'_> {
             false if is_counted => "the CA has not finished the order, which is given up".into(),
             false => format!("the CA has not finished within {} s", ATTEMPT_MAX.as_secs()),
         };
+
         OrderFailure {
             text,
             is_counted,
@@ -289,12 +305,15 @@ impl Ordering<'_> {
         } else {
             repeat_wait(self.authority.latest())
         };
+
         *repeats += 1;
         if *repeats > REPEATS_MAX {
             return Err(error);
         }
+
         let wait = wait.ok_or(error)?;
         tokio::time::sleep(wait).await;
+
         Ok(())
     }
 
@@ -304,18 +323,21 @@ impl Ordering<'_> {
     async fn stored_account(&self) -> Result<Option<(Account, u64)>, Error> {
         let records = &self.acme.records;
         let id = account_id(&self.config.directory);
+
         // The account stays if `external_account` is taken away, because its key may be good for
         // one use only.
         let is_wanted = |stored: &StoredAccount| {
             self.external_id().is_empty()
                 || stored.external.iter().all(|id| *id == self.external_id())
         };
+
         let Some(stored) = records.acme_group::<StoredAccount>(id).filter(is_wanted) else {
             return Ok(None);
         };
         let Some(key) = records.unseal(&stored.key) else {
             return Ok(None);
         };
+
         let builder = Account::builder_with_http(Box::new(self.authority.clone()));
         let contact = self.contact();
         let account = builder
@@ -325,9 +347,11 @@ impl Ordering<'_> {
                 self.config.directory.to_string(),
             )
             .await?;
+
         // A refused address is no reason to let a certificate end.
         let is_told =
             stored.contact == contact || account.update_contacts(&texts(&contact)).await.is_ok();
+
         // Sealed anew, so that the account outlasts a change of the pepper.
         let contact = if is_told { contact } else { stored.contact };
         let external = stored.external.or_else(|| Some(self.external_id()));
@@ -341,6 +365,7 @@ impl Ordering<'_> {
             .store(id, vec![stored.encoded()])
             .await
             .map_err(other)?;
+
         Ok(Some((account, stored.replaced_at)))
     }
 
@@ -358,6 +383,7 @@ impl Ordering<'_> {
             terms_of_service_agreed: true,
             only_return_existing: false,
         };
+
         let external = self.config.external_account.as_ref().map(|external| {
             let digits = external
                 .key
@@ -370,6 +396,7 @@ impl Ordering<'_> {
                 .map_err(|_| other(OrderError::AccountKey))?;
             Ok::<_, Error>(ExternalAccountKey::new(external.id.to_string(), &key))
         });
+
         let builder = Account::builder_with_http(Box::new(self.authority.clone()));
         let (account, credentials) = builder
             .create(
@@ -378,6 +405,7 @@ impl Ordering<'_> {
                 external.transpose()?.as_ref(),
             )
             .await?;
+
         let key = self.seal(credentials.private_key().secret_pkcs8_der())?;
         let stored = StoredAccount {
             url: account.id().to_string(),
@@ -390,6 +418,7 @@ impl Ordering<'_> {
             .store(account_id(&self.config.directory), vec![stored.encoded()])
             .await
             .map_err(other)?;
+
         Ok(account)
     }
 
@@ -409,6 +438,7 @@ impl Ordering<'_> {
                 placed => return placed,
             }
         }
+
         account.new_order(&NewOrder::new(&names)).await
     }
 
@@ -422,6 +452,7 @@ impl Ordering<'_> {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
+
             let challenge = authorization.challenge(ChallengeType::Http01);
             self.is_hopeless = challenge
                 .as_ref()
@@ -430,10 +461,12 @@ impl Ordering<'_> {
             if self.is_hopeless {
                 return Err(other(OrderError::LongToken));
             }
+
             // An earlier attempt has asked for it.
             if challenge.status != ChallengeStatus::Pending {
                 continue;
             }
+
             let pending = PendingChallenge {
                 token: challenge.token.clone(),
                 answer: challenge.key_authorization().as_str().to_string(),
@@ -447,6 +480,7 @@ impl Ordering<'_> {
                 .map_err(other)?;
             challenge.set_ready().await?;
         }
+
         Ok(())
     }
 
@@ -471,6 +505,7 @@ impl Ordering<'_> {
                     .max(asked.unwrap_or_default().min(POLL_WAIT_MAX)),
             )
             .await;
+
             // Lost answers are only more polls.
             if let Some(error) = order.refresh().await.err()
                 && self.authority.latest().is_some()
@@ -478,10 +513,12 @@ impl Ordering<'_> {
                 self.wait_to_repeat(error, repeats).await?;
             }
         }
+
         if order.state().status != OrderStatus::Invalid {
             return Ok(());
         }
         self.is_hopeless = true;
+
         // The challenge says more than the order.
         let mut problem = order.state().error.clone();
         let mut authorizations = order.authorizations();
@@ -495,6 +532,7 @@ impl Ordering<'_> {
                 .find_map(|challenge| challenge.error.clone())
                 .or(problem);
         }
+
         Err(problem.map_or_else(|| other(OrderError::Invalid), Error::Api))
     }
 
@@ -530,6 +568,7 @@ fn repeat_wait(answer: Option<(StatusCode, Option<u64>)>) -> Option<Duration> {
             }
         }
     };
+
     seconds
         .map(Duration::from_secs)
         .filter(|wait| *wait <= POLL_WAIT_MAX)
@@ -576,6 +615,7 @@ mod tests {
     #[test]
     fn a_step_is_repeated_only_after_an_error_that_passes_soon() {
         assert_eq!(repeat_wait(None), Some(Duration::from_secs(1)));
+
         for (status, retry_after, expected) in [
             (503, None, Some(1)),
             (503, Some(600), None),

@@ -75,6 +75,7 @@ pub(super) fn next_attempt(
     } else {
         renewal.unwrap_or(0)
     };
+
     due.max(if is_corrected {
         attempt.running_until
     } else {
@@ -95,6 +96,7 @@ pub(super) fn begun(before: &OrderAttempt, by: Arc<str>, settings: u64, now: u64
         .iter()
         .copied()
         .filter(|failed| *failed != settings);
+
     let (failures, error) = match before.running_until {
         0 => (before.failures, before.error.clone()),
         _ => (
@@ -102,6 +104,7 @@ pub(super) fn begun(before: &OrderAttempt, by: Arc<str>, settings: u64, now: u64
             Some(format!("the attempt of {} did not finish", before.by)),
         ),
     };
+
     OrderAttempt {
         by,
         running_until: now + AFTER_ORDER.0,
@@ -140,12 +143,14 @@ pub(super) fn failed(
             ),
         ),
     };
+
     let error = failure
         .text
         .chars()
         .map(|it| if it.is_control() { ' ' } else { it })
         .take(ERROR_MAX)
         .collect();
+
     let failures = begun.failures.saturating_add((!failure.is_waiting).into());
     let pause = failure
         .retry_after
@@ -208,6 +213,7 @@ mod tests {
             }
             now
         };
+
         (0..6).map(one).collect()
     }
 
@@ -217,6 +223,7 @@ mod tests {
             is_counted: true,
             ..OrderFailure::default()
         };
+
         let expected = [0, 2, 6, 14, 30, 62].map(|minutes| minutes * MINUTE);
         assert_eq!(
             (attempts(Some(&counted)), attempts(None)),
@@ -244,6 +251,7 @@ mod tests {
             };
             assert_eq!(attempts(Some(&failure))[1], expected);
         }
+
         let waiting = OrderAttempt {
             next: 900,
             ..OrderAttempt::default()
@@ -268,6 +276,7 @@ mod tests {
         let after = |before: &OrderAttempt, settings| {
             failed(&begun(before, "a".into(), settings, 0), &refused, 0).0
         };
+
         let first = after(&OrderAttempt::default(), 1);
         assert_eq!(
             [1, 2].map(|settings| next_attempt(None, &first, 0, settings)),

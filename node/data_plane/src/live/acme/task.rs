@@ -64,6 +64,7 @@ impl Acme {
                 return;
             }
         }
+
         tokio::join!(biased; self.follow_records(), self.order_when_due(), self.follow_advice());
     }
 
@@ -91,6 +92,7 @@ impl Acme {
             if !self.may_order() {
                 continue;
             }
+
             // With hundreds of names this takes too long for a thread that serves.
             let acme = self.clone();
             let looked_at = config.clone();
@@ -102,6 +104,7 @@ impl Acme {
                     .cloned()
                     .collect()
             };
+
             let due: Vec<Arc<str>> = offload(&*self.outbound.world, find_due).await;
             let now = self.outbound.world.now();
             waiting = if due.is_empty() {
@@ -109,6 +112,7 @@ impl Acme {
             } else {
                 waiting.or(Some(now))
             };
+
             let place = self.member.as_ref().map_or(0, |member| {
                 member
                     .place_for(&config.directory)
@@ -118,6 +122,7 @@ impl Acme {
             if waiting.is_none_or(|since| now < since + TURN * place as u32) {
                 continue;
             }
+
             for name in &due {
                 if self.config().as_ref() == Some(&config)
                     && self.may_order()
@@ -126,6 +131,7 @@ impl Acme {
                     self.attempt(&config, name).await;
                 }
             }
+
             waiting = None;
         }
     }
@@ -158,6 +164,7 @@ impl Acme {
             .as_ref()
             .err()
             .map(|why| format!("this node cannot store an attempt, and orders nothing: {why}"));
+
         if stored.is_err() {
             return sleep(TROUBLE_WAIT).await;
         }
@@ -167,12 +174,14 @@ impl Acme {
         if self.latest_attempt(config, name) != begun {
             return;
         }
+
         // The other members have sent back what this node lacked. If this fails, the attempt runs
         // out.
         if self.next_attempt(config, name, &before) > self.wall_seconds() {
             let _ = self.store(id, vec![before.encoded()]).await;
             return;
         }
+
         let failure = match self.order(config, name).await {
             Ok((certificate, issued)) => {
                 let lifetime =
@@ -207,6 +216,7 @@ impl Acme {
             }
             Err(failure) => failure,
         };
+
         let (failed, pause) = schedule::failed(&begun, &failure, self.wall_seconds());
         let next = format_date(time_of(failed.next.max(pause.unwrap_or(0))));
         let error = failed.error.as_deref().unwrap_or_default();
@@ -217,6 +227,7 @@ impl Acme {
                 format!("is not issued: {error}; next attempt at {next}"),
             );
         }
+
         // An attempt that another member has made meanwhile stays.
         let mut groups = Vec::new();
         if self.latest_attempt(config, name).by == begun.by {
@@ -225,6 +236,7 @@ impl Acme {
                 groups.push(OpenOrder::default().encoded());
             }
         }
+
         groups.extend(pause.map(|paused_until| AuthorityPause { paused_until }.encoded()));
         let _ = self.store(id, groups).await;
     }
@@ -238,12 +250,14 @@ impl Acme {
             text: error.to_string(),
             ..OrderFailure::default()
         })?;
+
         let replaces = self
             .state()
             .advice
             .get(name)
             .filter(|advice| advice.renewal.is_some())
             .map(|advice| advice.id.clone());
+
         let failures = self.latest_attempt(config, name).failures;
         let mut ordering = Ordering {
             acme: self,
@@ -255,6 +269,7 @@ impl Acme {
             open: None,
             is_hopeless: false,
         };
+
         match timeout(ATTEMPT_MAX, ordering.run()).await {
             Ok(ended) => ended.map_err(|error| ordering.failure(&error)),
             Err(_) => Err(ordering.unfinished()),
@@ -278,6 +293,7 @@ impl Acme {
             let Some(config) = self.config() else {
                 continue;
             };
+
             for name in config.names.iter() {
                 let Some(id) = self
                     .shown_from(&config, name)
@@ -285,6 +301,7 @@ impl Acme {
                 else {
                     continue;
                 };
+
                 let known = self
                     .state()
                     .advice
@@ -294,15 +311,18 @@ impl Acme {
                 if known.is_some_and(|(_, kept_until)| self.wall_seconds() < kept_until) {
                     continue;
                 }
+
                 let mut window = None;
                 let mut kept = None;
                 if let Ok(authority) = self.authority(&config).await {
                     window = authority.renewal_window(&config.directory, &id).await;
                     kept = authority.latest().and_then(|(_, seconds)| seconds);
                 }
+
                 // The same moment of the window on all nodes, and another one for each certificate.
                 let mut hash = fnv::FnvHasher::default();
                 hash.write(id.1.as_bytes());
+
                 let renewal = window
                     .map(|(start, end)| start + hash.finish() % (end - start))
                     .or(known.and_then(|(renewal, _)| renewal));
@@ -310,6 +330,7 @@ impl Acme {
                     + kept
                         .unwrap_or(ADVICE_KEPT)
                         .clamp(ADVICE_KEPT_BOUNDS.0, ADVICE_KEPT_BOUNDS.1);
+
                 self.state().advice.insert(
                     name.clone(),
                     CertificateAdvice {

@@ -42,6 +42,7 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
         .subject()
         .iter_common_name()
         .filter_map(|name| Some((CertificateNameKind::CommonName, text(name)?.into())));
+
     let alternatives = certificate.subject_alternative_name().ok().flatten();
     let alternatives = alternatives
         .iter()
@@ -54,6 +55,7 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
             GeneralName::RFC822Name(name) => Some((CertificateNameKind::Email, (*name).into())),
             _ => None,
         });
+
     let text_of = |field| match field {
         CertificateField::Subject => distinguished_name(certificate.subject()),
         CertificateField::Issuer => distinguished_name(certificate.issuer()),
@@ -65,6 +67,7 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
         | CertificateField::Uri
         | CertificateField::Email => String::new(),
     };
+
     let not_after = UNIX_EPOCH
         + Duration::from_secs(
             certificate
@@ -74,6 +77,7 @@ pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
                 .try_into()
                 .unwrap_or(0),
         );
+
     Some(ShownCertificate::new(
         common.chain(alternatives).collect(),
         text_of,
@@ -112,6 +116,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
         .iter()
         .find(|(known, _)| *known == id)
         .map_or(&*id, |(_, short)| short);
+
     // The RFC has no texts after a number.
     match text(attribute) {
         Some(value) if name != id => format!("{name}={}", escaped(&value)),
@@ -150,6 +155,7 @@ fn escaped(value: &str) -> String {
         b' '..=b'~' => char::from(byte).to_string(),
         _ => format!("\\{byte:02X}"),
     };
+
     value.bytes().enumerate().map(one).collect()
 }
 

@@ -152,6 +152,7 @@ impl ExternalAuthRequest<'_> {
             .into_iter()
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect();
+
         for name in self
             .headers
             .keys()
@@ -165,6 +166,7 @@ impl ExternalAuthRequest<'_> {
                 .collect();
             texts.insert(name.to_string(), values.join(","));
         }
+
         texts
     }
 
@@ -198,6 +200,7 @@ impl ExternalAuth {
             | ExternalAuthProtocol::Opa => EndpointProtocol::H1,
             ExternalAuthProtocol::Grpc => EndpointProtocol::H2,
         };
+
         let tls = address.tls.then(|| load_tls(protocol)).transpose()?;
         let target = address.endpoint(
             protocol,
@@ -205,6 +208,7 @@ impl ExternalAuth {
                 .name_servers
                 .for_part(ConnectingPart::Provider(provider.clone())),
         );
+
         Ok(Self {
             provider: provider.clone(),
             policy: policy.clone(),
@@ -241,6 +245,7 @@ impl ExternalAuth {
         else {
             return (self.ask(world, asked).await, false);
         };
+
         let mut is_shared = true;
         let call = async {
             is_shared = false;
@@ -248,6 +253,7 @@ impl ExternalAuth {
             let reuse = cached::reuse(&answer, asked, ttl);
             (answer, reuse)
         };
+
         (
             self.decisions
                 .get_or_ask(key.as_ref(), forgotten, &**world, call)
@@ -269,7 +275,9 @@ impl ExternalAuth {
                     Err(ExternalAuthError::TimedOut)
                 }
             };
+
         self.record(judged.as_ref().err(), &**world);
+
         match judged {
             Ok(decided) => decided.map_err(ExternalRefusal::Refused),
             Err(_) => Err(ExternalRefusal::Unavailable),
@@ -285,6 +293,7 @@ impl ExternalAuth {
             ExternalAuthProtocol::Opa => opa_check::request(&self.policy, &self.path, asked),
             ExternalAuthProtocol::Grpc => grpc_check::request(&self.policy, asked),
         };
+
         request.headers_mut().extend(asked.trace.clone());
         let _permit = self
             .exchanges
@@ -292,6 +301,7 @@ impl ExternalAuth {
             .await
             .expect("the semaphore is never closed");
         let answer = connections::send(&self.upstream, &request, asked, world).await?;
+
         match self.policy.protocol {
             ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => {
                 http_check::judge(&self.policy, asked, answer)
@@ -318,10 +328,12 @@ impl ExternalAuth {
         if failure.is_none() && !self.is_failing.load(Relaxed) {
             return;
         }
+
         self.is_failing.store(failure.is_some(), Relaxed);
         let mut outages = lock(&self.outages);
         let provider = &self.provider;
         let service = self.upstream.target.endpoint_name();
+
         match failure {
             Some(why) if outages.record_failure(why.to_string().into(), world.now()) => {
                 log::write_line(format_args!(
@@ -345,8 +357,10 @@ pub(crate) fn refusal(
     method: &Method,
 ) -> RefusedResponse {
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
+
     // A stored refusal would outlast the login.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+
     let mut response = Response::new(if *method == Method::HEAD {
         Bytes::new()
     } else {

@@ -114,6 +114,7 @@ impl Introspector {
             budget: Mutex::new(RefusalBudget::new(shared.now)),
             last_error: Mutex::default(),
         };
+
         Self {
             provider: provider.clone(),
             tokens: tokens.clone(),
@@ -137,6 +138,7 @@ impl Introspector {
                         .contains_imported_key(token)
                         .then_some(TokenRefusal::Malformed("it is an API key"))
                 };
+
                 introspection::check_before_asking(&self.tokens, token)
                     .err()
                     .or_else(of_key)
@@ -165,11 +167,13 @@ impl Introspector {
                     ("failed", None)
                 }
             };
+
             self.metrics
                 .counter(&INTROSPECTIONS, &[self.provider.as_str(), result])
                 .add(1);
             answer.unwrap_or((Err(IntrospectionRefusal::Unavailable), Reuse::Failure))
         };
+
         self.state
             .answers
             .get_or_ask(
@@ -194,6 +198,7 @@ impl Introspector {
         if is_new && !lock(&state.budget).has_room(from, world.now()) {
             return None;
         }
+
         let call = async {
             let _turn = if is_new {
                 &state.new_calls
@@ -203,20 +208,25 @@ impl Introspector {
             .acquire()
             .await
             .ok()?;
+
             if is_new && !lock(&state.budget).take(from, world.now()) {
                 return None;
             }
+
             let called = self.call(token, outbound).await;
             if is_new && matches!(called, Ok((Ok(_), _))) {
                 lock(&state.budget).refund(from);
             }
+
             Some(called)
         };
+
         let timed_out = || {
             Some(Err(IntrospectionError::TimedOut {
                 issuer: self.policy.issuer.to_string(),
             }))
         };
+
         timeout(self.policy.timeout, call)
             .await
             .unwrap_or_else(|_elapsed| timed_out())
@@ -234,6 +244,7 @@ impl Introspector {
             .show(&self.policy.client, &url, secret_in, &*outbound.world)
             .await
             .map_err(|why| IntrospectionError::ClientProof { why })?;
+
         let request = proof.post(
             &url,
             &[
@@ -241,6 +252,7 @@ impl Introspector {
                 ("token_type_hint", "access_token"),
             ],
         );
+
         let request = request.map_err(IntrospectionError::Address)?;
         let response = issuer_keys::send(
             outbound,
@@ -249,6 +261,7 @@ impl Introspector {
             self.policy.timeout,
         )
         .await?;
+
         let members: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         let identity = match (
             response.status.as_u16(),
@@ -270,12 +283,14 @@ impl Introspector {
                 if status == StatusCode::NOT_FOUND || status.is_redirection() {
                     *self.state.endpoint.lock().await = None;
                 }
+
                 return Err(IntrospectionError::Status {
                     url,
                     description: proof.describe_failure(status, &members),
                 });
             }
         };
+
         Ok(match identity {
             Ok(identity) => {
                 let ttl = introspection::time_left(&identity.claims, self.policy.cache, wall);
@@ -299,10 +314,12 @@ impl Introspector {
         if let Some(url) = &self.policy.url {
             return Ok((url.clone(), SecretPlace::Header));
         }
+
         let mut known = self.state.endpoint.lock().await;
         if let Some(known) = &*known {
             return Ok(known.clone());
         }
+
         let address = issuer_document::configuration_url(&self.policy.issuer);
         let (document, _) =
             issuer_keys::get(outbound, (&self.provider, Some(&self.tls)), &address).await?;

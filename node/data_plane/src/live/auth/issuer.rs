@@ -152,6 +152,7 @@ impl Issuer {
                 } else {
                     KeySet::from_base64_secret(secret)
                 };
+
                 let set = set.map_err(|why| AuthSetupError::Content {
                     file: None,
                     why: why.to_string(),
@@ -164,6 +165,7 @@ impl Issuer {
             TokenKeySource::File(file) => (file, KeySet::parse as ReadKeys),
             TokenKeySource::PublicKey(file) => (file, KeySet::from_pem as ReadKeys),
         };
+
         let content = read(file).map_err(|error| AuthSetupError::Unreadable {
             file: file.clone(),
             error,
@@ -171,10 +173,12 @@ impl Issuer {
         if let Some(before) = unchanged.filter(|before| before.verifier.has_keys_of(&content)) {
             return Ok(before.clone());
         }
+
         let set = read_keys(&content).map_err(|why| AuthSetupError::Content {
             file: Some(file.clone()),
             why,
         })?;
+
         Ok(Self::with_local_keys(name, policy, &content, set))
     }
 
@@ -209,6 +213,7 @@ impl Issuer {
                 .map(|set| verifier.set_keys(source, set))
                 .is_ok()
         };
+
         let file = setup
             .state_dir
             .map(|directory| SavedKeys::file(directory, name));
@@ -222,6 +227,7 @@ impl Issuer {
                 .verifier
                 .key_source()
                 .inspect(|source| _ = take(source));
+
             if let Some(state) = before.remote.as_ref().map(RemoteKeys::lock) {
                 (refresh, is_restored) = (state.refresh.clone(), state.is_restored);
             }
@@ -233,6 +239,7 @@ impl Issuer {
             refresh.restored(setup.now.checked_sub(age).unwrap_or(setup.now));
             is_restored = true;
         }
+
         let state = FetchState {
             refresh,
             is_restored,
@@ -251,6 +258,7 @@ impl Issuer {
             tls,
             file,
         };
+
         Arc::new(Self {
             name: name.clone(),
             verifier,
@@ -308,6 +316,7 @@ impl Issuer {
             }
             _ => (self.verifier.other_keys(), false),
         };
+
         match self.wait_for_keys(id.as_deref(), now).await {
             KeyWait::NotFound => Err(refusal),
             // Its caller should come again, and not give the token up.
@@ -324,6 +333,7 @@ impl Issuer {
         let Some(remote) = &self.remote else {
             return KeyWait::NotFound;
         };
+
         let mut ended = remote.ended.subscribe();
         let has_arrived = || {
             id.map_or_else(
@@ -331,6 +341,7 @@ impl Issuer {
                 |id| self.verifier.knows_key(id),
             )
         };
+
         let needed = {
             let mut state = remote.lock();
             if has_arrived() {
@@ -339,13 +350,16 @@ impl Issuer {
             if state.refresh.unknown_key(id.unwrap_or_default(), now) == UnknownKey::NotFound {
                 return KeyWait::NotFound;
             }
+
             state.wanted_ids.extend(id.map(str::to_string));
             state.begun + 1
         };
+
         let _place = WaitingSlot(&remote.waiting);
         if remote.waiting.fetch_add(1, Relaxed) >= WAITING_MAX {
             return KeyWait::Failed;
         }
+
         remote.wanted.notify_one();
         let arrival = ended.wait_for(|ended| *ended >= needed || has_arrived());
         let is_fetched = tokio::time::timeout(WAIT, arrival).await.is_ok()

@@ -65,6 +65,7 @@ impl LoginEndpoints {
             }
             url => Ok(url.map(String::from)),
         };
+
         let required =
             |name: &'static str| optional(name)?.ok_or(IssuerDocumentError::NoEndpoint { name });
         Ok(Self {
@@ -144,6 +145,7 @@ fn configuration_of(
             named == format!("https://{}/{{tenantid}}/v2.0", entra.cloud.authority())
         }
     };
+
     match document["issuer"].as_str() {
         Some(named) if is_expected(named) => Ok(document),
         Some(named) => {
@@ -164,6 +166,7 @@ pub(super) fn lifetime(headers: &HeaderMap) -> Option<Duration> {
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','))
     };
+
     if directives().any(|directive| {
         matches!(
             directive.trim().to_ascii_lowercase().as_str(),
@@ -172,10 +175,12 @@ pub(super) fn lifetime(headers: &HeaderMap) -> Option<Duration> {
     }) {
         return Some(Duration::ZERO);
     }
+
     let age = headers
         .get(header::AGE)
         .and_then(|age| age.to_str().ok()?.trim().parse().ok())
         .unwrap_or(0);
+
     directives().find_map(|directive| {
         let (name, value) = directive.trim().split_once('=')?;
         if !name.eq_ignore_ascii_case("max-age") {
@@ -203,10 +208,12 @@ mod tests {
             .unwrap_or_else(|error| error.to_string());
             assert!(found.starts_with(expected), "{found}");
         };
+
         assert_eq!(
             configuration_url("https://a.example/"),
             "https://a.example/.well-known/openid-configuration"
         );
+
         check(
             document("https://a.example/", "https://keys.example/"),
             "https://keys.example/",
@@ -233,8 +240,10 @@ mod tests {
                     value.parse().expect("a value"),
                 );
             }
+
             assert_eq!(lifetime(&map), expected, "{headers:?}");
         };
+
         check(&[], None);
         check(
             &[

@@ -107,6 +107,7 @@ impl BackgroundTask for IssuerKeysTask {
                         .await;
                         pending::<()>().await;
                     });
+
                 // A revision with the same issuers does not interrupt a fetch.
                 while remote_issuers(&self.snapshot)
                     .map(|issuer| Arc::as_ptr(&issuer))
@@ -143,6 +144,7 @@ fn remote_issuers(current: &CurrentSnapshot) -> impl Iterator<Item = Arc<Issuer>
 
 async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys) {
     let world = &*task.outbound.world;
+
     // When the keys were saved, and which ones.
     let mut saved: Option<(Instant, Option<String>)> = None;
     loop {
@@ -153,10 +155,12 @@ async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys)
             let _ = tokio::time::timeout(wait, remote.wanted.notified()).await;
             continue;
         }
+
         let (number, wanted_ids) = remote.begin(world.now());
         let fetched = fetch_keys(task, issuer, remote, &wanted_ids).await;
         take_over(issuer, remote, wanted_ids, fetched, world.now());
         remote.end(number);
+
         let now = world.now();
         let keys = issuer.verifier().other_keys();
         let is_saved = saved.as_ref().is_some_and(|(at, which)| {
@@ -176,8 +180,10 @@ async fn save(world: &dyn World, issuer: &Issuer, remote: &RemoteKeys) {
     let (Some(file), Some(source)) = (remote.file.clone(), issuer.verifier().key_source()) else {
         return;
     };
+
     let disk = world.disk();
     let content = SavedKeys::encode(address, &source, world.wall_time());
+
     // A disk that hangs must not hold up the next fetch.
     if let Ok(Err(error)) = tokio::time::timeout(
         FETCH_INTERVAL,
@@ -203,6 +209,7 @@ fn take_over(
         Ok(set) => Ok((fetched, set)),
         Err(why) => Err(IssuerKeysError::Unusable { why }),
     });
+
     match parsed {
         Ok((fetched, set)) => {
             issuer.verifier().set_keys(&fetched.source, set);
@@ -215,6 +222,7 @@ fn take_over(
             if state.forget_arrived(issuer) {
                 state.refresh.wanted_keys_arrived();
             }
+
             state.fetched_by = fetched.by;
             if state.last_error.take().is_some() {
                 log::write_line(format_args!(
@@ -226,11 +234,13 @@ fn take_over(
         Err(why) => {
             let mut state = remote.lock();
             state.refresh.failed(now);
+
             // The address of the keys may have changed.
             state.key_set_url = None;
             if state.refresh.is_stale(now) {
                 issuer.verifier().clear_keys();
             }
+
             if state
                 .last_error
                 .as_ref()
@@ -241,6 +251,7 @@ fn take_over(
                     issuer.name()
                 ));
             }
+
             state.last_error = Some(Arc::new(why));
         }
     }
@@ -263,11 +274,13 @@ async fn fetch_keys(
     {
         return Ok(fetched);
     }
+
     let of_configuration = match &policy.keys {
         TokenKeySource::Discovery(address) => Some(issuer_document::configuration_url(address)),
         TokenKeySource::Configuration(address) => Some(address.to_string()),
         _ => None,
     };
+
     let known = remote.lock().key_set_url.clone();
     let url = match (of_configuration, known) {
         (None, _) => source.to_string(),
@@ -280,6 +293,7 @@ async fn fetch_keys(
             url
         }
     };
+
     let (source, lifetime) = get(&task.outbound, issuer.access(), &url).await?;
     Ok(FetchedKeys {
         source,
@@ -319,6 +333,7 @@ pub(super) async fn send(
     request
         .headers_mut()
         .insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
+
     let options = FetchOptions {
         protocol: EndpointProtocol::Auto,
         tls,
@@ -330,6 +345,7 @@ pub(super) async fn send(
         within,
         body: BodyLimit::Whole(DOCUMENT_MAX),
     };
+
     let url = request.uri().clone();
     fetch(&*outbound.world, request, options)
         .await
@@ -359,12 +375,14 @@ pub(super) async fn get(
         TIMEOUT,
     )
     .await?;
+
     if response.status != StatusCode::OK {
         return Err(IssuerError::Status {
             url: url.into(),
             status: response.status,
         });
     }
+
     Ok((response.body, issuer_document::lifetime(&response.headers)))
 }
 
@@ -384,26 +402,31 @@ pub(crate) async fn serve_to_peer(
             .address()
             .is_some_and(|url| **url == *source)
     };
+
     let issuer = remote_issuers(current).find(is_meant)?;
     let remote = issuer.remote()?;
     let is_missing = |id: &&String| !issuer.verifier().knows_key(id);
+
     // The other member would take the keys of an earlier run for fresh ones.
     let is_restored = remote.lock().is_restored;
     let mut unknown = wanted_ids.iter().find(is_missing).cloned();
     if unknown.is_none() && is_restored {
         unknown = issuer.verifier().other_keys();
     }
+
     if unknown.is_some() || issuer.verifier().key_source().is_none() {
         // Two members may take each other for the one that fetches, while their views differ.
         remote.lock().fetches_for_others = true;
         issuer.wait_for_keys(unknown.as_deref(), world.now()).await;
     }
+
     let state = remote.lock();
     let source = if state.is_restored {
         None
     } else {
         issuer.verifier().key_source()
     };
+
     match (source, &state.last_error) {
         (Some(source), None) => {
             let lifetime = state.refresh.due().saturating_duration_since(world.now());

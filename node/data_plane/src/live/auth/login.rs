@@ -151,6 +151,7 @@ impl LiveLogin {
                 .metrics
                 .counter(&LOGINS, &[issuer.name().as_str(), event]);
         }
+
         Self {
             policy,
             issuer,
@@ -201,6 +202,7 @@ impl LiveLogin {
         {
             return result.clone().map_err(LoginError::Discovery);
         }
+
         let address = self
             .policy
             .discovery
@@ -211,11 +213,13 @@ impl LiveLogin {
             LoginEndpoints::read(&self.policy.tokens.issuer, &address, &document)
                 .map_err(IssuerError::Document)
         });
+
         let (kept, result) = match (fetched, known.take()) {
             (Ok(endpoints), _) => (ENDPOINTS_KEPT, Ok(Arc::new(endpoints))),
             (Err(_), Some((_, Ok(earlier)))) => (ENDPOINTS_KEPT / 60, Ok(earlier)),
             (Err(why), _) => (FAILURE_KEPT, Err(Arc::new(why))),
         };
+
         known
             .insert((outbound.world.now() + kept, result))
             .1
@@ -260,6 +264,7 @@ impl LiveLogin {
             .await?;
         self.add_claims_of_login(&mut grant, &answer, &pending.nonce(), outbound)
             .await?;
+
         Ok(grant)
     }
 
@@ -280,6 +285,7 @@ impl LiveLogin {
                 .await?;
             Ok(grant)
         };
+
         let result = refreshed.await;
         match &result {
             Err(GrantError::Failed(why)) => self.health().refresh_failed(why, outbound.world.now()),
@@ -292,11 +298,13 @@ impl LiveLogin {
                 self.health().refresh_answered()
             }
         }
+
         self.count(match &result {
             Ok(_) => "refreshed",
             Err(GrantError::Refused(_) | GrantError::Denied(_)) => "refresh_refused",
             Err(GrantError::Failed(_)) => "refresh_failed",
         });
+
         result
     }
 
@@ -312,6 +320,7 @@ impl LiveLogin {
             self.health().client_refused(&why, world.now());
             GrantError::Failed(why)
         };
+
         let endpoints = self.endpoints(outbound).await?;
         let proof = self
             .proof
@@ -323,13 +332,16 @@ impl LiveLogin {
             )
             .await
             .map_err(client_fault)?;
+
         let scope = self.policy.scopes.join(" ");
         let mut form = fields.to_vec();
+
         // Azure AD B2C sends a refresh token only if this request asks for it, too. The names of
         // its user flows begin like this.
         if endpoints.token.to_ascii_lowercase().contains("b2c_1") {
             form.push(("scope", &scope));
         }
+
         let request = proof
             .post(&endpoints.token, &form)
             .map_err(LoginError::TokenEndpoint)?;
@@ -339,6 +351,7 @@ impl LiveLogin {
         } else {
             REFRESH_TIMEOUT
         };
+
         let response = issuer_keys::send(outbound, self.issuer.access(), request, timeout).await?;
         let answer = TokenAnswer::new(response.status, &response.body);
         let grant = answer.grant(kind, world.wall_time()).map_err(|fault| {
@@ -353,10 +366,12 @@ impl LiveLogin {
                 TokenFault::Outage => GrantError::Failed(why),
             }
         })?;
+
         self.health().got_tokens();
         if self.policy.tokens.forward && grant.access_token.is_empty() {
             return Err(LoginError::NoAccessToken.into());
         }
+
         Ok((grant, answer))
     }
 }

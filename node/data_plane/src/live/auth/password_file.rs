@@ -120,10 +120,12 @@ impl PasswordFile {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
+
             let (name, hash) = parse_line(line).map_err(|source| PasswordFileError {
                 line: number,
                 source,
             })?;
+
             match users.entry(name) {
                 Entry::Vacant(place) => {
                     if hash.is_weak() {
@@ -139,12 +141,14 @@ impl PasswordFile {
                 }),
             }
         }
+
         if let Some(line) = weak.first() {
             let count = if weak.len() == 1 {
                 "the password is".into()
             } else {
                 format!("{} passwords from here on are", weak.len())
             };
+
             let message = format!(
                 "{count} hashed with MD5 or SHA-1: they are quickly cracked if the file leaks"
             );
@@ -154,6 +158,7 @@ impl PasswordFile {
                 help: "replace them with `htpasswd -B FILE NAME`",
             });
         }
+
         if users.is_empty() {
             let message = "the file has no users, so every password is refused".into();
             warnings.push(PasswordFileWarning {
@@ -162,6 +167,7 @@ impl PasswordFile {
                 help: "add one with `htpasswd -B FILE NAME`",
             });
         }
+
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         Ok(Self {
             content: content.to_vec(),
@@ -201,6 +207,7 @@ impl PasswordFile {
             }
             return is_remembered(used, now).then(|| Ok(user.identity.clone()));
         }
+
         let wrong = lock(&self.wrong);
         wrong
             .get(&fingerprint)
@@ -218,6 +225,7 @@ impl PasswordFile {
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             return Err(PasswordRefusal::Busy);
         };
+
         let core = self
             .cores
             .clone()
@@ -226,6 +234,7 @@ impl PasswordFile {
             .expect("it is never closed");
         let wall = world.wall_time();
         let now = world.now();
+
         // Meanwhile others may have tried too many wrong ones, or the same one.
         throttle
             .check(&login.counted_name, login.from, now)
@@ -237,6 +246,7 @@ impl PasswordFile {
             }
             return checked;
         }
+
         let file = self.clone();
         let throttle = throttle.clone();
         offload(world, move || {
@@ -263,6 +273,7 @@ impl PasswordFile {
             .or_else(|| self.stand_in(login.name()))
             .is_some_and(|compared| compared.hash.verify(login.password()));
         let verified = if is_right { known } else { None };
+
         match verified {
             Some(user) => {
                 user.verified.store(Some(Arc::new(VerifiedPassword {
@@ -340,6 +351,7 @@ fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), PasswordLineError> 
     if name.is_empty() {
         return Err(PasswordLineError::NoName);
     }
+
     let hash = rest.split(':').next().unwrap_or_default();
     Ok((name.to_string(), PasswordHash::parse(hash.trim_ascii())?))
 }
@@ -370,6 +382,7 @@ impl LoginAttempt {
             &String::from_utf8_lossy(&text[..colon]),
         ]
         .concat();
+
         Ok(Self {
             text,
             colon,
@@ -394,8 +407,10 @@ fn decode_credentials(value: &[u8]) -> Option<(Vec<u8>, usize)> {
     if !scheme.eq_ignore_ascii_case(b"basic ") || encoded.len() > CREDENTIALS_MAX.div_ceil(3) * 4 {
         return None;
     }
+
     let text = STANDARD.decode(encoded).ok()?;
     let colon = text.iter().position(|byte| *byte == b':')?;
+
     // RFC 7617 excludes control characters, and hashes of C programs end at a zero.
     (!text.iter().any(u8::is_ascii_control)).then_some((text, colon))
 }

@@ -48,6 +48,7 @@ impl SavedKeys {
         let saved: Self =
             serde_json::from_slice(&crate::telemetry::log::saved_copy(file, read(file))?).ok()?;
         let now = unix_seconds(wall);
+
         // A clock that was set back must not keep keys for longer.
         let age = Duration::from_secs(now.abs_diff(saved.fetched_at));
         (saved.address == address && age <= STALE_MAX).then(|| (saved.key_set.into_bytes(), age))
@@ -71,6 +72,7 @@ mod tests {
                 wall,
             )
         };
+
         assert_eq!(
             read("https://a.example", fetched + STALE_MAX),
             Some((b"{}".to_vec(), STALE_MAX))

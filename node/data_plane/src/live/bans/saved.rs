@@ -39,6 +39,7 @@ impl Bans {
             Ok(None) => "it is damaged, or from a later release".to_string(),
             Err(error) => error.to_string(),
         };
+
         log::write_line(format_args!(
             "bans: the bans of the last run are lost, because {} cannot be read: {why}",
             state_dir.join(FILE).display()
@@ -56,6 +57,7 @@ impl Bans {
                     "bans: they are in effect, but could not be saved for the next start: {error}"
                 ));
             }
+
             has_failed = result.is_err();
             let (_, count) = self.table().state();
             tokio::time::sleep(PAUSE + PAUSE_FOR_EACH * count as u32).await;
@@ -68,6 +70,7 @@ impl Bans {
         if self.table().state() == *written {
             return Ok(());
         }
+
         let bans = self.clone();
         let disk = world.disk();
         let file = state_dir.join(FILE);
@@ -78,6 +81,7 @@ impl Bans {
             drop(table);
             disk.replace_secret(&file, &saved.encode()).map(|()| state)
         };
+
         *written = offload(world, write).await?;
         Ok(())
     }

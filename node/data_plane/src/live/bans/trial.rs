@@ -46,8 +46,10 @@ impl TrialBans {
             .flat_map(|route| [route].into_iter().chain(route.inner_routes()))
             .map(|route| route.id.clone())
             .collect();
+
         let own = Bans::new(0, world.now());
         own.members.store(others.members.load_full());
+
         Self {
             stored,
             routes,
@@ -78,6 +80,7 @@ impl TrialBans {
                 table.ban_by_rule(key.clone(), left(ban.until), time);
             }
         });
+
         self.others.set_on_trial(false);
         self.others.changed.notify_one();
     }

@@ -52,6 +52,7 @@ impl TransferResult {
                 };
             }
         };
+
         let status = answer.status.as_u16();
         let headers = &answer.headers;
         if !answer.status.is_success() {
@@ -63,6 +64,7 @@ impl TransferResult {
                     ""
                 }
             );
+
             let is_retryable = RETRYABLE.contains(&status);
             return if is_retryable {
                 Self::Again {
@@ -73,6 +75,7 @@ impl TransferResult {
                 Self::Refused(why)
             };
         }
+
         let message = match protocol {
             OtlpProtocol::HttpProtobuf => &answer.body[..],
             OtlpProtocol::Grpc => match answer.grpc_status() {
@@ -80,6 +83,7 @@ impl TransferResult {
                 Some(code) => {
                     let why = format!("the call ends with gRPC status {code}");
                     let after = retry_info(&answer);
+
                     // A collector that will have room again says when.
                     let is_retryable = RETRYABLE_GRPC.contains(&code)
                         || code == RESOURCE_EXHAUSTED && after.is_some();
@@ -92,6 +96,7 @@ impl TransferResult {
                 None => return Self::Refused("the call has no gRPC status".to_string()),
             },
         };
+
         // Some collectors answer in JSON, whatever they are sent.
         let is_json = headers
             .get(header::CONTENT_TYPE)
@@ -105,6 +110,7 @@ impl TransferResult {
                 "it answers {status} with something other than OTLP"
             ));
         };
+
         match response.partial_success {
             Some(part) if part.rejected > 0 => {
                 let why = format!("it rejects some: {}", part.error_message.escape_debug());
@@ -149,6 +155,7 @@ mod tests {
                 )
             })
             .collect();
+
         HttpResponse {
             status: StatusCode::from_u16(status).expect("a status"),
             headers,
@@ -175,6 +182,7 @@ mod tests {
                 "{status}"
             );
         }
+
         for status in [301, 400, 401, 413, 500, 501] {
             assert!(
                 matches!(
@@ -184,6 +192,7 @@ mod tests {
                 "{status}"
             );
         }
+
         let why = "it answers 429".to_string();
         assert_eq!(
             http(429, &[("retry-after", "7")], b""),
@@ -192,6 +201,7 @@ mod tests {
                 after: Some(Duration::from_secs(7))
             }
         );
+
         let silent = TransferResult::of(Err(HttpClientError::TimedOut), OtlpProtocol::HttpProtobuf);
         assert!(matches!(silent, TransferResult::Again { .. }));
     }
@@ -207,6 +217,7 @@ mod tests {
             http(200, &[("content-type", "text/html")], b"<html>"),
             TransferResult::Refused(_)
         ));
+
         // `partial_success { rejected: 3, error_message: "no" }`
         let why = "it rejects some: no".to_string();
         assert_eq!(
@@ -254,6 +265,7 @@ mod tests {
             TransferResult::Again { after, .. } => after.map(|after| after.as_millis()),
             other => panic!("{other:?}"),
         };
+
         let retry_after = Some(Duration::from_millis(2_500));
         let details = proto::rpc_status::CallRejection {
             status: 8,
@@ -263,6 +275,7 @@ mod tests {
             retry_after,
         }
         .encode();
+
         for (code, padding) in [(8, ""), (14, "==")] {
             let details = HeaderValue::try_from(BASE64_STANDARD_NO_PAD.encode(&details) + padding)
                 .expect("base64 is text");
@@ -271,6 +284,7 @@ mod tests {
                 (name("grpc-status"), HeaderValue::from(code)),
                 (name("grpc-status-details-bin"), details),
             ]);
+
             let answer = HttpResponse {
                 trailers: Some(trailers),
                 ..answer(200, &[], b"")
@@ -280,6 +294,7 @@ mod tests {
                 Some(2_500)
             );
         }
+
         let dates = [
             ("retry-after", "Sun, 06 Nov 1994 08:49:37 GMT"),
             ("date", "Sun, 06 Nov 1994 08:49:30 GMT"),

@@ -42,12 +42,14 @@ impl Episodes {
             });
             return self.is_open().then_some(EpisodeChange::Began);
         };
+
         episode.refused += refused;
         episode.calm_since = match episode.calm_since {
             _ if !is_calm => None,
             Some(since) if refused == 0 => Some(since),
             _ => Some(now),
         };
+
         let calm_since = episode
             .calm_since
             .filter(|since| now.saturating_duration_since(*since) >= END_AFTER)?;
@@ -70,6 +72,7 @@ mod tests {
             lasted: Duration::from_secs(7),
             refused: 12,
         });
+
         for (second, is_calm, refused, expected) in [
             (0, true, 0, None),
             (1, false, 0, Some(EpisodeChange::Began)),

@@ -93,6 +93,7 @@ impl MemoryFiles {
                 bound,
             });
         }
+
         if self
             .limits_read_at
             .is_none_or(|at| now.saturating_duration_since(at) >= LIMITS_LIFE)
@@ -100,11 +101,14 @@ impl MemoryFiles {
             self.limits_read_at = Some(now);
             self.read_limits(disk);
         }
+
         if self.limits.is_empty() {
             return None;
         }
+
         let cgroup = self.cgroup.as_ref()?;
         let own_stat = stat(disk, &cgroup.directory);
+
         // The buffers of sockets count towards the limit in version 2, and callers that do not read
         // fill them.
         let used = resident("RssAnon:")
@@ -118,6 +122,7 @@ impl MemoryFiles {
             };
             limit.saturating_sub(all.saturating_sub(used))
         };
+
         Some(MemoryReading {
             used,
             bound: self.limits.iter().map(left).min()?,
@@ -128,6 +133,7 @@ impl MemoryFiles {
         let Some(membership) = text(disk, Path::new("/proc/self/cgroup")) else {
             return;
         };
+
         // A host with many containers has thousands of mounts, so they are not read every time.
         if membership != self.membership {
             let Some(mounts) = text(disk, Path::new("/proc/self/mountinfo")) else {
@@ -135,6 +141,7 @@ impl MemoryFiles {
             };
             (self.cgroup, self.membership) = (Cgroup::find(&membership, &mounts), membership);
         }
+
         self.limits = self
             .cgroup
             .as_ref()
@@ -153,6 +160,7 @@ impl Cgroup {
                 .lines()
                 .filter_map(|line| line.split_once(':')?.1.split_once(':'))
         };
+
         // Where both versions are mounted, version 2 has only the controllers that version 1 has
         // not.
         let (version, kind, path) = match groups().find(|(controllers, _)| has_memory(controllers))
@@ -164,6 +172,7 @@ impl Cgroup {
                 groups().find(|(controllers, _)| controllers.is_empty())?.1,
             ),
         };
+
         let mounted = mounts.lines().filter_map(|line| {
             let (place, system) = line.split_once(" - ")?;
             let (mut place, mut system) = (place.split(' ').skip(3), system.split(' '));
@@ -171,11 +180,13 @@ impl Cgroup {
                 system.next()? == kind && (kind == "cgroup2" || has_memory(system.next_back()?));
             fits.then_some((unescaped(place.next()?), unescaped(place.next()?)))
         });
+
         let in_mount = |(root, mount): (PathBuf, PathBuf)| {
             let below = Path::new(path)
                 .strip_prefix(root)
                 .ok()
                 .filter(|below| below.components().all(|part| part != Component::ParentDir));
+
             // If the path is not below what is mounted, a container has been given its own cgroup
             // as the root.
             (
@@ -187,6 +198,7 @@ impl Cgroup {
                 },
             )
         };
+
         // Of mounts that fit equally well, a later one may hide an earlier one.
         mounted
             .map(in_mount)
@@ -202,6 +214,7 @@ impl Cgroup {
                     .parse::<u64>()
                     .ok()
             });
+
             // Version 1 also tells the limits of parents that cannot be seen.
             let inherited = (directory == self.directory)
                 .then(|| number(&stat(disk, directory), "hierarchical_memory_limit"))
@@ -211,6 +224,7 @@ impl Cgroup {
                 .min()
                 .map(|limit| (directory.to_path_buf(), limit))
         };
+
         self.directory
             .ancestors()
             .take_while(|directory| directory.starts_with(&self.mount))

@@ -81,10 +81,12 @@ impl MemorySteps {
                     reading.bound,
                 )
         };
+
         self.step = STEPS
             .iter()
             .rfind(begun)
             .map_or(PressureStep::NONE, |(_, step)| *step);
+
         self.step
     }
 
@@ -107,6 +109,7 @@ impl MemorySteps {
             self.quiet
                 .map_or((now, used), |(since, least)| (since, least.min(used)))
         });
+
         if let Some((_, least)) = self
             .quiet
             .take_if(|(since, _)| now.saturating_duration_since(*since) >= BASE_AFTER)
@@ -159,6 +162,7 @@ mod tests {
                 (3, 831, Step::NORMAL),
             ],
         );
+
         check(
             0,
             &[
@@ -217,6 +221,7 @@ mod tests {
             ]
             .concat(),
         );
+
         check(
             0,
             &[
@@ -248,6 +253,7 @@ mod tests {
                 .next_look_in(MemoryReading { used, bound })
                 .as_millis()
         };
+
         assert_eq!(
             [
                 after(20 * MIB, 256 * MIB),

@@ -75,6 +75,7 @@ impl PressureWatch {
             released_at: None,
             is_unreadable_logged: false,
         };
+
         let memory = OwnedMemoryWatch(Arc::new(Mutex::new(Some(memory))));
         let watched = memory.0.clone();
         this.world.repeat_on_thread(Box::new(move || {
@@ -104,14 +105,17 @@ impl PressureWatch {
                     () = tokio::time::sleep(RECOVERY_INTERVAL), if episodes.is_open() => {}
                     else => return,
                 }
+
                 (PressureStep::NONE, Duration::ZERO)
             };
+
             self.pressure.update(|pressure| Pressure {
                 workers: step,
                 ..pressure
             });
             metrics.workers_step.set(step.0);
             metrics.worker_delay.set(delay.as_secs_f64());
+
             let refused = self.pressure.refused_requests.swap(0, Relaxed);
             if let Some(change) =
                 episodes.update(self.pressure.load().is_calm(), refused, self.world.now())
@@ -137,11 +141,13 @@ impl PressureWatch {
                 world.now().saturating_duration_since(due)
             }
         };
+
         let delays: Vec<Duration> = join_all(self.workers.on_each(lateness))
             .await
             .into_iter()
             .flatten()
             .collect();
+
         match delays
             .iter()
             .sum::<Duration>()
@@ -157,6 +163,7 @@ impl PressureWatch {
         let event = |what, text: String| {
             Event::new(EventKind::Node, what, &*name, text, self.world.wall_time())
         };
+
         let event = match change {
             EpisodeChange::Began => {
                 let cause = match memory {
@@ -165,6 +172,7 @@ impl PressureWatch {
                     }
                     None => format!("its workers are {} ms behind", delay.as_millis()),
                 };
+
                 event(
                     "overloaded",
                     format!(
@@ -183,6 +191,7 @@ impl PressureWatch {
                 }
             }
         };
+
         self.telemetry.events.log("node", event);
     }
 
@@ -235,6 +244,7 @@ impl MemoryWatch {
             .node
             .memory
             .map(|memory| memory.0);
+
         match self.files.read(written, &*parts.world.disk(), now) {
             Ok(reading) => self.reading = reading,
             Err(error)
@@ -251,22 +261,26 @@ impl MemoryWatch {
             // The node may be out of file descriptors, which is no reason to refuse less.
             Err(_) => {}
         }
+
         let reading = self.reading;
         let requests = if before > PressureStep::NONE {
             parts.requests_in_progress()
         } else {
             0
         };
+
         let step = reading.map_or(PressureStep::NONE, |reading| {
             self.steps.update(reading, requests, now)
         });
         if before == PressureStep::NONE && step > before {
             self.cause.send_replace(reading);
         }
+
         parts.pressure.update(|pressure| Pressure {
             memory: step,
             ..pressure
         });
+
         // The task is woken once the step is published, and finds the cause whenever it finds the
         // step.
         self.cause.send_if_modified(|_| step != before);
@@ -275,6 +289,7 @@ impl MemoryWatch {
             step > PressureStep::NONE,
             now,
         );
+
         parts.windows.set_frozen(step > PressureStep::NONE);
         parts
             .windows
@@ -282,6 +297,7 @@ impl MemoryWatch {
         if step >= PressureStep::NORMAL && is_due(&mut self.swept_at, SWEEP_INTERVAL, now) {
             parts.pressure.sweep();
         }
+
         if is_due(
             &mut self.released_at,
             if step > PressureStep::NONE {
@@ -293,6 +309,7 @@ impl MemoryWatch {
         ) {
             release_freed_memory();
         }
+
         self.metrics.memory_step.set(step.0);
         self.metrics
             .memory_used
@@ -300,6 +317,7 @@ impl MemoryWatch {
         self.metrics
             .memory_bound
             .set(reading.map_or(0, |reading| reading.bound) as f64);
+
         reading.map_or(LOOK_INTERVAL_MAX, |reading| {
             self.steps.next_look_in(reading)
         })

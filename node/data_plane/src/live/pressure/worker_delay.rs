@@ -48,6 +48,7 @@ impl WorkerDelay {
                     (PressureStep(self.step.0.saturating_sub(1)), Some(now));
             }
         }
+
         self.step
     }
 }
@@ -67,6 +68,7 @@ mod tests {
                 now += INTERVAL + delay;
                 workers.update(delay, now);
             }
+
             assert_eq!(
                 workers.step, *expected,
                 "after {looks} looks that were {delay:?} late"

@@ -63,6 +63,7 @@ impl ClosedRoutes {
                 .routes
                 .iter()
                 .all(|route| gateway.held.closes(route));
+
         are_closed
             || self
                 .newer

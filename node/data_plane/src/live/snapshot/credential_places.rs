@@ -27,6 +27,7 @@ impl CredentialPlaces {
         let enforces = |live: &LiveProvider| {
             live.provider.mode == LimitMode::Enforce && (!live.is_of_object || named(live))
         };
+
         Self {
             other_key_headers: providers
                 .iter()

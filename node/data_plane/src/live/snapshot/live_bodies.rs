@@ -37,6 +37,7 @@ impl LiveBodies {
             || route.operations.is_some()
             || route.operation.is_some()
             || route.service_document().is_some();
+
         (matches!(route.action, RouteAction::Forward(_))
             && (is_checked || !request.is_empty() || !response.is_empty()))
         .then(|| Self {

@@ -53,6 +53,7 @@ impl LiveCache {
         } else {
             live.route.cache.clone()
         }?;
+
         let route = route_hash(&live.route, &live.providers);
         let with_service = |service| {
             KeyWriter::without_secret()
@@ -60,11 +61,13 @@ impl LiveCache {
                 .add(service_hash(service).to_le_bytes())
                 .finish()
         };
+
         let mut tags = Vec::from(
             [&live.route.id, live.route.id_without_operation(), &base.id]
                 .map(|id| Tag::route(id.as_str())),
         );
         tags.dedup();
+
         Some(Self {
             policy,
             tags,
@@ -97,6 +100,7 @@ impl LiveCache {
                     .1
             }
         };
+
         settings ^ CacheKey::from(service.trial.load(Relaxed) | self.trial.load(Relaxed))
     }
 }
@@ -112,6 +116,7 @@ pub(super) fn digest_of_places(gateway: &config::GatewayConfig) -> u64 {
             .add_optional(path)
             .finish() as u64
     };
+
     gateway
         .routes
         .iter()
@@ -173,11 +178,13 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         enqueue: _,
         place: _,
     } = route;
+
     let mut writer = KeyWriter::without_secret();
     writer
         .add(id.as_str())
         .add(&*matcher.match_text)
         .add(json!([cache, auth_rule]).to_string());
+
     // Without it, responses lack the tag by which a write purges all spellings.
     if matcher.ignores_case {
         writer.add("any case");
@@ -185,11 +192,13 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
     if *transparent {
         writer.add("transparent");
     }
+
     writer.add_list(
         providers
             .iter()
             .map(|live| without_place(json!(live.provider))),
     );
+
     let RequestRewrite {
         headers: HeaderEdits { remove, set, add },
         keep,
@@ -204,11 +213,13 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         query_remove: _,
         query_keep: _,
     } = &**request;
+
     if let Some(keep) = keep {
         writer
             .add("keep")
             .add_list(keep.iter().map(|name| name.as_bytes()));
     }
+
     writer.add_list(remove);
     for edits in [set, add] {
         writer.add_list(edits.iter().map(|(name, _)| name));
@@ -217,6 +228,7 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
             HeaderEditValue::Template { template, .. } => template.to_string().into_bytes(),
         }));
     }
+
     writer.finish()
 }
 
@@ -250,22 +262,26 @@ fn service_hash(live: &LiveService) -> CacheKey {
         openapi: _,
         place: _,
     } = &*live.service;
+
     let secret = if let Some(ServiceCredentials::Fixed { value, .. }) = &live.credentials {
         Some(value)
     } else {
         None
     };
+
     let settings = [
         json!([name, host, query, via]),
         json!(credentials),
         json!(grpc),
     ]
     .map(without_place);
+
     // A service without a base path has the hash that nodes of earlier releases compute.
     let settings: Vec<_> = settings
         .into_iter()
         .chain(base_path.as_deref().map(str::to_string))
         .collect();
+
     KeyWriter::without_secret()
         .add_list(settings)
         .add_optional(secret)

@@ -56,6 +56,7 @@ impl LiveDestination {
                     .expect("routes name only services that there are")
             });
         }
+
         sides
     }
 

@@ -52,10 +52,12 @@ impl EnvoyLimit {
                 .iter()
                 .any(|name| name.as_str().eq_ignore_ascii_case(&key.replace('_', "-")))
         };
+
         let policy = limiter.prepare_policy(limit);
         if envoy.reported {
             policy.carry_debt();
         }
+
         Some(Self {
             live: LiveLimit {
                 limit: limit.clone(),
@@ -90,6 +92,7 @@ impl EnvoyLimit {
                 && !text.starts_with('#')
                 && !text.contains(char::is_control)
         };
+
         let one = |(value, is_shown): (&[u8], &bool)| match str::from_utf8(value)
             .ok()
             .filter(|text| *is_shown && is_plain(text))
@@ -97,6 +100,7 @@ impl EnvoyLimit {
             Some(text) => text.to_string(),
             None => format!("#{:016x}", self.key([value]).bits()),
         };
+
         values.into_iter().zip(&self.shown).map(one).collect()
     }
 }

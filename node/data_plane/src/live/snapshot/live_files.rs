@@ -93,6 +93,7 @@ impl LiveFiles {
             || Arc::new(Semaphore::new(READS_MAX)),
             |previous| Arc::clone(&previous.reads),
         );
+
         let state_dir = previous
             .map_or(&gateway.node.state_dir, |previous| &previous.state_dir)
             .clone();
@@ -108,6 +109,7 @@ impl LiveFiles {
                 .chain(gateway.sources.iter().map(|(path, _)| path))
                 .chain(&state_dir)
                 .chain(&gateway.node.state_dir);
+
             let named = own
                 .map(PathBuf::as_path)
                 .chain(gateway.unwatched_secret_files());
@@ -116,6 +118,7 @@ impl LiveFiles {
                 let Ok(real) = disk.real_path(path) else {
                     continue;
                 };
+
                 let directory = disk
                     .real_path(&path.with_file_name("."))
                     .ok()
@@ -124,6 +127,7 @@ impl LiveFiles {
                 private.push(real);
             }
         }
+
         let new = || {
             Arc::new(keyed_cache(
                 1,
@@ -132,12 +136,14 @@ impl LiveFiles {
                 UnitWeighter,
             ))
         };
+
         let recent = keyed_cache(
             1,
             RECENT_BYTES_MAX as usize >> 12,
             RECENT_BYTES_MAX,
             FileWeight,
         );
+
         let read_parts = keyed_cache(1, READ_PARTS_MAX, READ_PARTS_MAX as u64, UnitWeighter);
         Self {
             recent,

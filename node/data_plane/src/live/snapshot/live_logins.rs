@@ -53,6 +53,7 @@ impl LiveLogins {
                 .as_ref()
                 .is_some_and(|name| name.starts_with(LOGIN_COOKIE_PREFIX))
         })?;
+
         let log = &gateway.telemetry.access_log;
         let templates = match &log.format {
             Some(AccessLogFormat::Fields(fields)) => {
@@ -61,6 +62,7 @@ impl LiveLogins {
             Some(AccessLogFormat::Line(template)) => vec![template],
             None => Vec::new(),
         };
+
         let in_format = templates
             .into_iter()
             .flat_map(|template| &template.parts)
@@ -71,12 +73,14 @@ impl LiveLogins {
                     None
                 }
             });
+
         let logged: BTreeSet<_> = log
             .claims
             .iter()
             .chain(in_format)
             .map(|name| (Box::from(&**name), None))
             .collect();
+
         let mut all = BTreeMap::<Arc<str>, _>::new();
         for provider in providers {
             if let LiveAuthMethod::Login(login) = &provider.method {
@@ -89,6 +93,7 @@ impl LiveLogins {
                 all.insert(login.name().into(), used);
             }
         }
+
         for route in gateway
             .routes
             .iter()
@@ -98,6 +103,7 @@ impl LiveLogins {
                 let Some(used) = all.get_mut(provider.name.as_str()) else {
                     continue;
                 };
+
                 let team = used.team(route.place.document()).map(Box::from);
                 let place = Place {
                     host: route.matcher.host.clone(),
@@ -113,6 +119,7 @@ impl LiveLogins {
                 );
             }
         }
+
         Some(Self(
             all.into_iter()
                 .map(|(name, used)| (name, Arc::new(used)))
@@ -152,6 +159,7 @@ impl UsedLogin {
             .iter()
             .filter(|(place, _)| place.host.covers(host))
             .collect();
+
         let closest = here.iter().map(|(place, _)| place.host.specificity()).max();
         let of_host = here
             .iter()
@@ -181,6 +189,7 @@ impl UsedLogin {
                 }
             }
         }
+
         sizes.map(|all| {
             all.into_iter()
                 .collect::<BTreeSet<_>>()
@@ -211,6 +220,7 @@ impl UsedLogin {
         if document.is_some() && other.is_some_and(|route| route.place.document() != document) {
             return None;
         }
+
         let is_here = |Place {
                            host, listeners, ..
                        }: &&Place| {
@@ -221,6 +231,7 @@ impl UsedLogin {
                     listeners.contains(request.listener)
                 }
         };
+
         let yields = |place: &Place| {
             let Some((team, other)) = place.team.as_deref().zip(other) else {
                 return false;
@@ -228,6 +239,7 @@ impl UsedLogin {
             other.place.document() != Some(team)
                 && other.matcher.host.specificity() > place.host.specificity()
         };
+
         self.places
             .keys()
             .filter(is_here)

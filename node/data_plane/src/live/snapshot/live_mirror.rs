@@ -50,11 +50,13 @@ impl LiveMirror {
                 .get(route.matcher.position())?;
             shared.previous?.live_route(same_match).mirrors.clone()
         };
+
         let one = |config: &Mirror| {
             let kept =
                 before().and_then(|all| all.iter().find(|live| live.config == *config).cloned());
             kept.unwrap_or_else(|| Arc::new(Self::new(config, route, shared)))
         };
+
         (!route.mirrors().is_empty()).then(|| Arc::new(route.mirrors().iter().map(one).collect()))
     }
 
@@ -65,6 +67,7 @@ impl LiveMirror {
                 &[route.id.as_str(), config.service.as_str(), result],
             )
         };
+
         Self {
             config: config.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),

@@ -28,6 +28,7 @@ impl LiveProcessor {
                 .metrics
                 .counter(&PROCESSOR_RESULTS, &[&config.name, result.as_str()])
         });
+
         Self {
             config: config.clone(),
             route: LiveRoute::prepare(route, setup),

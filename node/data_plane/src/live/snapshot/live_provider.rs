@@ -51,6 +51,7 @@ impl LiveProvider {
                 .iter()
                 .find(|live| live.provider.name == provider.name)
         });
+
         let files = FileLog::new(read);
         let state_dir = gateway.node.state_dir.as_deref();
         let method = LiveAuthMethod::prepare(
@@ -65,6 +66,7 @@ impl LiveProvider {
             part: format!("[auth.{}]", provider.name),
             why: error.to_string(),
         })?;
+
         let challenge = match &provider.header {
             _ if matches!(provider.method, AuthMethod::Basic { .. }) => {
                 let realm = if let AuthMethod::Basic {
@@ -75,6 +77,7 @@ impl LiveProvider {
                 } else {
                     "shoal"
                 };
+
                 HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""))
                     .expect("the realm was checked")
             }
@@ -98,6 +101,7 @@ impl LiveProvider {
             name => HeaderValue::try_from(format!("ApiKey realm=\"shoal\", header=\"{name}\""))
                 .expect("a name is a value"),
         };
+
         Ok(Self {
             index,
             provider: provider.clone(),

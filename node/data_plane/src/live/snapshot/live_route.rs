@@ -197,6 +197,7 @@ impl LiveRoute {
         if Arc::ptr_eq(&original.route, copy) && original.has_current(services) {
             return original.clone();
         }
+
         let fallbacks: Vec<_> = original.fallbacks().zip(copy.fallbacks()).collect();
         let fallback = fallbacks
             .into_iter()
@@ -212,6 +213,7 @@ impl LiveRoute {
                     route: Arc::new(route),
                 }))
             });
+
         Arc::new(Self {
             fallback,
             ..original.with_current(copy, services)
@@ -228,6 +230,7 @@ impl LiveRoute {
                 to.service = services[&to.service.service.name].clone();
             }
         }
+
         for own in live.limits.iter_mut().chain(&mut live.concurrent_limits) {
             own.limit = copy
                 .limits
@@ -236,14 +239,17 @@ impl LiveRoute {
                 .expect("a copy has the same limits")
                 .clone();
         }
+
         let versions = copy.versions.iter().flat_map(|versions| &versions.routes);
         for (version, copy) in live.versions.iter_mut().zip(versions) {
             *version = Self::take_over(version, copy, services);
         }
+
         let operations = copy.operation_routes();
         for (operation, copy) in live.operations.iter_mut().zip(operations) {
             *operation = Self::take_over(operation, copy, services);
         }
+
         live
     }
 
@@ -305,6 +311,7 @@ impl LiveRoute {
                     route: Arc::new(live.with_flags()),
                 }))
             });
+
         Self { fallback, ..self }
     }
 
@@ -318,6 +325,7 @@ impl LiveRoute {
             && (self.reads_responses
                 || route.request.keep.is_some()
                 || !route.request.headers.remove.is_empty());
+
         self.adapts_responses = route
             .response
             .links
@@ -330,12 +338,14 @@ impl LiveRoute {
             || route
                 .sides()
                 .any(|service| matches!(service.balance, BalancePolicy::Cookie { .. }));
+
         self.has_choice = self.sides().len() > 1
             || !route.fallbacks().is_empty()
             || self.is_fallback
             || self.may_list_operations;
         self.may_send_again =
             !route.fallbacks().is_empty() || self.is_fallback || self.counts_tokens();
+
         self
     }
 
@@ -346,6 +356,7 @@ impl LiveRoute {
         } else {
             None
         };
+
         let is_same_match =
             |before: &&Arc<Route>| before.matcher.match_text == route.matcher.match_text;
         let previous = previous.and_then(|it| {
@@ -359,6 +370,7 @@ impl LiveRoute {
                 ),
             )
         });
+
         let before: HashMap<_, _> = previous
             .into_iter()
             .flat_map(Self::with_inner)
@@ -371,6 +383,7 @@ impl LiveRoute {
                     .map(Arc::new);
             live.with_fallbacks(setup)
         };
+
         let with_operations = |mut live: Self| {
             let routes = live.route.operation_routes().iter();
             live.operations = routes
@@ -378,10 +391,12 @@ impl LiveRoute {
                 .collect();
             with_cache(live)
         };
+
         let mut live = with_operations(Self {
             mirrors: LiveMirror::prepare_all(route, setup.shared),
             ..Self::alone(route, setup)
         });
+
         if let Some(versions) = &route.versions {
             let routes =
                 versions
@@ -397,6 +412,7 @@ impl LiveRoute {
                     });
             live.versions = routes.collect();
         }
+
         live
     }
 
@@ -421,6 +437,7 @@ impl LiveRoute {
                 own.clone_from(shared);
             }
         }
+
         inner
     }
 
@@ -435,6 +452,7 @@ impl LiveRoute {
             ..
         } = *setup;
         let action = LiveAction::prepare(route, !route.fallbacks().is_empty(), services);
+
         let (concurrent_limits, limits): (Vec<_>, Vec<_>) = route
             .limits
             .iter()
@@ -445,11 +463,13 @@ impl LiveRoute {
             })
             .partition(|live| live.limit.concurrent.is_some());
         let limit_policies = limit_policies(limits.iter()).map(Box::new);
+
         let cost = route.reported_cost.clone().map(|settings| {
             let counts = |live: &LiveLimit| settings.limits.contains(&live.limit.name);
             for live in limits.iter().filter(|live| counts(live)) {
                 live.policy.carry_debt();
             }
+
             let is_counted_by = limits.iter().map(counts).collect();
             let metrics = RouteCostMetrics::new(shared.metrics, route.id.as_str());
             Arc::new(LiveCost {
@@ -458,11 +478,13 @@ impl LiveRoute {
                 metrics,
             })
         });
+
         let mut own: Vec<_> = providers
             .iter()
             .filter(|live| route.has_provider(&live.provider.name))
             .cloned()
             .collect();
+
         if route.auth_rule == AuthRule::All {
             let written_at = |live: &LiveProvider| {
                 route
@@ -470,6 +492,7 @@ impl LiveRoute {
                     .iter()
                     .position(|provider| provider.name == live.provider.name)
             };
+
             own.sort_by_key(|live| {
                 (
                     matches!(live.method, LiveAuthMethod::External(_)),
@@ -477,16 +500,19 @@ impl LiveRoute {
                 )
             });
         }
+
         let bodies = LiveBodies::prepare(route, shared.metrics).map(Arc::new);
         let reads_responses = !route.processors().is_empty()
             || bodies
                 .as_ref()
                 .is_some_and(|bodies| bodies.tag_suffix.is_some());
+
         let is_personal = route.choosing_values().next().is_some()
             || route.response_template().is_some()
             || bodies
                 .as_ref()
                 .is_some_and(|bodies| bodies.is_response_personal);
+
         Self {
             is_personal,
             has_private_responses: !own.is_empty() || is_personal,
@@ -543,6 +569,7 @@ fn path_template(route: &Route) -> Arc<str> {
     if let Some(operation) = &route.operation {
         return operation.path().into();
     }
+
     let written = &route.matcher.match_text;
     written
         .find('/')
@@ -566,6 +593,7 @@ pub(crate) fn limit_policies<'a>(
             )
         })
         .collect();
+
     if policies.is_empty() {
         None
     } else {

@@ -103,6 +103,7 @@ impl LiveService {
         } else {
             original.clone()
         };
+
         let files = FileLog::new(read);
         let read: ReadFile<'_> = &|path| files.read(path);
         let failed = |key: &'static str| {
@@ -111,6 +112,7 @@ impl LiveService {
                 error,
             }
         };
+
         let tls = if speaks_tls(service) {
             let loaded =
                 UpstreamTls::load(&service.tls, service.protocol, shared.roots, read, wall);
@@ -118,6 +120,7 @@ impl LiveService {
         } else {
             None
         };
+
         let tokens_before = before.and_then(|before| before.credentials.as_ref());
         let prepare = |credentials| {
             ServiceCredentials::prepare(
@@ -129,12 +132,14 @@ impl LiveService {
                 shared.now,
             )
         };
+
         let credentials = service
             .credentials
             .as_deref()
             .map(prepare)
             .transpose()
             .map_err(failed("credentials"))?;
+
         let methods_before = before.and_then(|before| before.methods.as_ref());
         let prepare = |settings| {
             GrpcMethods::prepare(
@@ -146,6 +151,7 @@ impl LiveService {
                 read,
             )
         };
+
         let methods = service.grpc.as_deref().map(prepare).transpose().map_err(
             |DefinitionError {
                  place,
@@ -155,14 +161,17 @@ impl LiveService {
                 StartError::Definitions { part, place, why }
             },
         )?;
+
         let breaker = match before {
             Some(before) => before.state.breaker().clone(),
             None => Arc::new(Breaker::new(&service.breaker, service.outlier.as_ref())),
         };
+
         let budget = match before {
             Some(before) if before.service.retry == service.retry => before.budget.clone(),
             _ => Arc::new(RetryBudget::new(&service.retry, shared.now)),
         };
+
         // The new revision starts with the addresses that DNS lookups have found so far.
         let mut names = match before {
             Some(before) => {
@@ -170,11 +179,13 @@ impl LiveService {
             }
             None => EndpointList::new(service, shared.now),
         };
+
         for pods in &service.pods {
             if let Some(known) = shared.pods.known(gateway, &pods.service) {
                 names.observe_pods(&pods.service, &known, shared.now);
             }
         }
+
         let upstreams = shared.upstreams;
         let now = shared.now;
         let setup = EndpointSetup {
@@ -185,12 +196,14 @@ impl LiveService {
             node: &gateway.node,
             now,
         };
+
         let was = before.map(|before| before.endpoints.load_full());
         let endpoints = Endpoints::new(names.endpoints().clone(), &setup, was.as_deref());
         let state = match before {
             Some(before) => before.state.clone(),
             None => ServiceState::new(breaker, endpoints.endpoint_set(service, shared.world)),
         };
+
         Ok(Self {
             trial: AtomicU64::new(0),
             service: service.clone(),
@@ -255,6 +268,7 @@ impl LiveService {
         if let Some(methods) = &self.methods {
             methods.activate(&self.service.name);
         }
+
         for upstream in self
             .endpoints
             .load()
@@ -264,6 +278,7 @@ impl LiveService {
         {
             upstream.renew_tls(self.tls.clone());
         }
+
         self.state.set_endpoints(
             self.endpoints.load().endpoint_set(&self.service, world),
             world.now(),
@@ -308,6 +323,7 @@ impl Endpoints {
             node,
             now,
         } = *setup;
+
         let adopt = |located: &LocatedEndpoint| {
             let tls = if located.endpoint.tls {
                 tls.cloned()
@@ -316,11 +332,13 @@ impl Endpoints {
             };
             upstreams.find_or_create(service, located, tls, breaker, now)
         };
+
         let rank = |located: &LocatedEndpoint| {
             let locality = match located.endpoint.locality(node) {
                 Locality::Region if service.spread.ignores_zones => Locality::Zone,
                 locality => locality,
             };
+
             let is_region_degraded = locality == Locality::Elsewhere
                 && upstreams.is_region_unhealthy(service, located.endpoint.region.as_ref());
             EndpointRank {
@@ -329,6 +347,7 @@ impl Endpoints {
                 is_region_degraded,
             }
         };
+
         let made: Vec<_> = located.iter().map(adopt).collect();
         let target = |(located, upstream): (&LocatedEndpoint, &Arc<Upstream>)| BalancerTarget {
             weight: located.endpoint.weight,
@@ -337,15 +356,18 @@ impl Endpoints {
             drain: located.endpoint.drain,
             load: upstream.load.clone(),
         };
+
         let targets = located.iter().zip(&made).map(target).collect();
         let balancer = Balancer::new(&service.balance, &service.spread, targets, now);
         if let Some(before) = before {
             balancer.inherit_from(&before.balancer, now);
         }
+
         let ids = located
             .iter()
             .map(|located| endpoint_id(&located.name()))
             .collect();
+
         Self {
             located,
             upstreams: made,
@@ -365,6 +387,7 @@ impl Endpoints {
         let is_unreachable = |upstream: &Upstream| {
             !upstream.load.is_eligible(now) && upstream.outage.last_failure(now).is_some()
         };
+
         affinity.endpoint(
             &self.ids,
             tried,
@@ -380,6 +403,7 @@ impl Endpoints {
             load: upstream.load.clone(),
             prober: Arc::new(EndpointProber::new(upstream, world)),
         };
+
         EndpointSet {
             service: service.clone(),
             located: self.located.clone(),

@@ -36,6 +36,7 @@ impl PurgeScopes {
             .filter(|route| route.has_cache())
             .filter_map(|route| route.place.document())
             .collect::<BTreeSet<_>>();
+
         Self {
             confinements: previous
                 .map(|previous| previous.confinements.clone())

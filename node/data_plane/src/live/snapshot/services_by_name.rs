@@ -30,6 +30,7 @@ impl ServicesByName {
             previous.configured.len() == all.len()
                 && previous.configured.iter().zip(&all).all(is_same)
         };
+
         let index = || {
             Arc::new(
                 all.iter()
@@ -38,9 +39,11 @@ impl ServicesByName {
                     .collect(),
             )
         };
+
         let positions = previous
             .filter(has_same_names)
             .map_or_else(index, |previous| previous.positions.clone());
+
         Self {
             configured: all.into(),
             of_queues,

@@ -24,6 +24,7 @@ impl TransparentRoutes {
                 .filter(|route| route.transparent)
                 .map(|route| &route.matcher.listeners)
         };
+
         named().next()?;
         let matched = gateway.routes.iter().flat_map(|route| {
             route
@@ -32,11 +33,13 @@ impl TransparentRoutes {
                 .iter()
                 .map(|(name, _)| (name, &route.matcher.host))
         });
+
         let identifying = gateway
             .providers
             .iter()
             .flat_map(|provider| provider.headers())
             .chain(&gateway.node.client_ip_headers);
+
         let mut deciding_headers = HashMap::<_, HashSet<_>>::new();
         for (name, host) in matched.chain(identifying.map(|name| (name, &HostPattern::Any))) {
             deciding_headers
@@ -44,6 +47,7 @@ impl TransparentRoutes {
                 .or_default()
                 .insert(host.clone());
         }
+
         Some(Self {
             listeners: named()
                 .all(|names| !names.is_empty())

@@ -18,6 +18,7 @@ pub(super) fn take_over(
     };
     let before = &previous.gateway.routes;
     let mut others = Vec::new();
+
     // Where the next route was, if it follows the same route as before.
     let mut next = 0;
     let live = |route: &Arc<Route>| {
@@ -27,6 +28,7 @@ pub(super) fn take_over(
                 .get(*position)
                 .is_some_and(|known| Arc::ptr_eq(known, route))
         };
+
         let Some(position) = Some(next)
             .filter(is_at)
             .or_else(|| before.position_of_slot(route).filter(is_at))
@@ -35,8 +37,10 @@ pub(super) fn take_over(
             others.push(prepared.clone());
             return prepared;
         };
+
         next = position + 1;
         previous.routes[position].clone()
     };
+
     (table.iter().map(live).collect(), others)
 }

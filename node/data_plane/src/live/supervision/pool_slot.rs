@@ -56,6 +56,7 @@ impl PoolSlot {
         };
         let (child, actor) = pool_controller::child(service, endpoint, Arc::new(connections));
         service.add(child)?;
+
         Ok(Arc::new(Self {
             upstream: upstream.clone(),
             actor,
@@ -92,6 +93,7 @@ pub(super) fn drain_detached(upstream: Arc<Upstream>, now: Instant, world: Arc<d
     if upstream.open_connections() == 0 {
         return;
     }
+
     let until = now + upstream.drain_time();
     tokio::spawn(async move {
         while upstream.retired_at().is_some() && upstream.open_connections() > 0 {
@@ -111,6 +113,7 @@ impl ConnectionPool for UpstreamConnectionPool {
 
     fn policy(&self) -> PoolPolicy {
         let policy = self.upstream.policy();
+
         // An endpoint that is drained needs no idle connections. Those that are open then show how
         // many requests are left.
         if self.upstream.load.is_leaving() {

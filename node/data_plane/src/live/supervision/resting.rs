@@ -67,10 +67,12 @@ pub(super) fn try_rest(live: &LiveService) -> bool {
     if finds_endpoints || has_tasks || service.health.is_some() || service.pool.warm > 0 {
         return false;
     }
+
     let upstreams = &live.endpoints.load().upstreams;
     for upstream in upstreams {
         upstream.first_use.expect();
     }
+
     upstreams
         .iter()
         .all(|upstream| upstream.open_connections() == 0)
@@ -91,6 +93,7 @@ impl ServiceActors {
         let is_uneventful = |status: ActorStatus| {
             status.restarts == 0 && status.state == ActorState::Running && status.busy.is_none()
         };
+
         self.pools
             .values()
             .all(|pool| pool.upstream().retired_at().is_none())
@@ -112,6 +115,7 @@ impl Supervision {
         let start_actors = async {
             loop {
                 let it = self.clone();
+
                 // This may wait for a reload that is being applied.
                 offload(&*self.environment.world, move || {
                     it.note_first_use(it.outbound.upstreams.used.take())
@@ -120,12 +124,14 @@ impl Supervision {
                 used.wait().await;
             }
         };
+
         let look = async {
             loop {
                 tokio::time::sleep(INTERVAL).await;
                 self.look_at_use();
             }
         };
+
         let maintain = async {
             loop {
                 tokio::time::sleep(OBSERVE_INTERVAL).await;
@@ -135,6 +141,7 @@ impl Supervision {
                 }
             }
         };
+
         tokio::join!(start_actors, look, maintain);
     }
 
@@ -149,6 +156,7 @@ impl Supervision {
                     slot.wake();
                 }
             }
+
             if entry.use_watch.update(all) {
                 // Fails only if the supervisor has stopped, with the node.
                 let _ = entry
@@ -156,6 +164,7 @@ impl Supervision {
                     .as_ref()
                     .map(|actor| actor.send(ServiceCommand::EndpointsChanged));
             }
+
             let quiet_looks = entry.use_watch.quiet_looks;
             let unused = (quiet_looks > 0 && quiet_looks.is_multiple_of(UNUSED_LOOKS))
                 .then(|| entry.applied.upgrade())
@@ -164,6 +173,7 @@ impl Supervision {
             else {
                 return true;
             };
+
             live.state.set_unwatched(true);
             entry.branch.slot().mark_going_to_rest();
             self.services.remove(entry.branch.id());
@@ -194,6 +204,7 @@ impl Supervision {
                 }
             }
         }
+
         log_unsupervised(&failed);
     }
 
@@ -214,6 +225,7 @@ impl Supervision {
                 )
             })
             .unwrap_or_default();
+
         kept.extend(
             actors
                 .iter()
@@ -221,6 +233,7 @@ impl Supervision {
                 .map(|pool| pool.upstream().clone()),
         );
         let kept: BTreeSet<_> = kept.iter().map(Arc::as_ptr).collect();
+
         // The first connection may have come just now.
         for upstream in before
             .endpoints
@@ -231,6 +244,7 @@ impl Supervision {
         {
             drain_detached(upstream.clone(), now, self.environment.world.clone());
         }
+
         for (id, kind, _) in self
             .actors_of(before)
             .into_iter()
@@ -252,6 +266,7 @@ impl Supervision {
                 1,
             )
         });
+
         pools
             .chain([
                 (branch.child("service"), "service", 1),
@@ -299,6 +314,7 @@ impl Supervision {
         } else {
             None
         };
+
         let live = snapshot
             .services
             .iter()
@@ -311,6 +327,7 @@ impl Supervision {
                 .find(|slot| slot.id() == id)
                 .cloned()
         });
+
         slot.map(TreeEntry::Present)
             .or_else(|| self.tree().find(id))
     }

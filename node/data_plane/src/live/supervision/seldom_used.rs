@@ -82,6 +82,7 @@ impl Supervision {
                 .map_while(|_| names.pop_first())
                 .collect::<Vec<_>>(),
         );
+
         let now = self.environment.world.now();
         let snapshot = self.snapshot.load_full();
         let mut seldom_used = lock(&self.seldom_used);
@@ -109,22 +110,27 @@ impl Supervision {
             if services.contains_key(name) {
                 return false;
             }
+
             let upstreams = &live.endpoints.load().upstreams;
             for upstream in upstreams {
                 upstream.close_idle(ReapCriteria::of(&upstream.policy()));
             }
+
             // Before the look at failures, because a connection counts as open until its failure is
             // recorded.
             let is_in_use = upstreams
                 .iter()
                 .any(|upstream| upstream.open_connections() > 0)
                 || !try_rest(live);
+
             if has_failing_endpoint(live, now) || recent.is_busy(request_count(live), now) {
                 need_actors.push(name.clone());
                 return false;
             }
+
             is_in_use
         });
+
         drop(services);
         self.wake(need_actors);
     }

@@ -35,6 +35,7 @@ impl ServiceEnvironment for NodeServiceEnvironment {
                 supervision.outbound.upstreams.name_servers.get(),
             )
         });
+
         Box::pin(async move {
             match resolver {
                 Some((world, servers)) => world.lookup(&servers, &question).await,
@@ -78,6 +79,7 @@ impl ServiceEnvironment for NodeServiceEnvironment {
                 return;
             };
             let world = supervision.outbound.world.clone();
+
             // This waits for a reload that is being applied, and building a hash ring takes long:
             // too long for a thread that serves.
             offload(&*world, move || {
@@ -95,6 +97,7 @@ impl ServiceEnvironment for NodeServiceEnvironment {
         else {
             return 1;
         };
+
         let view = cluster.view();
         let neighbours = view
             .of_region(&view.region)
@@ -102,6 +105,7 @@ impl ServiceEnvironment for NodeServiceEnvironment {
         let first = neighbours.max_by_key(|member| {
             cluster::stable_hash(&[service.as_bytes(), member.name.as_bytes()])
         });
+
         if first.is_none_or(|first| first.name == view.me) {
             1
         } else {

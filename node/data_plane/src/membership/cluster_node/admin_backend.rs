@@ -45,10 +45,12 @@ impl ClusterBackend for ClusterNode {
             .into_iter()
             .map(|link| (link.peer.node.clone(), link))
             .collect();
+
         let ours = view
             .members
             .get(&view.me)
             .map(|me| me.info.configuration.clone());
+
         view.members
             .values()
             .map(|member| {
@@ -89,6 +91,7 @@ impl ClusterBackend for ClusterNode {
             }
             seeds.push(seed);
         }
+
         drop(seeds);
         self.seek_now.notify_one();
     }
@@ -99,14 +102,17 @@ impl ClusterBackend for ClusterNode {
             ForgetRequest::Member(name) => ForgetScope::Member(name.as_str().into()),
             ForgetRequest::Region(region) => ForgetScope::Region(region.as_str().into()),
         };
+
         let meant = |member: &Member| match &forget {
             ForgetScope::Member(name) => member.name == *name,
             ForgetScope::Region(region) => member.info.region == *region,
         };
+
         let had_missing_peers = self.forget_missing_peers(&forget);
         if !self.gossip.forget(&forget) && !had_missing_peers {
             return Vec::new();
         }
+
         let gone: Vec<Arc<str>> = view
             .members
             .values()
@@ -116,6 +122,7 @@ impl ClusterBackend for ClusterNode {
         let store = self.store.clone();
         let names = gone.clone();
         let world = self.world.clone();
+
         // If the store cannot be written, the members are forgotten until this node restarts.
         drop(tokio::spawn(async move {
             offload(&*world, move || {
@@ -123,6 +130,7 @@ impl ClusterBackend for ClusterNode {
             })
             .await
         }));
+
         gone.iter().map(ToString::to_string).collect()
     }
 }
@@ -139,11 +147,13 @@ fn cluster_member(
         MemberLiveness::Gone { since } => ("gone", Some(now.saturating_duration_since(since))),
         MemberLiveness::Left => ("left", None),
     };
+
     let info = &member.info;
     let told_by = match &member.source {
         MemberSource::Direct => None,
         MemberSource::Representative(name) => Some(name.to_string()),
     };
+
     ClusterMember {
         name: member.name.to_string(),
         is_self: member.name == view.me,
@@ -186,6 +196,7 @@ fn own_sightings(view: &ClusterView) -> Sightings {
         .members
         .values()
         .filter(|member| member.liveness != MemberLiveness::Left);
+
     others
         .map(|member| {
             (
@@ -234,6 +245,7 @@ impl ClusterNode {
             });
             views.insert(member, row.map(|seen| seen.sees));
         }
+
         let view = self.operator_view();
         views.insert(view.me.clone(), Ok(own_sightings(&view)));
         member_views(&view, views)
@@ -249,6 +261,7 @@ impl ClusterNode {
             .filter(|name| *name != view.me)
             .take(ASKED_MAX)
             .collect();
+
         futures_util::future::join_all(
             others
                 .into_iter()
@@ -270,6 +283,7 @@ impl ClusterNode {
             hops_left: HOPS,
         };
         let asked = self.world.wall_time();
+
         let page = match tokio::time::timeout(
             ANSWER_TIMEOUT + self.extra_answer_time,
             self.forward_ask(None, ask),
@@ -282,6 +296,7 @@ impl ClusterNode {
             Ok(Ok(reply)) => serde_json::from_slice(&reply.body)
                 .map_err(|error| format!("its response is not JSON: {error}")),
         };
+
         MemberAnswer {
             member,
             page,
@@ -301,12 +316,14 @@ impl ClusterNode {
                 }
                 MemberLiveness::Alive | MemberLiveness::Left => None,
             });
+
         let wall = self.world.wall_time();
         let answer = |(member, span): (Arc<str>, Duration)| MemberAnswer {
             member,
             page: Err(format!("it has been gone for {} s", span.as_secs())),
             waited: wall..wall,
         };
+
         gone.map(answer).collect()
     }
 
@@ -318,6 +335,7 @@ impl ClusterNode {
             query: asked.query.clone(),
             hops_left: HOPS,
         };
+
         match self.forward_ask(None, ask).await {
             Ok(reply) => MemberApiReply::Page {
                 status: u16::try_from(reply.status).unwrap_or_default(),
@@ -380,6 +398,7 @@ fn member_views(
         .filter(|member| member.liveness != MemberLiveness::Left)
         .map(|member| &member.name)
         .collect();
+
     let mut rows = Vec::new();
     let mut disagree = Vec::new();
     for by in &names {
@@ -391,11 +410,13 @@ fn member_views(
                 .collect();
             Some(sees)
         };
+
         let (sees, source, why) = match views.remove(*by) {
             Some(Ok(sees)) => (Some(sees), Some("itself"), None),
             Some(Err(why)) => (gossiped(), gossiped().map(|_| "gossip"), Some(why)),
             None => (gossiped(), gossiped().map(|_| "gossip"), None),
         };
+
         let alive = |name: &str| view.members.get(name).is_some_and(Member::is_alive);
         for not in names.iter().filter(|name| alive(by) && alive(name)) {
             if sees
@@ -408,6 +429,7 @@ fn member_views(
                 });
             }
         }
+
         rows.push(MemberView {
             by: by.to_string(),
             told_by: source.map(String::from),
@@ -415,6 +437,7 @@ fn member_views(
             why,
         });
     }
+
     MemberViews {
         by: view.me.to_string(),
         region: view.region.to_string(),

@@ -165,9 +165,11 @@ impl ClusterNode {
                         ),
                     ),
                 }
+
                 tokio::time::sleep(BIND_RETRY_INTERVAL).await;
             },
         };
+
         self.peers.serve(listener).await;
         "the listener for peers has ended".into()
     }

@@ -20,6 +20,7 @@ impl ClusterNode {
             .iter()
             .map(|link| link.peer.node.clone())
             .collect::<Vec<_>>();
+
         let now = self.world.now();
         let (strikes, changes, is_behind) = {
             let mut keeper = bans.keeper();
@@ -30,14 +31,17 @@ impl ClusterNode {
                 keeper.has_unsent_changes(&table),
             )
         };
+
         if let Some(bytes) = strikes.as_ref().map(BanMessage::encode) {
             for peer in peers.iter() {
                 self.peers.send_to_node(peer, Frame::Bans(bytes.clone()));
             }
         }
+
         for (peer, message) in changes.iter() {
             self.peers.send_to_node(peer, Frame::Bans(message.encode()));
         }
+
         is_behind
     }
 
@@ -45,12 +49,14 @@ impl ClusterNode {
         let Some(environment) = self.environment() else {
             return;
         };
+
         let Some(message) = BanMessage::decode(bytes) else {
             return self.log(
                 &format!("bans of {}", from.node),
                 &format!("{} sent an invalid message about bans", from.node),
             );
         };
+
         let region = &self.node_config.region;
         let time = BanTime {
             now: self.world.now(),
@@ -62,10 +68,12 @@ impl ClusterNode {
             message,
             time,
         );
+
         if let Some(reply) = received.reply {
             self.peers
                 .send_to_node(&from.node, Frame::Bans(reply.encode()));
         }
+
         if let Some((to, message)) = received.relay {
             let bytes = message.encode();
             for link in self

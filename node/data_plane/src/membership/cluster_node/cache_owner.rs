@@ -51,12 +51,14 @@ impl ClusterNode {
         let Some(key) = read_key(&question.key) else {
             return send(exchange, reply(ReplyKind::Nothing)).await;
         };
+
         let key = FetchKey {
             key,
             needs_public: question.needs_public,
         };
         let asked = self.world.now();
         let newer_than = asked.checked_sub(Duration::from_micros(question.fetched_within))?;
+
         // A peer waits for one fetch of another, and looks once more for a response that has come
         // just before its turn.
         let mut has_waited = false;
@@ -67,10 +69,12 @@ impl ClusterNode {
                 {
                     break;
                 }
+
                 // A large response may take longer than the peer waits for the first reply.
                 send(exchange, reply(ReplyKind::Wait)).await?;
                 return send(exchange, found).await;
             }
+
             let now = self.world.now();
             match self.cache.fetches.last_failure(key, now) {
                 Some(FetchFailure::Unstorable(_)) => {
@@ -79,6 +83,7 @@ impl ClusterNode {
                 Some(FetchFailure::Error | FetchFailure::TimedOut) => break,
                 None => {}
             }
+
             match self.cache.fetches.join(key, newer_than, now) {
                 // A fetch may have ended since the lookup.
                 Turn::Fetch(_) if self.find_shared(key, newer_than, asked).is_some() => {}
@@ -91,6 +96,7 @@ impl ClusterNode {
                 }
             }
         }
+
         send(exchange, reply(ReplyKind::Nothing)).await
     }
 
@@ -117,6 +123,7 @@ impl ClusterNode {
             }
             Item::Response(_) | Item::Compressed(..) => return None,
         };
+
         let fetched_after = began.saturating_duration_since(asked).as_micros() as u64;
         let fetched_ago = micros(asked.saturating_duration_since(began));
         Some(CacheReply {
@@ -140,11 +147,13 @@ impl ClusterNode {
                 sleep(LOOK_INTERVAL).await;
             }
         };
+
         let result = tokio::select! {
             biased;
             result = receive(exchange, self.shared_bytes_max()) => result?,
             () = silent => return None,
         };
+
         let now = self.world.now();
         let failure = match result.kind() {
             ReplyKind::Response => {
@@ -158,6 +167,7 @@ impl ClusterNode {
             ReplyKind::Unstorable => Some(FetchFailure::Unstorable(None)),
             ReplyKind::Nothing | ReplyKind::Wait | ReplyKind::Fetch => Some(FetchFailure::Error),
         };
+
         self.cache.fetches.end(key, Some(lead), failure, now);
         Some(())
     }

@@ -82,6 +82,7 @@ impl ClusterNode {
                 .nth(owner(hash_slot((question.url_key >> 64) as u64), names)?)?;
             (name.clone(), peer.clone())
         };
+
         let failed = Arc::downgrade(&peer);
         Some(self.converse(peer, question).await.unwrap_or_else(|| {
             self.tier_peers.lock().remove(&name);
@@ -106,12 +107,14 @@ impl ClusterNode {
             fetched_within,
             body_max,
         };
+
         // The peer is let go with this block, so that its connection closes, and the exchange ends,
         // once its link is silent.
         let begin = async move {
             let mut exchange = peer.connection.open(&message.encode_to_vec()).await?;
             Some((receive(&mut exchange, bytes_max).await?, exchange))
         };
+
         let (mut reply, mut exchange) = timeout(question.wait, begin).await.ok()??;
         let rest = async {
             while reply.kind() == ReplyKind::Wait {
@@ -119,11 +122,13 @@ impl ClusterNode {
             }
             Some(())
         };
+
         // A fetch that takes long is no failure of the owner.
         let Ok(rest) = timeout(question.fetch_time, rest).await else {
             return Some(TierAnswer::Nothing);
         };
         rest?;
+
         Some(match reply.kind() {
             ReplyKind::Nothing | ReplyKind::Wait => TierAnswer::Nothing,
             ReplyKind::Unstorable => TierAnswer::Unstorable,
@@ -165,6 +170,7 @@ impl ClusterNode {
             } else {
                 Vec::new()
             };
+
             wanted.retain(|name| name != self.node_name());
             running.retain(|name, task| {
                 wanted.contains(name) && !task.is_finished() || (task.abort(), false).1
@@ -172,11 +178,13 @@ impl ClusterNode {
             self.tier_peers
                 .lock()
                 .retain(|name, _| running.contains_key(name));
+
             for name in wanted {
                 running
                     .entry(name.clone())
                     .or_insert_with(|| tasks.spawn(self.clone().keep_connected(name)));
             }
+
             while tasks.try_join_next().is_some() {}
             sleep(LOOK_INTERVAL).await;
         }
@@ -188,6 +196,7 @@ impl ClusterNode {
                 connection,
                 failed: Notify::new(),
             });
+
             while let Some(took) = self.probe(&peer).await {
                 if self.environment().is_some_and(|environment| {
                     took <= environment.snapshot.load().gateway.cache.wait
@@ -200,11 +209,14 @@ impl ClusterNode {
                         continue;
                     }
                 }
+
                 self.tier_peers.lock().remove(&name);
                 sleep(SKIPPED_FOR).await;
             }
+
             self.tier_peers.lock().remove(&name);
         }
+
         // The peer may be of a release without a cache, or share no responses.
         sleep(PROBE_INTERVAL).await;
     }
@@ -233,6 +245,7 @@ impl TierLease for PeerLease {
             Err(FetchFailure::Unstorable(_)) => reply(ReplyKind::Unstorable),
             Err(FetchFailure::Error | FetchFailure::TimedOut) => reply(ReplyKind::Nothing),
         };
+
         let Self {
             mut exchange,
             transfer_time,
@@ -241,6 +254,7 @@ impl TierLease for PeerLease {
             exchange.send(&reply.encode_to_vec()).await;
             exchange.finish().await;
         };
+
         Box::pin(async move { _ = timeout(transfer_time, hand_over).await })
     }
 }

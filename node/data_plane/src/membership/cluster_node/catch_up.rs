@@ -102,8 +102,10 @@ impl ClusterNode {
             }
             return;
         }
+
         self.first_sync.is_pending.store(true, SeqCst);
         *lock(&self.first_sync.reason) = "it has not joined its cluster yet".into();
+
         // A node that has served without the records in its last run has no more reason to wait
         // now.
         let has_waited = knows_peers && self.has_joined() && self.store.awaits_records();
@@ -111,6 +113,7 @@ impl ClusterNode {
             records.start_catching_up(CatchUpReason::Joined);
         }
         let store = self.store.clone();
+
         // A failed write is repeated with the next one.
         let _ = offload(&*self.world, move || store.set_awaits_records(true)).await;
     }
@@ -138,6 +141,7 @@ impl ClusterNode {
                     if host.parse() == Ok(own.ip()) && *port == own.port()
             )
         };
+
         let has_created = self.cluster_config.authority.is_none()
             && self.store.region_authority(self.region()).is_some();
         self.store.join_token_number().is_none()
@@ -154,6 +158,7 @@ impl ClusterNode {
                 () = self.until_first_sync(records) => true,
             };
             self.first_sync.is_pending.store(false, SeqCst);
+
             // Other peers may have changes that the first one lacked.
             if is_fetched && records.catching_up().is_some() && !self.peers.links().is_empty() {
                 records.start_catching_up(CatchUpReason::Restarted);
@@ -161,11 +166,13 @@ impl ClusterNode {
                 records.finish_catching_up();
             }
         }
+
         let recent_changes = async {
             while records.catching_up().is_some() && !self.has_records_of_all_peers() {
                 sleep(CHECK_INTERVAL).await;
             }
         };
+
         let finish = async {
             let _ = timeout(RECENT_MAX, recent_changes).await;
             records.finish_catching_up();
@@ -184,6 +191,7 @@ impl ClusterNode {
             } else {
                 needs_peers
             };
+
             let is_needed = needs(&environment.snapshot.load().gateway);
             match records.catching_up() {
                 Some((_, waited)) if waited >= UNNEEDED_MAX && !is_needed => {
@@ -194,6 +202,7 @@ impl ClusterNode {
                 None if !is_needed => records.finish_catching_up(),
                 _ => {}
             }
+
             sleep(SEARCH_INTERVAL).await;
         }
     }
@@ -203,6 +212,7 @@ impl ClusterNode {
         while !self.has_joined() {
             sleep(CHECK_INTERVAL).await;
         }
+
         let begun = self.world.now();
         let mut all_new_since: Option<Instant> = None;
         loop {
@@ -238,9 +248,11 @@ impl ClusterNode {
                              clients and API keys",
                         );
                     }
+
                     "all nodes seem to be new, and start in a moment".into()
                 }
             };
+
             if records
                 .catching_up()
                 .is_some_and(|(_, waited)| waited >= LOGGED_AFTER)
@@ -254,6 +266,7 @@ impl ClusterNode {
                     ),
                 );
             }
+
             *lock(&self.first_sync.reason) = reason;
             let is_overdue = self.world.now() >= begun + UNNEEDED_MAX;
             self.first_sync.is_overdue.store(is_overdue, SeqCst);
@@ -262,6 +275,7 @@ impl ClusterNode {
             } else {
                 SEARCH_INTERVAL
             };
+
             let _ = timeout(
                 pause + SEARCH_INTERVAL_PER_PEER * self.peers.links().len() as u32,
                 links.changed(),
@@ -285,10 +299,12 @@ impl ClusterNode {
             .ok_or_else(|| format!("it has no link to {}", holders.join(", ")))?
             .node;
         *lock(&self.first_sync.reason) = format!("it is fetching them from {name}");
+
         let compared = self
             .fetch_missing(records, name)
             .await
             .map_err(|why| format!("they cannot be fetched from {name}: {why}"))?;
+
         compared.refusal.map_or(Ok(()), |why| {
             Err(format!(
                 "a record of {name} is refused because {why}; `shoal force-ready` does without it"
@@ -301,6 +317,7 @@ impl ClusterNode {
         if !records.is_blank() && !self.store.awaits_records() {
             return;
         }
+
         let mut delays = Backoff::new(CHECK_INTERVAL, STORE_AGAIN_MAX);
         loop {
             let (records, store) = (records.clone(), self.store.clone());
@@ -312,6 +329,7 @@ impl ClusterNode {
                 }
                 is_complete
             };
+
             if offload_in_order(&*self.world, WorkQueue::RecordStore, note).await {
                 return;
             }
@@ -360,6 +378,7 @@ fn unanswered(nodes: &[impl std::borrow::Borrow<str>]) -> String {
     } else {
         format!(" and {} more", others.len())
     };
+
     format!(
         "it waits for {}{more}; if no node with the records will come back, restore a backup into \
          an empty `state_dir` or run `shoal force-ready`",

@@ -66,6 +66,7 @@ impl ClusterNode {
                 CertificateSource::Cluster(tls) => CertificateStep::Renew(tls.clone()),
                 CertificateSource::External(tls) => CertificateStep::Watch(tls.clone()),
             };
+
             match next {
                 CertificateStep::Nothing => return pending().await,
                 CertificateStep::Join(token) => {
@@ -91,6 +92,7 @@ impl ClusterNode {
             cluster_node: self,
             authenticator: OutgoingJoinAuthenticator(client.authenticator(&self.world)),
         };
+
         client.run(&*self.world, &hosts).await.map_err(|error| {
             let error = error.to_string();
             self.log_as("join", &gist(&error), &error);
@@ -107,6 +109,7 @@ impl ClusterNode {
         let tls = TlsAuthenticator::new(self.world.clone(), names, &enrolled.credentials)
             .map_err(|error| error.to_string())?;
         let tls = Arc::new(tls);
+
         // However long joining took, this node has none of the cluster's records yet.
         self.environment()
             .inspect(|environment| environment.records.start_catching_up(CatchUpReason::Joined));
@@ -115,6 +118,7 @@ impl ClusterNode {
         self.authenticator.set(tls.clone());
         *self.certificate_source() = CertificateSource::Cluster(tls);
         self.seek_now.notify_one();
+
         self.log(
             "join",
             &format!(
@@ -123,6 +127,7 @@ impl ClusterNode {
             ),
         );
         self.save_enrolment(enrolled, Some(number)).await;
+
         Ok(())
     }
 
@@ -134,11 +139,13 @@ impl ClusterNode {
         let Some(token) = token.filter(|token| self.has_outdated_secrets(token)) else {
             return;
         };
+
         let number = token.unverified_grant().number;
         self.log(
             "join",
             "the cluster has replaced its secrets: this node joins again with its join token",
         );
+
         // Meanwhile the other nodes may accept this node's secrets again, and then there is nothing
         // to request.
         let enrolled = match tokio::time::timeout(REJOIN_MAX, self.enrol_with_token(token)).await {
@@ -146,12 +153,14 @@ impl ClusterNode {
             Ok(Err(_)) => return *self.spare_token() = None,
             Err(_) => return,
         };
+
         if let Err(error) = tls.replace(&enrolled.credentials) {
             return self.log(
                 "certificate",
                 &format!("the new certificate cannot be used: {error}"),
             );
         }
+
         *self.spare_token() = None;
         self.replace_keyring(|ours| ours.map(|ours| enrolled.keyring.merged(ours)));
         self.peers.dial_again();
@@ -176,6 +185,7 @@ impl ClusterNode {
                 .verify(&keyring, claims.authority, self.world.wall_time())
                 .map(|_| ())
         });
+
         let linked = self.peers.links().len();
         let refused = self
             .peers
@@ -183,6 +193,7 @@ impl ClusterNode {
             .iter()
             .filter(|peer| peer.refused == Some(Reason::Secrets))
             .count();
+
         self.tls().is_some_and(|tls| tls.is_locked_out())
             || linked == 0
             || refused > linked
@@ -201,20 +212,25 @@ impl ClusterNode {
             } else {
                 renewal_due(tls.validity(), self.world.wall_time(), chance)
             };
+
             if !due.is_zero() {
                 self.note_renewal(None);
             }
+
             tokio::select! {
                 biased;
                 () = self.keyring_mismatch.notified() => return self.refresh_keyring(tls).await,
                 () = self.secrets.lock_outs_changed.notified() => continue,
                 () = tokio::time::sleep(due.min(SLEEP_MAX)) => {}
             }
+
             if due <= SLEEP_MAX {
                 break;
             }
         }
+
         let mut links = self.peers.changes();
+
         // A signer that has missed a lock-out would replace its admitted certificate by a refused
         // one.
         let (validity, wall) = (tls.validity(), self.world.wall_time());
@@ -227,9 +243,11 @@ impl ClusterNode {
             })
             .await;
         }
+
         let Err(why) = self.renew_certificate(tls).await else {
             return;
         };
+
         self.note_renewal(Some(&why));
         self.log(
             "certificate",
@@ -238,12 +256,14 @@ impl ClusterNode {
                 expiry(tls)
             ),
         );
+
         let before = tls.validity();
         let longest = if self.has_replaced_issuer(tls) {
             RETRY_SOON
         } else {
             RETRY_MAX
         };
+
         let mut pause = pin!(tokio::time::timeout(
             renewal_retry_delay(before, self.world.wall_time()).min(longest),
             async {
@@ -252,6 +272,7 @@ impl ClusterNode {
                 links.changed().await
             }
         ));
+
         // A peer with other secrets refuses this node again and again, which must not lead to more
         // renewal requests.
         while tls.validity() == before {
@@ -281,6 +302,7 @@ impl ClusterNode {
             "the certificate of {name} for its cluster is renewed, and valid until {}",
             expiry(tls)
         );
+
         self.add_event(Event::new(
             EventKind::Certificate,
             "renewed",
@@ -294,6 +316,7 @@ impl ClusterNode {
         if let Some(signer) = self.own_authority() {
             return self.sign_own_renewal(tls, &signer).await;
         }
+
         let credentials = self
             .store
             .credentials()
@@ -304,6 +327,7 @@ impl ClusterNode {
             self.world.wall_time(),
         )
         .map_err(|error| error.to_string())?;
+
         let grant = self.request_renewal(&client).await?;
         let enrolled = client
             .accept(grant, self.world.wall_time())
@@ -311,6 +335,7 @@ impl ClusterNode {
         tls.replace(&enrolled.credentials)
             .map_err(|error| error.to_string())?;
         self.count_renewal(tls);
+
         // The signer may not have the latest keys of a rotation yet, so the keyring of this node is
         // replaced only by one that adds keys.
         let theirs = &enrolled.keyring;
@@ -322,6 +347,7 @@ impl ClusterNode {
             };
             ours.filter(adds_keys).map(|ours| theirs.merged(ours))
         });
+
         self.save_enrolment(enrolled, None).await;
         Ok(())
     }
@@ -341,12 +367,14 @@ impl ClusterNode {
         tls.replace(&credentials)
             .map_err(|error| error.to_string())?;
         self.count_renewal(tls);
+
         let store = self.store.clone();
         if let Err(error) =
             offload(&*self.world, move || store.keep_credentials(&credentials)).await
         {
             self.log("memory", &format!("the certificate is not stored: {error}"));
         }
+
         Ok(())
     }
 
@@ -378,6 +406,7 @@ impl ClusterNode {
                 Err(why) => last = format!("{name}: {why}"),
             }
         }
+
         Err(last)
     }
 
@@ -390,6 +419,7 @@ impl ClusterNode {
                 .save_certificate(&store)
                 .and(token.map_or(Ok(()), |token| store.save_join_token_number(token)))
         };
+
         if let Err(error) = offload(&*self.world, keep).await {
             self.log("memory", &format!("the certificate is not stored: {error}"));
         }
@@ -411,9 +441,11 @@ impl ClusterNode {
                 );
                 continue;
             };
+
             if current.as_ref() == Some(&credentials) {
                 continue;
             }
+
             match tls.replace(&credentials) {
                 // The first check reads the same files as the start.
                 Ok(()) if current.is_none() => {}
@@ -428,6 +460,7 @@ impl ClusterNode {
                     continue;
                 }
             }
+
             current = Some(credentials);
         }
     }
@@ -441,6 +474,7 @@ impl ClusterNode {
                     .ok()
                     .and_then(|bytes| Some(strip_bom(&String::from_utf8(bytes).ok()?).to_string()))
             };
+
             Some(Credentials {
                 chain: text(&files.identity.cert)?.into(),
                 key: config::Secret::new(text(&files.identity.key)?),
@@ -457,6 +491,7 @@ impl ClusterNode {
             CertificateSource::Cluster(tls) => ("own", Some(tls.clone())),
             CertificateSource::External(tls) => ("outside", Some(tls.clone())),
         };
+
         json!({
             "by": kind,
             "not_after_s": tls.map(|tls| unix_seconds(tls.validity().not_after)),
@@ -494,6 +529,7 @@ impl EnrolmentHosts for SeedHosts<'_> {
                      into [cluster]",
                 );
             }
+
             // Linked peers have the same outdated secrets, so a node that joins again does not ask
             // them.
             let linked: BTreeSet<SocketAddr> = self
@@ -617,6 +653,7 @@ mod tests {
             }
             .to_string()
         };
+
         assert!(expired(2) != expired(31) && gist(&expired(2)) == gist(&expired(31)));
         assert_ne!(
             gist(&expired(2)),

@@ -19,18 +19,21 @@ impl ClusterNode {
         let (Ok(runtime), node) = (tokio::runtime::Handle::try_current(), self.clone()) else {
             return;
         };
+
         runtime.spawn(async move {
             let view = node.operator_view();
             let others = view
                 .members
                 .values()
                 .filter(|member| member.name != view.me && member.is_alive());
+
             let ask = |name: &str| AskRequest {
                 to: name.into(),
                 path: PAGE_PATH.into(),
                 query: format!("{id}&{tokens}"),
                 hops_left: HOPS,
             };
+
             join_all(others.map(|member| node.ask_with_retries(ask(&member.name)))).await;
         });
     }

@@ -32,6 +32,7 @@ impl DepartedPeers {
             .iter()
             .flat_map(|before| before.members.values())
             .filter(|member| !view.members.contains_key(&member.name));
+
         for member in lost {
             let (is_departed, is_forgotten) = match member.liveness {
                 MemberLiveness::Alive => (false, false),
@@ -43,6 +44,7 @@ impl DepartedPeers {
                     (is_early, is_early)
                 }
             };
+
             if is_departed && self.names.len() < DEPARTED_MAX {
                 self.names.insert(member.name.clone());
             }
@@ -50,6 +52,7 @@ impl DepartedPeers {
                 forgotten.insert(member.name.clone());
             }
         }
+
         forgotten
     }
 }
@@ -75,11 +78,13 @@ mod tests {
         let mut departed = DepartedPeers::default();
         assert!(departed.update(&Arc::new(view.clone()), start).is_empty());
         assert!(!departed.contains("b"), "as long as it is a member");
+
         let alone = ClusterView::of("a", &[("eu", "a")]);
         let forgotten = departed.update(&Arc::new(alone), start + gone_for);
         let found = (!departed.contains("b"), !forgotten.contains("b"));
         departed.update(&Arc::new(view), start + gone_for);
         assert!(!departed.contains("b"), "once it is back");
+
         found
     }
 
@@ -92,6 +97,7 @@ mod tests {
             (false, false),
             "forgotten early, or by an operator"
         );
+
         assert_eq!(
             afterwards(gone, day, day),
             (true, true),

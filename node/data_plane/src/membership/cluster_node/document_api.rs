@@ -24,6 +24,7 @@ impl ClusterNode {
             hops_left: HOPS,
         };
         let within = within + self.extra_answer_time;
+
         match tokio::time::timeout(within, self.ask_with_retries(ask)).await {
             Ok(Ok(reply)) if reply.status == 200 => Ok(reply.body),
             // An older release takes the query for a page of its admin API, and may refuse that

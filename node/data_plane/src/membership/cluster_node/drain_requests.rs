@@ -23,12 +23,14 @@ impl ClusterNode {
                 &config::percent::encode(&json!(order).to_string()),
             )
             .await;
+
         for answer in &mut answers {
             if answer.page.as_ref().is_err_and(|why| why == NO_SUCH_PATH) {
                 answer.page =
                     Err("its release accepts this command only at its own admin listener".into());
             }
         }
+
         answers
     }
 }

@@ -40,6 +40,7 @@ impl ClusterNode {
         let Some(environment) = self.environment() else {
             return Ok(());
         };
+
         let records = &environment.records;
         let has_missed = |theirs: OldRevocation| {
             records.with_replica(|replica| {
@@ -48,12 +49,14 @@ impl ClusterNode {
                 !is_fetching && replica.has_missed(theirs, records.wall())
             })
         };
+
         // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer
         // since has had it, or has its records from such a release.
         let has_removed = |theirs: OldRevocation| {
             let is_later = |seen| {
                 UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN
             };
+
             let has_seen = self
                 .store
                 .peers_at_upgrade()
@@ -68,12 +71,14 @@ impl ClusterNode {
                         .any(|link| link.peer.protocol < PROTOCOL_TWO_WAY))
                 && records.with_replica(|replica| replica.get(theirs.id).is_none())
         };
+
         // A new node names no revocation, and would pass the keys on.
         let known = if environment.status.is_refused() {
             *lock(&self.missed_revocation)
         } else {
             None
         };
+
         let required = theirs.max(known);
         if required <= records.old_revocation()
             || !required.is_some_and(has_missed)
@@ -81,12 +86,14 @@ impl ClusterNode {
         {
             return Ok(());
         }
+
         *lock(&self.missed_revocation) = required;
         let me = self.node_name();
         let why = format!(
             "{me} has missed revocations over 400 days ago, and cannot link to {peer}: \
              empty its `state_dir`, and let it join again"
         );
+
         Err(refusal(Reason::Outdated, why))
     }
 
@@ -94,15 +101,18 @@ impl ClusterNode {
         let Some(environment) = self.environment() else {
             return;
         };
+
         let refusal = self.own_exclusion();
         if refusal.is_none() {
             self.is_exclusion_overridden.store(false, Relaxed);
         }
+
         let refusal = if self.is_exclusion_overridden.load(Relaxed) {
             None
         } else {
             refusal
         };
+
         if let Some(why) = &refusal
             && !environment.status.is_refused()
         {
@@ -111,6 +121,7 @@ impl ClusterNode {
                 &format!("this node is not ready, because the cluster refuses it: {why}"),
             );
         }
+
         environment.status.set_refused(refusal.is_some());
     }
 
@@ -135,6 +146,7 @@ impl ClusterNode {
                     .into(),
             );
         }
+
         let view = self.has_refusals().then(|| self.operator_view())?;
         lock(&self.exclusions)
             .of_this_node(&view, self.is_linked.load(Relaxed))
@@ -160,6 +172,7 @@ impl ClusterNode {
                 node.name.to_string()
             }
         };
+
         self.refused_nodes().into_iter().map(name).collect()
     }
 
@@ -167,6 +180,7 @@ impl ClusterNode {
         if let Some(why) = self.own_exclusion() {
             found.add(ProblemKind::NodeRefused, self.node_name(), why);
         }
+
         for RefusedNode {
             name, address, why, ..
         } in self.refused_nodes()

@@ -52,6 +52,7 @@ impl ClusterNode {
                 .of_region(self.region())
                 .find(|member| member.is_alive())
                 .is_some_and(|first| first.name == view.me);
+
             let mut is_lacking = false;
             if is_first
                 && !self.knows_live_signer()
@@ -62,6 +63,7 @@ impl ClusterNode {
                 }
                 is_lacking = !self.knows_live_signer();
             }
+
             self.expiry.lacks_signer.store(
                 std::mem::replace(&mut was_lacking, is_lacking) && is_lacking,
                 Relaxed,
@@ -73,6 +75,7 @@ impl ClusterNode {
         let Some(keyring) = self.keyring() else {
             return false;
         };
+
         let held_by = |name: &str| {
             lock(&self.secrets.roles)
                 .get(name)?
@@ -80,6 +83,7 @@ impl ClusterNode {
                 .get(self.region())
                 .cloned()
         };
+
         let view = self.gossip.view();
         let mut held = view.alive().filter_map(|member| held_by(&member.name));
         held.any(|authority| keyring.lock_outs().may_sign(self.region(), &authority))
@@ -98,6 +102,7 @@ impl ClusterNode {
             );
             found.add(ProblemKind::SignerMissing, region, cause);
         }
+
         let failure = lock(&self.expiry.renewal_failure)
             .clone()
             .filter(|(since, _)| self.world.now() >= *since + FAILING_AFTER);
@@ -113,6 +118,7 @@ impl ClusterNode {
                 format_args!("its cluster certificate ends at {end}: {why}"),
             );
         }
+
         let root = validities(&tls.roots())
             .into_iter()
             .max_by_key(|it| it.not_after);
@@ -123,11 +129,13 @@ impl ClusterNode {
                 format_args!("all links end at {}", format_date(root.not_after)),
             );
         }
+
         let first_end = tls
             .issuer_ends()
             .into_iter()
             .chain(root.map(|it| it.not_after))
             .min();
+
         if let Some(ends) =
             first_end.filter(|ends| *ends < tls.validity().not_after && *ends <= wall + NOTICE)
         {
@@ -140,6 +148,7 @@ impl ClusterNode {
                 ),
             );
         }
+
         for authority in self.authorities() {
             if let Some(validity) = validities(&authority.chain)
                 .first()
@@ -154,6 +163,7 @@ impl ClusterNode {
                         authority.region
                     ),
                 };
+
                 found.add(
                     ProblemKind::AuthorityEnding,
                     &authority.region,

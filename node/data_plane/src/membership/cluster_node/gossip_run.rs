@@ -53,6 +53,7 @@ impl ClusterNode {
     async fn raise_generation(&self, generation: u64) {
         let generation = cluster::store::next_generation(Some(generation), self.world.wall_time());
         self.gossip.raise_generation(generation);
+
         // A generation that no wrong clock explains was made up. It is not stored, so that the next
         // start uses the clock again.
         if generation
@@ -60,7 +61,9 @@ impl ClusterNode {
         {
             return;
         }
+
         let store = self.store.clone();
+
         // A disk that hangs must not keep this node out of the cluster.
         let _ = tokio::time::timeout(
             GENERATION_WAIT_MAX,

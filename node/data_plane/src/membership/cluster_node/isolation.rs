@@ -28,7 +28,9 @@ impl ClusterNode {
         } else {
             self.missed_members()
         };
+
         let mut isolation = lock(&self.isolation);
+
         // The members of the previous run are listed for a day. A node that has never reached one
         // stays cut off after that.
         let is_still_alone = self.peers.counts().linked.load(Relaxed) == 0
@@ -36,6 +38,7 @@ impl ClusterNode {
         if !is_still_alone {
             isolation.update(&view, missed, is_in_sync, now);
         }
+
         let lasts = isolation
             .current(now)
             .map_or(Duration::ZERO, |(_, lasts)| lasts);
@@ -54,12 +57,14 @@ impl ClusterNode {
         {
             return;
         }
+
         let isolation = lock(&self.isolation);
         let (Some(environment), Some((from, _))) =
             (self.environment(), isolation.current(self.world.now()))
         else {
             return;
         };
+
         for provider in environment
             .snapshot
             .load()

@@ -50,6 +50,7 @@ pub(super) async fn page(
         },
         Err(error) => KeysReply::Error(error.to_string()),
     };
+
     serde_json::to_vec(&reply).ok().map(Bytes::from)
 }
 
@@ -83,6 +84,7 @@ impl ClusterNode {
             ids: ids.to_vec(),
         })
         .ok()?;
+
         let ask = AskRequest {
             to: fetching.to_string(),
             path: PAGE_PATH.into(),
@@ -99,6 +101,7 @@ impl ClusterNode {
         else {
             return None;
         };
+
         match serde_json::from_slice(&body).ok()? {
             KeysReply::Keys { set, lifetime_s } => Some(FetchedKeys {
                 source: set.into_bytes(),

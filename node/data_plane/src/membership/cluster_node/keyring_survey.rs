@@ -93,6 +93,7 @@ impl ClusterNode {
                 .with_records(move |records| records.needs_any(&peppers) || records.has_unwritten())
                 .await
                 .ok()?;
+
         Some(MemberKeyring {
             history: keyring.history_digest(),
             keys: KeyPurpose::VARIANTS
@@ -121,17 +122,20 @@ impl ClusterNode {
             .keyring()
             .zip(self.answer_survey(question).await)
             .ok_or(KeyringRefusal::NoCertificate)?;
+
         let view = self.operator_view();
         let is_asked = |member: &&Member| {
             ![&*view.me, except].contains(&&*member.name)
                 && (member.liveness != MemberLiveness::Left || !self.is_state_temporary)
                 && !keyring.lock_outs().names.contains(&member.name)
         };
+
         let (alive, gone): (Vec<_>, Vec<_>) = view
             .members
             .values()
             .filter(is_asked)
             .partition(|member| member.is_alive());
+
         let missing = gone
             .iter()
             .map(|member| SilentMember {
@@ -144,6 +148,7 @@ impl ClusterNode {
             answers: vec![(view.me.clone(), own)],
             missing,
         };
+
         let question = percent::encode(&json!(question).to_string());
         for some in alive.chunks(ASKED_AT_ONCE) {
             for answer in join_all(
@@ -163,12 +168,14 @@ impl ClusterNode {
                 }
             }
         }
+
         let old: Vec<&str> = survey
             .missing
             .iter()
             .filter(|member| member.why == NO_SUCH_PATH)
             .map(|member| &*member.name)
             .collect();
+
         if old.is_empty() {
             Ok(survey)
         } else {
@@ -195,6 +202,7 @@ impl ClusterNode {
                 }));
                 objection.is_none()
             });
+
             if !self.is_any_alive(&survey.missing) || self.world.now() >= deadline {
                 return Ok(survey);
             }
@@ -223,6 +231,7 @@ impl ClusterNode {
         {
             return Err(KeyringRefusal::TooLong);
         }
+
         let change = |ours: Option<&Keyring>| {
             (ours == Some(&survey.keyring)).then(|| {
                 // Together, so that no node gets a new CA with an old join token.
@@ -230,6 +239,7 @@ impl ClusterNode {
                 next
             })
         };
+
         if self.replace_keyring(change) {
             Ok(())
         } else {
@@ -248,6 +258,7 @@ impl ClusterNode {
                 "this node waits for its cluster or is refused by it; use another member".into(),
             ));
         }
+
         Ok(())
     }
 
@@ -296,6 +307,7 @@ impl MemberKeyring {
                 "it has no certificate from the new CA yet",
             ),
         ];
+
         objections
             .into_iter()
             .find_map(|(holds, why)| holds.then_some(why))
@@ -323,6 +335,7 @@ impl fmt::Display for KeyringRefusal {
                 for SilentMember { name, why } in members {
                     write!(f, "{name} has not confirmed ({why}); ")?;
                 }
+
                 f.write_str(
                     "run the command again to go on; --accept-missing does without members that \
                      are down, and `shoal force-leave` removes them",

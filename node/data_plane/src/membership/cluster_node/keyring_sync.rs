@@ -71,6 +71,7 @@ impl ClusterNode {
             if std::mem::replace(&mut own, state) != own {
                 told.clear();
             }
+
             let links = self
                 .peers
                 .links()
@@ -80,6 +81,7 @@ impl ClusterNode {
                 .map(|link| (link.peer.node.clone(), link.peer.generation))
                 .collect();
             told.retain(|peer| linked.contains(peer));
+
             let mut partners: Vec<_> = linked
                 .difference(&told)
                 .map(|(name, generation)| Partner::Linked(name.clone(), *generation))
@@ -94,6 +96,7 @@ impl ClusterNode {
                 &mut attempts,
                 refused.map(|link| (link.address, link.attempts)).collect(),
             );
+
             partners.extend(
                 attempts
                     .iter()
@@ -107,6 +110,7 @@ impl ClusterNode {
                     .map(|partner| self.exchange_keyrings(partner)),
             )
             .await;
+
             for (partner, result) in partners.into_iter().zip(results) {
                 match (partner, result) {
                     (Partner::Linked(name, generation), Some(_)) => {
@@ -116,6 +120,7 @@ impl ClusterNode {
                     _ => {}
                 }
             }
+
             tokio::select! {
                 biased;
                 () = self.secrets.unsent.notified() => {}
@@ -143,6 +148,7 @@ impl ClusterNode {
                 return Some(has_differed);
             }
         }
+
         None
     }
 
@@ -171,6 +177,7 @@ impl ClusterNode {
         } else {
             None
         };
+
         Some(
             json!(KeyringMessage {
                 cluster: self.cluster_config.name.clone(),
@@ -189,6 +196,7 @@ impl ClusterNode {
         if message.cluster != self.cluster_config.name {
             return None;
         }
+
         self.remember_role(from, message.role);
         if let Some(theirs) = message
             .keyring
@@ -196,6 +204,7 @@ impl ClusterNode {
         {
             self.replace_keyring(|ours| Some(ours?.merged(&theirs)));
         }
+
         Some(message.history)
     }
 
@@ -207,6 +216,7 @@ impl ClusterNode {
             .map(|earlier| earlier.signed.clone())
             .unwrap_or_default();
         role.signed.extend(role.signs.clone());
+
         if *role.certificate.node == *name && roles.get(name) != Some(&role) {
             if roles.len() >= view.members.len() + ROLES_KEPT {
                 roles.retain(|name, _| view.members.contains_key(name));

@@ -96,10 +96,12 @@ impl ClusterNode {
         else {
             return false;
         };
+
         // First, so that no locked-out node sees the new keys.
         tls.inspect(|tls| tls.set_lock_outs(keyring.lock_outs()));
         self.environment()
             .inspect(|environment| environment.tickets.set_keyring(keyring.history_digest()));
+
         let previous = in_use.keyring.replace(keyring.clone());
         let before = previous.as_ref().unwrap_or(&keyring);
         let is_shared = |purpose| before.changed_at(purpose) != keyring.changed_at(purpose);
@@ -107,6 +109,7 @@ impl ClusterNode {
         if before.active_key_id(KeyPurpose::Pepper) != keyring.active_key_id(KeyPurpose::Pepper) {
             in_use.pepper_since = self.world.now();
         }
+
         self.store.hold_keyring(&keyring);
         self.limiter.set_cluster_seed(keyring.limit_hash_seed());
         self.keys
@@ -116,6 +119,7 @@ impl ClusterNode {
             .store(Arc::new(CacheSecret::of_cluster(&keyring)));
         self.signing_keys
             .store(Arc::new(SigningKeys::of_cluster(&keyring)));
+
         let me = local_node(
             &self.cluster_config,
             &self.node_config,
@@ -123,15 +127,18 @@ impl ClusterNode {
             self.peers.me().address,
             Some(&keyring),
         );
+
         match KeyPurpose::VARIANTS.iter().copied().any(is_shared) {
             true => self.peers.update_local_peer(me),
             false => self.peers.set_local_peer(me),
         }
+
         drop(in_use);
 
         if before.lock_outs() != keyring.lock_outs() {
             self.secrets.lock_outs_changed.notify_one();
         }
+
         self.secrets.unsent.notify_one();
         self.secrets.unstored.notify_one();
         if previous.is_some() {
@@ -140,6 +147,7 @@ impl ClusterNode {
                 &format!("the keyring has changed and is in use: {}", keys(&keyring)),
             );
         }
+
         self.report_missing_peppers();
         true
     }
@@ -163,14 +171,17 @@ impl ClusterNode {
         let Some(directory) = self.node_config.state_dir.clone() else {
             return;
         };
+
         let store = self.store.clone();
         let disk = self.world.disk();
         let stamped = *self.file_stamp();
         let looked = offload(&*self.world, move || {
             let stamp = disk.stamp(&directory.join(NODE_FILE)).ok();
+
             // The content at the start is known. Opening the file without need could block a
             // command of an operator.
             let changed = stamped.is_some() && stamp != stamped;
+
             // If an operator is writing at this moment, the next check reads the file.
             if !changed || store.reload().is_ok() {
                 stamp
@@ -178,6 +189,7 @@ impl ClusterNode {
                 stamped
             }
         });
+
         let looked = looked.await;
         *self.file_stamp() = looked;
         self.replace_keyring(|ours| Some(self.store.keyring()?.merged(ours?)));
@@ -187,6 +199,7 @@ impl ClusterNode {
         if matches!(*self.certificate_source(), CertificateSource::None) {
             return std::future::pending().await;
         }
+
         let peppers = async { tokio::join!(self.move_used_keys(), self.settle_removed_peppers()) };
         tokio::join!(
             self.sync_keyring(),
@@ -206,6 +219,7 @@ impl ClusterNode {
                 || !self.store.is_keyring_stored()
             {
                 let (store, roles) = (self.store.clone(), lock(&self.secrets.roles).clone());
+
                 // This also writes the keyring. A failure is among the node's problems.
                 let _ = offload(&*self.world, move || store.keep_roles(&roles)).await;
             }
@@ -221,9 +235,11 @@ impl ClusterNode {
             } else {
                 Vec::new()
             };
+
             if moves.is_empty() {
                 continue;
             }
+
             let (records, rotated) = (environment.records.clone(), self.pepper_rotated_at());
             self.send_records(
                 &offload_in_order(&*self.world, WorkQueue::Records, move || {
@@ -254,6 +270,7 @@ impl ClusterNode {
         loop {
             let removed = self.store.removed_peppers();
             sleep(REMOVED_CHECK_INTERVAL).await;
+
             let is_in_sync = !removed.is_empty()
                 && !self.peers.links().is_empty()
                 && self.has_records_of_all_peers();
@@ -274,6 +291,7 @@ impl ClusterNode {
                     });
                 }
             }
+
             was_in_sync = is_in_sync;
         }
     }
@@ -318,12 +336,14 @@ mod tests {
         let added = keyring
             .add(KeyPurpose::Token, SecretKey::new([9; 32]))
             .expect("there is room");
+
         lines.push(keys(&keyring));
         assert!(
             lines[1].ends_with(&format!("token {before} in use and {added} held")),
             "{}",
             lines[1]
         );
+
         keyring
             .activate(KeyPurpose::Token, added)
             .expect("it is held");

@@ -40,19 +40,23 @@ impl ClusterNode {
             self.forget_departed_peers(&view, now).await;
             self.mark_former_peers().await;
             self.mark_dead_peers(&view).await;
+
             let interval = match self.has_room_for_new_peers(&view) {
                 Some(true) => SAVE_INTERVAL_NEW,
                 Some(false) => SAVE_INTERVAL_FULL,
                 None if self.store.trouble().is_some() => SAVE_INTERVAL_FULL,
                 None => SAVE_INTERVAL,
             };
+
             if saved.is_none_or(|at| now - at >= interval) && self.save_known_peers(&view).await {
                 saved = Some(now);
             }
+
             if checked.is_none_or(|at| now - at >= CHECK_INTERVAL) {
                 checked = Some(now);
                 self.reload_keyring().await;
             }
+
             let wait = time_until_due(now, [(saved, interval), (checked, CHECK_INTERVAL)]);
             if let Ok(Err(_)) = tokio::time::timeout(wait, changed.changed()).await {
                 return GOSSIP_ENDED.into();
@@ -66,6 +70,7 @@ impl ClusterNode {
         let forgotten = lock(&self.departed).update(view, now);
         if !forgotten.is_empty() {
             let store = self.store.clone();
+
             // If the disk does not take it, their addresses are tried in vain after the next start.
             let _ = offload(&*self.world, move || {
                 store.forget(|peer| forgotten.contains(&peer.name))
@@ -85,6 +90,7 @@ impl ClusterNode {
                 .any(|peer| !peer.is_presumed_dead && dead.contains(&peer.name))
         {
             let store = self.store.clone();
+
             // A failed write is repeated with the next one.
             let _ = offload(&*self.world, move || store.mark_presumed_dead(&dead)).await;
         }
@@ -100,10 +106,12 @@ impl ClusterNode {
                     && !peer.is_presumed_dead
                     && (peer.address, peer.generation) == (member.info.address, member.generation)
             };
+
             saved
                 .iter()
                 .any(|peer| peer.name == member.name && is_current(peer))
         };
+
         let mut others = view.alive().filter(|member| member.name != view.me);
         others
             .any(|member| !is_saved(member))
@@ -127,9 +135,11 @@ impl ClusterNode {
                 is_presumed_dead: false,
             })
             .collect();
+
         if peers.is_empty() {
             return false;
         }
+
         let store = self.store.clone();
         let saved = offload(&*self.world, move || store.save_peers(peers)).await;
         if let Err(error) = saved
@@ -143,6 +153,7 @@ impl ClusterNode {
                 ),
             );
         }
+
         true
     }
 }
@@ -158,6 +169,7 @@ fn time_until_due<const COUNT: usize>(
             interval.saturating_sub(now.saturating_duration_since(at))
         })
     };
+
     done.map(until)
         .into_iter()
         .min()
@@ -184,6 +196,7 @@ mod tests {
             let waits = time_until_due(at(now), done.map(|done| (done.map(at), CHECK_INTERVAL)));
             assert_eq!(waits, Duration::from_secs(expected), "{done:?} at {now}");
         }
+
         assert_eq!(
             time_until_due(
                 at(100),

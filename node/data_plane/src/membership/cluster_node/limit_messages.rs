@@ -103,8 +103,10 @@ impl ClusterNode {
                     Some(&from.node),
                 );
             }
+
             return;
         }
+
         let (sender, region) = if message.from.is_empty() || *message.from == *from.node {
             (from.node.clone(), from.region.clone())
         } else {
@@ -112,14 +114,17 @@ impl ClusterNode {
             let Some(sender) = view.members.get(message.from.as_str()) else {
                 return;
             };
+
             // While a neighbour's own link works, no other node may send messages in its name.
             if sender.info.region == self.node_config.region
                 && self.peers.is_peer_alive(&sender.name)
             {
                 return;
             }
+
             (sender.name.clone(), sender.info.region.clone())
         };
+
         let mut message = message;
         let replies =
             self.remote_decisions
@@ -130,6 +135,7 @@ impl ClusterNode {
                 self.limit_message(&sender, region != self.node_config.region, replies),
             );
         }
+
         if let Some(supervision) = self.supervision()
             && !message.items.is_empty()
         {
@@ -154,6 +160,7 @@ impl ClusterNode {
             time_to_full_us: u64::try_from(time_to_full).unwrap_or(u64::MAX),
         };
         let (sender, receiver) = oneshot::channel();
+
         // The caller may have disconnected, and the request with it.
         let then = move |reply| _ = sender.send(reply);
         let (name, in_other_region, item) = match self.remote_decisions.ask(
@@ -172,6 +179,7 @@ impl ClusterNode {
                 item,
             } => (name, in_other_region, item),
         };
+
         let reply = if self.send_limit_message(
             &name,
             self.limit_message(&name, in_other_region, vec![item]),
@@ -180,6 +188,7 @@ impl ClusterNode {
         } else {
             None
         };
+
         match reply {
             Some(Ok(DecisionReply {
                 has_limit: true,
@@ -215,6 +224,7 @@ impl ClusterNode {
                 stamp: window_start.0,
             }),
         };
+
         // This node first. Others take a reset as its word that it has applied it, and believe its
         // next report of the key.
         let own_name = &self.node_config.name;
@@ -225,6 +235,7 @@ impl ClusterNode {
                 .shards
                 .deliver(own_name, &self.node_config.region, message)
         });
+
         while !self
             .limiter
             .has_confirmed_reset(&limit_key, window_start, own_name)
@@ -232,6 +243,7 @@ impl ClusterNode {
         {
             tokio::time::sleep(CONFIRM_CHECK_INTERVAL).await;
         }
+
         // Releases up to 0.1.0 do not confirm, and reset the key again with each message. So the
         // interval doubles.
         let mut resend_at = self.world.now();
@@ -247,12 +259,14 @@ impl ClusterNode {
                         .has_confirmed_reset(&limit_key, window_start, &member.name)
                 })
                 .collect();
+
             if missing.is_empty() || now >= until {
                 return missing
                     .into_iter()
                     .map(|member| member.name.clone())
                     .collect();
             }
+
             if now >= resend_at {
                 resend_at = now + intervals.next_delay();
                 for member in missing {
@@ -261,6 +275,7 @@ impl ClusterNode {
                         member.info.region != self.node_config.region,
                         vec![item],
                     );
+
                     if member.name == self.node_config.name {
                         self.supervision().inspect(|supervision| {
                             supervision.shards.deliver(
@@ -276,6 +291,7 @@ impl ClusterNode {
                     }
                 }
             }
+
             tokio::time::sleep(CONFIRM_CHECK_INTERVAL).await;
         }
     }
@@ -293,6 +309,7 @@ impl ClusterNode {
             items,
             ..LimitMessage::default()
         };
+
         if in_other_region {
             LimitMessage {
                 hops_left: HOPS_MAX,
@@ -314,6 +331,7 @@ impl ClusterNode {
         if self.peers.is_peer_alive(to) {
             return self.peers.send_to_node(to, Frame::Limits(message));
         }
+
         let from = self.node_config.name.to_string();
         let mut relayed = LimitMessage {
             hops_left: HOPS_MAX,
@@ -321,6 +339,7 @@ impl ClusterNode {
             to: to.to_string(),
             ..message.clone()
         };
+
         // A silent link may still deliver. All items but requests for a decision may arrive twice.
         let is_queued = self.peers.send_to_node(to, Frame::Limits(message));
         relayed
@@ -349,6 +368,7 @@ impl ClusterNode {
         if !view.members.contains_key(to) {
             return Vec::new();
         }
+
         let mut routes = lock(&self.message_routes);
         if routes.view != view.version
             || routes
@@ -361,9 +381,11 @@ impl ClusterNode {
                 next: BTreeMap::new(),
             };
         }
+
         if let Some(known) = routes.next.get(to) {
             return known.clone();
         }
+
         let live_peers = self
             .linked_peers()
             .into_iter()
@@ -371,6 +393,7 @@ impl ClusterNode {
             .collect();
         let found = next_hops(&view, &live_peers, to);
         routes.next.insert(to.clone(), found.clone());
+
         found
     }
 }

@@ -21,6 +21,7 @@ impl ClusterNode {
         let is_heard = |member: &&Member| {
             member.name == view.me || member.is_alive() && self.peers.is_peer_alive(&member.name)
         };
+
         let mut heard: Vec<_> = view.of_region(&view.region).filter(is_heard).collect();
         heard.sort_by_key(|member| (member.generation, &member.name));
         heard
@@ -45,6 +46,7 @@ impl ClusterNode {
         let Some(environment) = self.environment() else {
             return;
         };
+
         match LoadMessage::decode(bytes) {
             Some(message) => lock(&environment.load).receive(&from.node, message, self.world.now()),
             None => self.log(

@@ -33,6 +33,7 @@ impl ClusterNode {
                  member"
             ));
         }
+
         if self.cluster_config.tls.is_some() && !request.regions.is_empty() {
             return unfit(
                 "the certificates come from an external CA, so no region has a CA to replace; \
@@ -40,6 +41,7 @@ impl ClusterNode {
                     .into(),
             );
         }
+
         let view = self.operator_view();
         let answered = self.survey(&Question::default(), name).await?.answers;
         let absent = view
@@ -47,6 +49,7 @@ impl ClusterNode {
             .keys()
             .filter(|member| !answered.iter().any(|(name, _)| name == *member))
             .cloned();
+
         let mut survey = self
             .survey(
                 &Question {
@@ -56,6 +59,7 @@ impl ClusterNode {
                 name,
             )
             .await?;
+
         let roles = survey
             .answers
             .iter()
@@ -68,14 +72,17 @@ impl ClusterNode {
                  each, or --no-signer"
             ));
         }
+
         if plan.is_successor() && !request.again {
             return unfit(format!(
                 "{name} was locked out, and a node of that name has joined since; \
                  --again locks that one out too"
             ));
         }
+
         let regions = plan.regions(&request.regions);
         let is_done = plan.is_done() && regions.is_empty();
+
         // A repetition replaces the token key again, because the node may have got another from
         // members that were cut off.
         if request.confirm {
@@ -87,6 +94,7 @@ impl ClusterNode {
                 .iter()
                 .map(|authority| (authority.region.clone(), authority_id(authority)))
                 .collect();
+
             let next = survey.keyring.after_lock_out(
                 plan.lock_outs(&successors),
                 self.new_secret_key(),
@@ -94,15 +102,18 @@ impl ClusterNode {
             );
             self.commit(&survey, next, &authorities)?;
         }
+
         let locked_out = request.confirm || is_done;
         if locked_out {
             survey = self
                 .until_confirmed(KeyPurpose::Token, &Question::default(), name)
                 .await?;
         }
+
         if request.confirm {
             self.forget_when_gone(name).await;
         }
+
         Ok(LockOutReport {
             effects: if is_done {
                 vec![TOKENS_END.into()]
@@ -140,12 +151,14 @@ impl ClusterNode {
         let given = given.ok_or_else(|| {
             KeyringRefusal::Unfit(format!("region {region} needs a new CA; add --root-key"))
         })?;
+
         let own_life = || {
             tls.validity()
                 .not_after
                 .duration_since(tls.validity().not_before)
                 .unwrap_or(NODE_LIFE)
         };
+
         let life = self
             .store
             .region_authority(region)
@@ -156,6 +169,7 @@ impl ClusterNode {
             key: Secret::new(&*given.key),
             life,
         };
+
         let (cluster, wall) = (self.cluster_name(), self.world.wall_time());
         let check = || -> Result<(), Box<dyn Error>> {
             let sample =
@@ -170,11 +184,13 @@ impl ClusterNode {
             )
             .map(drop)?)
         };
+
         check().map_err(|error| {
             KeyringRefusal::Unfit(format!(
                 "the new CA of region {region} cannot be used: {error}"
             ))
         })?;
+
         Ok(authority)
     }
 
@@ -189,6 +205,7 @@ impl ClusterNode {
         {
             tokio::time::sleep(ASK_AGAIN).await;
         }
+
         self.forget(&ForgetRequest::Member(name.into()));
     }
 
@@ -204,12 +221,14 @@ impl ClusterNode {
                  `shoal members` does not list have to join again"
             )
         }));
+
         if self.cluster_config.authority.is_some() {
             effects.push(format!(
                 "the region's Secret gets the new CA, so delete the pod of {name} first, \
                  or it can read that"
             ));
         }
+
         effects
     }
 }

@@ -37,6 +37,7 @@ impl LogFilter {
             .retain(|_, (_, at)| now.saturating_duration_since(*at) < INTERVAL);
         self.lines
             .insert(about.to_string(), (line.to_string(), now));
+
         Some(suppressed)
     }
 }
@@ -80,6 +81,7 @@ mod tests {
                 )
                 .is_some()
         });
+
         assert_eq!(lines.count(), LINES_MAX);
         assert_eq!(filter.lines.len(), LINES_MAX);
         assert_eq!(filter.admit("disk", "full", start + INTERVAL), Some(9_900));

@@ -74,6 +74,7 @@ impl MemberLog {
             .map(|member| (member.name.clone(), (member.liveness, member.generation)))
             .collect();
         let before = std::mem::replace(&mut self.members, state);
+
         if self.unreported_events(now).next().is_none() {
             self.pending = None;
         } else if self.pending.is_none() || before != self.members {
@@ -99,12 +100,14 @@ impl MemberLog {
         if self.next_report_in(now) != Some(Duration::ZERO) {
             return Vec::new();
         }
+
         let mut reports: BTreeMap<MemberEvent, (Duration, Vec<Arc<str>>)> = BTreeMap::new();
         for (name, event, gone_for) in self.unreported_events(latest) {
             let (longest, names) = reports.entry(event).or_default();
             *longest = gone_for.max(*longest);
             names.push(name.clone());
         }
+
         self.pending = None;
         self.reported.clone_from(&self.members);
         let is_first = !std::mem::replace(&mut self.has_reported, true);
@@ -115,6 +118,7 @@ impl MemberLog {
             names,
             is_first,
         };
+
         reports.into_iter().map(report).collect()
     }
 
@@ -156,6 +160,7 @@ impl MemberReport {
         if self.is_first || self.names.len() > EVENTS_MAX {
             return vec![(self.names.join(", "), self.line())];
         }
+
         let text =
             |name: &Arc<str>| line(self.event, self.gone_for, std::slice::from_ref(name), true);
         self.names
@@ -194,6 +199,7 @@ fn event_of(
         }
         _ => return None,
     };
+
     Some((event, Duration::ZERO))
 }
 
@@ -204,6 +210,7 @@ fn line(event: MemberEvent, gone_for: Duration, names: &[Arc<str>], has_reported
     } else {
         ("members", "are", "have")
     };
+
     let more = names.len().saturating_sub(NAMES_MAX);
     let mut named = names
         .iter()
@@ -211,10 +218,12 @@ fn line(event: MemberEvent, gone_for: Duration, names: &[Arc<str>], has_reported
         .map(|name| &**name)
         .collect::<Vec<_>>()
         .join(", ");
+
     if more > 0 {
         named += &format!(" and {more} more");
     }
     let seconds = gone_for.as_secs();
+
     match event {
         MemberEvent::Joined if has_reported => format!("{members} {named} {has} joined"),
         MemberEvent::Joined => format!("sees {} other {members}: {named}", names.len()),
@@ -266,6 +275,7 @@ mod tests {
                     .map(|name| ("eu", *name))
                     .collect();
                 let before = std::mem::replace(&mut view, ClusterView::of("me", &all));
+
                 for (name, member) in names.iter().zip(members.split_whitespace()) {
                     let known = view.members.get_mut(*name).expect("a member");
                     let gone_before = before
@@ -273,6 +283,7 @@ mod tests {
                         .get(*name)
                         .map(|member| member.liveness)
                         .filter(|state| matches!(state, MemberLiveness::Gone { .. }));
+
                     match &member[name.len()..] {
                         "!" => {
                             known.liveness =
@@ -284,6 +295,7 @@ mod tests {
                     }
                 }
             }
+
             log.update(&view, now);
             lines.extend(
                 log.take_reports(now)
@@ -291,6 +303,7 @@ mod tests {
                     .map(|report| format!("{second}: {}", report.line())),
             );
         }
+
         assert_eq!(lines, expected, "{seconds:?}");
     }
 
@@ -304,6 +317,7 @@ mod tests {
                 "23: member b is back after 12 s",
             ],
         );
+
         check(
             &[(0, "b"), (10, "b2"), (20, "b2 c"), (30, "b. c"), (40, "c")],
             &[
@@ -313,6 +327,7 @@ mod tests {
                 "31: member b has left",
             ],
         );
+
         check(
             &[(0, "b"), (10, "b!"), (20, "")],
             &[
@@ -349,10 +364,12 @@ mod tests {
                 "11: members b, c are gone: they no longer respond, and have not left the cluster",
             ],
         );
+
         let names: Vec<String> = (10..60).map(|number| format!("n{number}x")).collect();
         let mut log = MemberLog::default();
         let start = Instant::now();
         let all: Vec<(&str, &str)> = names.iter().map(|name| ("eu", &**name)).collect();
+
         // A new member comes every half second, without end.
         let mut lines = Vec::new();
         for (at, count) in (1..=all.len()).enumerate() {
@@ -360,9 +377,11 @@ mod tests {
             log.update(&ClusterView::of("me", &all[..count]), now);
             lines.extend(log.take_reports(now).iter().map(MemberReport::line));
         }
+
         assert_eq!(lines.len(), 4, "{lines:#?}");
         let mut crowd = MemberLog::default();
         crowd.update(&ClusterView::of("me", &all), start);
+
         let reports = crowd.take_reports(start + QUIET);
         let line = reports[0].line();
         assert!(
@@ -385,6 +404,7 @@ mod tests {
             }
             .events()
         };
+
         let both = [
             ("b".to_string(), "member b has left".to_string()),
             ("c".to_string(), "member c has left".to_string()),

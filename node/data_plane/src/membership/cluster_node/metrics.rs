@@ -28,6 +28,7 @@ impl ClusterNode {
                 .filter(|member| which(&member.liveness))
                 .count() as f64
         };
+
         metrics
             .gauge(&CLUSTER_MEMBERS, &["alive"])
             .set(count_members(|liveness| *liveness == MemberLiveness::Alive));
@@ -36,9 +37,11 @@ impl ClusterNode {
             .set(count_members(|liveness| {
                 matches!(liveness, MemberLiveness::Gone { .. })
             }));
+
         metrics
             .gauge(&CLUSTER_MEMBERS, &["left"])
             .set(count_members(|liveness| *liveness == MemberLiveness::Left));
+
         let reachable = view
             .regions
             .values()
@@ -61,6 +64,7 @@ impl ClusterNode {
             .iter()
             .filter(|(by, _)| alive(by))
             .flat_map(|(_, cells)| matrix.names.iter().zip(cells.iter().flatten()));
+
         let disagree = disagree
             .filter(|(name, cell)| {
                 alive(name) && matches!(cell, Visibility::Gone | Visibility::Unknown)
@@ -81,6 +85,7 @@ impl ClusterNode {
                 .filter(|unlinked| unlinked.node.is_some())
                 .count() as f64,
         );
+
         let offset = links
             .iter()
             .filter_map(|link| link.offset_micros)
@@ -119,6 +124,7 @@ impl ClusterNode {
                 .gauge(&CLUSTER_CERT_NOT_AFTER, &[])
                 .set(seconds as f64);
         }
+
         metrics
             .counter(&CLUSTER_CERT_RENEWALS, &[])
             .raise_to(self.renewals());
@@ -142,6 +148,7 @@ impl ClusterNode {
                     .raise_to(traffic.bytes(kind));
             }
         }
+
         for &reason in Reason::VARIANTS {
             let name = format!("{reason:?}").to_lowercase();
             for (by, refused) in [("here", &counts.refused), ("there", &counts.refused_to_us)] {
@@ -150,6 +157,7 @@ impl ClusterNode {
                     .raise_to(refused.of(reason));
             }
         }
+
         let (traffic, refused) = (self.gossip.traffic(), self.gossip.rejections());
         for (why, count) in [
             ("unknown_kind", counts.skipped.load(Relaxed)),

@@ -41,6 +41,7 @@ impl ClusterNode {
         if remembered.missing().next().is_none() {
             return MissedNodes::default();
         }
+
         drop(remembered);
         let view = self.gossip.view();
         let remembered = self.remembered_peers(&view);
@@ -49,10 +50,12 @@ impl ClusterNode {
             .map(|peer| &peer.region)
             .filter(|region| !view.regions.contains_key(*region))
             .collect();
+
         let in_region = remembered
             .missing()
             .filter(|peer| peer.region == view.region && !peer.is_presumed_dead)
             .count();
+
         MissedNodes {
             in_region,
             regions: regions.len(),
@@ -67,6 +70,7 @@ impl ClusterNode {
                 .gossip
                 .is_forgotten(&peer.name, &peer.region, peer.generation)
         });
+
         remembered
     }
 
@@ -78,6 +82,7 @@ impl ClusterNode {
             ForgetScope::Member(name) => peer.name == *name,
             ForgetScope::Region(region) => peer.region == *region,
         };
+
         // Other nodes may remember a later generation, which began before it was last seen.
         let latest = self
             .remembered_peers(&self.gossip.view())
@@ -85,6 +90,7 @@ impl ClusterNode {
             .filter(is_meant)
             .map(|peer| peer.generation.max(peer.seen))
             .max();
+
         latest
             .inspect(|generation| self.gossip.forget_unseen(scope, *generation))
             .is_some()
@@ -107,9 +113,11 @@ impl ClusterNode {
                     remembered.survivor(&view),
                 )
             };
+
             if missing.is_empty() {
                 return;
             }
+
             if let Some(survivor) = survivor
                 && !has_asked
                 && let Ok(page) = self
@@ -123,6 +131,7 @@ impl ClusterNode {
                 has_asked = true;
                 continue;
             }
+
             if !has_logged && self.world.now() >= self.known_at_start.1 + LOGGED_AFTER {
                 has_logged = true;
                 let names = missing.join(", ");
@@ -130,6 +139,7 @@ impl ClusterNode {
                     "members that this node knew before it started do not respond: {names}"
                 );
                 self.log("missing members", &line);
+
                 self.add_event(Event::new(
                     EventKind::Member,
                     "missing",
@@ -138,6 +148,7 @@ impl ClusterNode {
                     self.world.wall_time(),
                 ));
             }
+
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -154,6 +165,7 @@ impl ClusterNode {
             .any(|peer| !peer.is_former && is_former(peer))
         {
             let store = self.store.clone();
+
             // A failed write is repeated with the next one.
             let _ = offload(&*self.world, move || store.mark_former(is_former)).await;
         }

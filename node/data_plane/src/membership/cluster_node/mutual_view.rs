@@ -28,6 +28,7 @@ pub(super) fn matches_page(view: &ClusterView, page: &Value) -> bool {
     let Some(page) = read_seen_members(page) else {
         return false;
     };
+
     // Earlier releases list no generations.
     let generation = |name: &str| page.generations.get(name).copied();
     let own_generation = view.members.get(&view.me).map(|me| me.generation);

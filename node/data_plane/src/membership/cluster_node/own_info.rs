@@ -24,6 +24,7 @@ impl ClusterNode {
                     published = Some(info);
                 }
             }
+
             tokio::time::sleep(PUBLISH_INTERVAL).await;
         }
     }
@@ -41,6 +42,7 @@ impl ClusterNode {
                 let here = |located: &LocatedEndpoint| {
                     located.endpoint.locality(&snapshot.gateway.node) != Locality::Elsewhere
                 };
+
                 let ours = || {
                     endpoints
                         .located
@@ -48,6 +50,7 @@ impl ClusterNode {
                         .zip(&endpoints.upstreams)
                         .filter(|(located, _)| here(located))
                 };
+
                 let usable = ours()
                     .filter(|(_, upstream)| upstream.load.is_serving(now))
                     .count();
@@ -63,6 +66,7 @@ impl ClusterNode {
             // A region reports only its own endpoints.
             .filter(|(_, summary): &(Arc<str>, ServiceHealth)| summary.total > 0)
             .collect::<BTreeMap<_, _>>();
+
         // In steps of ten percent, because each change is sent to all members.
         let share =
             environment.connections.total() * 10 / snapshot.gateway.node.max_connections.max(1);
@@ -75,6 +79,7 @@ impl ClusterNode {
             configuration,
             self.state(),
         );
+
         MemberInfo {
             load,
             health,

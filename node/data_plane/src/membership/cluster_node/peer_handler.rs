@@ -47,6 +47,7 @@ impl PeerHandler for ClusterPeerHandler {
         let Some(cluster_node) = self.0.upgrade() else {
             return;
         };
+
         match frame {
             Frame::Gossip { ring, bytes } => {
                 let sender = GossipSender {
@@ -88,6 +89,7 @@ impl PeerHandler for ClusterPeerHandler {
         let Some(cluster_node) = self.0.upgrade() else {
             return Vec::new();
         };
+
         cluster_node
             .gossip
             .view()
@@ -101,6 +103,7 @@ impl PeerHandler for ClusterPeerHandler {
         let Some(cluster_node) = self.0.upgrade() else {
             return;
         };
+
         cluster_node.update_linked_peers();
         if let LinkEndReason::Malformed(why) = why {
             cluster_node.log(
@@ -128,16 +131,19 @@ impl PeerHandler for ClusterPeerHandler {
             cluster_node.node_name(),
             cluster_node.world.now(),
         );
+
         if refused.reason == Reason::Secrets
             || cluster_node.tls().is_some_and(|tls| tls.is_locked_out())
         {
             cluster_node.keyring_mismatch.notify_one();
         }
+
         let name = refused
             .node
             .as_deref()
             .map(|node| format!("{node} at "))
             .unwrap_or_default();
+
         let address = refused.address;
         let verb = if refused.by_us {
             "is refused here"
@@ -145,6 +151,7 @@ impl PeerHandler for ClusterPeerHandler {
             "refuses this node"
         };
         let text = format!("{verb}: {}", refused.message);
+
         // Incoming connections have another source port each time, so that the port is not part of
         // the key.
         cluster_node.log_as(
@@ -214,14 +221,17 @@ impl GossipTransport for LinkGossipTransport {
         let Some(cluster_node) = self.0.upgrade() else {
             return;
         };
+
         let framed = match ring {
             gossip::RingScope::Region => Ring::Region,
             gossip::RingScope::World => Ring::World,
         };
+
         let address = match to {
             GossipDestination::Member(address) => Some(address),
             GossipDestination::Anyone => cluster_node.random_peer(ring),
         };
+
         if let Some(address) = address {
             // Without a link the message is lost, and later ones contain the same.
             let _ = cluster_node.peers.send_to_address(
@@ -248,6 +258,7 @@ impl ClusterNode {
         peers.retain(|peer| {
             (peer.region == self.node_config.region) == (ring == gossip::RingScope::Region)
         });
+
         let at = usize::try_from(self.world.random_u64() % peers.len().max(1) as u64)
             .unwrap_or_default();
         peers.get(at).map(|peer| peer.address)
@@ -284,12 +295,14 @@ impl ClusterNode {
         if *ask.to == *self.node_config.name {
             return self.own_page(ask).await;
         }
+
         let Some(hops_left) = ask.hops_left.min(HOPS).checked_sub(1) else {
             return to_peer_reply(MemberApiReply::Unreachable {
                 why: "there is no route to it".into(),
                 gone: None,
             });
         };
+
         match self
             .forward_ask(
                 Some(from),
@@ -330,6 +343,7 @@ impl ClusterNode {
                 Err(unreachable) => last = unreachable,
             }
         }
+
         Err(last)
     }
 
@@ -340,72 +354,86 @@ impl ClusterNode {
                 gone: None,
             })
         };
+
         let Some(environment) = self.environment() else {
             return unreachable("the node is starting");
         };
+
         if let Some(page) = ask.path.strip_prefix(record_sync::PAGE_PREFIX) {
             return reply_with(
                 record_sync::page(&environment.records, &*self.world, page, &ask.query).await,
             );
         }
+
         if let Some(page) = ask.path.strip_prefix(document_api::PAGE_PREFIX) {
             let Some(pages) = environment.document_api.upgrade() else {
                 return unreachable("the node ends");
             };
             return reply_with(pages.page(page.into(), ask.query).await);
         }
+
         if ask.path == record_sync::CONFIRMATION_PATH {
             return reply_with(
                 self.confirmation_page(&environment.records, &ask.query)
                     .await,
             );
         }
+
         if ask.path == keyring_survey::PAGE_PATH {
             return reply_with(self.survey_page(&ask.query).await);
         }
         if ask.path == record_search::PAGE_PATH {
             return reply_with(record_search::page(self));
         }
+
         if ask.path == issuer_keys::PAGE_PATH {
             return reply_with(
                 issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await,
             );
         }
+
         if ask.path == session_refreshes::PAGE_PATH {
             return reply_with(session_refreshes::page(environment, &ask.query).await);
         }
         if ask.path == purge_messages::PAGE_PATH {
             return reply_with(Some(self.purge_page(&ask.query).await));
         }
+
         if ask.path == super::charged_work::PAGE_PATH {
             return reply_with(super::charged_work::page(
                 &environment.charged_work,
                 &ask.query,
             ));
         }
+
         if ask.path == queue_commands::PAGE_PATH {
             return reply_with(queue_commands::page(&environment.queue_commands, &ask.query).await);
         }
+
         if ask.path == drain_requests::PAGE_PATH {
             return reply_with(
                 drain_requests::page(&environment.drain_requests, &*self.world, &ask.query).await,
             );
         }
+
         if ask.path == suspect_endpoints::PAGE_PATH {
             return reply_with(suspect_endpoints::page(environment, &ask.query));
         }
+
         if ask.path == usage_peers::PAGE_PATH {
             let Some(usage) = environment.usage.upgrade() else {
                 return unreachable("the node ends");
             };
             return reply_with(usage.answer(&ask.query).await);
         }
+
         if ask.path == quota_fetch::PAGE_PATH {
             return reply_with(quota_fetch::page(self, &ask.query).await);
         }
         let Some(pages) = environment.admin_api.upgrade() else {
             return unreachable("the node ends");
         };
+
         let request_id = RequestId::new(
             self.world.wall_time(),
             [self.world.random_u64(), self.world.random_u64()],
@@ -415,6 +443,7 @@ impl ClusterNode {
             .headers()
             .get(http::header::CONTENT_TYPE)
             .and_then(|value| value.to_str().ok());
+
         AskReply {
             status: response.status().as_u16().into(),
             content_type: content_type.unwrap_or_default().to_string(),
@@ -432,6 +461,7 @@ impl ClusterNode {
         // request.
         request.hops_left = request.hops_left.min(super::certificate::HOPS);
         let certificate_request = CertificateRequest::from_wire(&request)?;
+
         // A forwarded request has the member that forwarded it as `from`, so only whether there is
         // a certificate can be checked here.
         if let (EnrolmentProof::Renewal { .. }, None) = (&certificate_request.proof, &from) {
@@ -440,6 +470,7 @@ impl ClusterNode {
                 "a certificate can be renewed only over a connection that it authenticates",
             ));
         }
+
         let enrolled = offload(&*self.world, {
             let cluster_node = self.clone();
             move || {
@@ -449,6 +480,7 @@ impl ClusterNode {
                         .get(name)
                         .is_some_and(|member| member.is_alive())
                 };
+
                 cluster_node.enrolment.enrol(
                     &certificate_request,
                     alive,
@@ -457,6 +489,7 @@ impl ClusterNode {
             }
         })
         .await;
+
         let grant = match enrolled {
             Ok(grant) => grant,
             Err(EnrolRefusal::NoSigner { .. }) if request.hops_left > 0 => {
@@ -464,12 +497,14 @@ impl ClusterNode {
             }
             Err(no) => return Err(no.to_wire()),
         };
+
         let view = self.gossip.view();
         let peers = view
             .alive()
             .map(|member| member.info.address.to_string())
             .take(SIGNERS_ASKED_MAX * 8)
             .collect();
+
         Ok(grant.to_wire(&self.cluster_config.name, peers))
     }
 
@@ -484,12 +519,14 @@ impl ClusterNode {
             .into_iter()
             .filter(|name| Some(name) != from.as_ref())
             .collect();
+
         let in_other_region = |name: &Arc<str>| {
             view.members
                 .get(name)
                 .is_none_or(|member| *member.info.region != *request.region)
         };
         candidates.sort_by_key(|name| (in_other_region(name), name.clone()));
+
         let mut last = refusal(
             Reason::Unable,
             format!(
@@ -497,6 +534,7 @@ impl ClusterNode {
                 request.region
             ),
         );
+
         for name in candidates.into_iter().take(SIGNERS_ASKED_MAX) {
             let passed = EnrolRequest {
                 hops_left: request.hops_left - 1,
@@ -520,6 +558,7 @@ impl ClusterNode {
                 Err(_) => {}
             }
         }
+
         Err(last)
     }
 
@@ -532,6 +571,7 @@ impl ClusterNode {
             }
             _ => None,
         };
+
         MemberApiReply::Unreachable {
             why: why.to_string(),
             gone,

@@ -65,6 +65,7 @@ impl ClusterNode {
             .iter()
             .filter(|(revision, _)| !revision.is_empty())
             .max_by_key(|(_, members)| members.len());
+
         if let (Some((usual, _)), Some(own)) = (most, view.members.get(&view.me))
             && *own.info.configuration != **usual
             && !own.info.configuration.is_empty()
@@ -98,6 +99,7 @@ impl ClusterNode {
             {
                 continue;
             }
+
             let failure = failures
                 .iter()
                 .find(|failure| failure.node.as_ref() == Some(&name));
@@ -124,6 +126,7 @@ fn judge_clock(mut offsets: Vec<(Arc<str>, i64)>) -> Option<(ProblemKind, String
         _ if apart >= CLOCK_DIFFERS => ProblemKind::ClockDiffers,
         _ => return None,
     };
+
     let apart = format_duration(Duration::from_secs(apart.as_secs_f64().round() as u64));
     Some((
         kind,
@@ -148,6 +151,7 @@ mod tests {
                     .collect(),
             )
         };
+
         assert_eq!(
             judged(&[7_200]),
             Some((

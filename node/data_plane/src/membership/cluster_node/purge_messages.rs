@@ -33,6 +33,7 @@ impl ClusterNode {
                 .environment()
                 .map(|environment| environment.snapshot.changes());
             self.push_purges();
+
             // Peers hear of a new cache at once: their writes have to purge it.
             let caches = self.known_caches();
             if self.world.now() >= tell_at || caches != told {
@@ -40,10 +41,12 @@ impl ClusterNode {
                 self.tell_purge_positions(self.linked_peers().iter().map(|peer| &**peer));
                 (tell_at, told) = (self.world.now() + POSITIONS_INTERVAL, caches);
             }
+
             let paused = async {
                 sleep(PUSH_INTERVAL).await;
                 let _ = timeout(tell_at.saturating_duration_since(self.world.now()), grown).await;
             };
+
             tokio::select! {
                 biased;
                 Some(()) = async { revisions?.changed().await.ok() } => {}
@@ -72,9 +75,11 @@ impl ClusterNode {
         else {
             return;
         };
+
         if pushed.to_region.is_empty() && pushed.to_other_regions.is_empty() {
             return;
         }
+
         let [to_region, to_others] = [pushed.to_region, pushed.to_other_regions]
             .map(|it| it.iter().map(PurgeMessage::encode).collect::<Vec<_>>());
         for link in self.peers.links() {
@@ -83,6 +88,7 @@ impl ClusterNode {
             } else {
                 &to_others
             };
+
             // What is lost is sent again when the peer tells its positions.
             for bytes in messages.iter() {
                 self.peers
@@ -101,6 +107,7 @@ impl ClusterNode {
         if !is_concerned {
             return;
         }
+
         let Some(mut message) = self
             .cache
             .logs()
@@ -108,9 +115,11 @@ impl ClusterNode {
         else {
             return;
         };
+
         if let PurgeMessage::Positions(positions) = &mut message {
             OtherCaches::add_to(positions, &self.known_caches());
         }
+
         let bytes = message.encode();
         for peer in peers {
             self.peers.send_to_node(peer, Frame::Purges(bytes.clone()));
@@ -124,6 +133,7 @@ impl ClusterNode {
                 &format!("{} sent an invalid message about purges", from.node),
             );
         };
+
         self.has_purging_peers.store(true, Relaxed);
         if let PurgeMessage::Positions(positions) = &message {
             let mut others = lock(&self.other_caches);
@@ -132,6 +142,7 @@ impl ClusterNode {
                 self.cache.logs_grown.notify_waiters();
             }
         }
+
         for reply in self
             .cache
             .receive_purges(message, from.region != self.node_config.region)
@@ -150,6 +161,7 @@ impl ClusterNode {
             query: format!("{}&{}", position.log, position.next),
             hops_left: HOPS,
         };
+
         match timeout(
             CONFIRM_WAIT + Duration::from_millis(500),
             self.ask_with_retries(ask),
@@ -174,6 +186,7 @@ impl ClusterNode {
                 next: next.parse().ok()?,
             })
         });
+
         match position {
             Some(position)
                 if timeout(CONFIRM_WAIT, self.cache.reach(position))

@@ -39,6 +39,7 @@ impl ClusterNode {
         if backlog == records.backlog_of(&backlog.node) {
             return Ok(());
         }
+
         let records = records.clone();
         offload(&*self.world, move || records.write_backlog(backlog))
             .await

@@ -53,6 +53,7 @@ pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes
             rows.extend(limiter.quota_rows_for_peer(&me, next));
             next += 1;
         }
+
         rows.truncate(ROWS_MAX);
         let mut page = BytesMut::new();
         page.put_u8(next as u8);
@@ -60,6 +61,7 @@ pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes
         page.put_slice(&QuotaRow::write_all(&rows));
         page.freeze()
     };
+
     Some(offload(&*cluster_node.world, page).await)
 }
 
@@ -79,11 +81,13 @@ impl ClusterNode {
             // This is the first node of its cluster.
             return;
         }
+
         // First, because the caller may stop waiting before the views agree.
         self.fetch_quotas().await;
         self.wait_for_mutual_view().await;
         self.limiter
             .count_with(&self.gossip.view(), self.world.now());
+
         // Peers have not reported to this node what they admitted meanwhile.
         for peer in self.linked_peers() {
             self.fetch_quotas_from(&peer).await;
@@ -98,11 +102,13 @@ impl ClusterNode {
                 .into_iter()
                 .map(|link| (link.peer.node.clone(), link.peer.generation))
                 .collect();
+
             let view = self.gossip.view();
             if !mutual_view::matches_links(&view, &linked) {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
+
             let answers = self.ask_all_members(SEES_PATH, "").await;
             if answers.iter().all(|answer| {
                 answer
@@ -112,6 +118,7 @@ impl ClusterNode {
             }) {
                 return;
             }
+
             tokio::time::sleep(RETRY_INTERVAL.max(INTERVAL_PER_MEMBER * answers.len() as u32))
                 .await;
         }
@@ -131,6 +138,7 @@ impl ClusterNode {
                     results.insert(peer.clone(), result);
                 }
             }
+
             let knows = results
                 .values()
                 .any(|result| *result == PeerQuotas::Received);
@@ -160,13 +168,16 @@ impl ClusterNode {
                 // is used.
                 return Some(PeerQuotas::Received);
             };
+
             if usize::from(*then) <= next {
                 return None;
             }
+
             next = usize::from(*then);
             if *is_starting != 0 {
                 result = PeerQuotas::StillStarting;
             }
+
             if let Some(rows) = QuotaRow::read_all(rows) {
                 let limiter = self.limiter.clone();
                 let world = self.world.clone();
@@ -178,6 +189,7 @@ impl ClusterNode {
                 .await;
             }
         }
+
         Some(result)
     }
 }

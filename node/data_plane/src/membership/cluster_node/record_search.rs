@@ -40,6 +40,7 @@ impl ClusterNode {
             .into_iter()
             .filter(|name| self.peers.is_peer_alive(name))
             .collect();
+
         for depth in 0..DEPTH_MAX {
             let before = states.len();
             let asking: Vec<_> = names
@@ -51,11 +52,13 @@ impl ClusterNode {
                 .collect()
                 .await;
             states.extend(answers.into_iter().flatten());
+
             match next_step(&states) {
                 FirstSyncStep::Ask(more) if depth == 0 || states.len() > before => names = more,
                 _ => break,
             }
         }
+
         next_step(&states)
     }
 
@@ -66,6 +69,7 @@ impl ClusterNode {
             query: String::new(),
             hops_left: HOPS,
         };
+
         // A peer can be asked before gossip lists it.
         let asking = async {
             if self.peers.is_peer_alive(&name) {
@@ -74,6 +78,7 @@ impl ClusterNode {
                 self.forward_ask(None, ask).await
             }
         };
+
         match tokio::time::timeout(REPLY_TIMEOUT + self.extra_answer_time, asking)
             .await
             .ok()?
@@ -107,6 +112,7 @@ impl ClusterNode {
         let failed_links = self.peers.failed_links();
         let mut names = self.linked_peers();
         names.extend(view.alive().map(|member| member.name.clone()));
+
         let mut unreached = seeds.failures;
         for address in seeds.addresses {
             if let Some(name) = self.peers.node_at(address) {
@@ -121,6 +127,7 @@ impl ClusterNode {
                 ));
             }
         }
+
         // A DNS name lists all nodes of this region that still exist. Without one, any member that
         // is gone may come back with the records.
         let is_listed = self
@@ -128,6 +135,7 @@ impl ClusterNode {
             .join
             .iter()
             .any(|seed| !matches!(seed, SeedAddress::Host { .. }));
+
         let known = self.operator_view();
         let gone = known
             .members
@@ -137,9 +145,11 @@ impl ClusterNode {
             gone.filter(|member| !is_listed || member.info.region != view.region)
                 .map(|member| member.name.to_string()),
         );
+
         if unreached.is_empty() && names.len() == 1 && self.store.join_token_number().is_some() {
             unreached.push("the cluster that it has joined".into());
         }
+
         if unreached.is_empty() {
             Ok(names)
         } else {

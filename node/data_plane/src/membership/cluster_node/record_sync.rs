@@ -99,6 +99,7 @@ impl ClusterNode {
                 batch,
             });
         }
+
         drop(waiting);
         self.record_sync.some.notify_one();
     }
@@ -129,6 +130,7 @@ impl ClusterNode {
         let Some(environment) = self.environment() else {
             return;
         };
+
         let root = environment.records.root();
         let batches = batches(sent, BATCH_MAX);
         let is_large = batches.iter().map(Bytes::len).sum::<usize>() > PUSHED_FAR_MAX;
@@ -137,6 +139,7 @@ impl ClusterNode {
                 self.send_root(&link.peer.node);
                 continue;
             }
+
             for batch in &batches {
                 // If the link has no room, the hashes differ and the peer fetches the records.
                 self.peers.send_to_node(
@@ -157,6 +160,7 @@ impl ClusterNode {
             return "the node has not started".into();
         };
         let records = &environment.records;
+
         // Side by side, so that a revocation does not wait for a long comparison.
         match tokio::join!(
             self.merge_batches(records),
@@ -180,9 +184,11 @@ impl ClusterNode {
                 self.record_sync.some.notified().await;
                 continue;
             };
+
             if !batch.is_empty() {
                 self.merge_records(records, &from, &region, batch).await;
             }
+
             self.record_sync
                 .differing()
                 .update(from, records.root(), root, self.world.now());
@@ -205,11 +211,13 @@ impl ClusterNode {
                 let _ = tokio::time::timeout(wait, self.record_sync.root_received.notified()).await;
                 continue;
             };
+
             let result = self.fetch_missing(records, &peer).await;
             if self.peers.linked_peer(&peer).is_none() {
                 self.record_sync.differing().forget(&peer);
                 continue;
             }
+
             if let Err(why) = &result {
                 self.log_as(
                     &format!("records {peer}"),
@@ -219,6 +227,7 @@ impl ClusterNode {
                     ),
                 );
             }
+
             // The peer may lack records of this node.
             self.send_root(&peer);
             self.record_sync
@@ -285,6 +294,7 @@ impl ClusterNode {
                 .peers
                 .linked_peer(from)
                 .is_none_or(|peer| peer.protocol < PROTOCOL_TWO_WAY);
+
         let result = offload_in_order(&*self.world, WorkQueue::Records, {
             let records = records.clone();
             move || {
@@ -296,10 +306,12 @@ impl ClusterNode {
             }
         })
         .await;
+
         if result.refused > 0 {
             self.record_sync
                 .refused
                 .fetch_add(result.refused as u64, Relaxed);
+
             let why = result
                 .why
                 .map_or_else(|| "it is not a record".into(), |why| why.to_string());
@@ -309,11 +321,14 @@ impl ClusterNode {
             );
             self.log_as(&format!("refused records {from}"), "", &line);
         }
+
         self.send_records_to(&result.missing_at_sender, |peer| peer.node == *from);
+
         // What a new node fetches is not new to the others.
         if !result.changed.is_empty() && !records.is_incomplete() {
             self.forward_records(&result.changed, from, region);
         }
+
         result
     }
 
@@ -326,9 +341,11 @@ impl ClusterNode {
                 .get(from)
                 .is_some_and(|row| row.lacks_link_to(&peer.node))
         };
+
         self.send_records_to(changed, |peer| {
             *peer.node != *from && (*peer.region != *region || is_unreached(peer))
         });
+
         // The links within another region are not known here.
         if *region != *view.region {
             for link in self

@@ -36,6 +36,7 @@ async fn with_retries<F: Future<Output = Result<AskReply, PeerCallError>>>(
             Err(_) => tokio::time::sleep(pauses.next_delay()).await,
         }
     }
+
     ask().await
 }
 

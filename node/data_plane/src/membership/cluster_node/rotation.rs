@@ -43,11 +43,13 @@ impl ClusterNode {
             survey,
             steps: Vec::new(),
         };
+
         if request.confirm {
             rotation
                 .run(use_of_old_key(purpose, gateway).is_none())
                 .await?;
         }
+
         Ok(RotationReport {
             effects,
             active: rotation.survey.keyring.active_key_id(purpose).to_string(),
@@ -68,12 +70,14 @@ impl Rotation<'_> {
         let purpose = self.purpose;
         self.confirm(&Question::default()).await?;
         self.drop_credentials().await?;
+
         let first = self.next_step();
         match first {
             RotationStep::Use(id) => self.activate(id, may_remove_at_once).await?,
             RotationStep::Remove(_) => self.remove_old_keys().await?,
             RotationStep::Add | RotationStep::Wait { .. } => {}
         }
+
         if first == RotationStep::Add || self.request.new {
             if self.survey.keyring.ids(purpose).count() == KEYS_MAX {
                 let why = format!(
@@ -82,6 +86,7 @@ impl Rotation<'_> {
                 );
                 return Err(KeyringRefusal::Unfit(why));
             }
+
             let key = self.node.new_secret_key();
             let id = key.id();
             self.step(format!("added {purpose} key {id}"), |keyring| {
@@ -90,6 +95,7 @@ impl Rotation<'_> {
             .await?;
             self.activate(id, may_remove_at_once).await?;
         }
+
         if self.request.end_tokens {
             let keys = self
                 .node
@@ -102,6 +108,7 @@ impl Rotation<'_> {
             )
             .await?;
         }
+
         Ok(())
     }
 
@@ -115,6 +122,7 @@ impl Rotation<'_> {
             keyring.activate(purpose, id)
         })
         .await?;
+
         if may_remove_at_once {
             self.remove_old_keys().await
         } else {
@@ -143,6 +151,7 @@ impl Rotation<'_> {
             .node
             .until_confirmed(self.purpose, question, "")
             .await?;
+
         let missing = &self.survey.missing;
         let may_go_on =
             missing.is_empty() || self.request.accept_missing && !self.node.is_any_alive(missing);
@@ -166,6 +175,7 @@ impl Rotation<'_> {
         self.node.commit(&self.survey, next, &[])?;
         self.steps.push(text);
         self.confirm(&Question::default()).await?;
+
         if self.survey.keyring.changed_at(self.purpose) == changed_at {
             Ok(())
         } else {
@@ -183,6 +193,7 @@ impl Rotation<'_> {
                 .await?;
             }
         }
+
         Ok(())
     }
 
@@ -192,6 +203,7 @@ impl Rotation<'_> {
         if !self.survey.missing.is_empty() || self.dependents().iter().any(|key| key.pepper == id) {
             return Ok(false);
         }
+
         let rotated = self.node.pepper_rotated_at();
         self.node.send_records(
             &self
@@ -199,11 +211,13 @@ impl Rotation<'_> {
                 .with_records(move |records| records.move_private_keys(&[id], rotated))
                 .await?,
         );
+
         self.confirm(&Question {
             peppers: vec![id],
             ..Question::default()
         })
         .await?;
+
         Ok(self.survey.missing.is_empty())
     }
 
@@ -211,12 +225,14 @@ impl Rotation<'_> {
         let Some(seen) = self.request.drop_credentials else {
             return Ok(());
         };
+
         self.node.until_used_keys_have_moved().await;
         let ids: Vec<_> = self
             .dependents()
             .iter()
             .map(|key| key.id.record_id())
             .collect();
+
         if ids.len() as u64 != seen {
             let why = format!(
                 "{} credentials need an old pepper, not {seen}; without --yes, the command lists \
@@ -225,6 +241,7 @@ impl Rotation<'_> {
             );
             return Err(KeyringRefusal::Unfit(why));
         }
+
         self.end(RecordKind::API_KEY, ids, "credentials").await
     }
 
@@ -253,6 +270,7 @@ fn use_of_old_key(purpose: KeyPurpose, gateway: &GatewayConfig) -> Option<&'stat
         .queues
         .iter()
         .filter(|queue| !matches!(queue.config.store, QueueStore::Disk { .. }));
+
     match purpose {
         KeyPurpose::Pepper
             if gateway
@@ -292,6 +310,7 @@ fn effects(
         ],
         KeyPurpose::Token => &["all join tokens end"],
     };
+
     let of_imports = (purpose == KeyPurpose::Pepper).then_some(
         "an import may bring revoked keys back, unless it was repeated since the rotation",
     );
@@ -299,12 +318,14 @@ fn effects(
         .into_iter()
         .chain(of_imports)
         .map(|it| format!("when the old key is removed, {it}"));
+
     let of_tokens = request
         .end_tokens
         .then(|| "all tokens from /auth end, and clients have to fetch new ones".to_string());
     let of_memory = gateway.node.state_dir.is_none().then(|| {
         "without a `state_dir` at any member, the new key is lost when all of them stop".to_string()
     });
+
     of_new_key
         .iter()
         .map(ToString::to_string)

@@ -61,6 +61,7 @@ impl ClusterNode {
                     .ok(),
             }
         };
+
         self.keyring()
             .filter(Keyring::has_history)
             .is_some_and(|ours| configured().is_some_and(|it| it.merged(&ours) != it))
@@ -71,6 +72,7 @@ impl ClusterNode {
             return;
         };
         let mut pauses = Backoff::new(TICK, RETRY_MAX);
+
         // The mounted file follows the Secret only after a while.
         let mut written = None;
         loop {
@@ -88,6 +90,7 @@ impl ClusterNode {
                     .map(|error| error.to_string());
                 written = failure.is_none().then_some((keyring, now));
             }
+
             if failure.is_none() {
                 pauses.reset();
             }
@@ -106,6 +109,7 @@ impl ClusterNode {
             BASE64.decode(object["data"]["region"].as_str().unwrap_or_default())?,
         )?
         .parse()?;
+
         let (ours, tls) = self
             .keyring()
             .zip(self.tls())
@@ -113,6 +117,7 @@ impl ClusterNode {
         if !found.authority.chain.ends_with(&*tls.roots()) {
             return Err("it belongs to another root CA".into());
         }
+
         let keyring = found.keyring.merged(&ours);
         if keyring != found.keyring {
             let authority = valid_authorities(
@@ -127,6 +132,7 @@ impl ClusterNode {
             object["data"]["region"] = BASE64.encode(next.reveal().reveal()).into();
             api.replace(&secret.path, &object).await?;
         }
+
         Ok(())
     }
 
@@ -139,12 +145,14 @@ impl ClusterNode {
                 } else {
                     "secrets"
                 };
+
                 format!(
                     "replace the content of [cluster] {key} by the output of `shoal keyring export`"
                 )
             }
             _ => return,
         };
+
         found.add(ProblemKind::SecretOutdated, self.node_name(), cause);
     }
 }

@@ -38,23 +38,27 @@ impl ClusterNode {
                 .filter(|seed| !known.contains(seed))
                 .take(SEEDS_MAX)
                 .collect();
+
             // Without a certificate every attempt fails, and delays the first one that could
             // succeed.
             if self.has_joined() {
                 self.peers.dial_seeds(unknown);
             }
+
             let mut changes = self.peers.changes();
             let wait = if self.peers.links().is_empty() || self.first_sync.is_pending() {
                 SEEK_INTERVAL
             } else {
                 SEEK_INTERVAL_LINKED
             };
+
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 // The interval depends on whether there is a link.
                 _ = changes.changed() => {}
                 () = self.seek_now.notified() => {}
             }
+
             tokio::time::sleep(PUBLISH_INTERVAL).await;
         }
     }
@@ -67,6 +71,7 @@ impl ClusterNode {
         let configured = self.resolve_seeds(&self.cluster_config.join).await;
         found.extend(&configured.addresses);
         *lock(&self.resolved_seeds) = Some(configured);
+
         let is_alone = self.peers.links().is_empty();
         let departed = lock(&self.departed).clone();
         let stored = self
@@ -75,6 +80,7 @@ impl ClusterNode {
             .into_iter()
             .filter(|peer| is_alone || !departed.contains(&peer.name));
         found.extend(stored.map(|peer| peer.address));
+
         let us = self.peers.me().address;
         let mut once = BTreeSet::new();
         found.retain(|address| *address != us && once.insert(*address));
@@ -91,6 +97,7 @@ impl ClusterNode {
                         &format!("seed {seed}"),
                         &format!("no node is found at {seed}: {why}"),
                     );
+
                     // The name of a single host may be missing only while that host is down.
                     if why.kind() == io::ErrorKind::NotFound
                         && !matches!(seed, SeedAddress::Host { .. })
@@ -102,6 +109,7 @@ impl ClusterNode {
                 }
             }
         }
+
         resolved
     }
 

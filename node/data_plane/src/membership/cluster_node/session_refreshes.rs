@@ -29,9 +29,11 @@ pub(super) async fn page(environment: &MemberEnvironment, query: &str) -> Option
         .named(&order.provider)?
         .login
         .clone();
+
     if *login.policy.issuer != order.issuer {
         return None;
     }
+
     login
         .refresh(order, &environment.outbound, None)
         .json()
@@ -54,6 +56,7 @@ impl RefreshingMember for ClusterNode {
                 query,
                 hops_left: super::peer_handler::HOPS,
             };
+
             match tokio::time::timeout(REPLY_TIMEOUT, self.forward_ask(None, ask)).await {
                 Ok(Ok(AskReply {
                     status: 200, body, ..

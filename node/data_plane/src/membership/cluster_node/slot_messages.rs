@@ -25,12 +25,14 @@ impl ClusterNode {
                     .chain(gateway.queues.iter().flat_map(|queue| &queue.route.limits))
                     .any(is_shared)
             });
+
             // A node without such limits only forwards, and only if no other peer does.
             let interval = if has_limits {
                 SLOT_ROUND_INTERVAL
             } else {
                 REPEAT_INTERVAL
             };
+
             for _ in 0..REPEAT_INTERVAL.as_millis() / interval.as_millis() {
                 self.send_slots(has_limits);
                 tokio::time::sleep(interval).await;
@@ -57,6 +59,7 @@ impl ClusterNode {
             |member| self.cached_next_hops(member),
             now,
         );
+
         for (peer, items) in frames {
             // Lost items are repeated.
             self.peers.send_to_node(&peer, Frame::Slots(items));

@@ -23,6 +23,7 @@ impl ClusterNode {
         else {
             return;
         };
+
         loop {
             suspects.added.notified().await;
             for some in suspects
@@ -35,6 +36,7 @@ impl ClusterNode {
                 let reports: Vec<_> = others
                     .map(|member| self.ask_member(member.name.clone(), PAGE_PATH, &query))
                     .collect();
+
                 // A member that misses the report notices by its own requests and probes.
                 futures_util::stream::iter(reports)
                     .buffer_unordered(MEMBERS_AT_ONCE)
@@ -58,6 +60,7 @@ pub(super) fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes
         let Some(live) = snapshot.service(&config::ServiceName::new(service)) else {
             continue;
         };
+
         let endpoints = live.endpoints.load();
         if let Some(upstream) = endpoints
             .upstreams
@@ -68,5 +71,6 @@ pub(super) fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes
             live.state.request_probe(endpoint);
         }
     }
+
     Some(Bytes::from_static(b"{}"))
 }

@@ -23,6 +23,7 @@ impl ClusterNode {
         let Some(environment) = self.environment() else {
             return std::future::pending().await;
         };
+
         let mut changes = self.peers.changes();
         let mut told: Vec<Arc<PeerInfo>> = Vec::new();
         loop {
@@ -31,8 +32,10 @@ impl ClusterNode {
                     told.iter()
                         .any(|it| it.node == peer.node && it.generation == peer.generation)
                 };
+
                 let untold: Vec<_>;
                 (told, untold) = self.peers_of_region().into_iter().partition(is_told);
+
                 let ask = AskRequest {
                     path: PAGE_PATH.into(),
                     query,
@@ -44,6 +47,7 @@ impl ClusterNode {
                         .map(|peer| self.peers.ask(&peer.node, ask.clone())),
                 )
                 .await;
+
                 for (peer, reply) in untold.into_iter().zip(replies) {
                     // A peer with another keyring is asked again. An earlier release answers with
                     // 504, and is not.
@@ -52,6 +56,7 @@ impl ClusterNode {
                     }
                 }
             }
+
             tokio::select! {
                 biased;
                 () = environment.tickets.made.notified() => told.clear(),

@@ -23,6 +23,7 @@ impl ClusterNode {
             for report in member_log.take_reports(now) {
                 self.log_members(&report);
             }
+
             let targets = topology::link_targets(&view)
                 .into_iter()
                 .map(|target| DialTarget {
@@ -31,6 +32,7 @@ impl ClusterNode {
                 });
             self.peers.set_targets(targets.collect());
             self.apply_region_health(&view);
+
             // Services may have changed as well, which does not change the membership.
             let wait = member_log.next_report_in(now).unwrap_or(CHECK_INTERVAL);
             if let Ok(Err(_)) = tokio::time::timeout(wait, changed.changed()).await {
@@ -47,6 +49,7 @@ impl ClusterNode {
         else {
             return;
         };
+
         let before = environment.outbound.upstreams.unhealthy_regions.load_full();
         let mut all_unhealthy = UnhealthyRegions::new();
         for live in environment.snapshot.load().services.iter() {
@@ -60,6 +63,7 @@ impl ClusterNode {
                 all_unhealthy.insert(service.into(), unhealthy);
             }
         }
+
         let differ = |service: &&Arc<str>| before.get(*service) != all_unhealthy.get(*service);
         let changed: BTreeSet<Arc<str>> = before
             .keys()
@@ -67,6 +71,7 @@ impl ClusterNode {
             .filter(differ)
             .cloned()
             .collect();
+
         if !changed.is_empty() {
             environment
                 .outbound

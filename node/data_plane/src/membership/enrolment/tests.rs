@@ -37,10 +37,12 @@ async fn a_node_with_a_token_becomes_a_member() {
         (connected.expect("trust").1, accepted.expect("trust").1),
         (identity("a", Some("west")), None)
     );
+
     let grant = server
         .enrol(client.request(), no_live_member, world.wall_time())
         .expect("a good token");
     assert_eq!(grant.signer, None);
+
     let enrolled = client
         .accept(grant, world.wall_time())
         .expect("what was asked for");
@@ -67,6 +69,7 @@ fn a_node_with_a_signer_token_can_enrol_others() {
             wall,
         )
         .expect("what was asked for");
+
     let store = empty();
     let _ = enrolled.save(&store);
     let second = EnrolmentServer::new(shop.name.clone(), store);
@@ -100,6 +103,7 @@ fn a_refusal_gives_the_reason() {
             ..request
         }
     };
+
     let taken = |node: &str| node == "taken";
     for (request, wall, expected) in [
         (
@@ -159,12 +163,14 @@ fn a_refusal_gives_the_reason() {
             "{request:?}"
         );
     }
+
     let other = TestCluster::new(&shop.world);
     let request = with(token(&other, "west", JoinRole::Member), "west", "b");
     assert_eq!(
         server.enrol(&request, no_live_member, wall),
         Err(EnrolRefusal::Token(JoinTokenRefusal::OtherAuthority))
     );
+
     let store = empty();
     let _ = store.save_region_authority(&shop.signer("west"));
     let without = EnrolmentServer::new(shop.name.clone(), store);
@@ -188,14 +194,17 @@ fn a_certificate_can_be_renewed_only_with_its_own_key() {
         .issue_first("b", shop.world.wall_time())
         .expect("a certificate");
     shop.world.advance(LIFE.as_secs() / 2);
+
     let wall = shop.world.wall_time();
     let renewing =
         EnrolmentClient::for_renewal(&shop.name, &own, wall).expect("a good certificate");
+
     // The name is in use, by the node that renews.
     let renewed = server
         .enrol(renewing.request(), |_| true, wall)
         .expect("its own key");
     assert_eq!(renewed.signer, None);
+
     let renewed = renewing.accept(renewed, wall).expect("what was asked for");
     assert_ne!(renewed.credentials.key, own.key);
     assert!(
@@ -210,6 +219,7 @@ fn a_certificate_can_be_renewed_only_with_its_own_key() {
         chain: chain.clone(),
         signature: signature.to_vec(),
     };
+
     let other = SigningRequest::create("b").expect("a key").der;
     let stranger = shop.credentials("west", "c");
     let foreign = TestCluster::new(&shop.world).credentials("west", "b");
@@ -270,6 +280,7 @@ fn a_certificate_can_be_renewed_only_with_its_own_key() {
             "{request:?}"
         );
     }
+
     let late = wall + LIFE;
     assert_eq!(
         server.enrol(request, no_live_member, late),
@@ -287,6 +298,7 @@ fn a_reply_that_does_not_match_the_request_is_refused() {
     let good = server
         .enrol(client.request(), no_live_member, wall)
         .expect("a good token");
+
     let elsewhere = TestCluster::new(&shop.world).credentials("west", "b").chain;
     for (grant, expected) in [
         (
@@ -341,6 +353,7 @@ fn a_reply_that_does_not_match_the_request_is_refused() {
             Some(expected)
         );
     }
+
     assert!(client.accept(good, wall).is_ok());
 }
 
@@ -372,6 +385,7 @@ async fn seeds_are_asked_until_one_answers() {
     };
     assert!(client.run(&*shop.world, &hosts).await.is_ok());
     assert_eq!(*hosts.asked.lock().expect("no panic"), [1, 2, 1, 2]);
+
     let reported = [
         "1: connection refused",
         "2: no node here may sign",
@@ -383,6 +397,7 @@ async fn seeds_are_asked_until_one_answers() {
         why: "the join token was not signed by this cluster".into(),
         last: true,
     };
+
     let hosts = ScriptedHosts {
         seeds: seeds.clone(),
         asked: Mutex::default(),
@@ -393,6 +408,7 @@ async fn seeds_are_asked_until_one_answers() {
         .run(&*shop.world, &hosts)
         .await
         .expect_err("all members have refused");
+
     assert_eq!(
         error.to_string(),
         "127.0.0.1:1 does not let this node in: the join token was not signed by this cluster"
@@ -409,6 +425,7 @@ async fn seeds_are_asked_until_one_answers() {
                 .expect("a good token"),
         ))
     };
+
     let behind =
         |asked: usize, _: &CertificateRequest| if asked == 1 { never() } else { enrolled() };
     let hosts = ScriptedHosts {
@@ -429,6 +446,7 @@ async fn seeds_are_asked_until_one_answers() {
             EnrolmentOutcome::Failed(io::ErrorKind::TimedOut.into())
         }
     };
+
     let hosts = ScriptedHosts {
         seeds,
         asked: Mutex::default(),

@@ -26,6 +26,7 @@ impl CertificateRequest {
                 request.signature = signature.clone().into();
             }
         }
+
         request
     }
 
@@ -45,6 +46,7 @@ impl CertificateRequest {
                     .map_err(|error| refusal(Reason::Token, error))?,
             )
         };
+
         Ok(Self {
             node: request.node.as_str().into(),
             region: request.region.as_str().into(),
@@ -98,6 +100,7 @@ impl EnrolRefusal {
             Self::Renewal(_) | Self::NotOwner => Reason::Untrusted,
             Self::NoSigner { .. } | Self::NoKeyring | Self::Authority(_) => Reason::Unable,
         };
+
         refusal(reason, self)
     }
 }

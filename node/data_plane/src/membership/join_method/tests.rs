@@ -88,16 +88,19 @@ fn insecure_dev_works_on_loopback_only() {
         token: None,
         store: &store,
     };
+
     let (first, second) = (case(LOCAL).decide(&shop), case(LOCAL).decide(&shop));
     let (Ok(JoinMethod::Insecure { keyring: first }), Ok(JoinMethod::Insecure { keyring: second })) =
         (first, second)
     else {
         panic!("loopback is allowed")
     };
+
     assert!(
         first.accepts(second.fingerprint()),
         "all nodes have the same keyring"
     );
+
     for exposed in [
         "bind = \"192.0.2.7:7900\"",
         "bind = \"0.0.0.0:7900\"\nadvertise = \"192.0.2.7\"",
@@ -126,6 +129,7 @@ fn the_error_of_a_node_without_credentials_lists_the_options() {
     .err()
     .expect("nothing");
     assert_eq!(error, JoinMethodError::NoCredentials);
+
     for way in [
         "shoal cluster init",
         "--join-token",
@@ -149,6 +153,7 @@ fn a_valid_stored_certificate_comes_before_a_token() {
         }
         .decide(&shop)
     };
+
     let good = storing(&shop, "west", "a");
     assert!(matches!(
         with(&good, Some(&token)),
@@ -169,6 +174,7 @@ fn a_valid_stored_certificate_comes_before_a_token() {
             Ok(JoinMethod::Token(_))
         ));
     }
+
     shop.world.advance(LIFE.as_secs() + 1);
     assert_eq!(
         with(&good, None).err(),
@@ -186,6 +192,7 @@ fn a_node_that_can_sign_replaces_its_expired_or_premature_certificate() {
     let (signer, wall) = (shop.signer("west"), shop.world.wall_time());
     let authority = CertificateSigner::open(&shop.name, &signer).expect("its own authority");
     shop.world.advance(LIFE.as_secs() + 1);
+
     for then in [wall, wall + LIFE * 2] {
         let store = empty();
         let _ = store.keep_keyring(&keyring(1));
@@ -199,6 +206,7 @@ fn a_node_that_can_sign_replaces_its_expired_or_premature_certificate() {
             }
             .decide(&shop)
         };
+
         assert!(matches!(decide(), Err(JoinMethodError::Credentials(_))));
         let _ = store.save_region_authority(&signer);
         for _ in 0..2 {
@@ -223,10 +231,12 @@ fn an_invalid_token_is_refused_at_the_start() {
         .decide(&shop)
         .err()
     };
+
     assert_eq!(
         with(Secret::new("hello")),
         Some(JoinMethodError::Token(JoinTokenError::NotAToken))
     );
+
     let expected = JoinMethodError::OtherRegion {
         token: "east".into(),
         configured: "west".into(),
@@ -248,6 +258,7 @@ fn an_invalid_keyring_file_is_an_error() {
     }
     .decide(&shop)
     .err();
+
     assert_eq!(
         error,
         Some(JoinMethodError::Keyring(KeyringError::Malformed(
@@ -264,6 +275,7 @@ fn a_node_whose_clock_is_behind_keeps_its_certificate() {
         .root
         .create_region_authority(&shop.name, "west", LIFE, today)
         .expect("an authority");
+
     let authority = CertificateSigner::open(&shop.name, &signer).expect("its own authority");
     let (store, credentials) = (
         empty(),
@@ -274,6 +286,7 @@ fn a_node_whose_clock_is_behind_keeps_its_certificate() {
         store.keep_credentials(&credentials),
         store.save_region_authority(&signer),
     );
+
     let decided = JoinMethodCase {
         cluster: LOCAL,
         insecure_dev: false,
@@ -298,6 +311,7 @@ fn a_node_with_the_secret_of_its_region_signs_its_own_certificate() {
             .region_authority(region)
             .expect("its own authority")
     };
+
     let choose = |secret: Secret, store: &NodeStore| {
         let cluster = ClusterConfig {
             authority: Some(secret),
@@ -313,6 +327,7 @@ fn a_node_with_the_secret_of_its_region_signs_its_own_certificate() {
             &world,
         )
     };
+
     let store = empty();
     let west = RegionSecret {
         authority: authority("west"),
@@ -333,6 +348,7 @@ fn a_node_with_the_secret_of_its_region_signs_its_own_certificate() {
         keyring: keyring(1),
     }
     .reveal();
+
     for (secret, expected) in [
         (east, "secret of region `east`"),
         (Secret::new("hello"), "not the secret of a region"),

@@ -21,6 +21,7 @@ pub(super) fn read(
         .filter(|it| !roots.iter().any(|root| root[..] == it[..]))
         .map(|it| id_of(it))
         .collect();
+
     Ok(PeerCertificate {
         node: identity.node,
         region: identity.region,

@@ -35,10 +35,12 @@ impl CertificateNames {
             GeneralName::URI(uri) => uri.strip_prefix("spiffe://"),
             _ => None,
         });
+
         let mut dns = names.iter().filter_map(|name| match name {
             GeneralName::DNSName(name) => Some(*name),
             _ => None,
         });
+
         match self {
             Self::Cluster { cluster } => {
                 let mut parts = spiffe.ok_or(PeerAuthError::Nameless)?.split('/');
@@ -47,6 +49,7 @@ impl CertificateNames {
                 else {
                     return Err(PeerAuthError::Nameless);
                 };
+
                 if theirs != &**cluster {
                     return Err(PeerAuthError::OtherCluster {
                         theirs: if is_dns_label(theirs) {
@@ -56,6 +59,7 @@ impl CertificateNames {
                         },
                     });
                 }
+
                 let agrees = is_dns_label(region)
                     && is_dns_name(node)
                     && dns.all(|name| name == format!("{node}.{region}.{cluster}"));
@@ -65,6 +69,7 @@ impl CertificateNames {
                 if !agrees || !named {
                     return Err(PeerAuthError::Nameless);
                 }
+
                 Ok(PeerIdentity {
                     node: node.into(),
                     region: Some(region.into()),

@@ -49,6 +49,7 @@ impl PeerAuthError {
         else {
             return error;
         };
+
         Self::from_rustls(tls).into()
     }
 

@@ -22,6 +22,7 @@ async fn refusals(
             .unwrap_or_else(|| panic!("{error}"))
             .clone()
     };
+
     (
         reason(connected.err().expect("no trust")),
         reason(accepted.err().expect("no trust")),
@@ -36,6 +37,7 @@ async fn nodes_of_one_cluster_know_each_other_across_regions() {
         shop.tls(&shop.credentials("east", "b")),
     );
     assert_eq!(a.identity(), identity("a.1", Some("west")));
+
     let (connected, accepted) = connect_both(&a, &b).await;
     let ((mut near, called), (mut far, caller)) =
         (connected.expect("trust"), accepted.expect("trust"));
@@ -46,6 +48,7 @@ async fn nodes_of_one_cluster_know_each_other_across_regions() {
             Some(identity("a.1", Some("west")))
         )
     );
+
     near.write_all(b"hello").await.expect("an open connection");
     near.flush().await.expect("an open connection");
     let mut received = [0; 5];
@@ -64,6 +67,7 @@ async fn a_node_with_a_join_token_connects_anonymously_to_members_of_its_cluster
     let (connected, accepted) = connect_both(&joining(shop.root.hash()), &member).await;
     assert_eq!(connected.expect("trust").1, identity("a", Some("west")));
     assert_eq!(accepted.expect("trust").1, None);
+
     let expected = (
         PeerAuthError::OtherAuthority,
         refused("our certificate is from another CA"),
@@ -72,6 +76,7 @@ async fn a_node_with_a_join_token_connects_anonymously_to_members_of_its_cluster
         refusals(&joining(other.root.hash()), &member).await,
         expected
     );
+
     let expected = PeerAuthError::NotEnrolled;
     let (_, accepted) = connect_both(&member, &joining(shop.root.hash())).await;
     assert_eq!(
@@ -93,11 +98,13 @@ async fn another_authority_is_refused_on_both_sides() {
     );
     let member = shop.tls(&ours);
     let stranger = shop.tls(&theirs);
+
     let expected = (
         PeerAuthError::OtherAuthority,
         refused("our certificate is from another CA"),
     );
     assert_eq!(refusals(&member, &stranger).await, expected);
+
     // A node that accepts our authority is still refused by us.
     let trusting = shop.tls(&Credentials {
         roots: ours.roots.clone(),
@@ -112,11 +119,13 @@ async fn an_expired_certificate_is_refused_on_both_sides() {
     let shop = TestCluster::new(&world);
     let old = shop.tls(&shop.credentials("west", "a"));
     world.advance(LIFE.as_secs());
+
     let new = shop.tls(&shop.credentials("west", "b"));
     assert!(
         connect_both(&old, &new).await.1.is_ok(),
         "it is valid until its last second"
     );
+
     world.advance(1);
     assert_eq!(
         refusals(&old, &new).await,
@@ -143,6 +152,7 @@ async fn another_cluster_under_the_same_root_is_refused_on_both_sides() {
         .root
         .create_region_authority("bank", "west", LIFE, world.wall_time())
         .expect("an authority");
+
     let theirs = CertificateSigner::open("bank", &signer)
         .and_then(|authority| authority.issue_first("b", world.wall_time()))
         .expect("a certificate");
@@ -154,6 +164,7 @@ async fn another_cluster_under_the_same_root_is_refused_on_both_sides() {
         &theirs,
     )
     .expect("good certificates");
+
     let (bank, shop) = (
         PeerAuthError::OtherCluster {
             theirs: "bank".into(),
@@ -170,6 +181,7 @@ async fn another_cluster_under_the_same_root_is_refused_on_both_sides() {
             bank.clone()
         )
     );
+
     let (caller, called) = refusals(&member, &stranger).await;
     assert_eq!(
         (caller, called),
@@ -182,6 +194,7 @@ async fn the_authority_of_one_region_cannot_sign_for_another() {
     let world = TestWorld::new();
     let shop = TestCluster::new(&world);
     let member = shop.tls(&shop.credentials("west", "a"));
+
     // An attacker with the key of the east uses it as that of the west.
     let stolen = RegionAuthority {
         region: "west".into(),
@@ -198,6 +211,7 @@ async fn the_authority_of_one_region_cannot_sign_for_another() {
         ),
         "{caller:?} {called:?}"
     );
+
     let (caller, called) = refusals(&member, &shop.tls(&forged)).await;
     assert!(
         matches!(
@@ -219,16 +233,19 @@ async fn a_renewed_certificate_is_used_for_new_links_and_old_links_end_with_the_
     let (connected, accepted) = connect_both(&a, &b).await;
     let ((mut near, _), (mut far, _)) = (connected.expect("trust"), accepted.expect("trust"));
     world.advance(LIFE.as_secs());
+
     for (tls, node) in [(&a, "a"), (&b, "b")] {
         let before = tls.validity();
         tls.replace(&shop.credentials("west", node))
             .expect("good certificates");
         assert!(tls.validity().not_after > before.not_after);
     }
+
     assert!(connect_both(&a, &b).await.0.is_ok());
     near.write_all(b"!").await.expect("the link stays open");
     near.flush().await.expect("the link stays open");
     assert_eq!(far.read_u8().await.expect("the link stays open"), b'!');
+
     world.advance(1);
     for stream in [&mut near, &mut far] {
         let (written, read) = (
@@ -244,6 +261,7 @@ async fn a_renewed_certificate_is_used_for_new_links_and_old_links_end_with_the_
             );
         }
     }
+
     assert!(connect_both(&a, &b).await.0.is_ok());
 }
 
@@ -288,6 +306,7 @@ async fn an_invalid_certificate_does_not_replace_the_current_one() {
     ] {
         assert_eq!(tls.replace(&credentials), Err(expected));
     }
+
     world.advance(LIFE.as_secs() + 1);
     assert_eq!(tls.replace(&a), Err(CredentialsError::Expired));
     assert_eq!(tls.validity(), before);
@@ -303,6 +322,7 @@ fn self_signed(uris: &[&str], dns: &[&str]) -> Credentials {
         uris.iter()
             .map(|uri| SanType::URI(uri.to_string().try_into().expect("ASCII"))),
     );
+
     let certificate = params.self_signed(&key).expect("a certificate");
     Credentials {
         chain: certificate.pem().into(),
@@ -321,6 +341,7 @@ fn a_certificate_names_one_node_or_none() {
             theirs: theirs.into(),
         })
     };
+
     let nameless = || Err(PeerAuthError::Nameless);
     for (names, uris, dns, expected) in [
         (
@@ -426,6 +447,7 @@ async fn certificates_from_elsewhere_are_verified_by_their_own_authority() {
         TlsAuthenticator::new(world.clone(), CertificateNames::External, &credentials)
             .expect("good certificates")
     };
+
     let (connected, accepted) = connect_both(&outside("a"), &outside("b")).await;
     assert_eq!(connected.expect("trust").1, identity("b", None));
     assert_eq!(accepted.expect("trust").1, Some(identity("a", None)));
@@ -439,6 +461,7 @@ async fn other_programs_are_refused_and_silent_ones_time_out() {
     near.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         .await
         .expect("room");
+
     let error = member.accept(Box::new(far)).await.err().expect("no peer");
     assert_eq!(
         PeerAuthError::from_io_error(&error),
@@ -452,6 +475,7 @@ async fn other_programs_are_refused_and_silent_ones_time_out() {
         (PeerAuthError::from_io_error(&error), error.kind()),
         (Some(&PeerAuthError::Slow), io::ErrorKind::TimedOut)
     );
+
     drop(near);
 }
 
@@ -478,12 +502,14 @@ async fn the_authentication_result_is_one_short_line() {
 #[test]
 fn an_authority_signs_only_requests_that_are_signed_by_their_own_key() {
     use crate::membership::authority::AuthorityError;
+
     let world = TestWorld::new();
     let shop = TestCluster::new(&world);
     let authority =
         CertificateSigner::open("shop", &shop.signer("west")).expect("its own authority");
     let mut request = SigningRequest::create("a").expect("a key").der;
     assert!(authority.sign(&request, "a", world.wall_time()).is_ok());
+
     let last = request.len() - 1;
     request[last] ^= 1;
     assert_eq!(
@@ -494,11 +520,13 @@ fn an_authority_signs_only_requests_that_are_signed_by_their_own_key() {
         authority.sign(b"hello", "a", world.wall_time()),
         Err(AuthorityError::Request)
     );
+
     let late = world.wall_time() + Duration::from_secs(11 * 365 * 24 * 60 * 60);
     assert_eq!(
         authority.sign(&request, "a", late),
         Err(AuthorityError::Expired)
     );
+
     let stolen = RegionAuthority {
         key: shop.signer("west").key,
         ..shop.signer("west")

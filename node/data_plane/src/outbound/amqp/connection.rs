@@ -53,6 +53,7 @@ impl AmqpClient<'_> {
             settings.host.clone(),
             settings.port,
         ));
+
         let target = ConnectTarget::new(&located, EndpointProtocol::H1, self.name_servers());
         let mut dialed = target
             .dial(
@@ -63,12 +64,14 @@ impl AmqpClient<'_> {
             )
             .await
             .map_err(|it| it.to_string())?;
+
         let (near, mut far) = io::duplex(BUFFER);
         let mut copying = JoinSet::new();
         copying.spawn(async move {
             _ = io::copy_bidirectional_with_sizes(&mut dialed.stream, &mut far, BUFFER, BUFFER)
                 .await
         });
+
         let sasl = match &settings.sign_in {
             AmqpSignIn::Password { user, password } => SaslProfile::Plain {
                 username: user.to_string(),
@@ -78,10 +81,12 @@ impl AmqpClient<'_> {
                 SaslProfile::Anonymous
             }
         };
+
         let hostname = settings
             .virtual_host
             .as_ref()
             .map_or_else(|| settings.host.to_string(), |name| format!("vhost:{name}"));
+
         let container = format!("shoal-{}-{:08x}", self.node, world.random_u64() as u32);
         let builder = fe2o3_amqp::Connection::builder()
             .container_id(container)
@@ -95,12 +100,14 @@ impl AmqpClient<'_> {
                 .open_with_stream(near),
         )
         .await?;
+
         let mut session = step("beginning a session", Session::begin(&mut handle)).await?;
         let authorization = if self.is_service_bus {
             Some(self.authorize(&mut session).await?)
         } else {
             None
         };
+
         Ok(Connection {
             transport: Transport {
                 copying,
@@ -138,6 +145,7 @@ impl AmqpClient<'_> {
         } else {
             ReceiverSettleMode::First
         };
+
         let name = format!("shoal-receiver-{:016x}", self.outbound.world.random_u64());
         let builder = Receiver::builder()
             .name(name)
@@ -147,6 +155,7 @@ impl AmqpClient<'_> {
         let builder = builder
             .sender_settle_mode(SenderSettleMode::Unsettled)
             .receiver_settle_mode(mode);
+
         step(
             format!("receiving from `{address}`"),
             builder.attach(&mut connection.session),
@@ -163,6 +172,7 @@ impl AmqpClient<'_> {
                 None => pending().await,
             }
         };
+
         tokio::select! {
             biased;
             closed = connection.handle.on_close() => match closed {

@@ -47,6 +47,7 @@ impl AmqpClient<'_> {
                         .into(),
                 );
             }
+
             tokio::select! {
                 biased;
                 never = self.fetch_tokens() => match never {},
@@ -71,11 +72,13 @@ impl AmqpClient<'_> {
         let mut staying = Vec::new();
         let mut listed = Vec::new();
         let mut taken = HashSet::new();
+
         let (most, silences_max) = if order == DeadLetterCommand::List {
             (LISTED_MAX, SILENCES_MAX.0)
         } else {
             (VISITED_MAX, SILENCES_MAX.1)
         };
+
         let mut left = (order != DeadLetterCommand::List)
             .then(|| format!("one command examines at most {VISITED_MAX}"));
         'letters: for _ in 0..most {
@@ -85,6 +88,7 @@ impl AmqpClient<'_> {
                 if let Ok(received) = timeout(SILENCE, receiver.recv::<AnyBody>()).await {
                     break received;
                 }
+
                 silences += 1;
                 left = match self
                     .has_more_than(staying.len(), &address, &mut connection.session)
@@ -96,8 +100,10 @@ impl AmqpClient<'_> {
                     }
                     Err(why) => Some(why.message),
                 };
+
                 break 'letters;
             };
+
             let (delivery, message) = received
                 .map_err(|error| AmqpFailure::new("receiving a dead letter", &error))?
                 .into_parts();
@@ -119,6 +125,7 @@ impl AmqpClient<'_> {
                         verdict(&step("replaying", sender.send(anew)).await?)
                             .map_err(|(_, why)| format!("the broker {why}"))?;
                     }
+
                     step("settling", receiver.accept(delivery)).await?;
                     count.add(1);
                 }
@@ -137,6 +144,7 @@ impl AmqpClient<'_> {
                 }
             }
         }
+
         let closing = async {
             for delivery in staying {
                 step("settling", receiver.release(delivery)).await?;
@@ -145,6 +153,7 @@ impl AmqpClient<'_> {
             step("closing", sender.close()).await?;
             connection.close().await
         };
+
         let closed = closing.await.map_err(String::from);
         left.map_or(closed.map(|()| listed), |why| {
             Err(format!(
@@ -161,6 +170,7 @@ fn renamed(mut message: Message<AnyBody>, id: String) -> Message<AnyBody> {
             properties.0.shift_remove(*name);
         }
     }
+
     Message {
         header: Some(Header {
             durable: true,

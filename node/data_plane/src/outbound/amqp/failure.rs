@@ -53,6 +53,7 @@ impl AmqpFailure {
             FailureCause::Stopped => ENDED.into(),
             FailureCause::Other => format!("{step}: {error}"),
         };
+
         let forced = ErrorCondition::LinkError(LinkError::DetachForced);
         Self {
             message,
@@ -93,6 +94,7 @@ fn escape_controls(text: &str) -> String {
             escaped.push(character);
         }
     }
+
     escaped
 }
 
@@ -284,6 +286,7 @@ mod tests {
         let said = |text: &str| {
             definitions::Error::new(LinkError::DetachForced, Some(text.to_string()), None)
         };
+
         let idle = AmqpFailure::of_link(&RecvError::LinkStateError(
             LinkStateError::RemoteClosedWithError(said("idle")),
         ));

@@ -25,12 +25,14 @@ pub(super) fn to_amqp(message: BrokerMessage) -> Message<Data> {
         properties,
         body,
     } = message;
+
     let simple = |value: Bytes| {
         String::from_utf8(value.into()).map_or_else(
             |it| SimpleValue::Binary(it.into_bytes().into()),
             SimpleValue::String,
         )
     };
+
     Message {
         header: Some(Header {
             durable: true,
@@ -77,6 +79,7 @@ pub(super) fn from_amqp(
         Body::Value(AmqpValue(Value::Null)) | Body::Empty => Bytes::new(),
         Body::Value(_) | Body::Sequence(_) => return None,
     };
+
     let own = message.properties.unwrap_or_default();
     let properties = message
         .application_properties
@@ -87,6 +90,7 @@ pub(super) fn from_amqp(
             SimpleValue::Binary(bytes) => Some((name, bytes.into_vec().into())),
             _ => None,
         });
+
     // Many clients write a character set there.
     let coding = own
         .content_encoding
@@ -96,6 +100,7 @@ pub(super) fn from_amqp(
         .map(|coding| (CONTENT_ENCODING.to_string(), coding.into()))
         .into_iter()
         .chain(properties);
+
     Some(BrokerMessage {
         id: match own.message_id {
             Some(MessageId::String(text)) => text,

@@ -28,6 +28,7 @@ impl AmqpClient<'_> {
             )
             .await
             .transpose()?;
+
             Ok::<_, AmqpFailure>((
                 self.attach_receiver(&mut connection, &self.settings.address)
                     .await?,
@@ -35,13 +36,16 @@ impl AmqpClient<'_> {
                 connection,
             ))
         };
+
         let (mut receiver, locks, mut connection) = match attaching.await {
             Ok(attached) => attached,
             Err(why) => return why.into(),
         };
+
         let attached = Some(self.outbound.world.now());
         self.queue
             .update_broker(|status| status.cannot_receive = false);
+
         let why = tokio::select! {
             biased;
             Err(why) = self.receive_on(&mut receiver, locks, &mut connection.session) => why,
@@ -49,6 +53,7 @@ impl AmqpClient<'_> {
         };
         self.queue.broker.inbox().give_all_back();
         self.queue.changed.notify_one();
+
         Ended { attached, why }
     }
 
@@ -77,21 +82,25 @@ impl AmqpClient<'_> {
                     (None, _) => {}
                 }
             }
+
             if has_settled {
                 link.inbox().sent();
                 self.queue.changed.notify_one();
             }
+
             // Credit is never taken back, because messages for it may be on their way.
             let wanted = link.inbox().wanted as u32;
             if wanted > 2 * receiver.credit() {
                 step("giving credit", receiver.set_credit(wanted)).await?;
             }
+
             let renewal = match &locks {
                 Some(locks) if !held.is_empty() => {
                     Some(locks.due.saturating_duration_since(world.now()))
                 }
                 _ => None,
             };
+
             tokio::select! {
                 biased;
                 Some(()) = OptionFuture::from(renewal.map(sleep)) => {
@@ -112,6 +121,7 @@ impl AmqpClient<'_> {
                             if let Some(locks) = &mut locks {
                                 locks.note(&message, held.is_empty(), &**world);
                             }
+
                             match messages::from_amqp(message, || world.random_u64()) {
                                 Some(message) => {
                                     held.insert(link.inbox().add(message), delivery);
@@ -128,6 +138,7 @@ impl AmqpClient<'_> {
                         }
                         Err(error) => return Err(AmqpFailure::of_link(&error)),
                     };
+
                     self.queue.report(format!("a message is dead: {why}"));
                     self.queue.count("dead", 1);
                     step(

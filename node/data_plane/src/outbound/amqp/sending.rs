@@ -20,10 +20,12 @@ impl AmqpClient<'_> {
             let mut connection = self.connect().await?;
             Ok::<_, AmqpFailure>((self.attach_sender(&mut connection).await?, connection))
         };
+
         let (mut sender, mut connection) = match attaching.await {
             Ok(attached) => attached,
             Err(why) => return why.into(),
         };
+
         let attached = Some(self.outbound.world.now());
         self.queue
             .update_broker(|status| status.cannot_send = false);
@@ -32,6 +34,7 @@ impl AmqpClient<'_> {
             why = self.send_on(&mut sender) => why,
             why = self.maintain(&mut connection.transport) => why,
         };
+
         Ended { attached, why }
     }
 
@@ -46,6 +49,7 @@ impl AmqpClient<'_> {
     /// Sends the queue's outgoing messages on a link. Returns why the link cannot be used any more.
     async fn send_on(&self, sender: &mut Sender) -> AmqpFailure {
         let (mut outgoing, wait) = (self.queue.broker.outgoing.lock().await, self.wait);
+
         // Each ends with the reason if the link has failed.
         let mut confirmations = JoinSet::<Option<AmqpFailure>>::new();
         loop {
@@ -58,9 +62,11 @@ impl AmqpClient<'_> {
                 detached = sender.on_detach() => return AmqpFailure::of_link(&detached),
                 Some(next) = outgoing.recv() => next,
             };
+
             if reply.is_closed() {
                 continue;
             }
+
             let confirmation =
                 match timeout(wait, sender.send_batchable(messages::to_amqp(message))).await {
                     Ok(Ok(confirmation)) => confirmation,
@@ -76,6 +82,7 @@ impl AmqpClient<'_> {
                         .into();
                     }
                 };
+
             let queue = self.queue.clone();
             confirmations.spawn(async move {
                 let outcome = match timeout(wait, confirmation).await {
@@ -87,6 +94,7 @@ impl AmqpClient<'_> {
                         );
                     }
                 };
+
                 let result = verdict(&outcome).map_err(|(refusal, why)| {
                     queue.report(format!("the broker {why}"));
                     refusal
@@ -111,6 +119,7 @@ pub(super) fn verdict(outcome: &Outcome) -> Result<(), (QueueRefusal, String)> {
             ));
         }
     };
+
     // RabbitMQ gives no reason.
     let Some(error) = error else {
         return Err((
@@ -118,6 +127,7 @@ pub(super) fn verdict(outcome: &Outcome) -> Result<(), (QueueRefusal, String)> {
             "refuses messages: its queue may be full".into(),
         ));
     };
+
     let refusal = match &error.condition {
         ErrorCondition::LinkError(LinkError::MessageSizeExceeded) => QueueRefusal::TooLarge,
         ErrorCondition::AmqpError(AmqpError::ResourceLimitExceeded) => QueueRefusal::Full,
@@ -129,6 +139,7 @@ pub(super) fn verdict(outcome: &Outcome) -> Result<(), (QueueRefusal, String)> {
         }
         _ => QueueRefusal::Unavailable,
     };
+
     Err((
         refusal,
         format!(

@@ -78,6 +78,7 @@ impl AmqpClient<'_> {
                     why.as_deref().unwrap_or("its endpoint does not answer")
                 )
             })?;
+
         let mut authorization = Authorization {
             client: attach("$cbs", session, self.outbound.world.random_u64()).await?,
             token,
@@ -113,9 +114,11 @@ impl AmqpClient<'_> {
                 .next_token(last, world)
                 .await;
         };
+
         if last.is_some() {
             sleep(KEY_TOKEN_LIFE / 3).await;
         }
+
         shared_access_signature(
             &self.audience(),
             name,
@@ -133,6 +136,7 @@ impl AmqpClient<'_> {
         } else {
             "servicebus.windows.net:sastoken"
         };
+
         let put = step(
             "signing in",
             client.call(PutToken {
@@ -142,10 +146,12 @@ impl AmqpClient<'_> {
             }),
         )
         .await;
+
         put.map(drop).map_err(|why| {
             if let Some(tokens) = &self.tokens {
                 tokens.token_refused(token, self.outbound.world.now());
             }
+
             AmqpFailure {
                 message: why.message.replace(token.reveal(), "the token"),
                 ..why
@@ -199,6 +205,7 @@ impl AmqpClient<'_> {
                 Some(client) => client,
                 None => self.attach_management(session).await?,
             };
+
             let called =
                 in_time("renewing locks", client.call(RenewLocks { link, tokens })).await?;
             let status = if let Err(ManagementError::Status(refusal)) = &called {
@@ -206,12 +213,14 @@ impl AmqpClient<'_> {
             } else {
                 None
             };
+
             locks.client = (called.is_ok() || status.is_some()).then_some(client);
             is_lost = status == Some(LOCK_LOST);
             called
                 .map(drop)
                 .map_err(|error| AmqpFailure::new("renewing locks", &error))
         };
+
         match renewing.await {
             Ok(()) => (locks.since, locks.due) = (asked, asked + locks.interval()),
             Err(why) if is_lost || world.now() + RENEWAL_MIN >= locks.since + locks.lasts => {
@@ -223,6 +232,7 @@ impl AmqpClient<'_> {
                 locks.due = world.now() + RENEWAL_MIN;
             }
         }
+
         Ok(())
     }
 
@@ -240,6 +250,7 @@ impl AmqpClient<'_> {
             self.outbound.world.random_u64(),
         )
         .await?;
+
         let peeking = async {
             match client
                 .call(Peek {
@@ -254,6 +265,7 @@ impl AmqpClient<'_> {
                 peeked => peeked.map(|Peeked(found)| found > count),
             }
         };
+
         let has_more = step("looking for more", peeking).await?;
         step("closing", client.close()).await.map(|()| has_more)
     }
@@ -269,11 +281,13 @@ impl AmqpClient<'_> {
             .into_iter()
             .map(|(name, text)| (name.into(), Value::from(text)))
             .collect();
+
         let condition = if self.is_service_bus {
             "com.microsoft:dead-letter"
         } else {
             "shoal:not-delivered"
         };
+
         definitions::Error::new(
             ErrorCondition::Custom(condition.into()),
             Some(why),
@@ -383,6 +397,7 @@ impl Response for Peeked {
         let Body::Value(AmqpValue(Value::Map(fields))) = message.body else {
             return Ok(Self(0));
         };
+
         Ok(Self(
             if let Some(Value::List(messages)) = fields.get(&Value::from("messages")) {
                 messages.len()

@@ -30,6 +30,7 @@ impl FromStr for HostAddress {
             Some("https") => (true, Some(443)),
             Some(other) => return Err(format!("`{other}` is not http or https")),
         };
+
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => {
@@ -37,6 +38,7 @@ impl FromStr for HostAddress {
             }
             _ => (rest, None),
         };
+
         let port = port.or(own_port).ok_or_else(wrong)?;
         let host = match host {
             "" => "127.0.0.1",
@@ -45,6 +47,7 @@ impl FromStr for HostAddress {
                 .and_then(|host| host.strip_suffix(']'))
                 .unwrap_or(host),
         };
+
         let named = crate::protocol::request_target::parse_host(&bracketed(host)).is_ok();
         if named {
             Ok(Self {
@@ -103,12 +106,14 @@ pub fn parse_url(text: &str) -> Result<(HostAddress, String), String> {
     let Some((scheme, rest)) = text.split_once("://") else {
         return Err(format!("`{text}` is not a URL"));
     };
+
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let address = format!("{scheme}://{}", &rest[..end]).parse()?;
     let path = match &rest[end..] {
         path if path.starts_with('/') => path.to_string(),
         path => format!("/{path}"),
     };
+
     Ok((address, path))
 }
 
@@ -150,6 +155,7 @@ mod tests {
             let (address, path) = parse_url(text).expect("a URL");
             assert_eq!(format!("{address} {path}"), expected);
         };
+
         check(
             "http://127.0.0.1:8080/readyz?a=b",
             "http://127.0.0.1:8080 /readyz?a=b",

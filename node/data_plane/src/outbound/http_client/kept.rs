@@ -32,6 +32,7 @@ impl HttpTarget<'_> {
         let (sender, connection) = http1::handshake(TokioIo::new(dialed.stream))
             .await
             .map_err(HttpClientError::Head)?;
+
         // Errors of the connection reach the next request, too.
         Ok(KeptConnection {
             sender,
@@ -57,6 +58,7 @@ impl KeptConnection {
             .headers_mut()
             .insert(header::HOST, self.authority.clone());
         self.sender.ready().await.map_err(HttpClientError::Head)?;
+
         read_response(
             self.sender
                 .send_request(request)

@@ -59,6 +59,7 @@ impl Exemption {
         if let Some(network) = network(entry) {
             return Some(Self::Network(network, None));
         }
+
         let with_port = entry
             .rsplit_once(':')
             .and_then(|(host, port)| Some((host, port.parse().ok()?)));
@@ -70,11 +71,13 @@ impl Exemption {
         if let Some(network) = network(bare) {
             return Some(Self::Network(network, port));
         }
+
         let name = host
             .strip_prefix('*')
             .unwrap_or(host)
             .trim_matches('.')
             .to_ascii_lowercase();
+
         (!name.is_empty()).then_some(Self::Name(name, port))
     }
 }

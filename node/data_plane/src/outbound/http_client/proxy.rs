@@ -40,6 +40,7 @@ impl ProxySettings {
                 .iter()
                 .find_map(|name| environment.get(*name).filter(|value| !value.is_empty()))
         };
+
         Self {
             proxy: value(["HTTPS_PROXY", "https_proxy"])
                 .map(|url| ProxyServer::parse(url).map(Arc::new).map_err(Arc::from)),
@@ -86,6 +87,7 @@ impl ProxyServer {
                 );
             }
         };
+
         let (login, address) = rest
             .rsplit_once('@')
             .map_or((None, rest), |(login, address)| (Some(login), address));
@@ -93,6 +95,7 @@ impl ProxyServer {
         if address.is_empty() || address.starts_with([':', '/']) {
             return Err(wrong());
         }
+
         let address = format!("http://{address}").parse().map_err(|_| wrong())?;
         let authorization = login.map(|login| {
             let (user, password) = login.split_once(':').unwrap_or((login, ""));
@@ -104,6 +107,7 @@ impl ProxyServer {
             .concat();
             Secret::new(format!("Basic {}", STANDARD.encode(plain)))
         });
+
         Ok(Self {
             address,
             authorization,
@@ -123,6 +127,7 @@ impl ProxyServer {
             .guard
             .check_host(&server.host, server.port)
             .map_err(ConnectError::Refused)?;
+
         let proxy = self
             .address
             .endpoint(EndpointProtocol::H1, server.name_servers.unguarded());
@@ -130,6 +135,7 @@ impl ProxyServer {
         let failed = |error: String| {
             ConnectError::Refused(io::Error::other(format!("proxy {}: {error}", self.address)))
         };
+
         let dialed = proxy
             .dial(world, None, ConnectionPurpose::Requests, within)
             .await;
@@ -138,6 +144,7 @@ impl ProxyServer {
             .authorization
             .as_ref()
             .map(|value| format!("proxy-authorization: {}\r\n", value.reveal()));
+
         let request = format!(
             "CONNECT {server} HTTP/1.1\r\nhost: {server}\r\n{}\r\n",
             authorization.unwrap_or_default()
@@ -146,6 +153,7 @@ impl ProxyServer {
             .write_all(request.as_bytes())
             .await
             .map_err(|error| failed(error.to_string()))?;
+
         match read_status(&mut stream).await {
             Ok(200..=299) => Ok(stream),
             Ok(407) => Err(failed(
@@ -170,6 +178,7 @@ async fn read_status(stream: &mut BoxStream) -> io::Result<u16> {
         if stream.read_buf(&mut head).await? == 0 {
             return Err(io::Error::other("it closed the connection"));
         }
+
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
         let parsed = response
@@ -178,12 +187,14 @@ async fn read_status(stream: &mut BoxStream) -> io::Result<u16> {
         let (httparse::Status::Complete(end), Some(status)) = (parsed, response.code) else {
             continue;
         };
+
         // In TLS the client speaks first. What follows a refusal is its body.
         if (200..=299).contains(&status) && end != head.len() {
             return Err(io::Error::other(
                 "it sent data before the tunnel was in use",
             ));
         }
+
         return Ok(status);
     }
 }
@@ -218,6 +229,7 @@ mod tests {
             ("HTTPS_PROXY", "http://proxy.test:3128"),
             ("no_proxy", ".inside.test"),
         ]);
+
         for (server, proxy) in [
             ("https://login.example", "http://proxy.test:3128"),
             ("http://login.example", "direct"),
@@ -281,6 +293,7 @@ mod tests {
             .expect("a proxy");
         let server: HostAddress = "https://login.test".parse().expect("an address");
         let server = server.endpoint(EndpointProtocol::Auto, NameServers::default());
+
         let proxying = async {
             let (mut stream, _) = poll_fn(|cx| listener.poll_accept(cx))
                 .await
@@ -289,12 +302,14 @@ mod tests {
             while !request.ends_with(b"\r\n\r\n") {
                 assert!(stream.read_buf(&mut request).await.expect("a request") > 0);
             }
+
             stream
                 .write_all(response.as_bytes())
                 .await
                 .expect("an open connection");
             String::from_utf8(request).expect("text")
         };
+
         tokio::join!(
             proxy.tunnel(&world, &server, Duration::from_secs(5)),
             proxying

@@ -27,6 +27,7 @@ impl HttpTarget<'_> {
         request
             .headers_mut()
             .insert(header::HOST, self.authority.clone());
+
         let opening = async {
             let dialed = self
                 .connect(world, within)
@@ -35,6 +36,7 @@ impl HttpTarget<'_> {
             let (mut sender, connection) = http1::handshake(TokioIo::new(dialed.stream))
                 .await
                 .map_err(HttpClientError::Head)?;
+
             // Errors of the connection reach the reader of the body, too.
             let connection = tokio::spawn(async move { drop(connection.await) });
             match sender.send_request(request).await {
@@ -52,6 +54,7 @@ impl HttpTarget<'_> {
                 }
             }
         };
+
         tokio::time::timeout(within, opening)
             .await
             .unwrap_or(Err(HttpClientError::TimedOut))

@@ -86,12 +86,14 @@ pub(super) fn read(response: &HttpResponse) -> Result<Secret, Failure> {
             .chain(reasons)
             .collect::<Vec<_>>()
             .join(": ");
+
         let after = retry_after(&response.headers, None);
         let extent = if matches!(status, 400 | 403 | 404) {
             FailureExtent::Secret
         } else {
             FailureExtent::Vault(after)
         };
+
         let what = if status == 403 {
             VaultError::Forbidden(what)
         } else {
@@ -99,18 +101,21 @@ pub(super) fn read(response: &HttpResponse) -> Result<Secret, Failure> {
         };
         return Err(Failure { what, extent });
     }
+
     let value = members["value"]
         .as_str()
         .ok_or_else(|| Failure::away("the vault's answer has no `value`"))?;
     if value.is_empty() {
         return Err(Failure::of_secret("it is empty"));
     }
+
     if members["contentType"]
         .as_str()
         .is_some_and(|kind| kind.eq_ignore_ascii_case(PKCS12))
     {
         return pem_of_archive(value).map(Secret::new);
     }
+
     Ok(Secret::new(value))
 }
 
@@ -133,11 +138,13 @@ fn pem_of_archive(value: &str) -> Result<String, Failure> {
             "it is not a PKCS #12 archive without a password: {error}"
         ))
     };
+
     let archive = Pkcs12Archive::from_pkcs12(&bytes, "").map_err(unreadable)?;
     let keys = archive
         .keys
         .iter()
         .map(|bag| pem_block("PRIVATE KEY", bag.key.as_der()));
+
     Ok(keys
         .chain(
             archive

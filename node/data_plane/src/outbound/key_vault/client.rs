@@ -86,12 +86,14 @@ impl VaultClient {
         fetcher
             .fetch_if_due(|| tokens.load_tls(&self.roots, &read, world.wall_time()))
             .await;
+
         if !tokens.attach(request.headers_mut(), world.now()) {
             return Err(Failure::away(format_args!(
                 "the node has no token for the vault: {}",
                 tokens.last_error().unwrap_or_default()
             )));
         }
+
         let sent = request.headers().clone();
 
         let files = EndpointTls {
@@ -106,6 +108,7 @@ impl VaultClient {
             world.wall_time(),
         )
         .map_err(Failure::away)?;
+
         let options = FetchOptions {
             protocol: EndpointProtocol::H1,
             tls: Some(&tls),
@@ -118,6 +121,7 @@ impl VaultClient {
         let response = response
             .map_err(|error| Failure::away(format_args!("the vault cannot be reached: {error}")))?;
         tokens.response_received(response.status, &sent, world);
+
         answer::read(&response)
     }
 
@@ -126,6 +130,7 @@ impl VaultClient {
         if let Some((_, tokens)) = self.tokens.iter().find(|(known, _)| *known == credentials) {
             return Arc::clone(tokens);
         }
+
         let tokens = TokenKeeper::of(&credentials, None, world.now())
             .expect("the configuration takes only credentials with tokens");
         self.tokens.push((credentials, Arc::clone(&tokens)));

@@ -42,12 +42,14 @@ pub(super) fn read(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         read => read?,
     };
+
     // The parser's own message could quote a secret.
     let stored = serde_json::from_slice::<StoredCopies>(&content)
         .ok()
         .filter(|stored| stored.format == FORMAT);
     let stored = stored
         .ok_or_else(|| io::Error::other(format!("{FILE} is damaged, or from a later release")))?;
+
     let copy = |(address, StoredCopy { value, confirmed }): (String, _)| {
         let confirmed = UNIX_EPOCH + Duration::from_secs(confirmed.into());
         Some((
@@ -58,6 +60,7 @@ pub(super) fn read(
             },
         ))
     };
+
     Ok(stored.secrets.into_iter().filter_map(copy).collect())
 }
 
@@ -76,6 +79,7 @@ pub(super) fn write(
             },
         )
     };
+
     let stored = StoredCopies {
         format: FORMAT,
         secrets: copies.into_iter().map(stored).collect(),

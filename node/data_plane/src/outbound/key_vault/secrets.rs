@@ -147,6 +147,7 @@ impl Secrets {
         };
         let entry = self.entries.get_mut(secret).ok_or_else(too_many)?;
         (entry.used, entry.read) = (now, entry.copy.as_ref().map(|copy| copy.value.clone()));
+
         entry.read.clone().ok_or_else(|| {
             entry
                 .failure
@@ -162,6 +163,7 @@ impl Secrets {
             .pauses
             .get(secret.vault())
             .filter(|pause| pause.failures < WAITED_ATTEMPTS)?;
+
         let has_none = self
             .entries
             .get(secret)
@@ -181,6 +183,7 @@ impl Secrets {
             else {
                 continue;
             };
+
             if let Some(copy) = entry
                 .copy
                 .clone()
@@ -200,11 +203,13 @@ impl Secrets {
             .filter(|entry| entry.is_ahead())
             .collect();
         let has_any = !ahead.is_empty();
+
         for entry in ahead {
             entry.refused =
                 std::mem::replace(&mut entry.copy, entry.served.clone()).map(|copy| copy.value);
             entry.failure = Some((VaultError::Other(REFUSED.into()), 0));
         }
+
         has_any
     }
 
@@ -244,6 +249,7 @@ impl Secrets {
             self.pauses
                 .retain(|vault, _| self.entries.keys().any(|secret| secret.vault() == vault));
         }
+
         self.entries
             .iter()
             .filter(|(_, entry)| entry.due.is_some_and(|due| due <= now))
@@ -300,11 +306,13 @@ impl Secrets {
             }
             Err((FailureExtent::NotAsked, _)) => {}
         }
+
         let entry = self
             .entries
             .entry(secret.clone())
             .or_insert(Entry::new(None, now));
         let before = entry.failure.take();
+
         match answer {
             Ok(value) if entry.refused.as_ref() == Some(&value) => {
                 (entry.due, entry.failure) = (
@@ -320,15 +328,18 @@ impl Secrets {
                     value: value.clone(),
                     confirmed: wall,
                 });
+
                 if old.as_ref().is_some_and(|old| old.value == value) {
                     if let Some(served) = &mut entry.served
                         && served.value == value
                     {
                         served.confirmed = wall;
                     }
+
                     self.keep_at.get_or_insert(now);
                     return before.map(|_| format!("{secret} can be fetched again"));
                 }
+
                 self.changes += 1;
                 (entry.changed, entry.refused) = (self.changes, None);
                 old.map(|_| format!("{secret} has a new value"))
@@ -341,6 +352,7 @@ impl Secrets {
                         .map_or(now + retry(failures), |pause| pause.until),
                 );
                 entry.failure = Some((what.clone(), failures));
+
                 let is_new = before.is_none_or(|(known, _)| known != what);
                 (is_new && entry.copy.is_some())
                     .then(|| format!("{secret} keeps its last value: {what}"))
@@ -377,6 +389,7 @@ impl Secrets {
                 .map(|copy| wall.duration_since(copy.confirmed).unwrap_or_default()),
             is_failing: entry.failure.is_some() || entry.is_ahead(),
         };
+
         self.entries
             .iter()
             .filter(|(_, entry)| entry.due.is_some())
@@ -407,6 +420,7 @@ mod tests {
             what: VaultError::Other("no".into()),
             extent,
         });
+
         secrets.record(
             &secret(name),
             answer,
@@ -423,6 +437,7 @@ mod tests {
         let now = Instant::now();
         let a = secret("a");
         record(&mut secrets, "a", Ok("one"), now);
+
         let first = secrets.changes(&a, now);
         assert_eq!(
             (
@@ -442,6 +457,7 @@ mod tests {
             (secrets.changes(&a, now), secrets.value(&a, now)),
             (first, Ok(Secret::new("one")))
         );
+
         record(&mut secrets, "a", Ok("two"), now);
         assert_ne!(secrets.changes(&a, now), first);
     }
@@ -458,6 +474,7 @@ mod tests {
         );
         assert!(secrets.pause_of(&secret("b"), now + MINUTE).is_some());
         assert!(secrets.pause_of(&secret("b"), now + 2 * MINUTE).is_none());
+
         record(&mut secrets, "a", Err(FailureExtent::Secret), now);
         assert!(
             secrets.pause_of(&secret("b"), now).is_none(),
@@ -474,6 +491,7 @@ mod tests {
         for name in ["a", "b"].iter() {
             let _ = secrets.value(&secret(name), now);
         }
+
         secrets.mark_served([secret("a"), secret("b")].into_iter(), now);
         secrets.mark_kept(now);
         secrets.changes(&secret("a"), now + MINUTE);

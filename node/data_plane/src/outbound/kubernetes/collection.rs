@@ -94,6 +94,7 @@ impl ListPage {
             Some(Value::Null) => Vec::new(),
             _ => return Err(invalid()),
         };
+
         let version = page["metadata"]["resourceVersion"]
             .as_str()
             .ok_or_else(invalid)?
@@ -102,6 +103,7 @@ impl ListPage {
             .as_str()
             .filter(|token| !token.is_empty())
             .map(String::from);
+
         Ok(Self {
             items,
             version,
@@ -133,6 +135,7 @@ mod tests {
             (page.items.len(), &*page.version, page.next),
             (0, "7", None)
         );
+
         for other in [
             json!({ "metadata": metadata }),
             json!({ "metadata": metadata, "items": "a" }),

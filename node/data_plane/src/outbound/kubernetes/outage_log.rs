@@ -51,6 +51,7 @@ impl OutageLog {
         } else {
             None
         };
+
         let begun = begin(
             &mut troubled,
             service,
@@ -103,9 +104,11 @@ fn begin(
     if troubled.contains_key(service) {
         return None;
     }
+
     let is_known = scope == OutageScope::Server
         && troubled.values().any(|known| *known == OutageScope::Server);
     troubled.insert(service.clone(), scope);
+
     (!is_known).then(|| match scope {
         OutageScope::Server => {
             format!(
@@ -146,6 +149,7 @@ mod tests {
         };
         let orders = service("orders");
         let users = service("users");
+
         let mut troubled = BTreeMap::new();
         assert_eq!(
             begin(&mut troubled, &orders, OutageScope::Server, "refused").as_deref(),

@@ -66,6 +66,7 @@ impl PodWatches {
         let Some(api) = &gateway.kubernetes else {
             return;
         };
+
         let new: Vec<_> = {
             let mut watches = self.lock();
             let mut new = Vec::new();
@@ -78,6 +79,7 @@ impl PodWatches {
                         .read_if_a_port_is_missing(watch.pods.borrow().as_deref());
                     continue;
                 }
+
                 // What another API server has said of the Service counts until this one answers.
                 let known = watches
                     .iter()
@@ -88,8 +90,10 @@ impl PodWatches {
                 new.push(watch.pods.clone());
                 watches.insert(key, watch);
             }
+
             new
         };
+
         let is_known = |pods: &Option<Arc<ServicePods>>| {
             pods.as_ref().is_some_and(|pods| pods.trouble().is_none())
         };
@@ -97,6 +101,7 @@ impl PodWatches {
             new.into_iter()
                 .map(|mut pods| async move { drop(pods.wait_for(is_known).await) }),
         );
+
         // What is unknown by then arrives later.
         let _ = timeout(FIRST_PODS, answered).await;
     }
@@ -106,6 +111,7 @@ impl PodWatches {
         let is_wanted = |(api, service): &WatchedService| {
             gateway.kubernetes.as_ref() == Some(api) && wanted(gateway).any(|it| it == service)
         };
+
         self.lock().retain(|watched, _| {
             let kept = is_wanted(watched);
             if !kept {
@@ -142,8 +148,10 @@ impl PodWatches {
                 let known = watch.pods.borrow().clone();
                 *watch = self.start(&key, known, watch.reads.clone());
             }
+
             Some(watch.pods.clone())
         });
+
         Box::pin(async move {
             let mut pods = pods?;
             let changed = pods
@@ -169,6 +177,7 @@ impl PodWatches {
             self.outages.clone(),
             reads.clone(),
         );
+
         PodWatch {
             pods,
             reads,
@@ -199,5 +208,6 @@ fn wanted_ports(
             .or_default()
             .push(pods.port.clone());
     }
+
     ports
 }

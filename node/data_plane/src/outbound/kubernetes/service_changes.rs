@@ -80,6 +80,7 @@ impl ServiceChanges {
             } else {
                 failures + 1
             };
+
             // An account that may not read the pods either has been reported for that.
             let has_pods = self
                 .pods
@@ -91,15 +92,18 @@ impl ServiceChanges {
             } else {
                 0
             };
+
             if refusals == REFUSALS_MAX {
                 self.outages.advise_watch(&self.service);
             }
+
             if failures > 0 {
                 let longest = if refusals >= REFUSALS_MAX {
                     FORBIDDEN_WAIT_MAX
                 } else {
                     RETRY_WAIT_MAX
                 };
+
                 let _ = timeout(
                     backoff(failures, self.world.random_u64(), RETRY_WAIT_MIN, longest),
                     self.poll(),
@@ -123,6 +127,7 @@ impl ServiceChanges {
             .api
             .watch(&service, &list.version, WATCH_DURATION)
             .await?;
+
         // It may have changed between two watches.
         self.reads.due.notify_one();
         while let Some(event) = events.next(SILENCE_MAX).await? {
@@ -130,6 +135,7 @@ impl ServiceChanges {
                 self.reads.due.notify_one();
             }
         }
+
         Ok(())
     }
 

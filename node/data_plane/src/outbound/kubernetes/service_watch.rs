@@ -81,6 +81,7 @@ impl ServiceWatch {
                 Ok(version) => self.follow(&version).await,
                 Err(error) => Err(error),
             };
+
             match done {
                 Ok(()) if self.world.now().saturating_duration_since(begun) >= STABLE => {
                     failures = 0
@@ -91,6 +92,7 @@ impl ServiceWatch {
                     self.report(&error);
                 }
             }
+
             if failures > 0 {
                 sleep(backoff(
                     failures,
@@ -121,10 +123,12 @@ impl ServiceWatch {
             }
             next = page.next;
         };
+
         self.change(|pods| {
             pods.set_service(service.as_ref());
             pods.set_slices(slices);
         });
+
         Ok(version)
     }
 
@@ -141,10 +145,12 @@ impl ServiceWatch {
         } else {
             MISSING_WATCH_DURATION
         };
+
         let mut events = match self.api.watch(&self.slices(), version, duration).await {
             Err(error) if error.is_too_old() => return Ok(()),
             opened => opened?,
         };
+
         // Not after the list: an account that may list but not watch would be reported again with
         // each attempt.
         self.change(ServicePods::end_trouble);
@@ -161,6 +167,7 @@ impl ServiceWatch {
                     continue;
                 }
             };
+
             heard = self.world.now();
             match event {
                 Ok(Some(WatchEvent::Present(slice))) => {
@@ -184,6 +191,7 @@ impl ServiceWatch {
                     };
                 }
             }
+
             let is_outdated = self
                 .pods
                 .borrow()
@@ -236,6 +244,7 @@ impl ServiceWatch {
                 self.service
             ));
         }
+
         read.ok()
     }
 
@@ -253,6 +262,7 @@ impl ServiceWatch {
         let why = error.to_string();
         let now = self.world.now();
         self.change(|pods| pods.set_trouble(&why, now));
+
         let scope = if error.is_forbidden() {
             OutageScope::Service
         } else {

@@ -69,12 +69,14 @@ impl ApiSession {
                 (prepared, connection, now)
             }
         };
+
         let mut request = prepared.request(method, path, object)?;
         if only_metadata {
             request
                 .headers_mut()
                 .insert(header::ACCEPT, HeaderValue::from_static(METADATA_LIST));
         }
+
         let sent = tokio::time::timeout(
             TIMEOUT,
             connection.send(request, BodyLimit::Whole(RESPONSE_MAX)),
@@ -84,6 +86,7 @@ impl ApiSession {
             .unwrap_or(Err(HttpClientError::TimedOut))
             .map_err(ApiError::Http)?;
         self.open = Some((prepared, connection, since));
+
         answer(&response)
     }
 }

@@ -20,6 +20,7 @@ async fn server(responses: Vec<&'static str>) -> (String, Arc<Mutex<Vec<String>>
                 .expect("a connection");
             let mut request = vec![0; 4_096];
             let read = stream.read(&mut request).await.expect("a request");
+
             seen.lock()
                 .expect("no panic")
                 .push(String::from_utf8_lossy(&request[..read]).into_owned());
@@ -29,6 +30,7 @@ async fn server(responses: Vec<&'static str>) -> (String, Arc<Mutex<Vec<String>>
                 .expect("an open connection");
         }
     });
+
     (url, requests)
 }
 
@@ -41,12 +43,14 @@ async fn api(
         .disk()
         .replace(&token, b"first\n")
         .expect("a file");
+
     let (url, requests) = server(responses).await;
     let server = ApiServer {
         url: url.into(),
         token,
         ca: directory.path().join("ca.crt"),
     };
+
     (
         KubernetesApi::new(Arc::new(RealWorld::new()), server),
         requests,
@@ -64,6 +68,7 @@ async fn a_replaced_token_is_used_at_once() {
         .replace(&directory.path().join("token"), b"second")
         .expect("a file");
     api.get("/version").await.expect("an object");
+
     let requests = requests.lock().expect("no panic");
     assert!(
         requests[0].contains("authorization: Bearer first\r\n")
@@ -84,6 +89,7 @@ async fn a_refusal_says_what_the_server_says() {
         refused.to_string(),
         "the API server answers 403 Forbidden: secrets is forbidden"
     );
+
     assert!(
         api.get("/")
             .await
@@ -91,6 +97,7 @@ async fn a_refusal_says_what_the_server_says() {
             .to_string()
             .starts_with("it does not speak HTTP")
     );
+
     std::fs::remove_file(directory.path().join("token")).expect("it was there");
     assert!(
         api.get("/")
@@ -110,6 +117,7 @@ async fn a_watch_returns_events_as_they_come_and_ends_with_the_response() {
         events.len()
     );
     let (api, _, _directory) = api(vec![response.leak()]).await;
+
     let slices = Collection {
         path: "/apis/discovery.k8s.io/v1/endpointslices".into(),
         selector: None,
@@ -119,6 +127,7 @@ async fn a_watch_returns_events_as_they_come_and_ends_with_the_response() {
         .watch(&slices, "5", Duration::from_secs(60))
         .await
         .expect("a watch");
+
     let within = Duration::from_secs(1);
     assert!(matches!(
         watch.next(within).await,
@@ -140,17 +149,20 @@ async fn a_version_that_is_too_old_is_followed_by_another_list_of_all_pages() {
             r#"{{"metadata":{metadata},"addressType":"IPv4","ports":[{{"port":8080}}],"endpoints":[{{"addresses":["{ip}"]}}]}}"#
         )
     };
+
     let list = |version: &str, next: &str, items: &str| {
         ok(&format!(
             r#"{{"metadata":{{"resourceVersion":"{version}","continue":"{next}"}},"items":[{items}]}}"#
         ))
     };
+
     let service = ok(r#"{"spec":{"ports":[{"port":80}]}}"#);
     let gone = r#"{"kind":"Status","code":410,"reason":"Expired"}"#;
     let too_old = format!(
         "HTTP/1.1 410 Gone\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{gone}",
         gone.len()
     );
+
     let added = format!(r#"{{"type":"ADDED","object":{}}}"#, slice("b", "10.0.0.2"));
     let events = ok(&format!(
         "{added}\n{{\"type\":\"ERROR\",\"object\":{gone}}}\n"
@@ -166,6 +178,7 @@ async fn a_version_that_is_too_old_is_followed_by_another_list_of_all_pages() {
         list("7", "more", &slice("a", "10.0.0.3")),
         list("7", "", &slice("c", "10.0.0.4")),
     ];
+
     let (api, requests, _directory) = api(responses).await;
     let (sender, mut pods) = tokio::sync::watch::channel(None);
     let orders = config::KubernetesService {
@@ -180,6 +193,7 @@ async fn a_version_that_is_too_old_is_followed_by_another_list_of_all_pages() {
         Arc::default(),
         Arc::default(),
     );
+
     let following = tokio::spawn(async move { watch.follow_slices().await });
     let addresses = |pods: &Option<Arc<actors::service::pods::ServicePods>>| {
         let port = config::KubernetesServicePort::Number(80);
@@ -196,6 +210,7 @@ async fn a_version_that_is_too_old_is_followed_by_another_list_of_all_pages() {
                 .join(" "),
         )
     };
+
     let wanted = pods.wait_for(|pods| addresses(pods).as_deref() == Some("10.0.0.3 10.0.0.4"));
     tokio::time::timeout(Duration::from_secs(10), wanted)
         .await
@@ -212,6 +227,7 @@ async fn a_version_that_is_too_old_is_followed_by_another_list_of_all_pages() {
             .unwrap_or_default()
             .to_string()
     };
+
     let asked: Vec<String> = requests.iter().take(9).map(asked).collect();
     let (watched, listed) = ("resourceVersion=5", "limit=20");
     assert_eq!(

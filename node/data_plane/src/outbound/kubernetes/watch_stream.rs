@@ -39,6 +39,7 @@ impl WatchStream {
                 version: None,
             });
         }
+
         let mut body = Vec::new();
         while let Ok(Some(data)) = stream.next(within).await {
             body.extend_from_slice(&data);
@@ -46,6 +47,7 @@ impl WatchStream {
                 break;
             }
         }
+
         Err(ApiError::refused(
             status,
             &serde_json::from_slice(&body).unwrap_or_default(),
@@ -64,9 +66,11 @@ impl WatchStream {
                 }
                 return read_event(&line, &mut self.version).map(Some);
             }
+
             if self.buffer.len() > EVENT_MAX {
                 return Err(ApiError::Invalid("an event is too long".into()));
             }
+
             match self.stream.next(within).await.map_err(ApiError::Http)? {
                 Some(data) => self.buffer.extend_from_slice(&data),
                 None => return Ok(None),
@@ -83,6 +87,7 @@ fn read_event(line: &[u8], version: &mut Option<String>) -> Result<WatchEvent, A
         .as_str()
         .map(String::from)
         .or(version.take());
+
     match event["type"].as_str() {
         Some("ADDED" | "MODIFIED") => Ok(WatchEvent::Present(object)),
         Some("DELETED") => Ok(WatchEvent::Deleted(object)),
@@ -112,6 +117,7 @@ mod tests {
             Ok(WatchEvent::Bookmark) => "bookmark".to_string(),
             Err(error) => error.to_string(),
         };
+
         assert_eq!(
             read(r#"{"type":"ADDED","object":{"a":1}}"#),
             r#"present {"a":1}"#
@@ -119,6 +125,7 @@ mod tests {
         assert_eq!(read(r#"{"type":"MODIFIED","object":{}}"#), "present {}");
         assert_eq!(read(r#"{"type":"DELETED","object":{}}"#), "deleted {}");
         assert_eq!(read(r#"{"type":"BOOKMARK","object":{}}"#), "bookmark");
+
         let gone = r#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"too old resource version: 1 (9)"}}"#;
         assert_eq!(
             read(gone),

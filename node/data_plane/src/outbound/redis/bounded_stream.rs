@@ -61,6 +61,7 @@ impl AsyncRead for BoundedStream {
     ) -> Poll<Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+
         let left = self
             .allowance
             .0
@@ -70,6 +71,7 @@ impl AsyncRead for BoundedStream {
             left.ok_or_else(|| Error::other("it sends more than was asked for"))?,
             Relaxed,
         );
+
         Poll::Ready(Ok(()))
     }
 }
@@ -113,6 +115,7 @@ mod tests {
             .write_all(&[0; 3 * SPARE])
             .await
             .expect("there is room");
+
         node.read_exact(&mut received[..2 * SPARE])
             .await
             .expect("so much was asked for");

@@ -68,6 +68,7 @@ impl<'a> ClusterNodes<'a> {
             let is_other = |server: &RedisServer| {
                 *server != silent.server && !(is_in_use && known.owner.as_ref() == Some(server))
             };
+
             let others: Vec<_> = known
                 .nodes
                 .values()
@@ -77,6 +78,7 @@ impl<'a> ClusterNodes<'a> {
             if others.is_empty() {
                 return pending().await;
             }
+
             let first = self.dialer.world.random_u64() as usize % others.len();
             let mut answers = FuturesUnordered::new();
             for at in (first..).take(ASKED_AT_ONCE.min(others.len())) {
@@ -86,6 +88,7 @@ impl<'a> ClusterNodes<'a> {
                 };
                 answers.push(timeout(PROBE_TIMEOUT, self.dial_and_ask(target)));
             }
+
             while let Some(answer) = answers.next().await {
                 // Another cluster may have got the address of a node.
                 let map = answer
@@ -106,6 +109,7 @@ impl<'a> ClusterNodes<'a> {
             .dial(self.sign_in, &target, &login, RedisPurpose::Limits)
             .await
             .ok()?;
+
         tokio::select! {
             biased;
             answer = self.ask(&link, &target.server) => answer.ok(),
@@ -121,10 +125,12 @@ impl<'a> ClusterNodes<'a> {
             .query_async(&mut commands)
             .await?;
         link.allowance.expect_long_reply();
+
         let ranges: Vec<Vec<Value>> = redis::cmd("CLUSTER")
             .arg("SLOTS")
             .query_async(&mut commands)
             .await?;
+
         Ok(SlotMap::read(&ranges, slot, server))
     }
 }
@@ -137,6 +143,7 @@ impl SlotMap {
             let [host, Value::Int(port), id, ..] = value.as_sequence()? else {
                 return None;
             };
+
             // No host stands for that of the node that replies, and `?` for one that is not known.
             let host = Some(
                 from_redis_value_ref::<Option<String>>(host)
@@ -149,6 +156,7 @@ impl SlotMap {
                 redirect_target(&format!("{host}:{port}"), by)?,
             ))
         };
+
         let mut map = Self::default();
         for range in ranges {
             let [Value::Int(first), Value::Int(last), nodes @ ..] = &range[..] else {
@@ -159,6 +167,7 @@ impl SlotMap {
             }
             map.nodes.extend(nodes.iter().filter_map(node));
         }
+
         map
     }
 }

@@ -58,6 +58,7 @@ impl RedisStore {
     pub(crate) async fn maintain_connection(&self, dialer: RedisDialer<'_>) {
         let mut tokens = None;
         let mut is_reported = false;
+
         // What was learned from these addresses outlives other changes, because the named node may
         // have died since.
         let mut learned = None;
@@ -68,9 +69,11 @@ impl RedisStore {
                 self.changed.notified().await;
                 continue;
             };
+
             tokens = settings.credentials.as_ref().and_then(|credentials| {
                 TokenKeeper::of(credentials, tokens.as_ref(), dialer.world.now())
             });
+
             let sign_in = SignIn {
                 settings: &settings,
                 tokens: tokens.as_deref(),
@@ -78,6 +81,7 @@ impl RedisStore {
             };
             let sentinels = Sentinels::new(self, sign_in, dialer);
             learned.take_if(|(servers, _)| *servers != settings.servers);
+
             let (_, slots) =
                 learned.get_or_insert_with(|| (settings.servers.clone(), Default::default()));
             let connector = Connector {
@@ -103,6 +107,7 @@ impl Connector<'_> {
     async fn keep_connected(&self, is_reported: &mut bool) -> Infallible {
         let mut servers = self.sign_in.settings.servers.iter().cycle();
         let mut retries = Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX);
+
         // Other settings may fail for another reason, which gets a line of its own.
         let mut has_reported = false;
         let (again, meanwhile) = match self.store.purpose {
@@ -116,6 +121,7 @@ impl Connector<'_> {
             ),
             RedisPurpose::Queues => ("holds queues again", "their routes answer 503"),
         };
+
         let mut redirected = None;
         let mut redirects = 0;
         loop {
@@ -123,6 +129,7 @@ impl Connector<'_> {
                 Some(target) => target,
                 None => RedisTarget::configured(servers.next().expect("there is an address")),
             };
+
             let on_stable = || {
                 retries.reset();
                 has_reported = false;
@@ -130,14 +137,17 @@ impl Connector<'_> {
                     log_change(&target.server, again);
                 }
             };
+
             let failure = tokio::select! {
                 biased;
                 () = self.sentinels.until_switch_from(&target.server) => ServerFailure::Switched,
                 Err(failure) = self.run_connection(&target, on_stable) => failure,
             };
             let was_in_use = self.store.connection.swap(None).is_some();
+
             // Only redirections in a row count: keys may move any number of times.
             redirects = if was_in_use { 1 } else { redirects + 1 };
+
             let why = match failure {
                 ServerFailure::Switched => continue,
                 ServerFailure::Moved(server) if redirects <= REDIRECTS_MAX => {
@@ -148,9 +158,11 @@ impl Connector<'_> {
                 ServerFailure::Moved(to) => format!("too many redirections, the last to {to}"),
                 ServerFailure::Failed(why) => why,
             };
+
             self.store
                 .last_failure
                 .store(Some(Arc::new(format!("redis {}: {why}", target.server))));
+
             if !has_reported {
                 log_change(
                     &target.server,
@@ -159,6 +171,7 @@ impl Connector<'_> {
                 has_reported = true;
                 *is_reported = true;
             }
+
             redirects = 0;
             redirected = tokio::select! {
                 biased;
@@ -186,17 +199,20 @@ impl Connector<'_> {
             .dialer
             .dial(self.sign_in, target, &login, self.store.purpose)
             .await?;
+
         let proved = async {
             // The first probe also loads the script, which may take longer.
             self.probe(&link.commands, server, PROBE_TIMEOUT).await?;
             self.probe(&link.commands, server, self.sign_in.settings.wait)
                 .await
         };
+
         tokio::select! {
             biased;
             proved = self.unless_replaced(target, proved) => proved?,
             () = &mut driver => return Err(ServerFailure::Failed(ENDED.into())),
         }
+
         let connection = Arc::new(RedisConnection {
             link: link.commands.clone(),
             misses: AtomicU32::new(0),
@@ -205,8 +221,10 @@ impl Connector<'_> {
             given_up: Notify::new(),
         });
         self.store.connection.store(Some(connection.clone()));
+
         // Without a failure, messages wait for the next connection when the keys move.
         self.store.last_failure.store(None);
+
         tokio::select! {
             biased;
             () = connection.given_up.notified() => {
@@ -231,6 +249,7 @@ impl Connector<'_> {
         let mut learnt_at = world.now();
         let mut may_be_cluster = self.sign_in.settings.sentinel.is_none()
             && self.nodes.learn(link, &target.server).await;
+
         loop {
             let _ = timeout(
                 if may_be_cluster {
@@ -241,11 +260,13 @@ impl Connector<'_> {
                 self.store.doubted.notified(),
             )
             .await;
+
             self.unless_replaced(
                 target,
                 self.probe(&link.commands, &target.server, PROBE_TIMEOUT),
             )
             .await?;
+
             if world.now() >= learnt_at + PROBE_INTERVAL {
                 if let Some(on_stable) = on_stable.take() {
                     on_stable();
@@ -286,12 +307,14 @@ impl Connector<'_> {
         if self.store.purpose == RedisPurpose::Queues {
             (script, limit) = (QUEUE_PROBE.prepare_invoke(), settings.wait.max(limit));
         }
+
         script
             .key(redis_key(settings, "probe"))
             .arg(1)
             .arg(1_000_000)
             .arg(1)
             .arg(1);
+
         let reply = timeout(limit, script.invoke_async::<Vec<i64>>(&mut link.clone())).await;
         let reply = reply.map_err(|_| format!("it does not reply within {limit:?}"))?;
         let reply = reply.map_err(|error| {
@@ -314,6 +337,7 @@ impl Connector<'_> {
                 None => ServerFailure::Failed(error.to_string()),
             }
         })?;
+
         parse_reply(&reply, 1)
             .map(|_| ())
             .ok_or_else(|| ServerFailure::Failed(UNEXPECTED_REPLY.into()))

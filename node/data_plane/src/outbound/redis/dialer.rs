@@ -74,6 +74,7 @@ impl RedisDialer<'_> {
         let settings = sign_in.settings;
         let stream = BoundedStream::new(self.open(settings, target).await?, purpose);
         let allowance = stream.allowance.clone();
+
         // Requests have a shorter time limit of their own.
         let config = AsyncConnectionConfig::new()
             .set_response_timeout(Some(PROBE_TIMEOUT.max(settings.wait)))
@@ -84,12 +85,14 @@ impl RedisDialer<'_> {
             MultiplexedConnection::new_with_config(&info, stream, config),
         )
         .await;
+
         let (link, driver) = greeted
             .map_err(|_| "it does not reply".to_string())?
             .map_err(|error| match error.kind() {
                 redis::ErrorKind::AuthenticationFailed => sign_in.failed(login, &error),
                 _ => error.to_string(),
             })?;
+
         Ok((
             RedisLink {
                 commands: link,
@@ -114,6 +117,7 @@ impl RedisDialer<'_> {
             EndpointProtocol::H1,
             self.upstreams.name_servers.for_part(ConnectingPart::Redis),
         );
+
         let load = |name: Option<Arc<str>>| {
             load_tls(
                 settings,
@@ -124,11 +128,13 @@ impl RedisDialer<'_> {
             )
             .map_err(|error| error.to_string())
         };
+
         // A name comes first, because a proxy before the shards may choose one by it.
         let (first, second) = match server.host.parse::<IpAddr>() {
             Ok(_) => (Some(configured.clone()), None),
             Err(_) => (None, Some(configured.clone())),
         };
+
         let tls = load(first)?;
         let dialed = match target
             .dial(
@@ -153,6 +159,7 @@ impl RedisDialer<'_> {
             }
             dialed => dialed,
         };
+
         dialed
             .map(|dialed| dialed.stream)
             .map_err(|error| error.to_string())
@@ -168,6 +175,7 @@ pub fn check_files(
     let wall = world.wall_time();
     let read = |path: &Path| read_file(settings, world, path);
     load_tls(settings, None, roots, &read, wall)?;
+
     let tokens = settings
         .credentials
         .as_ref()

@@ -116,6 +116,7 @@ impl RedisStore {
             region,
             key: question.key,
         };
+
         Some(shared.ask(question).await.unwrap_or_else(|why| {
             self.give_up(&connection, why);
             TierAnswer::Failed
@@ -137,12 +138,14 @@ impl SharedKey {
             script
                 .arg(micros(asked.saturating_duration_since(question.newer_than)))
                 .arg(LOCKED_FOR.as_millis() as u64);
+
             let mut link = self.connection.link.clone();
             let reply = timeout(
                 question.wait,
                 script.invoke_async::<(String, i64, Vec<u8>)>(&mut link),
             )
             .await;
+
             let reply = reply.map_err(|_| {
                 format!(
                     "a reply takes longer than `[cache] wait`, which is {:?}",
@@ -166,8 +169,10 @@ impl SharedKey {
                 }
                 _ => break,
             }
+
             pause = (pause * 2).min(POLL_MAX);
         }
+
         Ok(TierAnswer::Nothing)
     }
 
@@ -184,6 +189,7 @@ impl SharedKey {
                 Err(_) => return,
             }
         };
+
         match result {
             Some(Ok(response)) => {
                 let fresh_for = response
@@ -191,6 +197,7 @@ impl SharedKey {
                     .lifetime
                     .saturating_sub(response.freshness.initial_age)
                     .min(HELD_MAX);
+
                 let mut items = vec![(
                     response.variant,
                     response.freshness.is_public,
@@ -203,6 +210,7 @@ impl SharedKey {
                         SharedItem::Varies(response.vary.clone()),
                     )
                 }));
+
                 self.write(lock, "", fresh_for, items).await
             }
             Some(Err(failure @ FetchFailure::Unstorable(_))) => {
@@ -229,6 +237,7 @@ impl SharedKey {
         let mut script = SCRIPTS[1].prepare_invoke();
         let millis = time.as_millis().max(1) as u64;
         script.key(self.lock_key()).arg(lock).arg(next).arg(millis);
+
         let has_responses = !items.is_empty();
         for (key, is_public, item) in items {
             script
@@ -237,6 +246,7 @@ impl SharedKey {
                 .arg(millis)
                 .arg(self.seal(key, &item));
         }
+
         // The connection has a time limit for each command.
         let written = script
             .invoke_async::<i64>(&mut self.connection.link.clone())
@@ -250,6 +260,7 @@ impl SharedKey {
                 .refused_write
                 .store(refusal.map(|error| Arc::new(format!("it stores no responses: {error}"))));
         }
+
         written.is_ok()
     }
 

@@ -87,6 +87,7 @@ impl<'a> Sentinels<'a> {
                     configured,
                 });
             }
+
             if timeout(SWITCH_MAX, followed.changed()).await.is_err() && answer.is_some() {
                 self.store.last_failure.store(Some(Arc::new(format!(
                     "redis: the Sentinels have not finished the failover of `{name}`"
@@ -101,6 +102,7 @@ impl<'a> Sentinels<'a> {
                 .as_ref()
                 .is_some_and(|it| it.is_leaving || it.primary != *server)
         };
+
         // The sender lives as long as `self`.
         let _ = self.followed.subscribe().wait_for(has_switched).await;
     }
@@ -141,6 +143,7 @@ impl<'a> Sentinels<'a> {
                 RedisPurpose::Limits,
             )
             .await?;
+
         let is_for_queues = self.store.purpose == RedisPurpose::Queues;
         let asking = async {
             loop {
@@ -154,6 +157,7 @@ impl<'a> Sentinels<'a> {
                         ..answer
                     }),
                 );
+
                 sleep(if is_for_queues {
                     QUEUES_INTERVAL
                 } else {
@@ -162,6 +166,7 @@ impl<'a> Sentinels<'a> {
                 .await;
             }
         };
+
         tokio::select! {
             biased;
             failed = asking => failed,
@@ -187,6 +192,7 @@ impl<'a> Sentinels<'a> {
                         &format!("this Sentinel does not name the primary: {why}"),
                     );
                 }
+
                 if heard.iter().all(|it| it.has_failed) {
                     let failure = Arc::new(format!(
                         "no Sentinel names the primary, so a failover is not followed; {server}: \
@@ -199,6 +205,7 @@ impl<'a> Sentinels<'a> {
                 }
             }
         }
+
         if let Some(latest) =
             latest(&heard, before.as_ref(), now).filter(|latest| before.as_ref() != Some(latest))
         {
@@ -216,10 +223,12 @@ fn latest<'h>(heard: &'h [Heard], followed: Option<&Answer>, now: Instant) -> Op
     if heard.iter().any(|it| it.answer.is_none() && !it.has_failed) {
         return None;
     }
+
     let recent = heard
         .iter()
         .flat_map(|it| &it.answer)
         .filter(|(_, at)| now < *at + ANSWER_KEPT);
+
     recent.map(|(answer, _)| answer).max_by_key(|it| {
         (
             it.epoch,
@@ -235,6 +244,7 @@ async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
         Some("NOAUTH") => "it asks for a password: write `sentinel_password`".to_string(),
         _ => error.to_string(),
     };
+
     link.allowance.expect_long_reply();
     let state: BTreeMap<String, String> = redis::cmd("SENTINEL")
         .arg(("MASTER", name))
@@ -245,6 +255,7 @@ async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
     let (Ok(epoch), Ok(port)) = (field("config-epoch").parse(), field("port").parse()) else {
         return Err(UNEXPECTED_REPLY.into());
     };
+
     let old = RedisServer {
         host: field("ip").into(),
         port,
@@ -256,6 +267,7 @@ async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
             is_leaving: false,
         });
     }
+
     // From the promotion until the end of the failover, the state has the new epoch and the old
     // address.
     let named = redis::cmd("SENTINEL")
@@ -267,11 +279,13 @@ async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
         host: host.into(),
         port,
     };
+
     // A promotion between the two replies gives the new address with the old epoch, which the other
     // Sentinels must not outrank.
     let is_promoted = ["reconf_", "update_"]
         .iter()
         .any(|step| field("failover-state").starts_with(step));
+
     Ok(Answer {
         epoch,
         is_leaving: primary == old || !is_promoted,
@@ -302,10 +316,12 @@ mod tests {
                 has_failed: false,
             }
         };
+
         let chosen = |other: Heard| {
             latest(&[other, said(1, 1, false, now)], None, now)
                 .map(|it| (it.primary.port, it.is_leaving))
         };
+
         assert_eq!(chosen(said(2, 2, false, now)), Some((2, false)));
         assert_eq!(chosen(said(1, 1, true, now)), Some((1, true)));
         assert_eq!(chosen(said(0, 2, true, now)), Some((1, false)));

@@ -38,6 +38,7 @@ impl SignIn<'_> {
         let Some(tokens) = self.tokens else {
             return pending().await;
         };
+
         let RedisDialer {
             world,
             roots,
@@ -52,6 +53,7 @@ impl SignIn<'_> {
             name_servers,
             proxy,
         };
+
         fetcher
             .run(|| {
                 tokens.load_tls(
@@ -73,6 +75,7 @@ impl SignIn<'_> {
                 database: self.settings.database,
             });
         };
+
         let token = timeout(TOKEN_WAIT, tokens.next_token(None, self.world))
             .await
             .map_err(|_| {
@@ -84,6 +87,7 @@ impl SignIn<'_> {
                         .unwrap_or("its endpoint does not answer")
                 )
             })?;
+
         self.token_login(token)
     }
 
@@ -98,6 +102,7 @@ impl SignIn<'_> {
         let Some(tokens) = self.tokens else {
             return pending().await;
         };
+
         let (mut accepted, mut is_reported) = (login.password, false);
         loop {
             let token = tokens.next_token(accepted.as_ref(), self.world).await;
@@ -110,6 +115,7 @@ impl SignIn<'_> {
                             &format!("{why}; the connection keeps its previous token"),
                         );
                     }
+
                     sleep(PROBE_INTERVAL).await;
                 }
             }
@@ -124,6 +130,7 @@ impl SignIn<'_> {
         else {
             return error.to_string();
         };
+
         tokens.token_refused(token, self.world.now());
         format!(
             "it refuses the token of user {user} ({code}): give this identity access to the Redis, \
@@ -153,6 +160,7 @@ impl SignIn<'_> {
             .or_else(|| object_id(token.reveal()));
         let user = user
             .ok_or("the token has no object id (`oid`) to sign in as: write `user` into [redis]")?;
+
         Ok(RedisLogin {
             user: Some(user),
             password: Some(token),
@@ -180,6 +188,7 @@ impl RedisLogin {
         if let Some(password) = &self.password {
             info = info.set_password(password.reveal());
         }
+
         info
     }
 }
@@ -206,6 +215,7 @@ mod tests {
             object_id(&jwt(r#"{"sub":"a","oid":"1-2"}"#)).as_deref(),
             Some("1-2")
         );
+
         for token in [
             jwt(r#"{"sub":"a"}"#),
             jwt(r#"{"oid":""}"#),

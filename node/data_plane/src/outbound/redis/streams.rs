@@ -159,6 +159,7 @@ impl RedisQueue<'_> {
                 .as_deref()
                 .map_or(NO_CONNECTION.into(), String::clone)
         };
+
         let (settings, connection) = self
             .store
             .settings
@@ -186,10 +187,12 @@ impl RedisQueue<'_> {
         if message.body.len() > BODY_MAX {
             return Err(QueueRefusal::TooLarge);
         }
+
         // The caller's `wait` bounds this.
         while self.is_connecting() {
             sleep(POLL_INTERVAL).await;
         }
+
         let Streams { mut link, keys } = self.streams().map_err(|_| QueueRefusal::Unavailable)?;
         let mut script = SCRIPTS[0].prepare_invoke();
         let id = message.message_id();
@@ -202,6 +205,7 @@ impl RedisQueue<'_> {
             .key(&[id, former].map(|id| format!("{}:id:{id}", keys[0])))
             .arg(length)
             .arg(&fingerprints);
+
         let texts = [
             ("id", Some(&message.id)),
             ("group", message.group.as_ref()),
@@ -213,9 +217,11 @@ impl RedisQueue<'_> {
         {
             script.arg(field);
         }
+
         for (name, value) in message.properties.iter() {
             script.arg(name).arg(&value[..]);
         }
+
         match script
             .arg("body")
             .arg(&message.body[..])
@@ -231,6 +237,7 @@ impl RedisQueue<'_> {
             Err(error) => {
                 self.store.note_error(error);
                 self.queue.report(format!("redis: {error}"));
+
                 // An error that Redis has sent says that the script has not run.
                 Err(match error.code() {
                     Some("OOM") => QueueRefusal::Full,
@@ -254,6 +261,7 @@ impl RedisQueue<'_> {
             own: None,
             has_group: false,
         };
+
         loop {
             let done = match self.streams() {
                 Ok(mut streams) => self
@@ -265,9 +273,11 @@ impl RedisQueue<'_> {
                     }),
                 Err(why) => Err(why),
             };
+
             let is_down = done.is_err() && !self.is_connecting();
             self.queue
                 .update_broker(|status| status.cannot_send = is_down);
+
             match done {
                 Ok(true) => {}
                 Ok(false) => _ = timeout(POLL_INTERVAL, self.queue.broker.changed.notified()).await,
@@ -298,12 +308,14 @@ impl RedisQueue<'_> {
             reader.has_group = true;
             reader.own = Some("0".into());
         }
+
         let settled = link.inbox().take_settled();
         reader.settled.extend(
             settled
                 .into_iter()
                 .filter_map(|(at, why)| Some((reader.held.remove(&at)?, why.unwrap_or_default()))),
         );
+
         if !reader.settled.is_empty() {
             SCRIPTS[1]
                 .key(&streams.keys)
@@ -314,6 +326,7 @@ impl RedisQueue<'_> {
             link.inbox().sent();
             self.queue.changed.notify_one();
         }
+
         if self.world.now() >= reader.upkeep_at {
             let counts = redis::pipe()
                 .cmd("XLEN")
@@ -324,6 +337,7 @@ impl RedisQueue<'_> {
                 .await?;
             self.queue
                 .update_broker(|status| status.counts = Some(counts));
+
             if !reader.held.is_empty() {
                 let ids: Vec<_> = reader.held.values().collect();
                 streams
@@ -335,19 +349,23 @@ impl RedisQueue<'_> {
                     )
                     .await?;
             }
+
             reader.upkeep_at = self.world.now() + UPKEEP_INTERVAL;
             reader.cursor.get_or_insert_with(|| "0".into());
         }
+
         let wanted = link.inbox().wanted.min(READ_MAX);
         if wanted == 0 || !receives {
             return Ok(false);
         }
+
         // The oldest first, so that a group keeps its order.
         let (source, from, new) = match (&mut reader.own, &mut reader.cursor) {
             (own @ Some(_), _) => (Source::Group, own.clone(), Some(own)),
             (_, cursor @ Some(_)) => (Source::Abandoned, cursor.clone(), Some(cursor)),
             _ => (Source::Group, None, None),
         };
+
         let (next, entries) = streams
             .read(
                 &stream,
@@ -356,9 +374,11 @@ impl RedisQueue<'_> {
                 wanted,
             )
             .await?;
+
         if let Some(place) = new {
             place.clone_from(&next);
         }
+
         let has_more = from.is_some() || !entries.is_empty();
         for (id, fields) in entries {
             if !reader.held.values().any(|held| *held == id) {
@@ -368,6 +388,7 @@ impl RedisQueue<'_> {
                 self.queue.changed.notify_one();
             }
         }
+
         Ok(has_more)
     }
 
@@ -377,6 +398,7 @@ impl RedisQueue<'_> {
             let created = streams
                 .ask::<()>(cmd("XGROUP").arg(("CREATE", stream, GROUP, 0, "MKSTREAM")))
                 .await;
+
             // Without free memory, Redis refuses it also if the group exists.
             created.or_else(|error| {
                 if matches!(error.code(), Some("BUSYGROUP" | "OOM")) {
@@ -386,11 +408,13 @@ impl RedisQueue<'_> {
                 }
             })?;
         }
+
         // Not every user may ask for it.
         let info = streams
             .ask::<String>(&cmd("INFO"))
             .await
             .unwrap_or_default();
+
         let risks = [
             (
                 "aof_enabled:0",
@@ -406,11 +430,13 @@ impl RedisQueue<'_> {
                  which are then stored again",
             ),
         ];
+
         let mut found: Vec<_> = risks
             .into_iter()
             .filter(|(line, _)| info.contains(line))
             .map(|(_, risk)| risk)
             .collect();
+
         if info.contains("slave0:")
             && self
                 .store
@@ -426,10 +452,12 @@ impl RedisQueue<'_> {
                         them with `sentinel`";
             found.extend(watchers.is_ok_and(|(_, count)| count > 0).then_some(risk));
         }
+
         if !found.is_empty() {
             self.queue
                 .report(format!("Redis has {}", found.join("; it has ")));
         }
+
         Ok(())
     }
 }
@@ -456,6 +484,7 @@ impl Streams {
             .arg(arguments)
             .invoke_async(&mut self.link)
             .await?;
+
         Ok((
             Some(next).filter(|next| !next.is_empty()),
             entries.into_iter().flatten().collect(),
@@ -478,11 +507,13 @@ fn message_of(entry: &str, fields: Vec<Vec<u8>>) -> BrokerMessage {
             Bytes::from(value),
         );
     }
+
     let mut text = |name| {
         properties
             .remove(name)
             .map(|value| String::from_utf8_lossy(&value).into_owned())
     };
+
     let id = text("id").unwrap_or_else(|| entry.into());
     let group = text("group");
     let content_type = text("content-type");
@@ -490,6 +521,7 @@ fn message_of(entry: &str, fields: Vec<Vec<u8>>) -> BrokerMessage {
         .split('-')
         .next()
         .and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis.parse().ok()?)));
+
     BrokerMessage {
         id,
         group,

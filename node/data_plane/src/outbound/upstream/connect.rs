@@ -108,6 +108,7 @@ impl ConnectTarget {
         } else if endpoint.port == own_port {
             authority.truncate(authority.len() - endpoint.port.to_string().len() - 1);
         }
+
         Self {
             host: endpoint.host.clone(),
             port: endpoint.port,
@@ -154,6 +155,7 @@ impl ConnectTarget {
         } else {
             None
         };
+
         Self {
             proxy_protocol,
             ..Self::new(
@@ -240,12 +242,14 @@ impl ConnectTarget {
                 .map_err(ConnectError::Refused)?,
             (None, _) => self.connect_by_name(world, within).await?,
         };
+
         if let Some(version) = self.proxy_protocol {
             stream
                 .write_all(&proxy_header::encode(version, caller))
                 .await
                 .map_err(ConnectError::Refused)?;
         }
+
         self.secure(stream, tls, purpose).await
     }
 
@@ -262,6 +266,7 @@ impl ConnectTarget {
                 is_h2: self.protocol == EndpointProtocol::H2,
             });
         };
+
         let name = tls
             .server_name(&self.host)
             .map_err(|error| ConnectError::Tls(io::Error::other(error.to_string())))?;
@@ -269,6 +274,7 @@ impl ConnectTarget {
             ConnectionPurpose::Requests => tls.config(),
             ConnectionPurpose::Upgrade => tls.config_for_upgrade(),
         };
+
         let stream = TlsConnector::from(config)
             .connect(name, stream)
             .await
@@ -282,6 +288,7 @@ impl ConnectTarget {
             }
             _ => false,
         };
+
         Ok(DialedConnection {
             stream: Box::new(stream),
             is_h2: h2,
@@ -315,6 +322,7 @@ impl ConnectTarget {
         } else {
             [address, other]
         };
+
         let (stream, reached) = connect_to_first(self, world, &addresses, within).await?;
         self.prefers_fallback.store(reached == other, Relaxed);
         Ok(stream)
@@ -333,6 +341,7 @@ impl ConnectTarget {
             // The name may have other addresses by now.
             self.forget_addresses();
         }
+
         connected.map(|(stream, _)| stream)
     }
 
@@ -344,6 +353,7 @@ impl ConnectTarget {
         {
             return Ok(addresses.clone());
         }
+
         match (
             resolve(world, &self.name_servers.get(), &self.host, self.port).await,
             known,
@@ -390,11 +400,13 @@ async fn connect_to_first(
         } else {
             left / 2
         };
+
         let failed = match tokio::time::timeout(share, target.connect_to(world, *address)).await {
             Ok(Ok(stream)) => return Ok((stream, *address)),
             Ok(Err(error)) => ConnectError::Refused(error),
             Err(_elapsed) => ConnectError::TimedOut,
         };
+
         // "Connection refused" is the more useful error: the other one is often only that this
         // machine has no route for the other family.
         if !matches!(
@@ -404,6 +416,7 @@ async fn connect_to_first(
             failure = failed;
         }
     }
+
     Err(failure)
 }
 

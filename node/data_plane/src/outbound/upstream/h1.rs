@@ -199,6 +199,7 @@ impl UpstreamH1 {
         self.idle_since = tick;
         self.is_reused = true;
         self.interims = None;
+
         // Empty, but it may still hold the buffer that the response was read into.
         self.unread_bytes = Bytes::new();
         self.permit.clear_waker();
@@ -230,6 +231,7 @@ impl UpstreamH1 {
         if self.sending.is_under_way() {
             return Poll::Pending;
         }
+
         Poll::Ready(if self.sending.is_complete() {
             Ok(())
         } else {
@@ -250,6 +252,7 @@ impl UpstreamH1 {
         if self.sending.is_cut_short() {
             return Poll::Ready(Err(self.lost(None)));
         }
+
         loop {
             // An error in sending is reported only if there is no response: an endpoint may reject
             // a body, respond and close the connection.
@@ -257,9 +260,11 @@ impl UpstreamH1 {
                 Ok(arrived) => arrived,
                 Err(error) => return Poll::Ready(Err(self.lost(Some(error)))),
             };
+
             if arrived.is_empty() {
                 return Poll::Ready(Err(self.lost(None)));
             }
+
             match self.read_head(arrived) {
                 Ok(None) => {}
                 Ok(Some(response)) => return Poll::Ready(Ok(response)),
@@ -276,6 +281,7 @@ impl UpstreamH1 {
                 "the endpoint was removed, and its drain time is over",
             )));
         }
+
         arrived
     }
 
@@ -296,6 +302,7 @@ impl UpstreamH1 {
             self.partial.extend_from_slice(&arrived);
             std::mem::take(&mut self.partial).freeze()
         };
+
         while is_parsed && !whole.is_empty() {
             match head::parse(&whole, self.expectation)? {
                 ParsedHead::Partial => break,
@@ -310,6 +317,7 @@ impl UpstreamH1 {
                     if self.interim_count > INTERIM_MAX {
                         return Err(ResponseHeadError::Interim);
                     }
+
                     let head = whole.split_to(length);
                     if let Some(interims) = &self.interims
                         && let Some(response) = head::read_interim(&head)
@@ -329,12 +337,15 @@ impl UpstreamH1 {
                 }
             }
         }
+
         if whole.len() > RESPONSE_HEAD_MAX {
             return Err(ResponseHeadError::TooLarge);
         }
+
         self.partial = whole
             .try_into_mut()
             .unwrap_or_else(|shared| BytesMut::from(&*shared));
+
         Ok(None)
     }
 
@@ -347,6 +358,7 @@ impl UpstreamH1 {
         if self.sending.is_cut_short() {
             return Poll::Ready(Some(Err(BodyError::Request)));
         }
+
         loop {
             match self.remaining.decode(&mut self.unread_bytes) {
                 Ok(Some(frame)) => return Poll::Ready(Some(Ok(frame))),
@@ -354,12 +366,14 @@ impl UpstreamH1 {
                 Ok(None) => {}
                 Err(error) => return Poll::Ready(Some(Err(error))),
             }
+
             // Empty, but it may still hold a large buffer, and the endpoint may be quiet for long.
             self.unread_bytes = Bytes::new();
             let arrived = match ready!(self.poll_arrival(cx)) {
                 Ok(arrived) => arrived,
                 Err(error) => return Poll::Ready(Some(Err(BodyError::Lost(error)))),
             };
+
             if arrived.is_empty() {
                 return Poll::Ready(self.remaining.connection_closed().err().map(Err));
             }
@@ -404,6 +418,7 @@ impl UpstreamH1 {
             permit,
             ..
         } = *self;
+
         Tunnel {
             early_bytes: Bytes::copy_from_slice(&unread_bytes),
             stream,

@@ -138,6 +138,7 @@ impl UpstreamH2 {
             task: AtomicWaker::new(),
             counts: counts.clone(),
         });
+
         let mut builder = h2::client::Builder::new();
         builder
             .initial_window_size(STREAM_WINDOW)
@@ -148,6 +149,7 @@ impl UpstreamH2 {
             .max_header_list_size(4 * RESPONSE_HEAD_MAX as u32)
             .max_send_buffer_size(1024 * 1024)
             .enable_push(false);
+
         let io = ReadCountingStream {
             io: stream,
             state: state.clone(),
@@ -160,6 +162,7 @@ impl UpstreamH2 {
             handshake.map_err(|error| ConnectError::Refused(io::Error::other(error)))?;
         let windows = FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, budget.clone());
         tokio::spawn(drive(connection, state.clone(), windows, silence, permit));
+
         Ok(Self { sender, state })
     }
 
@@ -189,12 +192,14 @@ impl UpstreamH2 {
         } else {
             self.state.allowed.load(Relaxed)
         };
+
         self.state
             .streams
             .fetch_update(Relaxed, Relaxed, |streams| {
                 (streams < allowed).then_some(streams + 1)
             })
             .ok()?;
+
         Some(UpstreamStream {
             sender: self.sender.clone(),
             state: self.state.clone(),
@@ -215,17 +220,21 @@ async fn drive(
         let mut ended = Pin::new(&mut connection).poll(cx).map(drop);
         if state.bodies.take_window_limited() && ended.is_pending() {
             grow_windows(&mut connection, &state, &mut windows);
+
             // The new windows are sent by the next poll.
             ended = Pin::new(&mut connection).poll(cx).map(drop);
         }
+
         if ended.is_pending() && silence.poll(&state, cx).is_ready() {
             send_settings(&mut connection, &state, &windows);
             ended = Pin::new(&mut connection).poll(cx).map(drop);
         }
+
         if state.is_silent.load(Relaxed) && state.streams.load(Relaxed) == 0 {
             // An orderly close might wait for the endpoint, and keep a place in the pool.
             return Poll::Ready(());
         }
+
         state.bodies.buffer_received();
         let room = (windows.connection / windows.stream) as usize;
         let streams_max = connection.max_concurrent_send_streams();
@@ -233,6 +242,7 @@ async fn drive(
         state
             .allowed
             .store(streams_max.min(room).min(STREAMS_MAX), Relaxed);
+
         if ended.is_ready() {
             ended
         } else {
@@ -240,6 +250,7 @@ async fn drive(
         }
     })
     .await;
+
     state.closing.store(true, Relaxed);
     drop((connection, permit));
 }
@@ -298,6 +309,7 @@ impl UpstreamStream {
         if poll_fn(|cx| self.sender.poll_ready(cx)).await.is_err() {
             return Err(ExchangeError::Unsent(upload));
         }
+
         http2::remove_connection_headers(request.headers_mut());
         let empty = upload.is_end_stream();
         if empty
@@ -311,15 +323,18 @@ impl UpstreamStream {
                 .entry(header::CONTENT_LENGTH)
                 .or_insert(0.into());
         }
+
         self.state
             .reads_at_request
             .store(self.state.reads.load(Relaxed), Relaxed);
         let Ok((response, stream)) = self.sender.send_request(request, empty) else {
             return Err(ExchangeError::Unsent(upload));
         };
+
         let mut uploading = UploadTask::default();
         if !empty {
             let mut sending = BodySender::new(upload, stream);
+
             // Most bodies have been received already and need no task.
             if poll_fn(|cx| Poll::Ready(Pin::new(&mut sending).poll(cx)))
                 .await
@@ -328,6 +343,7 @@ impl UpstreamStream {
                 uploading = UploadTask(Some(tokio::spawn(sending)));
             }
         }
+
         Ok(PendingResponse {
             response,
             bodies: self.state.bodies.clone(),
@@ -364,10 +380,12 @@ impl PendingResponse {
         while let Poll::Ready(Some(Ok(response))) = self.response.poll_informational(cx) {
             interim(response);
         }
+
         let response = ready!(Pin::new(&mut self.response).poll(cx)).map_err(exchange_error)?;
         if is_too_large(response.headers()) {
             return Poll::Ready(Err(ExchangeError::InvalidHead(ResponseHeadError::TooLarge)));
         }
+
         let length = declared_length(response.headers());
         Poll::Ready(Ok(response.map(|body| self.bodies.receive(body, length))))
     }
@@ -426,6 +444,7 @@ impl ReadCountingStream {
                 }
             }
         }
+
         if self.empty_frames >= EMPTY_FRAMES_MAX {
             self.state.closing.store(true, Relaxed);
         }

@@ -148,6 +148,7 @@ mod tests {
     fn an_outage_is_logged_when_it_begins_and_when_it_ends() {
         let epoch = RealWorld::new().now();
         let mut history = OutageHistory::default();
+
         // Seconds, whether a connection succeeded, and whether that is logged.
         for (second, connected, logged) in [
             (0, true, false),

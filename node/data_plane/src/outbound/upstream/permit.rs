@@ -55,13 +55,16 @@ impl PoolState {
             .ok()?;
         let signal = Arc::new(CloseSignal::default());
         let mut signals = self.close_signals();
+
         // Signals of closed connections are removed in batches, which is cheaper than a search for
         // each.
         if signals.len() > 2 * self.open.load(Relaxed) {
             signals.retain(|signal| signal.strong_count() > 0);
         }
+
         signals.push(Arc::downgrade(&signal));
         drop(signals);
+
         Some(UpstreamPermit {
             counts: self.clone(),
             close_signal: signal,
@@ -150,8 +153,10 @@ mod tests {
         let first = counts.acquire(2).expect("room");
         let second = counts.acquire(2).expect("room");
         assert!(counts.acquire(2).is_none());
+
         drop(second);
         assert!(first.poll_close(&mut cx).is_pending());
+
         counts.close_all();
         assert!(first.poll_close(&mut cx).is_ready());
         assert!(
@@ -170,6 +175,7 @@ mod tests {
         for _ in 0..1_000 {
             drop(counts.acquire(20));
         }
+
         assert!(
             counts.close_signals().len() <= 23,
             "{}",

@@ -144,6 +144,7 @@ impl Upstream {
     ) -> Self {
         let bounds = PoolBounds::default();
         bounds.set(&policy);
+
         Self {
             outage: Outage::new(&target.endpoint_name(), service, node.events.clone()),
             first_use: FirstUse::new(service, &node.used),
@@ -250,6 +251,7 @@ impl Upstream {
                     .breaker()
                     .acquire_waiting()
                     .map_err(|_| ConnectError::WaitingFull)?;
+
                 match self.wait_for_room(purpose, within).await? {
                     FreedRoom::Connection(connection) => {
                         return Ok(PooledConnection::H1(connection));
@@ -259,14 +261,17 @@ impl Upstream {
                 }
             }
         };
+
         let DialedConnection { stream, is_h2 } = self.dial(&**world, purpose, within).await?;
         if is_h2 {
             self.speaks_h2.store(true, Relaxed);
             return self.add_h2(stream, permit, None, world).await;
         }
+
         if purpose == ConnectionPurpose::Requests {
             self.speaks_h2.store(false, Relaxed);
         }
+
         Ok(PooledConnection::H1(UpstreamH1::open(
             stream,
             permit,
@@ -289,6 +294,7 @@ impl Upstream {
                 ConnectError::TimedOut
             });
         };
+
         match self.take_stream() {
             Some(stream) => Ok(PooledConnection::H2(stream)),
             None => {
@@ -311,6 +317,7 @@ impl Upstream {
         let stream = connection
             .open_stream()
             .expect("a new connection has room for a stream");
+
         let now = self.tick.load(Relaxed);
         lock(&self.h2_connections).push(PooledH2 {
             connection,
@@ -318,6 +325,7 @@ impl Upstream {
             opened: now,
             used: now,
         });
+
         Ok(PooledConnection::H2(stream))
     }
 
@@ -352,10 +360,12 @@ impl Upstream {
             if now.wrapping_sub(connection.idle_since) > idle_max || connection.is_closing(now) {
                 continue;
             }
+
             if connection.is_alive(&mut cx) {
                 connection.taken_at = now;
                 return Some(connection);
             }
+
             self.lost_connections.fetch_add(1, Relaxed);
         }
     }
@@ -366,15 +376,18 @@ impl Upstream {
         if !connection.is_ready() || self.is_retired.load(Relaxed) {
             return;
         }
+
         connection.set_idle(self.tick.load(Relaxed));
         if connection.is_private {
             return PrivateConnections::give_back(connection);
         }
+
         if self.idle.fetch_add(1, Relaxed) < self.bounds.idle.load(Relaxed) {
             lock(self.idle_lists.own()).push(connection);
         } else {
             self.idle.fetch_sub(1, Relaxed);
         }
+
         self.counts.notify_freed();
     }
 
@@ -409,17 +422,20 @@ impl Upstream {
                 if let Some(connection) = self.take_idle() {
                     return FreedRoom::Connection(connection);
                 }
+
                 if purpose == ConnectionPurpose::Requests
                     && let Some(stream) = self.take_stream()
                 {
                     return FreedRoom::Stream(stream);
                 }
+
                 if let Some(permit) = self.permit() {
                     return FreedRoom::Permit(permit);
                 }
                 freed.await;
             }
         };
+
         tokio::time::timeout(within, room)
             .await
             .map_err(|_elapsed| ConnectError::PoolFull)

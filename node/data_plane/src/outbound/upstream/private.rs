@@ -47,6 +47,7 @@ pub(super) fn has_connection_scheme(authorization: &HeaderValue) -> bool {
             .get(..scheme.len())
             .is_some_and(|it| it.eq_ignore_ascii_case(scheme.as_bytes()))
     };
+
     begins("NTLM") || begins("Negotiate") || begins("Kerberos")
 }
 
@@ -101,6 +102,7 @@ impl PrivateConnections {
                 return Some((endpoint, connection));
             }
         }
+
         None
     }
 
@@ -115,6 +117,7 @@ impl PrivateConnections {
         else {
             return;
         };
+
         let mut idle = lock(&connections.0);
         if idle.len() == KEPT_MAX {
             idle.remove(0);

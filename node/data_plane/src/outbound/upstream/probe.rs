@@ -46,6 +46,7 @@ impl Prober for EndpointProber {
                 upstream.check_connections();
                 upstream.suspect_reporter().report();
             }
+
             outcome
         })
     }
@@ -66,6 +67,7 @@ async fn probe(
         }
         connection.map_err(|error| probe_error(HttpClientError::Connect(error)))
     };
+
     match &policy.probe {
         kind @ ProbeKind::Tcp => {
             connect(&HttpTarget::direct(
@@ -84,6 +86,7 @@ async fn probe(
                 tls.as_deref(),
                 host.as_ref().unwrap_or(&endpoint.authority),
             );
+
             let limit = BodyLimit::Prefix(if body.is_some() { BODY_MAX } else { 0 });
             let response = target
                 .send_on(connect(&target).await?, http_request(path)?, limit)

@@ -23,6 +23,7 @@ impl CallerAddresses {
             (IpAddr::V6(_), IpAddr::V4(_)) => Ipv6Addr::UNSPECIFIED.into(),
             (_, own) => own,
         };
+
         Self {
             source: SocketAddr::new(source, caller.port()),
             destination: SocketAddr::new(destination, listener.port()),
@@ -43,6 +44,7 @@ pub(super) fn encode(version: ProxyProtocolVersion, caller: Option<CallerAddress
             ProxyProtocolVersion::V2 => [SIGNATURE, &[0x20, 0, 0, 0]].concat(),
         };
     };
+
     match version {
         ProxyProtocolVersion::V1 => {
             let family = if source.is_ipv4() { "TCP4" } else { "TCP6" };
@@ -61,6 +63,7 @@ pub(super) fn encode(version: ProxyProtocolVersion, caller: Option<CallerAddress
             } else {
                 &[0x21, 0x21, 0, 36]
             };
+
             let ports = [
                 source.port().to_be_bytes(),
                 destination.port().to_be_bytes(),

@@ -28,6 +28,7 @@ impl LoopbackUpstream {
             "[service.up]\nendpoints = [\"http://{}\"]\npool = {{ idle = \"10s\" }}\n",
             endpoint.address()
         );
+
         let source = config::OsSource::new([]);
         let loaded = config::load_text(std::path::Path::new("test.toml"), &text, &source);
         let service = loaded.gateway.expect("a good text").services[0].clone();
@@ -35,6 +36,7 @@ impl LoopbackUpstream {
         let breaker = Arc::new(Breaker::new(&service.breaker, service.outlier.as_ref()));
         let located = LocatedEndpoint::from_configuration(service.endpoints[0].clone());
         let upstream = upstreams.find_or_create(&service, &located, None, &breaker, world.now());
+
         Self {
             world,
             endpoint,
@@ -58,6 +60,7 @@ impl LoopbackUpstream {
         let Some(PooledConnection::H1(mut connection)) = self.upstream.lease_open() else {
             panic!("a connection is idle")
         };
+
         let (path, headers) = (PathAndQuery::from_static("/"), HeaderMap::new());
         let host = &self.upstream.target.authority;
         let head = RequestHead {
@@ -72,12 +75,14 @@ impl LoopbackUpstream {
             upgrade: false,
         };
         connection.start_request(&head, UploadBody::Empty, None);
+
         let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n{field}\r\n\r\n");
         let (head, written) = tokio::join!(
             poll_fn(|cx| connection.poll_head(cx)),
             other_side.write_all(answer.as_bytes())
         );
         written.expect("an open connection");
+
         let read = other_side.read(&mut [0; 1_024]).await.expect("the request");
         assert!(read > 0);
         assert!(head.is_ok_and(|response| response.status() == 200));
@@ -130,6 +135,7 @@ async fn an_expired_connection_is_not_used_even_if_it_is_still_open() {
             .lease_open()
             .is_some_and(|lease| lease.is_reused())
     );
+
     let _again = (loopback.warm().await, loopback.advance(11));
     assert!(loopback.upstream.lease_open().is_none());
     assert_eq!(loopback.idle(), (0, 0, 0));
@@ -150,6 +156,7 @@ async fn a_connection_is_not_used_shortly_before_its_endpoint_closes_it() {
         let mut other_side = loopback.warm().await;
         loopback.exchange(&mut other_side, field).await;
         loopback.advance_ms(used);
+
         // A timeout applies until another response sends a different one.
         loopback.exchange(&mut other_side, "x: y").await;
         loopback.advance_ms(unused);
@@ -178,6 +185,7 @@ async fn an_idle_connection_is_closed_before_its_endpoint_closes_it() {
     loopback.advance(3);
     loopback.close_expired();
     assert_eq!(loopback.idle(), (1, 1, 0));
+
     loopback.advance(1);
     loopback.close_expired();
     assert_eq!(loopback.idle(), (0, 0, 0));
@@ -213,6 +221,7 @@ async fn a_retired_endpoint_keeps_no_returned_connections_and_can_be_closed() {
     let Some(PooledConnection::H1(mut held)) = loopback.upstream.lease_open() else {
         panic!("two are idle")
     };
+
     loopback
         .upstream
         .retire(loopback.world.now(), Duration::from_secs(1));
@@ -228,6 +237,7 @@ async fn a_retired_endpoint_keeps_no_returned_connections_and_can_be_closed() {
     .await
     .expect("it is told");
     assert!(matches!(answer, Err(ExchangeError::Broken(_))));
+
     loopback.upstream.give_back(held);
     assert_eq!(loopback.idle(), (0, 0, 0));
     ended(idle).await;

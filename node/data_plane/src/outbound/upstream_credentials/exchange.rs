@@ -87,6 +87,7 @@ impl Exchanger {
             ..EndpointTls::default()
         };
         let load = || UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall);
+
         let new = || {
             Arc::new(ExchangeState {
                 tokens: AnswerCache::default(),
@@ -94,6 +95,7 @@ impl Exchanger {
                 error: Mutex::default(),
             })
         };
+
         Ok(Self {
             settings: settings.clone(),
             proof: ClientProof::prepare(&settings.client, settings.is_on_behalf_of, read)?,
@@ -130,6 +132,7 @@ impl Exchanger {
                 .as_ref()
                 .err()
                 .map(|(error, why)| (*error, why.clone(), world.now()));
+
             let (result, reuse) = match &exchanged {
                 // The token has to last until the endpoint has read it.
                 Ok((token, lifetime)) => (
@@ -143,6 +146,7 @@ impl Exchanger {
                 Err((ExchangeError::Refused, _)) => ("refused", Reuse::Refusal { ttl: TTL_MAX }),
                 Err((ExchangeError::Unavailable, _)) => ("failed", Reuse::Failure),
             };
+
             metrics
                 .counter(&TOKEN_EXCHANGES, &[service.as_str(), result])
                 .add(1);
@@ -153,6 +157,7 @@ impl Exchanger {
                 reuse,
             )
         };
+
         self.state
             .tokens
             .get_or_ask(subject.token.reveal().as_bytes(), forgotten, world, call)
@@ -171,12 +176,14 @@ impl Exchanger {
             .acquire()
             .await
             .expect("the semaphore is never closed");
+
         let (settings, world) = (&*self.settings, &*outbound.world);
         let usual = if settings.is_on_behalf_of {
             SecretPlace::Body
         } else {
             SecretPlace::Header
         };
+
         let proof = self
             .proof
             .show(&settings.client, &settings.token_url, usual, world)
@@ -185,6 +192,7 @@ impl Exchanger {
         let request = proof
             .post(&settings.token_url, &fields(settings, token))
             .map_err(unavailable)?;
+
         let options = FetchOptions {
             protocol: EndpointProtocol::Auto,
             tls: self.tls.as_ref(),
@@ -196,6 +204,7 @@ impl Exchanger {
             within: TIMEOUT,
             body: BodyLimit::Whole(RESPONSE_MAX),
         };
+
         let response = fetch(world, request, options).await.map_err(unavailable)?;
         if !response.status.is_success() {
             let members = serde_json::from_slice(&response.body).unwrap_or_default();
@@ -204,6 +213,7 @@ impl Exchanger {
                 proof.describe_failure(response.status, &members),
             ));
         }
+
         let issued =
             read_token(&response, world.wall_time()).map_err(|error| unavailable(error.what))?;
         Ok((issued.authorization, issued.lifetime))
@@ -223,6 +233,7 @@ impl Exchanger {
             what,
             age_ms: now.saturating_duration_since(at).as_millis() as u64,
         };
+
         UpstreamToken {
             token_server: self.settings.token_url.to_string(),
             token: "per_caller".into(),
@@ -257,6 +268,7 @@ fn fields<'a>(settings: &'a TokenExchange, token: &'a str) -> Vec<(&'a str, &'a 
             "subject_token",
         )
     };
+
     let mut fields = BTreeMap::from([("grant_type", grant_type), kind]);
     fields.extend(
         settings

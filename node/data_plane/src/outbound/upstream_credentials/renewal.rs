@@ -107,6 +107,7 @@ impl TokenRenewal {
                 RETRY_MAX
             },
         );
+
         self.fetch_at = now
             + match advice {
                 RetryAdvice::Soon => wait,
@@ -155,6 +156,7 @@ mod tests {
         let start = any_instant();
         let mut renewal = TokenRenewal::new(start);
         assert_eq!(renewal.fetch_at(), start);
+
         for random in [0, u64::MAX / 2, u64::MAX] {
             renewal.fetched(start, HOUR, start + seconds(2), random);
             let after = renewal.fetch_at() - start;
@@ -163,6 +165,7 @@ mod tests {
                 "{after:?}"
             );
         }
+
         assert!(renewal.current(start + HOUR - seconds(1)).is_some());
         assert!(
             renewal.current(start + HOUR).is_none(),
@@ -210,6 +213,7 @@ mod tests {
             renewal.failed(advice, start, 0);
             assert_eq!(renewal.fetch_at(), start + expected, "{advice:?}");
         };
+
         check(RetryAdvice::Soon, seconds(1));
         check(RetryAdvice::Seldom, seconds(60));
         check(RetryAdvice::After(seconds(20)), seconds(20));
@@ -224,6 +228,7 @@ mod tests {
         assert!(renewal.refused(now));
         assert_eq!(renewal.fetch_at(), now);
         assert!(!renewal.refused(now), "the fetch is due already");
+
         renewal.fetched(now, HOUR, now + seconds(1), 0);
         assert!(!renewal.refused(now + seconds(9)));
         assert!(renewal.refused(now + seconds(10)));

@@ -120,6 +120,7 @@ impl TokenFetcher<'_> {
             }
             Ok(_) | Err(_) => {}
         }
+
         self.tokens
             .keep(asked, fetched, self.world.now(), self.world.random_u64());
     }
@@ -137,9 +138,11 @@ impl TokenFetcher<'_> {
             ),
             TokenGrant::OAuth(_) | TokenGrant::ManagedIdentity(_) => Secret::new(""),
         };
+
         let request = grant
             .request(&assertion)
             .map_err(|error| TokenError::soon(format!("the request cannot be written: {error}")))?;
+
         // Azure does not support a proxy before its metadata service.
         let direct = ProxySettings::default();
         let proxy = if matches!(grant, TokenGrant::ManagedIdentity(_)) {
@@ -148,6 +151,7 @@ impl TokenFetcher<'_> {
             self.proxy
         };
         let tls = tls.map_err(|error| TokenError::soon(error.to_string()))?;
+
         // A document that may use the node's identity may ask the metadata service for its token,
         // and for nothing else.
         let is_own_identity = matches!(
@@ -160,6 +164,7 @@ impl TokenFetcher<'_> {
         } else {
             self.name_servers.clone()
         };
+
         let options = FetchOptions {
             protocol: EndpointProtocol::Auto,
             tls: tls.as_deref(),
@@ -171,6 +176,7 @@ impl TokenFetcher<'_> {
         let response = fetch(self.world, request, options)
             .await
             .map_err(|error| TokenError::soon(error.to_string()))?;
+
         read_token(&response, self.world.wall_time()).map_err(|error| {
             // A server may quote the request in its description of an error.
             let secrets = grant

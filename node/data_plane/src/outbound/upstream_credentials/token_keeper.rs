@@ -69,11 +69,13 @@ impl TokenKeeper {
         if let Some(before) = before.filter(|before| before.grant == grant) {
             return Some(before.clone());
         }
+
         let state = TokenState {
             renewal: TokenRenewal::new(now),
             authorization: None,
             error: None,
         };
+
         Some(Arc::new(Self {
             grant,
             state: watch::Sender::new(state),
@@ -126,6 +128,7 @@ impl TokenKeeper {
             if wait.is_zero() {
                 return;
             }
+
             // An endpoint that refuses the token changes the time of the next fetch.
             let _ = timeout(wait, changes.changed()).await;
         }
@@ -170,11 +173,13 @@ impl TokenKeeper {
                     .bare_token()
                     .is_some_and(|token| Some(token) != known.map(Secret::reveal))
         };
+
         let mut changes = self.state.subscribe();
         let state = changes
             .wait_for(is_new)
             .await
             .expect("the keeper has the sender");
+
         Secret::new(state.bare_token().unwrap_or_default())
     }
 
@@ -192,6 +197,7 @@ impl TokenKeeper {
         if headers.contains_key(header::AUTHORIZATION) {
             return true;
         }
+
         let token = self.state.borrow().current(now);
         token
             .map(|token| headers.insert(header::AUTHORIZATION, token))
@@ -209,6 +215,7 @@ impl TokenKeeper {
         if self.state.receiver_count() > WAITING_MAX {
             return false;
         }
+
         let until = world.now() + within;
         let mut changes = self.state.subscribe();
         let is_over = |state: &TokenState| {

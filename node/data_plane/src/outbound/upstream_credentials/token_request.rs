@@ -95,17 +95,20 @@ fn client_credentials(client: &OAuthClient) -> http::Result<Request<Full<Bytes>>
     if !scopes.is_empty() {
         fields.push(("scope", &scopes));
     }
+
     if let Some(audience) = &client.audience {
         fields.push(("audience", audience));
     }
     if let Some(resource) = &client.resource {
         fields.push(("resource", resource));
     }
+
     let further = client
         .parameters
         .iter()
         .map(|(name, value)| (&**name, parameter_text(value)));
     fields.extend(further.filter(|(name, _)| *name != "grant_type"));
+
     ShownProof::of_secret(&client.client_id, &client.client_secret, client.secret_in)
         .post(&client.token_url, &fields)
 }
@@ -125,15 +128,18 @@ fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Byt
     } else {
         "2018-02-01"
     };
+
     let mut fields = vec![("api-version", version), ("resource", &*identity.resource)];
     if let Some(client_id) = &identity.client_id {
         fields.push(("client_id", client_id));
     }
+
     let separator = if identity.endpoint.contains('?') {
         '&'
     } else {
         '?'
     };
+
     let request = Request::get(format!("{}{separator}{}", identity.endpoint, form(&fields)));
     match &identity.identity_header {
         Some(value) => request.header("x-identity-header", value.reveal()),
@@ -153,6 +159,7 @@ fn federated_token(
         identity.authority_in_effect().trim_end_matches('/'),
         encoded(&identity.tenant)
     );
+
     let fields = [
         ("grant_type", "client_credentials"),
         ("scope", &identity.scopes.join(" ")),
@@ -214,6 +221,7 @@ mod tests {
             .headers
             .iter()
             .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")));
+
         let headers: Vec<_> = headers
             .filter(|line| !line.starts_with("content-type") && !line.starts_with("accept"))
             .collect();
@@ -251,6 +259,7 @@ mod tests {
             ["POST https://login.test/token", &login, form],
         )
         .await;
+
         let client = OAuthClient {
             scopes: Vec::new(),
             audience: Some("https://orders.test".into()),
@@ -272,6 +281,7 @@ mod tests {
             endpoint: "http://metadata.test/metadata/identity/oauth2/token".into(),
             identity_header: None,
         };
+
         let resource = "resource=https%3A%2F%2Fvault.azure.net";
         let url = format!("GET {}?api-version=2018-02-01&{resource}", machine.endpoint);
         check(
@@ -279,6 +289,7 @@ mod tests {
             [&url, "metadata: true", ""],
         )
         .await;
+
         let app = ManagedIdentity {
             client_id: Some("1-2".into()),
             identity_header: Some(Secret::new("s3cret")),
@@ -288,6 +299,7 @@ mod tests {
             "GET {}?api-version=2019-08-01&{resource}&client_id=1-2",
             app.endpoint
         );
+
         check(
             TokenGrant::ManagedIdentity(app),
             [&url, "x-identity-header: s3cret", ""],
@@ -306,6 +318,7 @@ mod tests {
             ca: None,
             from_environment: Default::default(),
         };
+
         let form = "grant_type=client_credentials&scope=api%3A%2F%2Forders%2F.default&client_id=1-2\
                     &client_assertion_type=urn%3Aietf%3Aparams%3Aoauth%3Aclient-assertion-type%3Ajwt-bearer&client_assertion=a.b.c";
         check(

@@ -53,6 +53,7 @@ pub(super) fn read_token(
             .iter()
             .filter_map(|name| members[*name].as_str())
             .map(shortened);
+
         let what = std::iter::once(format!("it answers with status {status}"))
             .chain(reasons)
             .collect::<Vec<_>>()
@@ -62,12 +63,14 @@ pub(super) fn read_token(
             retry: retry_advice(status, &response.headers),
         });
     }
+
     let Some(token) = members["access_token"]
         .as_str()
         .filter(|token| !token.is_empty())
     else {
         return Err(TokenError::soon("its response has no `access_token`"));
     };
+
     if let Some(other) = members["token_type"]
         .as_str()
         .filter(|kind| !is_bearer(kind))
@@ -77,12 +80,14 @@ pub(super) fn read_token(
             shortened(other)
         )));
     }
+
     let authorization = secret_value(&format!("Bearer {token}"))
         .ok_or_else(|| TokenError::soon("its token cannot be sent in a header"))?;
     let lifetime = lifetime(&members, wall).min(LIFETIME_MAX);
     if lifetime.is_zero() {
         return Err(TokenError::soon("its token has expired already"));
     }
+
     Ok(IssuedToken {
         authorization,
         lifetime,
@@ -124,6 +129,7 @@ fn seconds(value: &Value) -> Option<Duration> {
         .as_f64()
         .or_else(|| value.as_str()?.trim().parse().ok())
         .filter(|number| !number.is_nan())?;
+
     // The conversion saturates, so a negative number is 0.
     Some(Duration::from_secs(number as u64))
 }
@@ -219,6 +225,7 @@ mod tests {
             json!({ "access_token": "a.b", "expires_in": 30, "expires_on": 999_999 }),
             Err("its token has expired already"),
         );
+
         for no_date in [json!(0), json!(""), json!("06/20/2019 02:57:58 +00:00")] {
             check(
                 json!({ "access_token": "a.b", "expires_in": 30, "expires_on": no_date }),
@@ -241,6 +248,7 @@ mod tests {
                 Ok(seconds),
             );
         }
+
         check(
             json!({ "access_token": "a.b", "expires_on": 1_000_060.25 }),
             Ok(60),
@@ -267,6 +275,7 @@ mod tests {
                 Ok(300),
             );
         }
+
         check(
             json!({ "access_token": "a.b", "token_type": "DPoP" }),
             Err("it issues tokens of type `DPoP`, and shoal sends those of type `Bearer`"),
@@ -301,6 +310,7 @@ mod tests {
             response.headers.extend(
                 retry_after.map(|after| (header::RETRY_AFTER, HeaderValue::from_static(after))),
             );
+
             let error = read_token(&response, UNIX_EPOCH).expect_err("no token");
             assert_eq!(
                 error,
@@ -310,6 +320,7 @@ mod tests {
                 }
             );
         };
+
         let refused = r#"{"error":"invalid_client","error_description":"AADSTS7000215: wrong secret.\r\nTrace ID: 1"}"#;
         check(
             401,
@@ -325,6 +336,7 @@ mod tests {
             "it answers with status 400",
             RetryAdvice::Seldom,
         );
+
         check(
             302,
             "",
@@ -339,6 +351,7 @@ mod tests {
             "it answers with status 429",
             RetryAdvice::After(Duration::from_secs(7)),
         );
+
         for status in [404, 410, 429, 500, 503] {
             check(
                 status,

@@ -39,6 +39,7 @@ pub(super) fn parse(headers: &HeaderMap) -> Option<ForwardedElements<'_>> {
         nearest_first: Default::default(),
         length: 0,
     };
+
     let lines = headers.get_all(FORWARDED).into_iter().rev();
     let pieces = lines.flat_map(|line| line.as_bytes().rsplit(outside_quotes()));
     for (place, piece) in elements.nearest_first.iter_mut().zip(pieces) {
@@ -48,6 +49,7 @@ pub(super) fn parse(headers: &HeaderMap) -> Option<ForwardedElements<'_>> {
         *place = element;
         elements.length += 1;
     }
+
     (elements.length > 0).then_some(elements)
 }
 
@@ -76,6 +78,7 @@ fn element(piece: &[u8]) -> Option<ForwardedElement<'_>> {
         {
             return None;
         }
+
         match parameter {
             Some(0) => element.address = node(value)?,
             Some(1) => element.scheme = Some(Scheme::read(value)?),
@@ -88,6 +91,7 @@ fn element(piece: &[u8]) -> Option<ForwardedElement<'_>> {
             None if is_token(name) => {}
             None => return None,
         }
+
         match behind.strip_prefix(';') {
             Some(more) => text = more,
             None => return behind.is_empty().then_some(element),
@@ -121,6 +125,7 @@ fn node(value: &str) -> Option<Option<IpAddr>> {
     if hidden {
         return Some(None);
     }
+
     // An IPv6 address without brackets is valid in `X-Forwarded-For` but not here.
     let bare = value.bytes().filter(|byte| *byte == b':').count() > 1 && !value.starts_with('[');
     if bare { None } else { address(value).map(Some) }
@@ -155,11 +160,13 @@ mod tests {
             FORWARDED,
             HeaderValue::from_str(value).expect("the test's value is one"),
         );
+
         let shown = |element: &ForwardedElement| {
             element
                 .address
                 .map_or("-".to_string(), |address| address.to_string())
         };
+
         let found = parse(&headers).map(|elements| {
             elements
                 .nearest_first()
@@ -180,6 +187,7 @@ mod tests {
         check("for=unknown, for=_hidden, for=\"_x:_y\"", Some("- - -"));
         check("proto=http", Some("-"));
         check("for=192.0.2.1;secret=abc", Some("192.0.2.1"));
+
         for hops in [HOPS_MAX, HOPS_MAX + 1] {
             check(
                 &vec!["for=10.0.0.1"; hops].join(","),
@@ -249,14 +257,17 @@ mod tests {
                 .into_iter()
                 .filter(|byte| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f))
                 .collect();
+
             if own_line {
                 headers.append(FORWARDED, HeaderValue::from_bytes(&value).expect("a value"));
                 value.clear();
             } else {
                 value.extend(b", ");
             }
+
             value.extend(b"for=192.0.2.1");
             headers.append(FORWARDED, HeaderValue::from_bytes(&value).expect("a value"));
+
             let nearest = parse(&headers).and_then(|elements| {
                 elements
                     .nearest_first()

@@ -42,6 +42,7 @@ impl<const N: usize> HeaderText<N> {
                     if at > 0 {
                         self.push_byte(b'.');
                     }
+
                     if octet >= 100 {
                         self.push_byte(b'0' + octet / 100);
                     }

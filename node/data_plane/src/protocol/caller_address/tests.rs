@@ -11,6 +11,7 @@ fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
             HeaderValue::from_str(value).expect("the test's value is one"),
         );
     }
+
     headers
 }
 
@@ -19,6 +20,7 @@ fn find(peer: &str, headers: &HeaderMap) -> RequestOrigin {
         .split(' ')
         .map(|network| network.parse().expect("a network"))
         .collect();
+
     RequestOrigin::determine(
         ConnectionFacts {
             peer: peer.parse().expect("an address"),
@@ -41,10 +43,12 @@ fn check(
     let mut headers = headers(lines);
     let origin = find(peer, &headers);
     assert_eq!(origin.client_ip.to_string(), client, "{lines:?}");
+
     origin.write_headers(
         &mut headers,
         Some(&HeaderValue::from_static("shop.example")),
     );
+
     let mut received: Vec<(&str, &str)> = headers
         .iter()
         .map(|(name, value)| (name.as_str(), value.to_str().expect("text")))
@@ -173,6 +177,7 @@ fn no_caller_can_forge_x_real_ip_through_a_proxy() {
             .expect("an address")
             .to_string()
     };
+
     let forged = ("x-real-ip", "127.0.0.1");
     assert_eq!(
         real_ip(&[("forwarded", "for=198.51.100.7; proto=https"), forged]),

@@ -24,6 +24,7 @@ pub(super) fn parse(value: &HeaderValue) -> Result<NominatedFields, RequestHeadE
             return Err(RequestHeadError::NamedByConnection);
         }
     }
+
     Ok(named)
 }
 
@@ -64,6 +65,7 @@ pub(super) fn may_nominate(token: &[u8]) -> bool {
             .get(..prefix.len())
             .is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
     };
+
     let is = |known: &str| token.eq_ignore_ascii_case(known.as_bytes());
     let protected = [
         "host",
@@ -92,5 +94,6 @@ pub(super) fn may_nominate(token: &[u8]) -> bool {
         ]
         .into_iter()
         .any(begins);
+
     !protected
 }

@@ -122,6 +122,7 @@ impl FieldSet {
             }
             all
         };
+
         self.0 & ALL != 0
     }
 
@@ -152,6 +153,7 @@ static PLAIN: [bool; 256] = {
         table[at] = (at as u8).is_ascii_alphanumeric() || at as u8 == b'-';
         at += 1;
     }
+
     table
 };
 

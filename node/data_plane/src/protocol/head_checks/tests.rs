@@ -37,24 +37,29 @@ fn parts(text: &str) -> Parts {
         "HTTP/1.1" => Version::HTTP_11,
         _ => Version::HTTP_2,
     };
+
     let target: Uri = target.parse().expect("a target");
     let mut request = Request::builder()
         .method(method)
         .uri(target)
         .version(version);
+
     for line in lines {
         let (name, value) = line.split_once(':').expect("a field");
+
         // Only HTTP/1's parser trims values.
         let value = if version == Version::HTTP_2 {
             &value[1..]
         } else {
             value.trim()
         };
+
         request = request.header(
             HeaderName::from_lowercase(name.as_bytes()).expect("a name"),
             value,
         );
     }
+
     request.body(()).expect("a request").into_parts().0
 }
 
@@ -121,6 +126,7 @@ fn an_unambiguous_head_is_accepted() {
 #[test]
 fn an_ambiguous_head_is_refused() {
     use RequestHeadError::*;
+
     for (text, error) in [
         ("CONNECT a:80 HTTP/1.1\nhost: a:80", MethodConnect),
         ("TRACE / HTTP/1.1\nhost: a", MethodTrace),
@@ -367,6 +373,7 @@ fn headers_of_the_connection_are_not_forwarded() {
         false,
         &["host: a", "te: trailers", "x-yours: 2"],
     );
+
     check_left(
         "GET / HTTP/1.1
          host: a
@@ -470,6 +477,7 @@ fn connection_headers_of_responses_are_not_forwarded() {
          www-authenticate: x",
     )
     .headers;
+
     strip_response(&mut headers);
     assert_eq!(
         shown(&headers),
@@ -494,6 +502,7 @@ proptest! {
         for name in &names {
             text += &format!("\n{name}: {value}");
         }
+
         let mut parts = parts(&text);
         if let Ok(head) = check_head(&parts, &bounds(), UnderscoreRule::Reject) {
             remove_untrusted_headers(&mut parts.headers, &head, false, |name| name == "x-jwt-b");

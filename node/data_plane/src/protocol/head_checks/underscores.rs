@@ -30,6 +30,7 @@ pub(crate) fn take_underscored(
     for (name, _) in taken.iter() {
         headers.remove(name);
     }
+
     taken
 }
 
@@ -55,6 +56,7 @@ pub(crate) fn remove_lookalikes<'n>(
         let read = hyphened(own);
         names.iter().any(|(other, _)| *other == read) && names.iter().all(|(_, name)| name != own)
     };
+
     let found: Vec<HeaderName> = headers
         .keys()
         .filter(|name| !field::is_plain(name.as_str()))

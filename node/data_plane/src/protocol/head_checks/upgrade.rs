@@ -33,6 +33,7 @@ fn may_pass(protocol: &[u8]) -> bool {
     let Ok(protocol) = str::from_utf8(protocol).map(str::to_ascii_lowercase) else {
         return false;
     };
+
     let name = protocol.split('/').next().unwrap_or_default();
     let carries_http = matches!(name, "http" | "https" | "tls" | "h2" | "h3")
         || name.starts_with("h2-")

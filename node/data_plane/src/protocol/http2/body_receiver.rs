@@ -70,6 +70,7 @@ impl BodyReceiver {
             state: Mutex::new(state),
         });
         lock(&self.open).push(Arc::downgrade(&stream));
+
         ReceivedBody(stream)
     }
 
@@ -129,6 +130,7 @@ impl BodyStreamState {
         if self.awaited || self.end.is_some() {
             return self.end.is_none();
         }
+
         let mut cx = Context::from_waker(Waker::noop());
         while let Poll::Ready(next) = self.poll_codec(&mut cx) {
             match next {
@@ -140,6 +142,7 @@ impl BodyStreamState {
                 }
             }
         }
+
         true
     }
 
@@ -167,6 +170,7 @@ impl BodyStreamState {
         if let Some(data) = self.waiting.pop() {
             return Poll::Ready(Some(self.read(data, bodies)));
         }
+
         if self.end.is_none() {
             match self.poll_codec(cx) {
                 Poll::Pending => {
@@ -178,6 +182,7 @@ impl BodyStreamState {
                 Poll::Ready(Err(error)) => self.end = Some(BodyEnd::Failed(error)),
             }
         }
+
         match self.end.replace(BodyEnd::Complete(None)) {
             Some(BodyEnd::Complete(Some(trailers))) => {
                 Poll::Ready(Some(Ok(Frame::trailers(trailers))))
@@ -193,6 +198,7 @@ impl BodyStreamState {
         let length = data.len() as u64;
         self.left = self.left.map(|left| left.saturating_sub(length));
         self.bytes_read += length;
+
         if self.bytes_read >= u64::from(bodies.window()) {
             let now = bodies.world.now();
             if self
@@ -201,8 +207,10 @@ impl BodyStreamState {
             {
                 bodies.window_limited.store(true, Relaxed);
             }
+
             (self.bytes_read, self.window_used_at) = (0, Some(now));
         }
+
         Ok(Frame::data(data))
     }
 
@@ -232,6 +240,7 @@ impl BufferedData {
             self.joined.extend_from_slice(&data);
             return;
         }
+
         if !self.joined.is_empty() {
             self.pieces.push_back(self.joined.split().freeze());
         }
@@ -262,6 +271,7 @@ impl ReceivedBody {
         if state.left? >= JOINED_MAX as u64 || state.end.is_some() || !state.waiting.is_empty() {
             return None;
         }
+
         match state.poll_codec(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Ok(Some(data)))
                 if state.left == Some(data.len() as u64) && state.stream.is_end_stream() =>
@@ -274,6 +284,7 @@ impl ReceivedBody {
             Poll::Ready(Err(error)) => state.end = Some(BodyEnd::Failed(error)),
             Poll::Ready(Ok(None)) | Poll::Pending => {}
         }
+
         None
     }
 
@@ -301,6 +312,7 @@ impl Body for ReceivedBody {
 
     fn size_hint(&self) -> SizeHint {
         let state = lock(&self.0.state);
+
         // A response to HEAD declares a length but has no body.
         if state.is_ended() {
             SizeHint::with_exact(0)
@@ -324,6 +336,7 @@ mod tests {
             waiting.push(buffer.slice(at..at + 10));
         }
         assert!(buffer.is_unique());
+
         let large = Bytes::from(vec![b'y'; JOINED_MAX]);
         waiting.push(large.clone());
         waiting.push(Bytes::from_static(b"z"));

@@ -96,6 +96,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                 return Poll::Ready(Ok(false));
             }
         };
+
         match frame.into_data() {
             Ok(data) => {
                 let last = self.body.is_end_stream();
@@ -103,9 +104,11 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                     self.stream.send_data(data, true)?;
                     return Poll::Ready(Ok(false));
                 }
+
                 if data.is_empty() {
                     return Poll::Ready(Ok(true));
                 }
+
                 // Only one byte is reserved: capacity that this stream holds without using it is
                 // not available to others.
                 self.stream.reserve_capacity(1);
@@ -122,6 +125,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                 }
             }
         }
+
         Poll::Ready(Ok(true))
     }
 
@@ -133,6 +137,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                 None => return Poll::Ready(Err(SendError::Stream(Reason::STREAM_CLOSED.into()))),
             }
         }
+
         Poll::Ready(Ok(()))
     }
 
@@ -149,6 +154,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
             if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
                 return Poll::Ready(Err(SendError::Stream(reason.into())));
             }
+
             if let Some(WaitingPiece { data, .. }) = &self.piece {
                 if data.len() > SMALL_PIECE && is_out_of_memory() {
                     self.stream.send_reset(Reason::INTERNAL_ERROR);
@@ -156,6 +162,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                 }
                 ready!(self.poll_room(cx))?;
             }
+
             if let Some(WaitingPiece {
                 data,
                 is_last: last,
@@ -166,6 +173,7 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                     return Poll::Ready(Ok(()));
                 }
             }
+
             if !ready!(self.poll_body(cx))? {
                 return Poll::Ready(Ok(()));
             }

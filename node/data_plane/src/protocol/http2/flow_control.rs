@@ -78,8 +78,10 @@ impl FlowControlWindows {
         {
             return false;
         }
+
         self.grown += more;
         (self.stream, self.connection) = (stream, connection);
+
         true
     }
 }
@@ -114,9 +116,11 @@ mod tests {
             while windows.grow(2) {}
             windows
         };
+
         let mut all: Vec<FlowControlWindows> = (0..100).map(|_| grown()).collect();
         assert!(budget.taken.load(Relaxed) <= GROWN_MAX);
         assert!(all.last().is_some_and(|last| last.stream < STREAM_MAX));
+
         all.clear();
         assert_eq!(budget.taken.load(Relaxed), 0);
         assert_eq!(grown().stream, STREAM_MAX);

@@ -90,10 +90,12 @@ impl FrameReader {
                 if self.known < HEADER {
                     return None;
                 }
+
                 self.known = 0;
                 (FrameHeader::read(&self.header), &bytes[taken..])
             }
         };
+
         self.skip = frame.0.length;
         Some(frame)
     }

@@ -67,9 +67,11 @@ impl Gathered {
                 count => self.written += count,
             }
         }
+
         self.bytes = Vec::new();
         self.written = 0;
         self.is_blocked = false;
+
         Poll::Ready(Ok(()))
     }
 
@@ -80,6 +82,7 @@ impl Gathered {
             (self.is_unflushed, self.is_blocked) = (flushed.is_pending(), flushed.is_pending());
             ready!(flushed);
         }
+
         Poll::Ready(Ok(()))
     }
 }
@@ -116,22 +119,26 @@ impl AsyncWrite for GatheredWrites {
         if total > PIECE_MAX || this.bytes.len() + total > GATHERED_MAX {
             ready!(this.poll_write_out(cx))?;
         }
+
         if total > PIECE_MAX {
             let written = Pin::new(&mut this.io).poll_write_vectored(cx, bufs);
             this.is_unflushed = true;
             this.is_blocked = written.is_pending();
             return written;
         }
+
         // Most batches are one response or many, so it grows at most once.
         let room = if this.bytes.is_empty() {
             total
         } else {
             GATHERED_MAX - this.bytes.len()
         };
+
         this.bytes.reserve_exact(room);
         for buf in bufs.iter() {
             this.bytes.extend_from_slice(buf);
         }
+
         Poll::Ready(Ok(total))
     }
 
@@ -180,6 +187,7 @@ mod tests {
                     && Pin::new(&mut writes).poll_flush(cx).is_ready()
             );
         }
+
         assert_eq!(received(&mut far, 9), b"");
         assert!(writes.poll_send(cx).is_pending());
         assert!(
@@ -207,14 +215,17 @@ mod tests {
                 {
                     sent.resize(sent.len() + count, number);
                 }
+
                 let _ = sends.then(|| writes.poll_send(cx));
                 prop_assert!(writes.lock().bytes.capacity() <= GATHERED_MAX);
                 arrived.extend(received(&mut far, read));
             }
+
             for _ in 0..3 {
                 arrived.extend(received(&mut far, 20_000));
                 let _ = writes.poll_send(cx);
             }
+
             arrived.extend(received(&mut far, 20_000));
             prop_assert!(arrived == sent);
         }

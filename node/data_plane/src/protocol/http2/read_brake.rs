@@ -74,6 +74,7 @@ mod tests {
                     .is_pending(),
                 pauses
             );
+
             poll_fn(|cx| brake.poll_ready(cx)).await;
         }
     }

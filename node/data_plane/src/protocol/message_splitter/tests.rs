@@ -12,12 +12,14 @@ fn read(sent: &str, body: BodyLength, piece: usize) -> Result<Option<usize>, Mal
         if matches!(messages, MessageSplitter::Complete) {
             messages.set_body_length(body);
         }
+
         if matches!(messages, MessageSplitter::Between)
             && sent.as_bytes()[..read].iter().any(|byte| *byte > b' ')
         {
             return Ok(Some(read));
         }
     }
+
     Ok(None)
 }
 

@@ -32,12 +32,14 @@ pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     if raw.starts_with('[') {
         return bracketed(raw);
     }
+
     let (name, port) = match raw.split_once(':') {
         // An empty port means the default (RFC 3986, section 3.2.3).
         Some((name, "")) => (name, None),
         Some((name, digits)) => (name, Some(port(digits.as_bytes())?)),
         None => (raw, None),
     };
+
     let name = name.strip_suffix('.').unwrap_or(name);
     if name.is_empty() {
         return Err(TargetError::HostEmpty);
@@ -45,16 +47,19 @@ pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     if name.len() > LENGTH_MAX {
         return Err(TargetError::HostLength);
     }
+
     let upper = is_name(name.as_bytes())?;
     let last = name.rsplit('.').next().unwrap_or(name);
     if last.bytes().all(|byte| byte.is_ascii_digit()) && name.parse::<Ipv4Addr>().is_err() {
         return Err(TargetError::HostName);
     }
+
     let name = if upper {
         Cow::Owned(name.to_ascii_lowercase())
     } else {
         Cow::Borrowed(name)
     };
+
     Ok(RequestHost { name, port })
 }
 
@@ -69,6 +74,7 @@ pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<NormalHost> {
         static LAST: RefCell<(Vec<u8>, Option<NormalHost>)> =
             const { RefCell::new((Vec::new(), None)) }
     );
+
     LAST.with_borrow_mut(|(text, host)| {
         if text != raw {
             *host = Some(scan(raw)?);
@@ -82,6 +88,7 @@ fn scan(raw: &[u8]) -> Option<NormalHost> {
     // `number` is the value of a label of digits, and more than an octet for one that cannot be a
     // part of an address.
     const NO_OCTET: u32 = 256;
+
     let (mut length, mut label, mut number, mut is_digits, mut octets, mut labels) =
         (0, 0, 0, true, 0, 1);
     for byte in raw {
@@ -97,13 +104,16 @@ fn scan(raw: &[u8]) -> Option<NormalHost> {
             b':' => break,
             _ => return None,
         }
+
         label += 1;
     }
+
     length += label;
     let is_address = labels == 4 && octets == 3 && number < NO_OCTET;
     if label == 0 || length > LENGTH_MAX || (is_digits && !is_address) {
         return None;
     }
+
     Some((length, raw.get(length + 1..).map(port).transpose().ok()?))
 }
 
@@ -117,8 +127,10 @@ fn is_name(name: &[u8]) -> Result<bool, TargetError> {
             b'.' if before != b'.' => {}
             _ => return Err(TargetError::HostName),
         }
+
         before = *byte;
     }
+
     if before == b'.' {
         Err(TargetError::HostName)
     } else {
@@ -136,6 +148,7 @@ fn bracketed(raw: &str) -> Result<RequestHost<'_>, TargetError> {
         None if rest.is_empty() => None,
         None => return Err(TargetError::HostName),
     };
+
     let mut unread = ExpectedText(name);
     let shortest = write!(unread, "[{address}]").is_ok() && unread.0.is_empty();
     let name = if shortest {
@@ -143,6 +156,7 @@ fn bracketed(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     } else {
         Cow::Owned(format!("[{address}]"))
     };
+
     Ok(RequestHost { name, port })
 }
 
@@ -151,11 +165,13 @@ fn port(digits: &[u8]) -> Result<u16, TargetError> {
         byte.is_ascii_digit()
             .then(|| number * 10 + u32::from(byte - b'0'))
     };
+
     let number = if digits.len() <= 5 {
         digits.iter().copied().try_fold(0, append)
     } else {
         None
     };
+
     number
         .and_then(|number| u16::try_from(number).ok())
         .filter(|port| *port != 0)
@@ -211,6 +227,7 @@ mod tests {
         check(":80", Err(TargetError::HostEmpty));
         check("user@example.com", Err(TargetError::Userinfo));
         check("example.com@evil", Err(TargetError::Userinfo));
+
         for name in [
             "a..b",
             ".a",
@@ -232,6 +249,7 @@ mod tests {
         ] {
             check(name, Err(TargetError::HostName));
         }
+
         for name in [
             "[::1",
             "[]",
@@ -244,11 +262,13 @@ mod tests {
         ] {
             assert!(parse_host(name).is_err(), "{name}");
         }
+
         for port in [
             "a:0", "a:65536", "a:-1", "a:+1", "a:8x", "a:80:90", "a::", "a:000080",
         ] {
             check(port, Err(TargetError::Port));
         }
+
         check(&"a".repeat(256), Err(TargetError::HostLength));
     }
 
@@ -302,6 +322,7 @@ mod tests {
             "-_",
             "a@b",
         ];
+
         let mut names: Vec<String> = labels.map(String::from).into();
         let mut longest = names.clone();
         for _ in 0..3 {
@@ -311,12 +332,14 @@ mod tests {
                 .collect();
             names.extend(longest.iter().cloned());
         }
+
         names.extend([
             "1.2.3.4.5".into(),
             "a.1.2.3.4".into(),
             "a".repeat(LENGTH_MAX),
             "a".repeat(LENGTH_MAX + 1),
         ]);
+
         for (name, port) in names.iter().flat_map(|name| {
             ["", ":", ":80", ":0", ":65536", ":8a", ":80:80"].map(|port| (name, port))
         }) {

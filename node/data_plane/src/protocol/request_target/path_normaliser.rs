@@ -38,8 +38,10 @@ pub(super) static PATH_BYTES: [PathByte; 256] = {
             }
             _ => PathByte::Plain,
         };
+
         at += 1;
     }
+
     table
 };
 
@@ -49,6 +51,7 @@ pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
     if path.first() != Some(&b'/') {
         return None;
     }
+
     let mut semicolon = false;
     for (at, byte) in path
         .iter()
@@ -64,6 +67,7 @@ pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
             _ => return None,
         }
     }
+
     Some(semicolon)
 }
 
@@ -98,6 +102,7 @@ pub(super) fn normalise_path(
         .strip_prefix('/')
         .ok_or(TargetError::Relative)?
         .as_bytes();
+
     let mut out = PathNormaliser::new(path.len(), dots, slashes);
     while let Some((&byte, behind)) = rest.split_first() {
         rest = behind;
@@ -123,6 +128,7 @@ pub(super) fn normalise_path(
             PathByte::Fragment => return Err(TargetError::Fragment),
         }
     }
+
     out.end()
 }
 
@@ -154,6 +160,7 @@ impl PathNormaliser {
     fn new(capacity: usize, dots: DotSegments, slashes: RepeatedSlashes) -> Self {
         let mut text = String::with_capacity(capacity);
         text.push('/');
+
         Self {
             text,
             dots,
@@ -195,6 +202,7 @@ impl PathNormaliser {
                 self.escape(byte);
             }
         }
+
         Ok(())
     }
 
@@ -224,6 +232,7 @@ impl PathNormaliser {
             _ if self.divided && hides_dots(segment) => return Err(TargetError::HiddenDots),
             _ => {}
         }
+
         self.divided = false;
         Ok(())
     }
@@ -243,6 +252,7 @@ impl PathNormaliser {
         if self.overlong && hides_overlong(&self.text) {
             return Err(TargetError::Encoding);
         }
+
         // The flagged segment may have been removed by a `..`.
         let encoded_slash =
             self.encoded_slash && (self.text.contains("%2F") || self.text.contains("%5C"));
@@ -252,6 +262,7 @@ impl PathNormaliser {
             .then(|| unescaped(&self.text))
             .filter(|unescaped| *unescaped != self.text)
             .map(Into::into);
+
         let double_slash = self.double_slash;
         Ok(NormalPath {
             text: Cow::Owned(self.text),
@@ -273,6 +284,7 @@ fn unescaped(normal: &str) -> String {
     let mut text = String::with_capacity(normal.len());
     let mut pieces = normal.split('%');
     text.push_str(pieces.next().unwrap_or_default());
+
     for piece in pieces {
         match escaped_byte(piece.as_bytes()).filter(|byte| NEEDLESSLY_ESCAPED.contains(byte)) {
             Some(byte) => {
@@ -285,6 +297,7 @@ fn unescaped(normal: &str) -> String {
             }
         }
     }
+
     text
 }
 
@@ -310,15 +323,18 @@ pub(super) fn hides_reserved(path: &str) -> Result<bool, TargetError> {
         }
         reserved |= b".%\\:/?#[]@!$&'()*+,;=".contains(&byte);
     }
+
     if reserved {
         let mut once = path.to_ascii_uppercase();
         while once.contains("%25") {
             once = once.replace("%25", "%");
         }
+
         if once.replace("%2E", ".").split('/').any(hides_dots) {
             return Err(TargetError::DoubleEncoding);
         }
     }
+
     Ok(reserved)
 }
 
@@ -332,6 +348,7 @@ pub(super) fn hides_overlong(path: &str) -> bool {
         bytes.extend(escaped_byte(piece));
         bytes.extend(piece.iter().skip(2));
     }
+
     let character = |bytes: &[u8]| match *bytes {
         [high @ (0xc0 | 0xc1), low @ 0x80..0xc0, ..]
         | [0xe0, high @ (0x80 | 0x81), low @ 0x80..0xc0, ..]
@@ -340,6 +357,7 @@ pub(super) fn hides_overlong(path: &str) -> bool {
         }
         _ => None,
     };
+
     (0..bytes.len())
         .filter_map(|at| character(&bytes[at..]))
         .any(|byte| matches!(byte, 0..0x20 | 0x7f | b'.' | b'/' | b'\\'))

@@ -17,6 +17,7 @@ pub fn escape_query(raw: &str) -> Cow<'_, str> {
     let Some(first) = raw.bytes().position(|byte| !stays(byte)) else {
         return Cow::Borrowed(raw);
     };
+
     let mut text = String::with_capacity(raw.len() + 16);
     text.push_str(&raw[..first]);
     for byte in raw.bytes().skip(first) {
@@ -26,6 +27,7 @@ pub fn escape_query(raw: &str) -> Cow<'_, str> {
             push_escape(&mut text, byte)
         }
     }
+
     Cow::Owned(text)
 }
 
@@ -57,6 +59,7 @@ static ALLOWED: [bool; 256] = {
             || matches!(byte, b':' | b'@' | b'/' | b'?' | b'%');
         at += 1;
     }
+
     table
 };
 
@@ -139,6 +142,7 @@ pub fn filter_query(
     } else {
         Some(query.split('&'))
     };
+
     // An empty pair needs a separator, too, so the text alone does not say whether one is due.
     let mut first = true;
     for pair in pairs.into_iter().flatten() {
@@ -152,12 +156,14 @@ pub fn filter_query(
             edited.push_str(pair);
         }
     }
+
     for (name, value) in set {
         separate(&mut edited, &mut first);
         push_encoded(&mut edited, name);
         edited.push('=');
         push_encoded(&mut edited, value);
     }
+
     edited
 }
 
@@ -167,10 +173,12 @@ pub fn mask_parameters(target: &str, names: &[Arc<str>]) -> String {
     let Some((path, query)) = target.split_once('?') else {
         return target.to_string();
     };
+
     let masked = |pair: &str| match pair.split_once('=') {
         Some((name, _)) if names.iter().any(|named| spells(name, named)) => format!("{name}=••••"),
         _ => pair.to_string(),
     };
+
     format!(
         "{path}?{}",
         query.split('&').map(masked).collect::<Vec<_>>().join("&")
@@ -230,6 +238,7 @@ mod tests {
                 "{good}"
             );
         }
+
         for (raw, expected) in [
             ("a[]=1", "a%5B%5D=1"),
             ("a=b|c", "a=b%7Cc"),
@@ -280,6 +289,7 @@ mod tests {
             } else {
                 None
             };
+
             match escape.and_then(|digits| {
                 char::from(digits[0])
                     .to_digit(16)
@@ -296,6 +306,7 @@ mod tests {
                 }
             }
         }
+
         bytes
     }
 

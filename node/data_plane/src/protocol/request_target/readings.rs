@@ -43,6 +43,7 @@ const STEPS: [fn(&str) -> Option<String>; 15] = [
         if path.ends_with('/') {
             return None;
         }
+
         resolved(path)?
             .text
             .strip_suffix('/')
@@ -86,14 +87,17 @@ impl PathReadings {
                 else {
                     continue;
                 };
+
                 bytes += reading.len();
                 if all.len() == READINGS_MAX || bytes > BYTES_MAX {
                     return None;
                 }
                 all.push(reading);
             }
+
             next += 1;
         }
+
         let leaves_root = all
             .iter()
             .any(|reading| resolved(reading).is_some_and(|resolved| resolved.leaves_root));
@@ -122,6 +126,7 @@ impl StableStart {
         let is_stable = |segment: &&str| {
             !may_climb && !matches!(*segment, "" | ".") && !segment.contains(['%', ';', '\\'])
         };
+
         path.truncate(
             path.split('/')
                 .skip(1)
@@ -129,6 +134,7 @@ impl StableStart {
                 .map(|segment| segment.len() + 1)
                 .sum(),
         );
+
         Self {
             prefix: path,
             may_climb,
@@ -142,6 +148,7 @@ pub(crate) fn normalise_leniently(path: &str) -> Result<NormalPath<'static>, Tar
     if !path.starts_with('/') {
         return Err(TargetError::Relative);
     }
+
     let mut text = String::with_capacity(path.len());
     for (number, piece) in respelled(path).replace('\\', "%5C").split('%').enumerate() {
         let sign = if escaped_byte(piece.as_bytes()).is_some() {
@@ -151,10 +158,12 @@ pub(crate) fn normalise_leniently(path: &str) -> Result<NormalPath<'static>, Tar
         };
         text.extend([if number == 0 { "" } else { sign }, piece]);
     }
+
     let text = decoded(&text, is_unreserved).unwrap_or(text);
     if hides_overlong(&text) {
         return Err(TargetError::Encoding);
     }
+
     let merged =
         String::from_utf8(merge_slashes(text.as_bytes())).expect("only slashes are left out");
     Ok(NormalPath {
@@ -185,6 +194,7 @@ fn respelled(path: &str) -> String {
         } else {
             None
         };
+
         match escaped {
             Some(escaped) => {
                 rest = &rest[2..];
@@ -204,6 +214,7 @@ fn respelled(path: &str) -> String {
             None => text.push(char::from(byte)),
         }
     }
+
     text
 }
 
@@ -230,6 +241,7 @@ fn replace_escapes(
         text.extend(by(byte));
         copied = at + 3;
     }
+
     // The result may have new escapes.
     (copied > 0).then(|| respelled(&(text + &path[copied..])))
 }
@@ -271,6 +283,7 @@ fn resolved(path: &str) -> Option<ResolvedPath> {
     if !path.split('/').any(is_dots) {
         return None;
     }
+
     let mut text = String::with_capacity(path.len());
     let mut leaves_root = false;
     for segment in path.split('/').skip(1) {
@@ -281,9 +294,11 @@ fn resolved(path: &str) -> Option<ResolvedPath> {
             _ => text.extend(["/", segment]),
         }
     }
+
     if path.rsplit('/').next().is_some_and(is_dots) {
         text.push('/');
     }
+
     Some(ResolvedPath { text, leaves_root })
 }
 
@@ -351,6 +366,7 @@ mod tests {
             let start = StableStart::of(&path);
             for readings in PathReadings::of(&path).iter() {
                 prop_assert!(start.may_climb || !readings.leaves_root);
+
                 for reading in &readings.all {
                     let rest = reading.strip_prefix(&start.prefix);
                     prop_assert!(

@@ -32,6 +32,7 @@ impl CertificatesByHost {
             by_file: HashMap::new(),
             share_connections: wanted.share_connections,
         };
+
         for (host, files) in &wanted.hosts {
             let mut certificates = Vec::with_capacity(files.len());
             for files in files {
@@ -40,6 +41,7 @@ impl CertificatesByHost {
                     .get(&files.cert)
                     .or_else(|| previous?.by_file.get(&files.cert))
                     .cloned();
+
                 let read_now =
                     || pem::identity_at(&files.cert, &files.key, provider, read, None).ok();
                 let Some(certificate) = known
@@ -47,11 +49,13 @@ impl CertificatesByHost {
                 else {
                     continue;
                 };
+
                 loaded
                     .by_file
                     .insert(files.cert.clone(), certificate.clone());
                 certificates.push(certificate);
             }
+
             loaded.hosts.insert(
                 if *host == HostPattern::Any {
                     String::new()
@@ -61,6 +65,7 @@ impl CertificatesByHost {
                 certificates,
             );
         }
+
         loaded
     }
 
@@ -91,6 +96,7 @@ impl CertificatesByHost {
                 !it.carries(name),
             )
         };
+
         Some(
             certificates
                 .iter()

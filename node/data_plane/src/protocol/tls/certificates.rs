@@ -93,6 +93,7 @@ impl ServerCertificates {
         if tls.certificates.is_empty() && tls.acme.is_empty() && tls.by_host.is_none() {
             return Err(TlsError::NoCertificates);
         }
+
         let mut loaded = Self {
             certificates: Vec::new(),
             exact: HashMap::new(),
@@ -109,10 +110,12 @@ impl ServerCertificates {
                 )
             }),
         };
+
         for files in &tls.certificates {
             let identity = pem::identity(&files.cert, &files.key, provider, read, wall)?;
             loaded.add(&files.cert, identity);
         }
+
         Ok(loaded)
     }
 
@@ -125,6 +128,7 @@ impl ServerCertificates {
             };
             positions.or_default().push(at);
         }
+
         self.certificates
             .push(ServerCertificate::new(file, identity));
     }
@@ -156,9 +160,11 @@ impl ServerCertificates {
         {
             return is_covered;
         }
+
         if self.certificates.is_empty() || self.issued_for(&sni).is_some() {
             return sni == host;
         }
+
         let shown = self.carrying(&sni).next().unwrap_or(0);
         match address(host) {
             Some(address) => self.certificates[shown].addresses.contains(&address),
@@ -172,6 +178,7 @@ impl ServerCertificates {
             .iter()
             .flat_map(|by_host| by_host.by_file.values())
             .map(|certificate| &**certificate);
+
         self.certificates
             .iter()
             .chain(of_objects)
@@ -206,6 +213,7 @@ impl ServerCertificates {
                 .iter()
                 .filter(|suite| suite.version() == &TLS12)
         };
+
         let fits =
             |algorithm| suites().any(|suite| suite.usable_for_signature_algorithm(algorithm));
         if let Some(name) = self.acme_names.first()
@@ -216,6 +224,7 @@ impl ServerCertificates {
                 kind: "ECDSA",
             });
         }
+
         match self
             .certificates
             .iter()
@@ -227,6 +236,7 @@ impl ServerCertificates {
                 } else {
                     "ECDSA"
                 };
+
                 Err(TlsError::NoCipher {
                     certificate: file.display().to_string(),
                     kind,
@@ -244,18 +254,21 @@ impl ResolvesServerCert for ServerCertificates {
         if let Some(issued) = self.issued_for(name) {
             return Some(issued);
         }
+
         if let Some(of_object) = self
             .of_objects(name)
             .and_then(|by_host| by_host.resolve(&hello))
         {
             return of_object;
         }
+
         if self.strict_sni
             && self.carrying(name).next().is_none()
             && !self.acme_names.iter().any(|own| **own == *name)
         {
             return None;
         }
+
         if self.certificates.is_empty() {
             let issued = self.issued.get()?.load();
             return self
@@ -263,6 +276,7 @@ impl ResolvesServerCert for ServerCertificates {
                 .iter()
                 .find_map(|other| Some(issued.get(other)?.key.clone()));
         }
+
         let first = self.carrying(name).next().unwrap_or(0);
         let checkable = |at: &usize| {
             self.certificates[*at]
@@ -271,11 +285,13 @@ impl ResolvesServerCert for ServerCertificates {
                 .choose_scheme(hello.signature_schemes())
                 .is_some()
         };
+
         let shown = if self.carrying(name).nth(1).is_some() {
             self.carrying(name).find(checkable).unwrap_or(first)
         } else {
             first
         };
+
         Some(self.certificates[shown].key.clone())
     }
 }

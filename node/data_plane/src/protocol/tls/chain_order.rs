@@ -29,12 +29,14 @@ pub(crate) fn ordered_chain(
             ));
         }
     }
+
     let public = key.public_key();
     let is_of_key =
         |certificate: &X509Certificate<'_>| public.as_deref() == Some(certificate.public_key().raw);
     let of_key = rest.iter().enumerate().filter_map(|(at, (_, parsed))| {
         Some((at, parsed.as_ref().filter(|parsed| is_of_key(parsed))?))
     });
+
     // A renewal may keep the key, and leave the old certificate in the file.
     let mut next = of_key
         .min_by_key(|(_, certificate)| (certificate.is_ca(), !is_valid(certificate, wall)))
@@ -49,12 +51,14 @@ pub(crate) fn ordered_chain(
             .filter_map(|(at, (_, parsed))| Some((at, parsed.as_ref()?)));
         let issuers =
             issuers.filter(|(_, by)| issued.as_ref().is_some_and(|issued| has_issued(by, issued)));
+
         // OpenSSL stops at a self-signed root, although a cross-signed copy may lead to one that it
         // trusts.
         next = issuers
             .min_by_key(|(_, by)| (!is_valid(by, wall), has_issued(by, by)))
             .map(|(at, _)| at);
     }
+
     ordered.extend(rest.into_iter().map(|(der, _)| der.clone()));
     ordered
 }
@@ -69,11 +73,13 @@ pub(super) fn end_of_chain(chain: &[CertificateDer<'static>]) -> Option<SystemTi
         .iter()
         .filter_map(|der| Some(X509Certificate::from_der(der).ok()?.1))
         .collect();
+
     let is_public_root = |it: &X509Certificate<'_>| {
         webpki_roots::TLS_SERVER_ROOTS
             .iter()
             .any(|root| it.public_key().raw.ends_with(&root.subject_public_key_info))
     };
+
     let end = |it: &X509Certificate<'_>| instant(it.validity().not_after.timestamp());
     let mut ends = Vec::new();
     let mut next = (!rest.is_empty()).then_some(0);
@@ -85,11 +91,13 @@ pub(super) fn end_of_chain(chain: &[CertificateDer<'static>]) -> Option<SystemTi
                 .enumerate()
                 .filter(|(_, by)| has_issued(by, &issued))
         };
+
         if issuers().any(|(_, by)| has_issued(by, by) || is_public_root(by)) {
             break;
         }
         next = issuers().max_by_key(|(_, by)| end(by)).map(|(at, _)| at);
     }
+
     ends.into_iter().min()
 }
 
@@ -109,6 +117,7 @@ fn has_issued(issuer: &X509Certificate<'_>, issued: &X509Certificate<'_>) -> boo
             ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
             _ => None,
         });
+
     let named =
         issued
             .extensions()
@@ -119,6 +128,7 @@ fn has_issued(issuer: &X509Certificate<'_>, issued: &X509Certificate<'_>) -> boo
                 }
                 _ => None,
             });
+
     issuer.subject().as_raw() == issued.issuer().as_raw()
         && own.zip(named).is_none_or(|(own, named)| own == named)
 }

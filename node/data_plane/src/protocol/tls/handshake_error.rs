@@ -23,6 +23,7 @@ pub fn describe_handshake_error(error: &io::Error) -> String {
     else {
         return sanitize(&error.to_string());
     };
+
     match error {
         Error::InvalidCertificate(error) => describe_certificate_error(error),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
@@ -74,6 +75,7 @@ pub(crate) fn describe_caller_handshake_error(error: &io::Error) -> String {
 /// it misses, which is seldom the cause.
 fn incompatible_part(why: &PeerIncompatible) -> String {
     use PeerIncompatible as Why;
+
     match why {
         Why::SignatureAlgorithmsExtensionRequired
         | Why::SupportedVersionsExtensionRequired
@@ -129,17 +131,20 @@ fn describe_certificate_error(error: &CertificateError) -> String {
                 .take(NAMES_MAX)
                 .map(|name| sanitize(bare(name)))
                 .collect();
+
             let more = presented.len().saturating_sub(NAMES_MAX);
             let more = if more > 0 {
                 format!(" and {more} more")
             } else {
                 String::new()
             };
+
             let names = if names.is_empty() {
                 "no name".to_owned()
             } else {
                 names.join(", ")
             };
+
             format!(
                 "the endpoint's certificate is not valid for {}: it is for {names}{more}",
                 expected.to_str()
@@ -205,9 +210,11 @@ fn sanitize(text: &str) -> String {
             _ => plain.extend(character.escape_debug()),
         }
     }
+
     if text.chars().nth(TEXT_MAX).is_some() {
         plain += "…";
     }
+
     plain
 }
 
@@ -261,6 +268,7 @@ mod tests {
             .into(),
             "the endpoint's certificate expired on 2020-01-01 00:00:00 UTC",
         );
+
         check(
             CertificateError::UnknownIssuer.into(),
             "the issuer of the endpoint's certificate is not trusted; `tls.ca` names CAs",
@@ -278,6 +286,7 @@ mod tests {
             "a\\n\\u{1b}[31mb\\u{202e}c\\t\"é\""
         );
         assert_eq!(sanitize(&"x".repeat(10_000)).chars().count(), TEXT_MAX + 1);
+
         let Error::InvalidCertificate(wrong) = for_names(&["b\n\u{1b}c"]) else {
             unreachable!("it is about a certificate")
         };

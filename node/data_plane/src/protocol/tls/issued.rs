@@ -30,6 +30,7 @@ impl IssuedCertificate {
         let unclear = || TlsError::Certificate {
             file: file.to_owned(),
         };
+
         let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(|_| unclear())?;
@@ -44,6 +45,7 @@ impl IssuedCertificate {
                 name: name.to_owned(),
             });
         }
+
         let id =
             parsed
                 .extensions()
@@ -55,6 +57,7 @@ impl IssuedCertificate {
                     )),
                     _ => None,
                 });
+
         let key = CertifiedKey::from_der(chain, PrivatePkcs8KeyDer::from(key).into(), &provider())?;
         Ok(Self {
             key: Arc::new(key),

@@ -66,6 +66,7 @@ impl ServerCertVerifier for ListedCertificateVerifier {
         if !self.certificates.contains(end_entity) || !may_serve(end_entity, refused, now) {
             return verified;
         }
+
         verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -99,6 +100,7 @@ fn may_serve(certificate: &CertificateDer<'_>, refused: &CertificateError, now: 
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return false;
     };
+
     let is_exempt = match refused {
         // `BadSignature` comes if the file has another certificate with the name of the issuer.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => true,
@@ -106,6 +108,7 @@ fn may_serve(certificate: &CertificateDer<'_>, refused: &CertificateError, now: 
         CertificateError::Other(_) => certificate.is_ca(),
         _ => false,
     };
+
     // webpki checks the dates first, but does not document that.
     let validity = certificate.validity();
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
@@ -115,6 +118,7 @@ fn may_serve(certificate: &CertificateDer<'_>, refused: &CertificateError, now: 
         Ok(None) => true,
         Err(_) => false,
     };
+
     is_exempt && valid && purpose
 }
 
@@ -151,6 +155,7 @@ mod tests {
     ) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(listed.clone()).expect("a certificate");
+
         let named = ListedCertificateVerifier::new(vec![listed.clone()], roots, provider())
             .expect("an authority");
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(TODAY));
@@ -174,10 +179,12 @@ mod tests {
             !is_accepted(&one, &same_names, "a.test"),
             "it is another certificate"
         );
+
         let check = |change: fn(&mut CertificateParams), expected: bool| {
             let certificate = made(change);
             assert_eq!(is_accepted(&certificate, &certificate, "a.test"), expected);
         };
+
         check(
             |params| params.not_after = date_time_ymd(2025, 12, 31),
             false,
@@ -201,6 +208,7 @@ mod tests {
     fn a_listed_certificate_does_not_make_others_of_its_issuer_accepted() {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
         let company = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
             .expect("a certificate");
         let [one, other] = [(); 2].map(|()| {

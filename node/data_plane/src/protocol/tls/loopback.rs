@@ -22,6 +22,7 @@ impl UpstreamTls {
             .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
             .with_no_client_auth();
         config.alpn_protocols = vec![H1.to_vec()];
+
         let config = Arc::new(config);
         Ok(Self {
             h1: config.clone(),

@@ -32,6 +32,7 @@ impl ServerCertVerifier for OtherCheck {
         let CertificateCheck::Names(names) = &self.check else {
             return Ok(ServerCertVerified::assertion());
         };
+
         // The name is checked last, so that this error says that the chain is good.
         match self.usual.verify_server_cert(
             end_entity,
@@ -46,6 +47,7 @@ impl ServerCertVerifier for OtherCheck {
             )) => {}
             Err(error) => return Err(error),
         }
+
         let (_, certificate) =
             X509Certificate::from_der(end_entity).map_err(|_| CertificateError::BadEncoding)?;
         let parsed = ParsedCertificate::try_from(end_entity)?;
@@ -57,6 +59,7 @@ impl ServerCertVerifier for OtherCheck {
                     GeneralName::URI(own) | GeneralName::DNSName(own) if **own == **name
                 )
             };
+
             alternative
                 .iter()
                 .flat_map(|extension| &extension.value.general_names)
@@ -64,6 +67,7 @@ impl ServerCertVerifier for OtherCheck {
                 || ServerName::try_from(&**name)
                     .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
         };
+
         if names.iter().any(is_carried) {
             Ok(ServerCertVerified::assertion())
         } else {

@@ -63,9 +63,11 @@ pub(super) fn identity_at(
         .map_err(|_| TlsError::Key {
             file: key.to_owned(),
         })?;
+
     let start = |der: &CertificateDer<'_>| {
         X509Certificate::from_der(der).map_or(0, |(_, it)| it.validity().not_before.timestamp())
     };
+
     let chain = ordered_chain(
         &chain,
         &*signing,
@@ -76,6 +78,7 @@ pub(super) fn identity_at(
         &chain[0],
         wall.unwrap_or_else(|| instant(start(&chain[0]))),
     )?;
+
     let identity = CertifiedKey::new(chain, signing);
     match identity.keys_match() {
         // The public half of some keys is not known. A wrong one then fails at the first handshake.
@@ -114,6 +117,7 @@ pub(super) fn authorities(
                 file: file.to_owned(),
             })?;
     }
+
     Ok((certificates, roots))
 }
 
@@ -187,6 +191,7 @@ pub(super) fn leaf(
     let unclear = || TlsError::Certificate {
         file: file.to_owned(),
     };
+
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| unclear())?;
     let validity = certificate.validity();
     let not_after = instant(validity.not_after.timestamp());
@@ -196,6 +201,7 @@ pub(super) fn leaf(
             on: format_time(validity.not_after),
         });
     }
+
     if instant(validity.not_before.timestamp()) > wall {
         return Err(TlsError::NotYetValid {
             file: file.to_owned(),
@@ -208,6 +214,7 @@ pub(super) fn leaf(
         addresses: Vec::new(),
         not_after,
     };
+
     let alternative = certificate
         .subject_alternative_name()
         .map_err(|_| unclear())?;
@@ -223,6 +230,7 @@ pub(super) fn leaf(
             _ => {}
         }
     }
+
     Ok(leaf)
 }
 

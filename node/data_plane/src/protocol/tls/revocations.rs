@@ -48,6 +48,7 @@ pub(super) fn read_lists(
     let invalid = || TlsError::RevocationList {
         file: file.to_owned(),
     };
+
     let content = read(file).map_err(|error| TlsError::Unreadable {
         file: file.to_owned(),
         error,
@@ -62,6 +63,7 @@ pub(super) fn read_lists(
     } else {
         vec![CertificateRevocationListDer::from(content)]
     };
+
     let parsed = lists
         .iter()
         .map(|der| Some((CertificateRevocationList::from_der(der).ok()?.1, der)));
@@ -69,6 +71,7 @@ pub(super) fn read_lists(
         .collect::<Option<Vec<_>>>()
         .filter(|parsed| !parsed.is_empty())
         .ok_or_else(invalid)?;
+
     // A root's name lacks the header that the name in a list has.
     if !parsed.iter().any(|(list, _)| {
         roots
@@ -80,8 +83,10 @@ pub(super) fn read_lists(
             file: file.to_owned(),
         });
     }
+
     // The verifier uses the first list that fits.
     parsed.sort_by_key(|(list, _)| Reverse((list.last_update(), list.crl_number().cloned())));
+
     let mut issuers = HashSet::new();
     let newest = parsed
         .iter()
@@ -90,6 +95,7 @@ pub(super) fn read_lists(
         .filter_map(|(list, _)| list.next_update())
         .min()
         .map(|at| (file.to_owned(), instant(at.timestamp())));
+
     Ok(parsed.into_iter().map(|(_, der)| der.clone()).collect())
 }
 
@@ -117,13 +123,16 @@ impl ServerTls {
         if chain.is_revoked.load(Relaxed) {
             return true;
         }
+
         let (Some(verifier), [own, others @ ..]) = (&self.client_verifier, &chain.certificates[..])
         else {
             return false;
         };
+
         if chain.passed.load(Relaxed) == self.rules_number() {
             return false;
         }
+
         // At the time of the handshake, so that an expiry does not hide a revocation.
         let verified = verifier.verify_client_cert(own, others, chain.shown);
         let is_revoked = matches!(
@@ -132,11 +141,13 @@ impl ServerTls {
                 CertificateError::Revoked | CertificateError::UnknownRevocationStatus
             ))
         );
+
         if is_revoked {
             chain.is_revoked.store(true, Relaxed);
         } else {
             chain.passed.store(self.rules_number(), Relaxed);
         }
+
         is_revoked
     }
 

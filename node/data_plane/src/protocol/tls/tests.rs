@@ -48,6 +48,7 @@ impl TestAuthority {
         let file_name = list[0].clone();
         let mut params = CertificateParams::new(list).expect("names");
         change(&mut params);
+
         let certificate = params.signed_by(key, &self.issuer).expect("a certificate");
         self.disk.insert(
             format!("{file_name}.crt").into(),
@@ -88,6 +89,7 @@ impl TestAuthority {
             server_name: None,
             check: None,
         };
+
         UpstreamTls::load(
             &tls,
             protocol,
@@ -104,6 +106,7 @@ fn listener(certificates: &[&str]) -> ListenerTls {
         cert: format!("{name}.crt").into(),
         key: format!("{name}.key").into(),
     };
+
     ListenerTls {
         by_host: None,
         certificates: certificates.iter().map(files).collect(),
@@ -140,6 +143,7 @@ async fn handshake(
     let connected = connected?;
     let (_, near) = connected.get_ref();
     let (_, far) = accepted.get_ref();
+
     Ok(HandshakeResult {
         shown: near
             .peer_certificates()
@@ -156,9 +160,11 @@ async fn files_that_begin_with_a_byte_order_mark_are_read_like_others() {
     for content in authority.disk.values_mut() {
         content.splice(0..0, "\u{feff}".bytes());
     }
+
     let server = authority
         .server(&listener(&["a.test"]))
         .expect("good files");
+
     let upstream = authority.upstream(None, EndpointProtocol::Auto);
     assert!(
         handshake(&server, upstream.config(), "a.test")
@@ -259,6 +265,7 @@ async fn a_caller_gets_the_certificate_of_the_name_it_sends() {
             "{name}"
         );
     }
+
     let result = handshake(
         &server,
         accepting_caller(&authority, false),
@@ -274,6 +281,7 @@ async fn a_caller_gets_a_certificate_whose_signature_it_supports() {
     let mut authority = TestAuthority::with(&["ecdsa.example both.example"]);
     let rsa = KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).expect("a key");
     authority.issue_for(&rsa, "rsa.example both.example", |_| {});
+
     let server = authority
         .server(&listener(&["ecdsa.example", "rsa.example"]))
         .expect("good files");
@@ -286,6 +294,7 @@ async fn a_caller_gets_a_certificate_whose_signature_it_supports() {
         caller
             .dangerous()
             .set_certificate_verifier(Arc::new(AcceptAnyVerifier(schemes)));
+
         let result = handshake(&server, Arc::new(caller), "both.example")
             .await
             .expect("a handshake");
@@ -301,6 +310,7 @@ async fn a_caller_gets_a_certificate_whose_signature_it_supports() {
 async fn endpoints_are_checked_against_their_name_and_authority() {
     let authority = TestAuthority::with(NAMES);
     let server = authority.server(&listener(LISTED)).expect("good files");
+
     let upstream = authority.upstream(None, EndpointProtocol::Auto);
     assert!(
         handshake(&server, upstream.config(), "any.wild.example")
@@ -342,6 +352,7 @@ async fn both_sides_agree_on_a_protocol() {
             &authority.read(),
             instant(TODAY as i64),
         );
+
         let result = handshake(
             &server.expect("good files"),
             authority.upstream(None, offered).config(),
@@ -370,6 +381,7 @@ async fn a_caller_needs_a_certificate_where_the_listener_requires_one() {
         "stranger.key".into(),
         stranger.disk[Path::new("caller.example.key")].clone(),
     );
+
     let authority = TestAuthority { disk, ..authority };
     for (client_auth, identity, expected) in [
         (ClientAuth::None, None, Some(false)),
@@ -395,6 +407,7 @@ async fn a_caller_needs_a_certificate_where_the_listener_requires_one() {
             "a.example",
         )
         .await;
+
         assert_eq!(
             result.ok().map(|result| result.caller_proven),
             expected,
@@ -413,6 +426,7 @@ async fn a_listener_for_tls_1_3_refuses_older_versions() {
         .with_custom_certificate_verifier(Arc::new(AcceptAnyVerifier(schemes())))
         .with_no_client_auth();
     let old = Arc::new(old);
+
     for (version_min, expected) in [(TlsVersion::Tls12, true), (TlsVersion::Tls13, false)] {
         let server = authority
             .server(&ListenerTls {
@@ -445,6 +459,7 @@ async fn a_second_connection_resumes_the_session() {
         let mut connected = connected.expect("a handshake");
         let mut accepted = accepted.expect("a handshake");
         kinds.push(accepted.get_ref().1.handshake_kind());
+
         // The ticket follows the handshake, so the caller has to read on.
         tokio::io::AsyncWriteExt::shutdown(&mut accepted)
             .await
@@ -454,7 +469,9 @@ async fn a_second_connection_resumes_the_session() {
             .await
             .expect("a clean end");
     }
+
     use rustls::HandshakeKind::{Full, FullWithHelloRetryRequest, Resumed};
+
     assert!(
         matches!(
             kinds[..],
@@ -478,6 +495,7 @@ fn a_connection_is_for_the_hosts_of_its_certificate() {
             "other.example",
         ]))
         .expect("good files");
+
     for (sni, host, expected) in [
         (Some("first.example"), "first.example", true),
         (Some("first.example"), "other.example", false),
@@ -516,11 +534,13 @@ fn an_error_in_a_file_is_one_sentence() {
     authority.issue("new.example", |params| {
         params.not_before = date_time_ymd(2999, 12, 31)
     });
+
     let mut put = |file: &str, content: &str| {
         authority
             .disk
             .insert(file.into(), content.as_bytes().to_vec())
     };
+
     put("empty.crt", "");
     put("empty.key", "");
     put("torn.crt", "-----BEGIN CERTIFICATE-----\nAAAA\n");
@@ -536,6 +556,7 @@ fn an_error_in_a_file_is_one_sentence() {
         "odd.key",
         "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
     );
+
     for (cert, key, expected) in [
         (
             "a.example.crt",
@@ -605,10 +626,12 @@ fn an_error_in_a_file_is_one_sentence() {
             .expect_err("bad files");
         assert_eq!(error.to_string(), expected);
     }
+
     let torn = CertificateFiles {
         cert: "torn.crt".into(),
         key: "a.example.key".into(),
     };
+
     let error = authority
         .server(&ListenerTls {
             certificates: vec![torn],
@@ -622,6 +645,7 @@ fn an_error_in_a_file_is_one_sentence() {
 
     let error = authority.server(&listener(&[])).expect_err("no files");
     assert!(matches!(error, TlsError::NoCertificates));
+
     let required = ListenerTls {
         client_auth: ClientAuth::Required,
         ..listener(&["a.example"])
@@ -630,6 +654,7 @@ fn an_error_in_a_file_is_one_sentence() {
         authority.server(&required),
         Err(TlsError::NoClientCa)
     ));
+
     let odd = ListenerTls {
         client_ca: Some("odd.crt".into()),
         ..required
@@ -646,6 +671,7 @@ fn every_certificate_says_when_it_ends() {
     authority.issue("b.example", |params| {
         params.not_after = date_time_ymd(2030, 1, 1)
     });
+
     let server = authority
         .server(&listener(&["a.example", "b.example"]))
         .expect("good files");
@@ -674,12 +700,14 @@ fn the_name_of_an_endpoint_is_the_configured_one_or_its_host() {
             "{host}"
         );
     }
+
     let named = EndpointTls {
         ca: Some("ca".into()),
         identity: None,
         server_name: Some("inside.example".into()),
         check: None,
     };
+
     let named = UpstreamTls::load(
         &named,
         EndpointProtocol::H2,

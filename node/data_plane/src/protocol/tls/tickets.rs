@@ -127,6 +127,7 @@ impl TicketKeys {
             .iter()
             .map(|(key, until)| (*key, until.saturating_duration_since(now)))
             .collect();
+
         if list.keys.is_empty() {
             None
         } else {
@@ -155,6 +156,7 @@ impl TicketKeys {
         list.lead.get_or_insert_with(|| {
             Duration::from_secs(self.world.random_u64() % LEAD_MAX.as_secs())
         });
+
         if list.sealing(now).is_none() {
             list.add(
                 TicketKey {
@@ -165,6 +167,7 @@ impl TicketKeys {
             );
             self.made.notify_one();
         }
+
         list.sealing(now)
     }
 }
@@ -256,6 +259,7 @@ mod tests {
             },
             start + KEY_LIFE,
         );
+
         for (minutes, seals, opens) in [
             (119, true, true),
             (120, false, true),
@@ -280,6 +284,7 @@ mod tests {
             (b.keys.merge(&message), b.decrypt(&ticket)),
             (Some(()), Some(b"session".to_vec()))
         );
+
         b.keys.set_keyring(1);
         assert_eq!((b.keys.merge(&message), b.decrypt(&ticket)), (None, None));
         assert_eq!(a.decrypt(&b.encrypt(b"session").unwrap()), None);

@@ -41,6 +41,7 @@ impl UpstreamTls {
         let no_certificate = |_| TlsError::NoCertificate {
             file: tls.ca.clone().unwrap_or_default(),
         };
+
         let usual: Arc<dyn ServerCertVerifier> = match &tls.ca {
             Some(file) => {
                 let (certificates, authorities) = pem::authorities(file, read)?;
@@ -53,6 +54,7 @@ impl UpstreamTls {
                 .build()
                 .map_err(no_certificate)?,
         };
+
         let builder =
             builder
                 .dangerous()
@@ -60,6 +62,7 @@ impl UpstreamTls {
                     Some(check) => Arc::new(OtherCheck { check, usual }),
                     None => usual,
                 });
+
         let mut config = match &tls.identity {
             Some(files) => {
                 let identity = pem::identity(&files.cert, &files.key, &provider, read, wall)?;
@@ -67,16 +70,19 @@ impl UpstreamTls {
             }
             None => builder.with_no_client_auth(),
         };
+
         let offered: &[&[u8]] = match protocol {
             EndpointProtocol::Auto => &[H2, H1],
             EndpointProtocol::H1 => &[H1],
             EndpointProtocol::H2 => &[H2],
         };
+
         config.alpn_protocols = offered.iter().map(|name| name.to_vec()).collect();
         let mut h1 = config.clone();
         if protocol == EndpointProtocol::Auto {
             h1.alpn_protocols = vec![H1.to_vec()];
         }
+
         let server_name = tls.server_name.as_deref().map(server_name).transpose()?;
         Ok(Self {
             config: Arc::new(config),
@@ -110,6 +116,7 @@ fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
         .strip_prefix('[')
         .and_then(|name| name.strip_suffix(']'))
         .unwrap_or(name);
+
     // Certificates have names without the final dot of a fully qualified name.
     let bare = bare.strip_suffix('.').unwrap_or(bare);
     ServerName::try_from(bare.to_owned()).map_err(|_| TlsError::ServerName {
@@ -129,6 +136,7 @@ impl SystemRoots {
 
     fn read() -> RootCertStore {
         let mut roots = RootCertStore::empty();
+
         // Files that cannot be read are skipped.
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         if roots.is_empty() {

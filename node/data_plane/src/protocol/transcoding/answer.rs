@@ -42,6 +42,7 @@ impl StreamForm {
             .iter()
             .filter_map(|value| value.to_str().ok())
             .flat_map(|value| value.split(','));
+
         for range in ranges {
             let mut parts = range.split(';').map(str::trim);
             let form = match parts
@@ -58,6 +59,7 @@ impl StreamForm {
                 "text/event-stream" => Self::Events,
                 _ => continue,
             };
+
             let weight = parts
                 .find_map(|part| part.strip_prefix("q="))
                 .map_or(Some(1.0), |weight| weight.parse().ok());
@@ -66,6 +68,7 @@ impl StreamForm {
                 best = (form, weight);
             }
         }
+
         best.0
     }
 
@@ -170,11 +173,13 @@ impl GrpcCall {
                 Some(field) => raw_body(last_bytes(field.number(), message)?)?,
             });
         }
+
         let mut body = Vec::with_capacity(2 * message.len());
         match &binding.response_body {
             None => write_message(&binding.method.output(), message, options, &mut body)?,
             Some(field) => write_field(field, message, options, &mut body)?,
         }
+
         Ok(Translated {
             body,
             content_type: None,
@@ -206,6 +211,7 @@ fn last_bytes(number: u32, message: &[u8]) -> Result<&[u8], BadAnswer> {
             last = bytes;
         }
     }
+
     Ok(last)
 }
 
@@ -241,6 +247,7 @@ impl SingleMessage {
                 return Err(BadAnswer::Count);
             }
         }
+
         Ok(())
     }
 
@@ -269,12 +276,14 @@ impl GrpcCall {
         if !status.is_ok() {
             return Ok(self.failure(status));
         }
+
         let Translated { body, content_type } = self.translate(&message.finish()?)?;
         let content_type = content_type.unwrap_or(if self.binding.is_response_raw() {
             BYTES
         } else {
             JSON
         });
+
         Ok(WholeAnswer {
             status: status.http_status(),
             content_type,
@@ -334,6 +343,7 @@ impl AnswerStream {
             self.failure = Some((why, text));
             return Err(why);
         }
+
         Ok(text.freeze())
     }
 
@@ -347,6 +357,7 @@ impl AnswerStream {
             }
             self.add("", &message.body, to);
         }
+
         Ok(())
     }
 
@@ -358,9 +369,11 @@ impl AnswerStream {
             Some(status) if !status.is_ok() => Some(status),
             _ => Some(GrpcStatus::new(INTERNAL, "the answer ended early")),
         };
+
         if status.is_some() && self.form == StreamForm::Raw {
             return Err(BadAnswer::Partial);
         }
+
         let mut text = BytesMut::new();
         if let Some(status) = &status {
             self.add_error(status, &mut text);
@@ -368,6 +381,7 @@ impl AnswerStream {
         if self.form == StreamForm::Array {
             text.extend_from_slice(if self.has_begun { b"]\n" } else { b"[]\n" });
         }
+
         Ok(text.freeze())
     }
 
@@ -402,6 +416,7 @@ impl AnswerStream {
             StreamForm::Events => ("data: ", b"\n\n"),
             StreamForm::Raw => ("", b""),
         };
+
         for part in [event.as_bytes(), before.as_bytes(), message, after] {
             to.extend_from_slice(part);
         }

@@ -56,6 +56,7 @@ impl Binding {
             update_mask: None,
             response_body: None,
         };
+
         Ok((template, binding))
     }
 
@@ -79,8 +80,10 @@ impl Binding {
                     rule.path, capture.field
                 ));
             }
+
             captures.push((capture, field));
         }
+
         let field = |message: &MessageDescriptor, key: &str, name: &str| {
             let wrong = || {
                 format!(
@@ -89,23 +92,28 @@ impl Binding {
                     message.full_name()
                 )
             };
+
             message.get_field_by_name(name).ok_or_else(wrong)
         };
+
         let body = match &*rule.body {
             "" => BoundBody::None,
             "*" => BoundBody::Message,
             name => BoundBody::Field(field(&input, "body", name)?),
         };
+
         let response_body = match &*rule.response_body {
             "" => None,
             name => Some(field(&method.output(), "response_body", name)?),
         };
+
         let update_mask = match &body {
             BoundBody::Field(field) if rule.method == Some(Method::PATCH) && !is_raw(field) => {
                 mask_field(field)
             }
             _ => None,
         };
+
         let (path, http_method, pattern) =
             (grpc_path(method)?, rule.method.clone(), rule.path.clone());
         Ok((

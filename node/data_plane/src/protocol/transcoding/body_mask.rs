@@ -29,6 +29,7 @@ pub(super) fn mask_field(body: &FieldDescriptor) -> Option<FieldDescriptor> {
                 .as_message()
                 .is_some_and(|message| message.full_name() == "google.protobuf.FieldMask")
     };
+
     let masks: Vec<_> = body.parent_message().fields().filter(is_mask).collect();
     match (Members::of(body), &*masks) {
         (Members::None, _) => None,
@@ -58,6 +59,7 @@ pub(super) fn append_mask(
         .map_err(|_| CallRefusal::TooLarge)?;
     found.paths.sort_unstable();
     found.paths.dedup();
+
     if !found.paths.is_empty() {
         let begin = begin_message(mask, to);
         for path in found.paths.iter() {
@@ -65,6 +67,7 @@ pub(super) fn append_mask(
         }
         end_message(mask, begin, to);
     }
+
     Ok(())
 }
 
@@ -159,6 +162,7 @@ impl<'de> Visitor<'de> for PathSeed<'_> {
                 },
                 _ => (name, Members::Names),
             };
+
             self.found
                 .current
                 .extend([if length == 0 { "" } else { "." }, &name]);
@@ -168,6 +172,7 @@ impl<'de> Visitor<'de> for PathSeed<'_> {
             })?;
             self.found.current.truncate(length);
         }
+
         if is_empty { self.end() } else { Ok(()) }
     }
 

@@ -72,6 +72,7 @@ impl ConnectForm {
                 is_declared,
             });
         }
+
         let kind = headers
             .get(header::CONTENT_TYPE)
             .and_then(|kind| kind.to_str().ok())
@@ -81,6 +82,7 @@ impl ConnectForm {
             "application/",
         )
         .unwrap_or_default();
+
         if let Some(codec) = strip_prefix(subtype, "connect+") {
             return Some(Self {
                 is_stream: true,
@@ -88,6 +90,7 @@ impl ConnectForm {
                 is_declared: true,
             });
         }
+
         let codec = Codec::named(subtype);
         let is_call =
             (has_version && strip_prefix(subtype, "grpc").is_none()) || codec == Some(Codec::Proto);
@@ -127,6 +130,7 @@ pub(crate) fn connect_timeout(headers: &HeaderMap) -> Result<Option<Duration>, C
     let Some(value) = headers.get(TIMEOUT) else {
         return Ok(None);
     };
+
     let digits = value.to_str().ok().filter(|text| {
         text.len() <= TIMEOUT_DIGITS_MAX && text.bytes().all(|byte| byte.is_ascii_digit())
     });
@@ -135,6 +139,7 @@ pub(crate) fn connect_timeout(headers: &HeaderMap) -> Result<Option<Duration>, C
             "`{TIMEOUT}` is not a number of at most {TIMEOUT_DIGITS_MAX} digits"
         ))
     };
+
     digits
         .and_then(|digits| digits.parse().ok())
         .map(|millis| Some(Duration::from_millis(millis)))
@@ -165,11 +170,13 @@ impl ConnectCall {
         let streams =
             defined.map(|method| method.is_client_streaming() || method.is_server_streaming());
         let options = defined.and_then(|method| method.method_descriptor_proto().options.as_ref());
+
         // Any page can have a browser send a GET, so a method has to say that it changes nothing.
         let takes_get = streams == Some(false)
             && options.is_some_and(|options| {
                 options.idempotency_level() == IdempotencyLevel::NoSideEffects
             });
+
         if http_method != Method::POST && !(takes_get && http_method == Method::GET) {
             return Err(CallRefusal::Method(
                 takes_get
@@ -179,9 +186,11 @@ impl ConnectCall {
                     .collect(),
             ));
         }
+
         if headers.get(VERSION).is_some_and(|version| version != "1") {
             return Err(CallRefusal::Content(format!("`{VERSION}` has to be 1")));
         }
+
         let json = match (form.codec, streams) {
             (_, Some(true)) if !form.is_stream => {
                 Err("the method has a stream; send application/connect+json or \
@@ -197,6 +206,7 @@ impl ConnectCall {
             (Some(Codec::Json), Some(_)) => Ok(method),
             (Some(Codec::Proto), _) => Ok(None),
         };
+
         Ok(Self {
             form,
             json: json.map_err(CallRefusal::MediaType)?,
@@ -245,6 +255,7 @@ impl ConnectCall {
             Some("1") => decode_base64(&text).ok_or_else(|| wrong("is not base64"))?,
             _ => text.into_bytes(),
         };
+
         self.encode(
             message.into(),
             coding(parameter(query, "compression").map(str::as_bytes))?,
@@ -278,6 +289,7 @@ impl ConnectCall {
             }
             None => to.extend_from_slice(message),
         }
+
         if framing::end(begin, self.message_max, to) {
             Ok(())
         } else {

@@ -110,10 +110,12 @@ impl Definitions {
                  `protoc --include_imports -o FILE`"
             )
         };
+
         let failed = |message| DefinitionError {
             place: None,
             message,
         };
+
         let set = editions::rewrite(set).map_err(|error| match error {
             EditionError::Malformed => failed(incomplete(&"it is not a protobuf message")),
             EditionError::Unknown { file } => failed(format!(
@@ -123,6 +125,7 @@ impl Definitions {
         if let Ok(Some(file)) = file_in_import_cycle(&set.encoded) {
             return Err(failed(format!("the imports of `{file}` form a cycle")));
         }
+
         let pool =
             DescriptorPool::decode(&*set.encoded).map_err(|error| failed(incomplete(&error)))?;
         let mut definitions = Self {
@@ -134,6 +137,7 @@ impl Definitions {
         if set.has_option_imports {
             definitions.add_built_in(ANNOTATIONS, "google.api.HttpRule");
         }
+
         Ok(definitions)
     }
 
@@ -150,6 +154,7 @@ impl Definitions {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
+
         let is_published = |service: &ServiceDescriptor| match listed {
             [] => self.named.as_ref().is_none_or(|named| {
                 named
@@ -158,6 +163,7 @@ impl Definitions {
             }),
             listed => listed.iter().any(|name| name == service.full_name()),
         };
+
         let published: Vec<_> = self.pool.services().filter(is_published).collect();
         let message = match listed
             .iter()
@@ -183,6 +189,7 @@ impl Definitions {
             }
             None => return Ok(published),
         };
+
         Err(DefinitionError {
             place: None,
             message,
@@ -199,6 +206,7 @@ impl Definitions {
             .source_code_info
             .as_ref()?
             .location;
+
         let span = &locations
             .iter()
             .find(|location| location.path == method.path())?
@@ -208,6 +216,7 @@ impl Definitions {
                 .and_then(|number| u32::try_from(*number).ok())
                 .map(|number| number + 1)
         };
+
         Some(SourceLocation {
             file: Arc::new(path.clone()),
             line: number(0)?,
@@ -228,6 +237,7 @@ impl Definitions {
         if self.pool.get_message_by_name(message).is_some() {
             return;
         }
+
         let mut compiler = Compiler::with_file_resolver(built_in());
         let compiled = compiler
             .include_imports(true)
@@ -237,6 +247,7 @@ impl Definitions {
             .into_iter()
             .flat_map(|set| set.file)
             .filter(|file| self.pool.get_file_by_name(file.name()).is_none());
+
         // If the definitions have other types of these names, theirs are used.
         let mut extended = self.pool.clone();
         if extended
@@ -253,6 +264,7 @@ impl Definitions {
 fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
     const NAME: u32 = 1;
     const IMPORT: u32 = 3;
+
     let mut imports = BTreeMap::<&[u8], Vec<&[u8]>>::new();
     for file in parts(set, 1)? {
         imports
@@ -260,6 +272,7 @@ fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
             .or_default()
             .extend(parts(file, IMPORT)?);
     }
+
     // A file is taken out of `imports` once all below it are followed.
     while let Some(first) = imports.keys().next().copied() {
         let (mut path, mut on_path) = (vec![first], BTreeSet::from([first]));
@@ -277,6 +290,7 @@ fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
             }
         }
     }
+
     Ok(None)
 }
 
@@ -296,16 +310,19 @@ fn compile(
         .iter()
         .map(|path| sources.add_listed(path))
         .collect::<Result<Vec<_>, _>>()?;
+
     let SourceReader { files, paths, .. } = sources;
     let mut resolver = ChainFileResolver::new();
     resolver.add(ParsedFiles(files));
     resolver.add(GoogleFileResolver::new());
+
     let mut compiler = Compiler::with_file_resolver(resolver);
     for name in &names {
         compiler
             .open_file(name)
             .map_err(|error| located(&error, &paths))?;
     }
+
     Ok(Definitions {
         pool: compiler.descriptor_pool(),
         paths,
@@ -335,15 +352,18 @@ impl SourceReader<'_> {
             .unwrap_or(path)
             .to_string_lossy()
             .replace('\\', "/");
+
         if let Some(directory) = path
             .parent()
             .filter(|directory| !self.directories.iter().any(|known| known == directory))
         {
             self.directories.push(directory.to_path_buf());
         }
+
         let content = (self.read)(path)
             .map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
         self.add(&name, path, content)?;
+
         Ok(name)
     }
 
@@ -353,10 +373,12 @@ impl SourceReader<'_> {
             if self.files.contains_key(&name) {
                 continue;
             }
+
             let text = String::from_utf8(content).map_err(|error| {
                 DefinitionError::in_file(&path, format!("this file is not UTF-8 text: {error}"))
             })?;
             self.paths.insert(name.clone(), path);
+
             let file = File::from_source(&name, &text).map_err(|error| self.unparsed(&error))?;
             for import in &file.file_descriptor_proto().dependency {
                 waiting.extend(
@@ -364,8 +386,10 @@ impl SourceReader<'_> {
                         .map(|(path, content)| (import.clone(), path, content)),
                 );
             }
+
             self.files.insert(name, file);
         }
+
         Ok(())
     }
 
@@ -380,6 +404,7 @@ impl SourceReader<'_> {
                     directories.push(directory.to_path_buf());
                 }
             }
+
             let shown = |path: &PathBuf| {
                 if path.as_os_str().is_empty() {
                     ".".to_string()
@@ -387,10 +412,12 @@ impl SourceReader<'_> {
                     path.display().to_string()
                 }
             };
+
             let directories: String = directories
                 .iter()
                 .map(|directory| format!(" -I {}", shown(directory)))
                 .collect();
+
             let files = self.listed.iter().map(shown).collect::<Vec<_>>().join(" ");
             error.message = format!(
                 "files with an `edition` have to be compiled first: run \
@@ -398,6 +425,7 @@ impl SourceReader<'_> {
                  descriptor_set = \"api.binpb\" in place of `proto` and `include`"
             );
         }
+
         error
     }
 
@@ -408,6 +436,7 @@ impl SourceReader<'_> {
         if name.starts_with(WELL_KNOWN) && GoogleFileResolver::new().open_file(name).is_ok() {
             return Ok(None);
         }
+
         for path in self
             .directories
             .iter()
@@ -423,6 +452,7 @@ impl SourceReader<'_> {
                 Err(error) => return Err(DefinitionError::in_file(&path, unreadable(&error))),
             }
         }
+
         let built_in = BUILT_IN.iter().find(|(known, _)| *known == name);
         Ok(built_in.map(|(name, text)| (PathBuf::from(name), text.as_bytes().to_vec())))
     }
@@ -473,6 +503,7 @@ fn located(error: &Error, paths: &HashMap<String, PathBuf>) -> DefinitionError {
         .and_then(|rest| rest.strip_prefix(':'))
         .unwrap_or(&text)
         .trim_start();
+
     let mut parts = rest.splitn(3, ':');
     let position = parts
         .next()
@@ -483,10 +514,12 @@ fn located(error: &Error, paths: &HashMap<String, PathBuf>) -> DefinitionError {
     if error.is_file_not_found() {
         message += "; name its directory in `include`";
     }
+
     let place = paths.get(name).map(|path| SourceLocation {
         file: Arc::new(path.clone()),
         line,
         column,
     });
+
     DefinitionError { place, message }
 }

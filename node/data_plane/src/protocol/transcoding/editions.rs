@@ -119,6 +119,7 @@ pub(super) fn rewrite(set: &[u8]) -> Result<RewrittenSet, EditionError> {
         encoded: Vec::with_capacity(set.len()),
         has_option_imports: false,
     };
+
     for content in parts(set, 1)? {
         match last_part(content, file::SYNTAX)? {
             None | Some(b"proto2" | b"proto3") => write_bytes(1, content, &mut rewritten.encoded),
@@ -137,6 +138,7 @@ pub(super) fn rewrite(set: &[u8]) -> Result<RewrittenSet, EditionError> {
             }
         }
     }
+
     Ok(rewritten)
 }
 
@@ -170,6 +172,7 @@ impl Features {
                 *feature = value == 2;
             }
         }
+
         Ok(self)
     }
 }
@@ -189,10 +192,12 @@ fn rewrite_message(content: &[u8], outer: Features, depth: usize) -> Result<Vec<
         return Err(Malformed);
     }
     let features = outer.within(content, message::FEATURES)?;
+
     // A map has the same encoding whatever the features say.
     if is_map_entry(content)? {
         return Ok(content.to_vec());
     }
+
     let name = last_part(content, message::NAME)?.unwrap_or_default();
     let mut map_types = Vec::new();
     for nested in parts(content, message::MESSAGE)? {
@@ -208,6 +213,7 @@ fn rewrite_message(content: &[u8], outer: Features, depth: usize) -> Result<Vec<
             );
         }
     }
+
     replace_parts(content, |number, part| match number {
         message::FIELD => rewrite_field(part, features, &map_types).map(Some),
         message::MESSAGE => rewrite_message(part, features, depth + 1).map(Some),
@@ -246,6 +252,7 @@ fn rewrite_field(
     } else if features.is_implicit && last_number(content, field::ONEOF)?.is_none() {
         write_option(field::OPTION_CTYPE, IMPLICIT.into(), &mut rewritten);
     }
+
     Ok(rewritten)
 }
 
@@ -258,6 +265,7 @@ fn rewrite_enum(content: &[u8], outer: Features) -> Result<Vec<u8>, Malformed> {
             &mut rewritten,
         );
     }
+
     Ok(rewritten)
 }
 
@@ -273,11 +281,13 @@ fn replace_parts(
         let Some((number, value)) = next_field(&mut rest)? else {
             return Ok(copy);
         };
+
         let replaced = if let WireValue::Bytes(part) = value {
             replace(number, part)?
         } else {
             None
         };
+
         match replaced {
             Some(part) => write_bytes(number, &part, &mut copy),
             None => copy.extend_from_slice(&before[..before.len() - rest.len()]),
@@ -292,6 +302,7 @@ fn last_number(mut content: &[u8], wanted: u32) -> Result<Option<u64>, Malformed
             last = Some(value);
         }
     }
+
     Ok(last)
 }
 

@@ -37,6 +37,7 @@ impl FieldPath {
             if names.peek().is_none() {
                 return Ok(Self { parents, field });
             }
+
             message = match field.kind() {
                 Kind::Message(inner) if !field.is_list() && !field.is_map() => inner,
                 _ => {
@@ -46,8 +47,10 @@ impl FieldPath {
                     ));
                 }
             };
+
             parents.push(field);
         }
+
         Err("no field is named".to_string())
     }
 
@@ -70,6 +73,7 @@ impl FieldPath {
                 Some(WellKnown::Wrapper | WellKnown::Text)
             )
         };
+
         !self.field.is_list() && self.field.kind().as_message().is_none_or(is_single)
     }
 
@@ -83,6 +87,7 @@ impl FieldPath {
                 self.field.name()
             ));
         }
+
         self.within_parents(to, |to| append_value(&self.field, text, to))
     }
 
@@ -97,6 +102,7 @@ impl FieldPath {
         let Kind::Message(entry) = self.field.kind() else {
             return Err("the map has no entries".to_string());
         };
+
         let value = entry.map_entry_value_field();
         if !(Self {
             parents: Vec::new(),
@@ -106,6 +112,7 @@ impl FieldPath {
         {
             return Err("a map of messages can only be sent in the body".to_string());
         }
+
         self.within_parents(to, |to| {
             let begin = begin_message(&self.field, to);
             append_value(&entry.map_entry_key_field(), key, to)?;
@@ -125,10 +132,12 @@ impl FieldPath {
             .iter()
             .map(|parent| begin_message(parent, to))
             .collect();
+
         append(to)?;
         for (parent, begin) in self.parents.iter().zip(begins).rev() {
             end_message(parent, begin, to);
         }
+
         Ok(())
     }
 }
@@ -143,6 +152,7 @@ fn append_value(field: &FieldDescriptor, text: &str, to: &mut Vec<u8>) -> Result
             .write(to);
         return Ok(());
     };
+
     // Only messages that JSON has as one text or number have a value here.
     let begin = begin_message(field, to);
     match WellKnown::of(message.full_name()) {
@@ -169,6 +179,7 @@ fn append_value(field: &FieldDescriptor, text: &str, to: &mut Vec<u8>) -> Result
             ));
         }
     }
+
     end_message(field, begin, to);
     Ok(())
 }
@@ -184,6 +195,7 @@ fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
             .get_field_by_name(name)
             .or_else(|| message.get_field_by_json_name(name))
     };
+
     let first = path.split('.').next().unwrap_or_default();
     let request = mask.parent_message();
     let beside = request
@@ -193,6 +205,7 @@ fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
     let mut message = beside
         .chain([request.clone()])
         .find(|message| find(message, first).is_some());
+
     // Keys of a map or a `Struct` are data, and stay as they are.
     let mut is_key = false;
     let names = path.split('.').map(|name| {
@@ -204,15 +217,18 @@ fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
             return snake_case(name);
         };
         message = field.kind().as_message().cloned();
+
         let has_keys = |message: &MessageDescriptor| {
             matches!(
                 WellKnown::of(message.full_name()),
                 Some(WellKnown::Struct | WellKnown::Value)
             )
         };
+
         is_key = field.is_map() || message.as_ref().is_some_and(has_keys);
         field.name().to_string()
     });
+
     names.collect::<Vec<_>>().join(".")
 }
 
@@ -225,6 +241,7 @@ fn snake_case(name: &str) -> String {
             .into_iter()
             .chain([letter.to_ascii_lowercase()])
     });
+
     // JSON's names have no underscores.
     if name.contains('_') {
         name.to_string()
@@ -250,6 +267,7 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
         GeneralPurpose::new(&STANDARD, LENIENT),
         GeneralPurpose::new(&URL_SAFE, LENIENT),
     ];
+
     ALPHABETS
         .iter()
         .find_map(|alphabet| alphabet.decode(text).ok())
@@ -258,6 +276,7 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
 /// Truncates a string from the caller, so that an error message can quote it.
 pub(super) fn shortened(text: &str) -> String {
     const SHOWN_MAX: usize = 60;
+
     match text.char_indices().nth(SHOWN_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_string(),

@@ -73,6 +73,7 @@ impl MessageReader {
         let Some(GrpcPrefix { flags, length }) = GrpcPrefix::decode(&self.received) else {
             return Ok(None);
         };
+
         let coding = match flags {
             0 => MessageCoding::Identity,
             1 => self
@@ -81,12 +82,14 @@ impl MessageReader {
                 .ok_or(FrameError::Compressed)?,
             _ => return Err(FrameError::Flags),
         };
+
         if length > self.message_max {
             return Err(FrameError::TooLarge);
         }
         if self.received.len() < GrpcPrefix::SIZE + length {
             return Ok(None);
         }
+
         self.received.advance(GrpcPrefix::SIZE);
         coding
             .unpack(self.received.split_to(length).freeze(), self.message_max)
@@ -127,6 +130,7 @@ impl MessageLengths {
             let Some((byte, rest)) = data[passed..].split_first() else {
                 return true;
             };
+
             data = rest;
             self.prefix.push(*byte);
             if let Some(prefix) = GrpcPrefix::decode(&self.prefix) {

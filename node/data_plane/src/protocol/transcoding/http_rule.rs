@@ -27,19 +27,23 @@ impl HttpRule {
         else {
             return Vec::new();
         };
+
         let options = method.options();
         if !options.has_extension(&option) {
             return Vec::new();
         }
+
         let value = options.get_extension(&option);
         let Some(rule) = value.as_message() else {
             return vec![Err("google.api.http is not a message".to_string())];
         };
+
         let additional = rule.get_field_by_name("additional_bindings");
         let additional = additional
             .as_deref()
             .and_then(Value::as_list)
             .unwrap_or_default();
+
         std::iter::once(rule)
             .chain(additional.iter().filter_map(Value::as_message))
             .map(Self::read)
@@ -53,6 +57,7 @@ impl HttpRule {
                 .and_then(|value| value.as_str().map(str::to_string))
                 .unwrap_or_default()
         };
+
         let patterns = [
             ("get", Method::GET),
             ("put", Method::PUT),
@@ -71,6 +76,7 @@ impl HttpRule {
                 } else {
                     None
                 };
+
                 let custom = custom
                     .as_deref()
                     .and_then(Value::as_message)
@@ -81,6 +87,7 @@ impl HttpRule {
                 ((kind != "*").then_some(method), text(custom, "path"))
             }
         };
+
         Ok(Self {
             method,
             path,

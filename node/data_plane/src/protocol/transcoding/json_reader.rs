@@ -54,6 +54,7 @@ pub(super) fn read_field(
 /// Formats a JSON error, shortening values that are too long to show.
 fn error_text(error: &serde_json::Error) -> String {
     const TEXT_MAX: usize = 300;
+
     let text = error.to_string();
     match text.rsplit_once(" at line ") {
         Some((what, place)) if text.len() > TEXT_MAX => {
@@ -123,17 +124,20 @@ impl<'de> Visitor<'de> for MessageSeed<'_, '_> {
                 members.next_value::<IgnoredAny>()?;
                 continue;
             };
+
             if seen.contains(&field.number()) {
                 return Err(A::Error::custom(format!(
                     "the field `{}` is there twice",
                     field.name()
                 )));
             }
+
             seen.push(field.number());
             let has_value = members.next_value_seed(FieldSeed {
                 field: &field,
                 target,
             })?;
+
             if let Some(choice) = field
                 .containing_oneof()
                 .filter(|choice| has_value && !choice.is_synthetic())
@@ -144,9 +148,11 @@ impl<'de> Visitor<'de> for MessageSeed<'_, '_> {
                         choice.name()
                     )));
                 }
+
                 choices.push(choice);
             }
         }
+
         Ok(())
     }
 }
@@ -178,6 +184,7 @@ impl Visitor<'_> for NameSeed<'_> {
             .message
             .get_field_by_json_name(name)
             .or_else(|| self.message.get_field_by_name(name));
+
         match field {
             None if !self.ignores_unknown => Err(E::custom(format!(
                 "{} has no field `{}`",
@@ -284,13 +291,16 @@ impl<'de> DeserializeSeed<'de> for ElementSeed<'_, '_> {
             end_message(self.field, begin, self.target.to);
             return Ok(true);
         }
+
         let Some(value) = read_scalar(&kind, source, self.target.ignores_unknown)? else {
             return Ok(false);
         };
+
         if self.is_default_written || !value.is_default() {
             write_key(number, &kind, self.target.to);
             value.write(self.target.to);
         }
+
         Ok(true)
     }
 }
@@ -319,12 +329,16 @@ impl<'de> Visitor<'de> for ListVisitor<'_, '_> {
                 })?
                 .is_some()
             {}
+
             return Ok(());
         }
+
         let before = target.to.len();
+
         // A packed list is one value with a length.
         write_key(field.number(), &Kind::Bytes, target.to);
         let begin = begin_length(target.to);
+
         while let Some(value) = values.next_element_seed(ScalarSeed {
             kind: &kind,
             ignores_unknown: target.ignores_unknown,
@@ -333,11 +347,13 @@ impl<'de> Visitor<'de> for ListVisitor<'_, '_> {
                 value.write(target.to);
             }
         }
+
         if target.to.len() == begin {
             target.to.truncate(before);
         } else {
             end_length(begin, target.to);
         }
+
         Ok(())
     }
 }
@@ -360,6 +376,7 @@ impl<'de> Visitor<'de> for MapVisitor<'_, '_> {
         let Kind::Message(entry) = &kind else {
             return Err(A::Error::custom("the map has no entries"));
         };
+
         let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
         while let Some(name) = members.next_key::<String>()? {
             let wrong = |what: String| {
@@ -368,9 +385,11 @@ impl<'de> Visitor<'de> for MapVisitor<'_, '_> {
             let name = Scalar::from_text(&key.kind(), &name).map_err(wrong)?;
             let before = target.to.len();
             write_key(field.number(), &kind, target.to);
+
             let begin = begin_length(target.to);
             write_key(key.number(), &key.kind(), target.to);
             name.write(target.to);
+
             if members.next_value_seed(ElementSeed {
                 field: &value,
                 is_default_written: true,
@@ -381,6 +400,7 @@ impl<'de> Visitor<'de> for MapVisitor<'_, '_> {
                 target.to.truncate(before);
             }
         }
+
         Ok(())
     }
 }
@@ -439,6 +459,7 @@ impl ScalarVisitor<'_> {
             Kind::Float | Kind::Double => Scalar::float(self.kind, value as f64),
             _ => Scalar::whole(self.kind, value),
         };
+
         scalar
             .map(Some)
             .ok_or_else(|| E::custom(format!("{value} is out of range")))
@@ -538,10 +559,12 @@ impl<'de> Visitor<'de> for AnyVisitor<'_, '_> {
         let Some(mut name) = members.next_key::<String>()? else {
             return Ok(());
         };
+
         if name == "@type" {
             let kind = members.next_value::<String>()?;
             return self.read_content(&kind, MapAccessDeserializer::new(members));
         }
+
         // The type is needed to read what comes before it.
         let mut before = serde_json::Map::new();
         while name != "@type" {
@@ -550,10 +573,12 @@ impl<'de> Visitor<'de> for AnyVisitor<'_, '_> {
                 .next_key()?
                 .ok_or_else(|| A::Error::custom("`@type` is missing"))?;
         }
+
         let kind = members.next_value::<String>()?;
         while let Some(name) = members.next_key()? {
             before.insert(name, members.next_value()?);
         }
+
         self.read_content(&kind, serde_json::Value::Object(before))
             .map_err(A::Error::custom)
     }
@@ -571,6 +596,7 @@ impl AnyVisitor<'_, '_> {
         write_key(1, &Kind::String, target.to);
         Scalar::Bytes(url.as_bytes().to_vec()).write(target.to);
         write_key(2, &Kind::Bytes, target.to);
+
         let begin = begin_length(target.to);
         if WellKnown::of(message.full_name()).is_some() {
             source.deserialize_map(AnyValueVisitor {
@@ -583,6 +609,7 @@ impl AnyVisitor<'_, '_> {
                 target,
             })?;
         }
+
         end_length(begin, target.to);
         Ok(())
     }
@@ -621,6 +648,7 @@ impl<'de> Visitor<'de> for AnyValueVisitor<'_, '_> {
                 )));
             }
         }
+
         Ok(())
     }
 }
@@ -717,6 +745,7 @@ impl<'de> Visitor<'de> for StructVisitor<'_> {
             members.next_value_seed(ValueSeed(self.0))?;
             end_length(begin, self.0);
         }
+
         Ok(())
     }
 }

@@ -86,11 +86,13 @@ impl JsonValues {
             self.place = Place::Between;
             return Ok(Some(&self.value));
         }
+
         let is_open = self.place != Place::Between
             || !matches!(
                 self.array,
                 ArrayPart::Unknown | ArrayPart::None | ArrayPart::Closed
             );
+
         if has_ended && is_open {
             Err(ValueError::Incomplete)
         } else {
@@ -112,26 +114,31 @@ impl JsonValues {
                 Place::Word if !is_in_word(byte) => return Ok((at, true)),
                 _ => {}
             }
+
             if self.value.len() == self.value_max {
                 return Err(ValueError::TooLarge);
             }
+
             self.value.push(byte);
             self.place = self.place.after(byte);
             if self.place == Place::Between {
                 return Ok((at + 1, true));
             }
         }
+
         Ok((data.len(), false))
     }
 
     fn begins_value(&mut self, byte: u8) -> Result<bool, ValueError> {
         use ArrayPart::{Closed, Comma, First, Next, None, Unknown};
+
         let fits = match self.shape {
             ValueShape::Object => byte == b'{',
             ValueShape::Array | ValueShape::Any => {
                 matches!(byte, b'{' | b'[' | b'"') || is_in_word(byte)
             }
         };
+
         let begins;
         (self.array, begins) = match (self.array, byte) {
             (_, b' ' | b'\t' | b'\r' | b'\n') => return Ok(false),
@@ -142,6 +149,7 @@ impl JsonValues {
             (First | Next, _) if fits => (Comma, true),
             _ => return Err(ValueError::Unexpected(byte)),
         };
+
         Ok(begins)
     }
 }

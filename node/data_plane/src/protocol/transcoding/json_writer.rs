@@ -73,6 +73,7 @@ pub(super) fn write_field(
         [] => writer.default(field, to),
         places => writer.field(field, &fields, places, to)?,
     }
+
     Ok(())
 }
 
@@ -100,6 +101,7 @@ impl<'d> Fields<'d> {
             places: Vec::with_capacity(PLACES_FIRST),
             choices: Vec::new(),
         };
+
         let has_choices = message.oneofs().len() > 0;
         let (mut rest, mut last, mut is_sorted) = (data, 0, true);
         loop {
@@ -107,6 +109,7 @@ impl<'d> Fields<'d> {
             let Some((number, value)) = next_field(&mut rest)? else {
                 break;
             };
+
             let is_unknown = match value {
                 WireValue::Group(_) => !message
                     .get_field(number)
@@ -118,12 +121,15 @@ impl<'d> Fields<'d> {
                             .is_some_and(|field| is_unknown_value(&field.kind(), value))
                 }
             };
+
             if is_unknown {
                 continue;
             }
+
             if number != last {
                 is_sorted &= number > last;
                 last = number;
+
                 let choice = if has_choices {
                     message
                         .get_field(number)
@@ -131,6 +137,7 @@ impl<'d> Fields<'d> {
                 } else {
                     None
                 };
+
                 if let Some(choice) = choice.filter(|choice| !choice.is_synthetic()) {
                     match fields
                         .choices
@@ -142,12 +149,15 @@ impl<'d> Fields<'d> {
                     }
                 }
             }
+
             fields.places.push((number, place));
         }
+
         if !is_sorted {
             // Stable, because the last value of a field counts.
             fields.places.sort_by_key(|(number, _)| *number);
         }
+
         Ok(fields)
     }
 
@@ -170,6 +180,7 @@ impl<'d> Fields<'d> {
         if let [place] = places {
             return Ok(Cow::Borrowed(bytes(self.value(*place)?)?));
         }
+
         let mut merged = Vec::new();
         for place in places {
             merged.extend_from_slice(bytes(self.value(*place)?)?);
@@ -220,6 +231,7 @@ impl JsonWriter {
         if self.depth == DEPTH_MAX {
             return Err(NotJson::TooDeep);
         }
+
         self.check_length(to)?;
         self.depth += 1;
         match WellKnown::of(message.full_name()) {
@@ -245,6 +257,7 @@ impl JsonWriter {
                 serde_json::to_writer(&mut *to, &decoded).map_err(|_| NotJson::Value)?;
             }
         }
+
         self.depth -= 1;
         Ok(())
     }
@@ -272,6 +285,7 @@ impl JsonWriter {
             to.extend_from_slice(b"\"@type\":");
             quoted(kind, to);
         }
+
         if self.options.print_defaults {
             for field in message.fields() {
                 self.member(&field, &fields, fields.of(field.number()), to)?;
@@ -283,6 +297,7 @@ impl JsonWriter {
                 }
             }
         }
+
         to.push(b'}');
         Ok(())
     }
@@ -298,10 +313,12 @@ impl JsonWriter {
         if !fields.is_chosen(field) {
             return Ok(());
         }
+
         let before = to.len();
         if to.last() != Some(&b'{') {
             to.push(b',');
         }
+
         quoted(
             if self.options.proto_names {
                 field.name()
@@ -310,6 +327,7 @@ impl JsonWriter {
             },
             to,
         );
+
         to.push(b':');
         let begin = to.len();
         if !places.is_empty() {
@@ -317,6 +335,7 @@ impl JsonWriter {
         } else if !has_presence(field) {
             self.default(field, to);
         }
+
         let is_shown = to.len() > begin
             && (self.options.print_defaults
                 || has_presence(field)
@@ -324,6 +343,7 @@ impl JsonWriter {
         if !is_shown {
             to.truncate(before);
         }
+
         Ok(())
     }
 
@@ -341,6 +361,7 @@ impl JsonWriter {
             {
                 return self.map(entry, fields, places, to);
             }
+
             to.push(b'[');
             for place in places {
                 match fields.value(*place)? {
@@ -363,9 +384,11 @@ impl JsonWriter {
                     }
                 }
             }
+
             to.push(b']');
             return Ok(());
         }
+
         match (&kind, places.last()) {
             (Kind::Message(message), _) => self.message(message, &fields.merged(places)?, to),
             (kind, Some(place)) => scalar(kind, fields.value(*place)?, to),
@@ -383,6 +406,7 @@ impl JsonWriter {
         let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
         let mut keys = Vec::with_capacity(places.len());
         to.push(b'{');
+
         for place in places {
             let entry = Fields::read(entry, bytes(fields.value(*place)?)?, false)?;
             if self.options.has_closed_enums
@@ -391,17 +415,20 @@ impl JsonWriter {
             {
                 continue;
             }
+
             comma(b'{', to);
             let begin = to.len();
             match entry.of(1).last() {
                 Some(place) => scalar(&key.kind(), entry.value(*place)?, to)?,
                 None => self.default(&key, to),
             }
+
             // Names are texts, also of numbers.
             if to[begin] != b'"' {
                 to.insert(begin, b'"');
                 to.push(b'"');
             }
+
             keys.push(begin..to.len());
             to.push(b':');
             match (entry.of(2), value.kind()) {
@@ -410,8 +437,10 @@ impl JsonWriter {
                 (places, _) => self.field(&value, &entry, places, to)?,
             }
         }
+
         drop_replaced_entries(keys, to);
         to.push(b'}');
+
         Ok(())
     }
 
@@ -439,14 +468,17 @@ impl JsonWriter {
                 _ => {}
             }
         }
+
         if url.is_empty() {
             to.extend_from_slice(b"{}");
             return Ok(());
         }
+
         let message = url
             .rsplit('/')
             .next()
             .and_then(|name| pool.get_message_by_name(name));
+
         if let Some(message) = message.as_ref().filter(|message| {
             matches!(
                 WellKnown::of(message.full_name()),
@@ -455,6 +487,7 @@ impl JsonWriter {
         }) {
             return self.object(message, content, Some(url), to);
         }
+
         to.extend_from_slice(b"{\"@type\":");
         quoted(url, to);
         to.extend_from_slice(b",\"value\":");
@@ -462,6 +495,7 @@ impl JsonWriter {
             Some(message) => self.message(&message, content, to)?,
             None => base64(content, to),
         }
+
         to.push(b'}');
         Ok(())
     }
@@ -473,6 +507,7 @@ impl JsonWriter {
             if number != 1 {
                 continue;
             }
+
             let (mut name, mut content, mut entry) = ("", &[][..], bytes(entry)?);
             while let Some((number, value)) = next_field(&mut entry)? {
                 match number {
@@ -481,6 +516,7 @@ impl JsonWriter {
                     _ => {}
                 }
             }
+
             comma(b'{', to);
             let begin = to.len();
             quoted(name, to);
@@ -488,8 +524,10 @@ impl JsonWriter {
             to.push(b':');
             self.nested_value(content, to)?;
         }
+
         drop_replaced_entries(keys, to);
         to.push(b'}');
+
         Ok(())
     }
 
@@ -502,6 +540,7 @@ impl JsonWriter {
                 self.nested_value(bytes(value)?, to)?;
             }
         }
+
         to.push(b']');
         Ok(())
     }
@@ -510,6 +549,7 @@ impl JsonWriter {
         if self.depth == DEPTH_MAX {
             return Err(NotJson::TooDeep);
         }
+
         self.depth += 1;
         self.value(data, to)?;
         self.depth -= 1;
@@ -521,6 +561,7 @@ impl JsonWriter {
         while let Some(field) = next_field(&mut rest)? {
             last = Some(field);
         }
+
         match last {
             Some((1, _)) => to.extend_from_slice(b"null"),
             Some((2, WireValue::Fixed64(bits))) if f64::from_bits(bits).is_finite() => {
@@ -534,6 +575,7 @@ impl JsonWriter {
             Some((6, value)) => self.list_value(bytes(value)?, to)?,
             _ => return Err(NotJson::Value),
         }
+
         Ok(())
     }
 }
@@ -550,11 +592,13 @@ fn has_valid_nanos(time: &DynamicMessage) -> bool {
     let Some((seconds, nanos)) = seconds.zip(nanos) else {
         return true;
     };
+
     let has_right_sign = if time.descriptor().name() == "Timestamp" {
         nanos >= 0
     } else {
         seconds.signum() * i64::from(nanos) >= 0
     };
+
     has_right_sign && nanos.unsigned_abs() < 1_000_000_000
 }
 
@@ -567,6 +611,7 @@ fn drop_replaced_entries(mut keys: Vec<KeyPlace>, to: &mut Vec<u8>) {
     let Some(mut end) = keys.first().map(|key| key.start) else {
         return;
     };
+
     keys.sort_unstable_by_key(|key| (&to[key.clone()], key.start));
     let pairs = keys
         .windows(2)
@@ -575,6 +620,7 @@ fn drop_replaced_entries(mut keys: Vec<KeyPlace>, to: &mut Vec<u8>) {
     if replaced.is_empty() {
         return;
     }
+
     replaced.sort_unstable();
     keys.sort_unstable_by_key(|key| key.start);
     for (number, key) in keys
@@ -587,6 +633,7 @@ fn drop_replaced_entries(mut keys: Vec<KeyPlace>, to: &mut Vec<u8>) {
         to.copy_within(entry.clone(), end);
         end += entry.len();
     }
+
     to.truncate(end);
 }
 
@@ -647,6 +694,7 @@ fn enumeration(values: &prost_reflect::EnumDescriptor, number: i32, to: &mut Vec
 fn float(value: f64, short: Option<f32>, to: &mut Vec<u8>) {
     /// 2^53, up to which an `f64` represents every integer exactly.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+
     let is_whole = value.fract() == 0.0
         && value.abs() < EXACT_MAX
         && !(value == 0.0 && value.is_sign_negative());
@@ -663,6 +711,7 @@ fn float(value: f64, short: Option<f32>, to: &mut Vec<u8>) {
         Some(short) => serde_json::to_writer(to, &short),
         None => serde_json::to_writer(to, &value),
     };
+
     written.expect("a number can be written into memory");
 }
 
@@ -694,6 +743,7 @@ fn scalar(kind: &Kind, value: WireValue<'_>, to: &mut Vec<u8>) -> Result<(), Not
         (Kind::Sfixed64, WireValue::Fixed64(value)) => long(value as i64, to),
         _ => return Err(NotJson::Malformed),
     }
+
     Ok(())
 }
 

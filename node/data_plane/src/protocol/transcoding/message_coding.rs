@@ -70,6 +70,7 @@ fn read_within(decoder: impl Read, max: usize) -> Result<Bytes, FrameError> {
         .take((max as u64).saturating_add(1))
         .read_to_end(&mut message)
         .map_err(|_| FrameError::Damaged)?;
+
     if message.len() > max {
         Err(FrameError::TooLarge)
     } else {
@@ -94,10 +95,12 @@ mod tests {
             }
             _ => Box::new(brotli::CompressorReader::new(message, 4096, 1, 22)),
         };
+
         let mut packed = Vec::new();
         encoder
             .read_to_end(&mut packed)
             .expect("memory can be read");
+
         packed.into()
     }
 
@@ -125,6 +128,7 @@ mod tests {
                 "{name}"
             );
         }
+
         assert_eq!(MessageCoding::named(b"snappy"), None);
     }
 }

@@ -57,6 +57,7 @@ impl MethodTable {
         };
         let mut node = &mut self.root;
         self.verbs.extend(template.verb.clone());
+
         for (index, segment) in template.segments.iter().enumerate() {
             node = match segment {
                 TemplateSegment::Literal(text) => node.literals.entry(text.clone()).or_default(),
@@ -67,6 +68,7 @@ impl MethodTable {
                     .or_default(),
             };
         }
+
         node.end.push(entry);
     }
 
@@ -83,6 +85,7 @@ impl MethodTable {
             verb: None,
             others: Vec::new(),
         };
+
         let last = path.rfind('/').unwrap_or_default();
         let splits = path[last..]
             .match_indices(':')
@@ -95,6 +98,7 @@ impl MethodTable {
             }
             search.verb = None;
         }
+
         let segments = segments(path);
         match self.root.find(&segments, &mut search) {
             Some(binding) => Ok((binding, segments)),
@@ -125,6 +129,7 @@ impl Node {
                     .literals
                     .get(*first)
                     .and_then(|node| node.find(others, search));
+
                 if first.is_empty() {
                     literal
                 } else {
@@ -132,9 +137,11 @@ impl Node {
                 }
             }
         };
+
         let after_rest = |(count, node): (&usize, &'t Self)| {
             node.find(&segments[segments.len() - count..], search)
         };
+
         below.or_else(|| {
             self.rest
                 .range(..=segments.len())
@@ -151,6 +158,7 @@ impl Search<'_> {
                 .iter()
                 .filter(|entry| entry.verb.as_deref() == self.verb)
         };
+
         let serving = |wanted: &Method| {
             here().find(|entry| {
                 entry
@@ -160,6 +168,7 @@ impl Search<'_> {
                     .is_none_or(|method| method == wanted)
             })
         };
+
         let found = match self.method {
             // Without a binding of its own, a response to HEAD is that to GET without its body.
             &Method::HEAD => here()
@@ -167,12 +176,14 @@ impl Search<'_> {
                 .or_else(|| serving(&Method::GET)),
             method => serving(method),
         };
+
         if found.is_none() {
             let others: Vec<_> = here()
                 .filter_map(|entry| entry.binding.http_method.clone())
                 .collect();
             self.others.extend(others);
         }
+
         found.map(|entry| &entry.binding)
     }
 }

@@ -39,6 +39,7 @@ impl Transcoder {
             path: binding.pattern.clone(),
             method: binding.method.full_name().to_string(),
         };
+
         self.described().iter().map(path).collect()
     }
 
@@ -66,6 +67,7 @@ impl Transcoder {
                 .unwrap_or(&Method::POST)
                 .as_str()
                 .to_ascii_lowercase();
+
             // The format knows no others.
             if [
                 "get", "put", "post", "delete", "options", "head", "patch", "trace",
@@ -80,6 +82,7 @@ impl Transcoder {
                     .or_insert(operation);
             }
         }
+
         if let Some(status) = self
             .bindings
             .first()
@@ -87,6 +90,7 @@ impl Transcoder {
         {
             schemas.message(&status);
         }
+
         json!({
             "openapi": "3.0.3",
             "info": { "title": title, "version": "1" },
@@ -105,6 +109,7 @@ fn openapi_path(binding: &Binding) -> String {
         } else {
             None
         };
+
         match variable {
             Some((variable, rest)) => {
                 let name = variable.split('=').next().unwrap_or_default();
@@ -113,6 +118,7 @@ fn openapi_path(binding: &Binding) -> String {
             None => path += part,
         }
     }
+
     path
 }
 
@@ -128,11 +134,13 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
             "schema": schemas.field(field.last()),
         }));
     }
+
     let body = match &binding.body {
         BoundBody::None => None,
         BoundBody::Message => Some(schemas.reference(&input)),
         BoundBody::Field(field) => Some(schemas.field(field)),
     };
+
     if !matches!(binding.body, BoundBody::Message) {
         let is_elsewhere = |path: &str, field: &FieldDescriptor| {
             binding
@@ -141,12 +149,15 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
                 .any(|(capture, _)| capture.field == path)
                 || matches!(&binding.body, BoundBody::Field(body) if body == field)
         };
+
         schemas.parameters(&input, "", PARAMETER_DEPTH, &is_elsewhere, &mut parameters);
     }
+
     let answer = match &binding.response_body {
         None => schemas.reference(&method.output()),
         Some(field) => schemas.field(field),
     };
+
     let content = match (method.is_server_streaming(), binding.is_response_raw()) {
         (_, true) => json!({ "*/*": {} }),
         (false, false) => json!({ "application/json": { "schema": answer } }),
@@ -156,6 +167,7 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
             "text/event-stream": { "schema": answer },
         }),
     };
+
     let error = json!({ "application/json": { "schema": reference(STATUS) } });
     let service = method.parent_service();
     let mut operation = json!({
@@ -168,9 +180,11 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
             "default": { "description": "An error.", "content": error },
         },
     });
+
     if let Some(text) = comment(&method.parent_file(), method.path()) {
         operation["description"] = text.into();
     }
+
     if let Some(schema) = body {
         let content = if binding.is_request_raw() {
             json!({ "*/*": {} })
@@ -179,6 +193,7 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
         };
         operation["requestBody"] = json!({ "content": content });
     }
+
     operation
 }
 
@@ -199,6 +214,7 @@ fn comment(file: &FileDescriptor, path: &[i32]) -> Option<String> {
         .find(|location| location.path == path)?
         .leading_comments
         .as_ref()?;
+
     Some(text.trim())
         .filter(|text| !text.is_empty())
         .map(str::to_string)
@@ -243,20 +259,24 @@ impl Schemas {
         if self.found.contains_key(message.full_name()) {
             return;
         }
+
         // Before its fields, which may refer to it.
         self.found
             .insert(message.full_name().to_string(), Value::Null);
         let mut properties = Map::new();
         for field in message.fields() {
             let mut schema = self.field(&field);
+
             // Nothing may stand beside a reference.
             if schema.get("$ref").is_none()
                 && let Some(text) = comment(&message.parent_file(), field.path())
             {
                 schema["description"] = text.into();
             }
+
             properties.insert(self.name(&field).to_string(), schema);
         }
+
         let mut schema = json!({ "type": "object", "properties": properties });
         if let Some(text) = comment(&message.parent_file(), message.path()) {
             schema["description"] = text.into();
@@ -278,6 +298,7 @@ impl Schemas {
             let value = self.kind(&entry.map_entry_value_field().kind());
             return json!({ "type": "object", "additionalProperties": value });
         }
+
         let schema = self.kind(&kind);
         if field.is_list() {
             json!({ "type": "array", "items": schema })
@@ -311,6 +332,7 @@ impl Schemas {
         if values.full_name() == "google.protobuf.NullValue" {
             return json!({ "nullable": true, "type": "string" });
         }
+
         let names: Vec<_> = values
             .values()
             .map(|value| value.name().to_string())
@@ -339,6 +361,7 @@ impl Schemas {
             if is_elsewhere(&in_file, &field) {
                 continue;
             }
+
             match field.kind() {
                 Kind::Message(inner)
                     if !matches!(

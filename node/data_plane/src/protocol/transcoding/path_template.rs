@@ -55,19 +55,23 @@ impl PathTemplate {
             verb: None,
             captures: Vec::new(),
         };
+
         // A colon within braces belongs to no verb.
         let last = path.rfind(['/', '}']).unwrap_or_default();
         let (path, verb) = match path[last..].find(':') {
             Some(colon) => (&path[..last + colon], Some(&path[last + colon + 1..])),
             None => (path, None),
         };
+
         if verb == Some("") {
             return Err("nothing follows its colon");
         }
+
         template.verb = verb.map(str::to_string);
         if path.is_empty() {
             return Ok(template);
         }
+
         let mut rest = path;
         loop {
             rest = match rest.strip_prefix('{') {
@@ -83,6 +87,7 @@ impl PathTemplate {
                     &rest[end..]
                 }
             };
+
             match rest.strip_prefix('/') {
                 Some(next) => rest = next,
                 None if rest.is_empty() => return Ok(template),
@@ -99,9 +104,11 @@ impl PathTemplate {
                     .bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         };
+
         if !field.split('.').all(is_name) {
             return Err("a variable does not name a field");
         }
+
         let first = self.end();
         self.captures.push(TemplateCapture {
             field: field.to_string(),
@@ -109,6 +116,7 @@ impl PathTemplate {
             end: first,
             is_single: !segments.contains('/') && segments != "**",
         });
+
         segments
             .split('/')
             .try_for_each(|segment| self.add_segment(segment))?;
@@ -116,6 +124,7 @@ impl PathTemplate {
         if let Some(capture) = self.captures.last_mut() {
             capture.end = end;
         }
+
         Ok(())
     }
 
@@ -132,6 +141,7 @@ impl PathTemplate {
         if segment == "**" && self.segments.contains(&TemplateSegment::Rest) {
             return Err("it has `**` twice");
         }
+
         for place in self
             .captures
             .iter_mut()
@@ -141,6 +151,7 @@ impl PathTemplate {
                 *count += 1;
             }
         }
+
         self.segments.push(match segment {
             "" => return Err("it has an empty segment"),
             "*" => TemplateSegment::Any,
@@ -150,6 +161,7 @@ impl PathTemplate {
             }
             literal => TemplateSegment::Literal(literal.to_string()),
         });
+
         Ok(())
     }
 }
@@ -177,6 +189,7 @@ impl TemplateCapture {
             .map(percent::encode)
             .collect::<Vec<_>>()
             .join(if self.is_single { "%2F" } else { "/" });
+
         let range = self.range(segments)?;
         let verb = path.get(1 + segments.join("/").len()..)?;
         Some(format!(
@@ -224,6 +237,7 @@ pub(super) fn percent_decoded(text: &str, escapes: Escapes) -> Option<String> {
         .into_owned(),
         Escapes::Form => percent::decode_form(text).collect(),
     };
+
     String::from_utf8(decoded).ok()
 }
 
@@ -290,6 +304,7 @@ mod tests {
                 (&segments, verb),
                 "{text}"
             );
+
             let found: Vec<_> = template
                 .captures
                 .iter()

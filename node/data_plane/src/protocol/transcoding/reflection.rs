@@ -79,6 +79,7 @@ impl ReflectionDialogue {
             self.read(&answer, &mut services)
                 .ok_or("its answer is not a grpc.reflection response")??;
         }
+
         self.rounds += 1;
         if self.rounds == 1 {
             if let Some(name) = self.services.iter().find(|name| !services.contains(name)) {
@@ -87,12 +88,14 @@ impl ReflectionDialogue {
                     services.join(", ")
                 ));
             }
+
             if self.services.is_empty() {
                 self.services = services
                     .into_iter()
                     .filter(|name| !name.starts_with(OWN_PACKAGE))
                     .collect();
             }
+
             return if self.services.is_empty() {
                 Err("it has no services".to_string())
             } else {
@@ -101,6 +104,7 @@ impl ReflectionDialogue {
                 )))
             };
         }
+
         let missing: BTreeSet<String> = self
             .files
             .values()
@@ -108,6 +112,7 @@ impl ReflectionDialogue {
             .filter(|import| !self.files.contains_key(*import))
             .cloned()
             .collect();
+
         let mut asked = Vec::new();
         for name in &missing {
             match built_in_file(name) {
@@ -116,15 +121,18 @@ impl ReflectionDialogue {
                 None => asked.push((FILE_BY_NAME, &**name)),
             }
         }
+
         if missing.is_empty() {
             return Ok(None);
         }
+
         if self.rounds > ROUNDS_MAX {
             return Err(format!(
                 "it does not send the import `{}`",
                 missing.first().map_or("", |name| name)
             ));
         }
+
         if asked.is_empty() {
             self.answered(&[], None)
         } else {
@@ -152,6 +160,7 @@ impl ReflectionDialogue {
                 format!("{package}.{name}")
             })
         };
+
         let (mut kept, mut rest) = (Vec::with_capacity(file.len()), file);
         loop {
             let before = rest;
@@ -172,6 +181,7 @@ impl ReflectionDialogue {
             let WireValue::Bytes(mut content) = value else {
                 continue;
             };
+
             match number {
                 // Files.
                 4 => {
@@ -197,11 +207,13 @@ impl ReflectionDialogue {
                             what = String::from_utf8_lossy(text).into_owned();
                         }
                     }
+
                     return Some(Err(what));
                 }
                 _ => {}
             }
         }
+
         Some(Ok(()))
     }
 
@@ -214,6 +226,7 @@ impl ReflectionDialogue {
                 _ => {}
             }
         }
+
         self.files.insert(name, (file.to_vec(), imports));
         Some(())
     }
@@ -240,6 +253,7 @@ fn questions<'a>(asked: impl IntoIterator<Item = (u32, &'a str)>) -> Bytes {
         end_length(length, &mut messages);
         framing::end(begin, ANSWER_MAX, &mut messages);
     }
+
     messages.into()
 }
 

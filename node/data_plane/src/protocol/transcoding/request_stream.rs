@@ -74,6 +74,7 @@ impl RequestStream {
                 content_type: content_type.cloned(),
             });
         }
+
         let shape = match &call.binding.body {
             BoundBody::Field(field) => match field.kind() {
                 _ if field.is_list() => ValueShape::Array,
@@ -85,6 +86,7 @@ impl RequestStream {
             },
             _ => shape_of(&call.binding.method.input()),
         };
+
         let values = JsonValues::new(shape, call.options.message_max);
         Self::new(BodyForm::Json {
             call,
@@ -128,6 +130,7 @@ impl RequestStream {
                 Err(CallRefusal::TooLarge)
             };
         }
+
         let (mut framed, mut read) = (Vec::new(), 0);
         while read + framed.len() < BATCH {
             let appended = self.append_next(&mut framed).map_err(|why| match why {
@@ -140,6 +143,7 @@ impl RequestStream {
             read += length;
             self.count += 1;
         }
+
         Ok((!framed.is_empty()).then(|| framed.into()))
     }
 
@@ -158,6 +162,7 @@ impl RequestStream {
                         .append_message(value, fields, None, to)
                         .map(|()| Some(value.len()));
                 }
+
                 // Without a body, what the path and the query say is the one message.
                 let is_alone = has_none && values.is_blank() && !fields.encoded.is_empty();
                 is_alone
@@ -172,6 +177,7 @@ impl RequestStream {
                 if self.unread.is_empty() && !has_none {
                     return Ok(None);
                 }
+
                 let around = fields.encoded.len()
                     + content_type.as_ref().map_or(0, HeaderValue::len)
                     + PIECE_OVERHEAD;

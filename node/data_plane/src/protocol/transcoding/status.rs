@@ -58,6 +58,7 @@ impl GrpcStatus {
                 format!("%{byte:02X}")
             }
         };
+
         let value =
             |text: String| HeaderValue::try_from(text).expect("printable ASCII is a header value");
         let mut trailers = HeaderMap::from_iter([
@@ -67,6 +68,7 @@ impl GrpcStatus {
         if !self.details.is_empty() {
             trailers.insert(DETAILS, value(BASE64_STANDARD_NO_PAD.encode(&self.details)));
         }
+
         trailers
     }
 
@@ -77,6 +79,7 @@ impl GrpcStatus {
             let (DETAILS_FIELD, WireValue::Bytes(mut any)) = field else {
                 continue;
             };
+
             let (mut url, mut content) = ("", &[][..]);
             while let Ok(Some(field)) = next_field(&mut any) {
                 match field {
@@ -87,8 +90,10 @@ impl GrpcStatus {
                     _ => {}
                 }
             }
+
             details.extend((!url.is_empty()).then_some((url, content)));
         }
+
         details
     }
 
@@ -103,6 +108,7 @@ impl GrpcStatus {
                 headers.remove(name)
             }
         };
+
         let message =
             take(MESSAGE).and_then(|message| percent_decoded(message.to_str().ok()?, Escapes::All));
         let details = take(DETAILS).and_then(|details| decode_base64(details.to_str().ok()?));
@@ -133,6 +139,7 @@ impl GrpcStatus {
             16 => 401,
             _ => 500,
         };
+
         StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 
@@ -145,6 +152,7 @@ impl GrpcStatus {
             serde_json::Value::from(&*self.message)
         )
         .into_bytes();
+
         let (any, mut rest) = (
             pool.get_message_by_name("google.protobuf.Any"),
             &*self.details,
@@ -153,6 +161,7 @@ impl GrpcStatus {
             let WireValue::Bytes(detail) = value else {
                 continue;
             };
+
             let before = json.len();
             if json.last() != Some(&b'[') {
                 json.push(b',');
@@ -161,6 +170,7 @@ impl GrpcStatus {
                 json.truncate(before);
             }
         }
+
         json.extend_from_slice(b"]}");
         json
     }

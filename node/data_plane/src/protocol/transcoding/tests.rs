@@ -59,6 +59,7 @@ fn call(shop: &Transcoder, request: &str, body: &str) -> Result<(String, Vec<Jso
         target.query().unwrap_or_default(),
         Some(&kind),
     )?;
+
     let method = call
         .path()
         .path()
@@ -66,6 +67,7 @@ fn call(shop: &Transcoder, request: &str, body: &str) -> Result<(String, Vec<Jso
         .next()
         .unwrap_or_default()
         .to_string();
+
     Ok((method, messages(&call, &framed)))
 }
 
@@ -84,6 +86,7 @@ fn messages(call: &GrpcCall, framed: &[u8]) -> Vec<Json> {
         .expect("the message has a form in JSON");
         found.push(serde_json::from_slice(&json).expect("the JSON is valid"));
     }
+
     found
 }
 
@@ -345,6 +348,7 @@ fn a_request_that_is_no_call_is_told_why() {
         "[".repeat(10_000),
         "]".repeat(10_000)
     );
+
     let content = |why: &str| CallRefusal::Content(why.to_string());
     for (request, body, why) in [
         ("GET /v1/nothing", "", CallRefusal::Path),
@@ -440,12 +444,14 @@ fn unknown_fields_are_ignored_by_choice() {
         unknown_fields: UnknownFields::Ignore,
         ..settings()
     });
+
     let order = || {
         Ok((
             "Replace".to_string(),
             vec![json!({ "id": "7", "paid": true })],
         ))
     };
+
     assert_eq!(
         call(
             &shop,
@@ -566,12 +572,14 @@ fn fields_are_written_in_json_as_proto3_maps_them() {
         let framed = call
             .encode(format!("{{{read}}}").as_bytes(), "", None)
             .unwrap_or_else(|why| panic!("{read}: {why:?}"));
+
         // Another implementation reads the same from the text and from what it became.
         let order = call.binding.method.input();
         let other = DynamicMessage::deserialize(
             order.clone(),
             &mut serde_json::Deserializer::from_str(&format!("{{{read}}}")),
         );
+
         let ours = DynamicMessage::decode(order, &framed[5..])
             .unwrap_or_else(|error| panic!("{read}: {error}"));
         assert_eq!(
@@ -581,9 +589,11 @@ fn fields_are_written_in_json_as_proto3_maps_them() {
                 .encode_to_vec(),
             "{read}"
         );
+
         let answer = single_answer(&call, &framed).unwrap_or_else(|why| panic!("{read}: {why:?}"));
         assert_eq!(answer.body, format!("{{{written}}}"), "{read}");
     }
+
     for refused in [
         r#""total":9223372036854775808"#,
         r#""total":1.5"#,
@@ -634,11 +644,13 @@ fn mistakes_in_the_files_are_shown_with_their_place() {
         )
         .err()
         .expect("there is a mistake");
+
         let place = error
             .place
             .map(|place| format!("{}:{}:{} ", place.file.display(), place.line, place.column));
         place.unwrap_or_default() + &error.message
     };
+
     assert_eq!(
         wrong(&[(
             "/shop/a.proto",
@@ -682,6 +694,7 @@ fn the_paths_of_a_service_can_be_listed() {
         .into_iter()
         .map(|path| format!("{} {} {}", path.http_method, path.path, path.method))
         .collect();
+
     assert_eq!(
         paths[..2],
         [
@@ -702,6 +715,7 @@ fn the_paths_of_a_service_can_be_listed() {
         .iter()
         .filter_map(|parameter| parameter["name"].as_str())
         .collect();
+
     assert_eq!(
         names[..5],
         [
@@ -716,6 +730,7 @@ fn the_paths_of_a_service_can_be_listed() {
         get["responses"]["200"]["content"]["application/json"]["schema"]["$ref"],
         "#/components/schemas/shop.v1.Order"
     );
+
     let order = &document["components"]["schemas"]["shop.v1.Order"]["properties"];
     assert_eq!(
         (&order["total"]["format"], &order["at"]["format"]),
@@ -759,6 +774,7 @@ fn of_entries_with_the_same_key_only_the_last_is_written() {
             &PathAndQuery::from_static("/shop.v1.Orders/Plain"),
         )
         .expect("the method is known");
+
     for (field, entries, expected) in [
         (
             "lines",
@@ -793,6 +809,7 @@ fn of_entries_with_the_same_key_only_the_last_is_written() {
             &mut json,
         )
         .expect("the message has a form in JSON");
+
         assert_eq!(
             String::from_utf8_lossy(&json),
             format!("{{\"{field}\":{expected}}}")

@@ -29,6 +29,7 @@ impl GrpcCall {
             field.append(text, &mut fields.encoded).map_err(wrong)?;
             fields.has_mask |= self.is_mask(field);
         }
+
         Ok(fields)
     }
 
@@ -42,11 +43,13 @@ impl GrpcCall {
                 {
                     continue;
                 }
+
                 return Err(CallRefusal::Content(format!(
                     "the parameter `{}` belongs in the body",
                     shortened(name)
                 )));
             }
+
             let decoded =
                 percent_decoded(name, Escapes::Form).zip(percent_decoded(value, Escapes::Form));
             let (name, value) = decoded
@@ -54,6 +57,7 @@ impl GrpcCall {
             let wrong = |why: String| {
                 CallRefusal::Content(format!("the parameter `{}`: {why}", shortened(&name)))
             };
+
             let (path, key) = with_key(&name);
             let field = FieldPath::resolve(&input, path).and_then(|field| match key {
                 Some(_) if !field.last().is_map() => {
@@ -66,6 +70,7 @@ impl GrpcCall {
                 Err(_) if self.may_be_unknown(&name) => continue,
                 Err(why) => return Err(wrong(why)),
             };
+
             choices.add(&field).map_err(wrong)?;
             match key {
                 Some(key) => field
@@ -73,8 +78,10 @@ impl GrpcCall {
                     .map_err(wrong)?,
                 None => field.append(&value, &mut fields.encoded).map_err(wrong)?,
             }
+
             fields.has_mask |= !value.is_empty() && self.is_mask(&field);
         }
+
         Ok(())
     }
 
@@ -89,6 +96,7 @@ impl GrpcCall {
         ) else {
             return false;
         };
+
         one.fields()
             .zip(other.fields())
             .all(|(one, other)| one == other)
@@ -126,6 +134,7 @@ pub(crate) fn usual_json_name(name: &str) -> String {
             .chain(word.chars().skip(1))
             .collect::<String>()
     };
+
     words
         .next()
         .map(String::from)
@@ -154,6 +163,7 @@ impl Choices {
         {
             return Ok(());
         }
+
         let mut message = 0;
         for field in path.fields() {
             if let Some(choice) = field.containing_oneof() {
@@ -167,12 +177,14 @@ impl Choices {
                     ));
                 }
             }
+
             let unused = self.messages.len() + 1;
             message = *self
                 .messages
                 .entry((message, field.number()))
                 .or_insert(unused);
         }
+
         Ok(())
     }
 }

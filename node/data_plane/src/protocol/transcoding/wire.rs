@@ -32,11 +32,13 @@ pub(super) fn next_field<'d>(
         return Ok(None);
     }
     let (number, value) = field(data)?;
+
     // The end of a group that has not begun.
     let value = value.ok_or(Malformed)?;
     if let WireValue::Group(_) = value {
         return Ok(Some((number, WireValue::Group(take_group(number, data)?))));
     }
+
     Ok(Some((number, value)))
 }
 
@@ -54,6 +56,7 @@ fn take_group<'d>(number: u32, data: &mut &'d [u8]) -> Result<&'d [u8], Malforme
             (_, None) => return Err(Malformed),
         }
     }
+
     Ok(&whole[..length])
 }
 
@@ -78,6 +81,7 @@ fn field<'d>(data: &mut &'d [u8]) -> Result<(u32, Option<WireValue<'d>>), Malfor
         5 => WireValue::Fixed32(u32::from_le_bytes(chunk(data)?)),
         _ => return Err(Malformed),
     };
+
     Ok((number, Some(value)))
 }
 
@@ -106,6 +110,7 @@ pub(super) fn parts(mut message: &[u8], wanted: u32) -> Result<Vec<&[u8]>, Malfo
             found.push(part);
         }
     }
+
     Ok(found)
 }
 
@@ -123,6 +128,7 @@ pub(super) fn next_packed<'d>(
     if data.is_empty() {
         return Ok(None);
     }
+
     Ok(Some(match wire_type(kind) {
         1 => WireValue::Fixed64(u64::from_le_bytes(chunk(data)?)),
         5 => WireValue::Fixed32(u32::from_le_bytes(chunk(data)?)),
@@ -187,12 +193,14 @@ pub(super) fn end_length(begin: usize, to: &mut Vec<u8>) {
     let length = to.len() - begin;
     let mut prefix = Vec::with_capacity(5);
     prost::encoding::encode_varint(length as u64, &mut prefix);
+
     // There is room for one byte, which is enough for most.
     let more = prefix.len() - 1;
     if more > 0 {
         to.resize(to.len() + more, 0);
         to.copy_within(begin..begin + length, begin + more);
     }
+
     to[begin - 1..begin + more].copy_from_slice(&prefix);
 }
 
@@ -295,6 +303,7 @@ impl Scalar {
             Kind::Uint64 | Kind::Fixed64 => "a positive whole number of 64 bits",
             Kind::Message(_) => "a single value",
         };
+
         text.parse()
             .ok()
             .and_then(|value| Self::whole(kind, value))
@@ -312,11 +321,13 @@ pub(super) fn whole(text: &str) -> Option<i128> {
     if let Ok(value) = text.parse() {
         return Some(value);
     }
+
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (integer, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
     if !integer.ends_with(|last: char| last.is_ascii_digit()) || fraction.is_empty() {
         return None;
     }
+
     let fraction = fraction.trim_end_matches('0');
     let digits: i128 = format!("{integer}{fraction}").parse().ok()?;
     let exponent = exponent
@@ -324,6 +335,7 @@ pub(super) fn whole(text: &str) -> Option<i128> {
         .ok()?
         .checked_sub(fraction.len().try_into().ok()?)?;
     let scale = 10_i128.checked_pow(exponent.unsigned_abs())?;
+
     if exponent < 0 {
         (digits % scale == 0).then(|| digits / scale)
     } else {

@@ -22,6 +22,7 @@ impl QueueFiles {
             &mut self.waiting
         }
         .read(from)?;
+
         Ok((
             chunk
                 .records
@@ -51,6 +52,7 @@ impl QueueFiles {
                 failure: String::new(),
                 ..letter.clone()
             };
+
             let messages: Vec<_> = letters
                 .iter()
                 .map(|(_, letter)| anew(letter).encode())
@@ -60,11 +62,13 @@ impl QueueFiles {
                 self.file_size,
             )?;
         }
+
         self.books.discarded += if replays { 0 } else { letters.len() as u64 };
         for (at, _) in letters.iter() {
             self.take_away(true, *at);
         }
         self.delete_finished(super::FILES_KEPT);
+
         Ok((letters.len() as u64, next))
     }
 
@@ -82,6 +86,7 @@ impl QueueFiles {
         for (at, _) in messages.iter() {
             self.take_away(false, *at);
         }
+
         self.delete_finished(super::FILES_KEPT);
         Ok((messages.len() as u64, next))
     }
@@ -99,15 +104,18 @@ impl QueueFiles {
             .iter()
             .map(|message| (RECORD_HEAD + message.len()) as u64)
             .sum::<u64>();
+
         self.file_size = (size / 16).min(FILE_SIZE_MAX);
         self.delete_finished(if self.used() + needed > size {
             0
         } else {
             super::FILES_KEPT
         });
+
         if self.used() + needed > size {
             return Ok(false);
         }
+
         if is_dead {
             self.dead.append(
                 &encoded.iter().map(Vec::as_slice).collect::<Vec<_>>(),
@@ -122,6 +130,7 @@ impl QueueFiles {
                     .collect::<Vec<_>>(),
             )?;
         }
+
         self.books.taken += messages.len() as u64;
         Ok(true)
     }
@@ -143,6 +152,7 @@ impl QueueFiles {
                 self.take_away(is_dead, *at);
             }
         }
+
         self.delete_finished(0);
         Ok(())
     }
@@ -152,6 +162,7 @@ impl QueueFiles {
             let written = self.dead.finish(at);
             return self.note("a dead letter will be back after a restart", written);
         }
+
         let read_at = self.moves.known_as(at);
         self.unburied.remove(&read_at);
         self.withdrawn

@@ -20,6 +20,7 @@ fn schedule_of(groups: impl IntoIterator<Item = u64>) -> (Schedule, Instant) {
             });
         }
     }
+
     (schedule, RealWorld::new().now())
 }
 
@@ -40,11 +41,13 @@ fn a_message_that_fails_holds_up_its_group_and_no_other() {
         schedule.settle(taken.remove(0), Outcome::Failed, RETRY, now, 0),
         Some(Progress::FailedAttempts(1))
     );
+
     schedule.settle(taken.remove(0), Outcome::Finished, RETRY, now, 0);
     assert_eq!(
         (ids(&take_all(&mut schedule, now)), schedule.next_time(now)),
         (vec![4], Some(now + RETRY))
     );
+
     let mut again = take_all(&mut schedule, now + RETRY);
     assert_eq!(ids(&again), [0]);
     schedule.settle(again.remove(0), Outcome::Finished, RETRY, now + RETRY, 0);
@@ -65,17 +68,21 @@ fn an_outage_uses_up_no_attempt_and_is_tried_with_one_message() {
         ),
         None
     );
+
     schedule.settle(taken.remove(0), Outcome::Postponed(None), RETRY, now, 0);
     for entry in taken {
         schedule.settle(entry, Outcome::Finished, RETRY, now, 0);
     }
+
     assert_eq!(
         (take_all(&mut schedule, now).len(), schedule.next_time(now)),
         (0, Some(now + RETRY))
     );
+
     let later = now + 2 * RETRY;
     let mut trial = take_all(&mut schedule, later);
     assert_eq!((ids(&trial), trial[0].failed_attempts), (vec![0], 0));
+
     schedule.settle(trial.remove(0), Outcome::Finished, RETRY, later, 0);
     assert_eq!(ids(&take_all(&mut schedule, later)), [1, 4]);
 }
@@ -101,12 +108,14 @@ fn a_message_that_alone_gets_retry_after_holds_up_only_its_group() {
     schedule.settle(taken.remove(0), Outcome::Finished, RETRY, now, 0);
     let mut other = take_all(&mut schedule, soon);
     assert_eq!(ids(&other), [3]);
+
     schedule.settle(other.remove(0), Outcome::Finished, RETRY, soon, 0);
     let later = now + 7 * RETRY;
     assert_eq!(
         schedule.peek(later).map(|entry| entry.envelope.id.0),
         Some(0)
     );
+
     let again = schedule.take().expect("it is due");
     schedule.settle(again, refused, RETRY, later, 0);
     assert_eq!(
@@ -125,6 +134,7 @@ fn a_message_that_is_taken_away_frees_its_group_wherever_it_is() {
             .map(|offset| Position { file: 1, offset })
             .into(),
     );
+
     assert_eq!(
         schedule.settle(taken.remove(0), Outcome::Failed, RETRY, now, 0),
         None
@@ -144,6 +154,7 @@ fn a_broker_is_asked_for_no_more_than_fits_into_memory() {
     assert_eq!(schedule.wanted_of_broker(100), 1);
     schedule.add_of_broker(Position { file: 0, offset: 0 }, &message(0, 1_000));
     assert_eq!(schedule.wanted_of_broker(100), 99);
+
     schedule.add_of_broker(
         Position { file: 0, offset: 1 },
         &message(1, HELD_BYTES_MAX / 4),

@@ -50,6 +50,7 @@ impl AuditChanges {
             Value::Array(list) if list.is_empty() => Value::Null,
             value => value.clone(),
         };
+
         let both = members
             .iter()
             .map(|name| (*name, value(before, name), value(after, name)));
@@ -57,6 +58,7 @@ impl AuditChanges {
             .filter(|(_, from, to)| from != to)
             .map(|(name, from, to)| (name.to_string(), from_to(&from, &to)))
             .collect();
+
         (!changed.is_empty()).then_some(Self(changed))
     }
 }
@@ -87,6 +89,7 @@ mod tests {
             let changes = AuditChanges::between(&before, &after, &["plan", "scopes", "state"]);
             assert_eq!(json!(changes), expected, "{before} {after}");
         };
+
         let silver = json!({ "plan": "silver", "scopes": [], "state": "active", "note": "a" });
         check(
             silver.clone(),
@@ -101,6 +104,7 @@ mod tests {
                 "state": { "from": "active", "to": "disabled" },
             }),
         );
+
         let many: Vec<String> = (0..64).map(|number| format!("{number:064}")).collect();
         check(
             Value::Null,

@@ -75,12 +75,14 @@ impl Account {
                 claims.text("tid")?
             ),
         };
+
         // Entra ID gives a person another `sub` in each application.
         let subject = claims.text(if entra_tenant(&issuer).is_some() {
             "oid"
         } else {
             "sub"
         })?;
+
         let hash = digest::digest(
             &digest::SHA256,
             format!("{} {issuer} {subject}", issuer.len()).as_bytes(),
@@ -90,15 +92,18 @@ impl Account {
             u128::from_be_bytes(*hash.as_ref().first_chunk()?)
         )
         .into();
+
         let line = |text: &str| {
             text.chars()
                 .filter(|it| !it.is_control())
                 .take(200)
                 .collect()
         };
+
         let owner = ACCOUNT_NAME_CLAIMS
             .iter()
             .find_map(|name| claims.text(name));
+
         Some(Self {
             client,
             owner: line(owner.as_ref().unwrap_or(&subject)),
@@ -115,17 +120,20 @@ impl Account {
         if records.is_incomplete() {
             return Err(AccountRefusal::NotStored);
         }
+
         if records
             .with_replica(|replica| find_client(replica, &self.client))
             .is_none()
         {
             return Ok(Vec::new());
         }
+
         let (_, client) = records
             .keys
             .client_named(&self.client)
             .filter(|(_, client)| client.is_active())
             .ok_or(AccountRefusal::Closed)?;
+
         let own = records.keys.keys_of_client(&self.client).into_iter();
         let own = own.filter(|key| {
             key.purpose == ApiKeyPurpose::Caller && Arc::ptr_eq(&key.client, &client)
@@ -139,6 +147,7 @@ impl Account {
             })
             .collect();
         keys.sort_by(|(_, one), (_, other)| (&other.made, &other.id).cmp(&(&one.made, &one.id)));
+
         Ok(keys)
     }
 
@@ -157,12 +166,14 @@ impl Account {
             idempotency_key: None,
             expected_state: None,
         };
+
         let (keys, wall) = (self.keys(records)?, records.wall());
         let own = |id: &str| {
             keys.iter()
                 .find(|(key, _)| key.id.as_str() == id)
                 .ok_or(AccountRefusal::NoKey)
         };
+
         let mut edits = Vec::new();
         let terms = match change {
             AccountChange::Revoke { id } => {
@@ -173,6 +184,7 @@ impl Account {
                     changed,
                     changes,
                 } = revoke_key(records, id, context)?;
+
                 let reply = CreatedApiKey {
                     api_key: reply.api_key,
                     ..CreatedApiKey::default()
@@ -203,12 +215,14 @@ impl Account {
                     retires: Some(unix_millis(wall + OVERLAP)),
                     ..ApiKeyTerms::clone(&old.terms)
                 };
+
                 let record = find_key(records, id, false).ok_or(AccountRefusal::NoKey)?;
                 edits.push(edit_of(
                     &record,
                     (API_KEY_TERMS_GROUP, to_json(&retiring)),
                     context,
                 ));
+
                 // A plan that an operator has granted to the old key ends with it.
                 ApiKeyTerms {
                     plan: None,
@@ -229,19 +243,23 @@ impl Account {
         {
             return Err(AccountRefusal::TooManyChanges);
         }
+
         if records.fill() >= FILL_MAX {
             return Err(AccountRefusal::NotStored);
         }
+
         let (new_client, owner) = client_for(records, &self.client, context)?;
         if let Some(mut edit) = new_client {
             edit.groups = vec![(CLIENT_PROFILE_GROUP, to_json(&self.profile(policy)))];
             edits.push(edit);
         }
+
         let id = ApiKeyId::new(u128::from_be_bytes(records.chance()));
         let generated = records
             .keys
             .generate("live", id, &records.chance())
             .ok_or(AccountRefusal::NotStored)?;
+
         let terms = ApiKeyTerms {
             scopes: policy.scopes.clone(),
             expires: Some(unix_millis(wall + policy.expires)),
@@ -253,6 +271,7 @@ impl Account {
             &terms,
             &self.client,
         ));
+
         Ok(store_key(records, edits, &generated)?)
     }
 

@@ -31,17 +31,20 @@ pub(super) fn changed_terms(
     if let Some(scopes) = change.scopes {
         terms.scopes = list("scopes", scopes, scope)?;
     }
+
     if let Some(plan) = change.plan {
         terms.plan = plan
             .map(|plan| name("plan", &plan).map(Arc::from))
             .transpose()?;
     }
+
     if let Some(networks) = change.networks {
         terms.networks = list("networks", networks, network)?;
     }
     if let Some(methods) = change.methods {
         terms.methods = list("methods", methods, method)?;
     }
+
     if let Some(expires_in) = change.expires_in {
         let parsed = expires_in.map(|text| {
             parse_duration(&text)
@@ -52,11 +55,13 @@ pub(super) fn changed_terms(
             .map(|expires_in| unix_millis(wall + expires_in));
         terms.retires = None;
     }
+
     if let Some(disabled) = change.disabled {
         // From now on the operator decides, and not the next import.
         terms.disabled = disabled;
         terms.missing = false;
     }
+
     Ok(terms)
 }
 
@@ -67,20 +72,24 @@ pub(super) fn changed_profile(
     if let Some(note) = change.note {
         profile.note = text("note", note.unwrap_or_default(), NOTE_MAX)?;
     }
+
     if let Some(plan) = change.plan {
         profile.plan = plan
             .map(|plan| name("plan", &plan).map(Arc::from))
             .transpose()?;
     }
+
     if let Some(reference) = change.reference {
         profile.reference = reference.map(self::reference).transpose()?;
         profile.reference_source = None;
     }
+
     match change.attributes {
         Some(Some(changes)) => change_attributes(&mut profile.attributes, changes)?,
         Some(None) => profile.attributes.clear(),
         None => {}
     }
+
     profile.disabled = change.disabled.unwrap_or(profile.disabled);
     Ok(profile)
 }
@@ -96,16 +105,19 @@ fn change_attributes(
                     .into(),
             ));
         }
+
         match value.filter(|value| !value.trim().is_empty()) {
             Some(value) => attributes.insert(name.as_str().into(), text(&name, value, NOTE_MAX)?),
             None => attributes.remove(name.as_str()),
         };
     }
+
     if to_json(attributes).len() > ATTRIBUTES_MAX {
         return Err(ChangeError::Invalid(format!(
             "the attributes of a client have up to {ATTRIBUTES_MAX} bytes together, as JSON"
         )));
     }
+
     Ok(())
 }
 
@@ -116,6 +128,7 @@ pub(super) fn name<'a>(what: &str, text: &'a str) -> Result<&'a str, ChangeError
     if (1..=NAME_MAX).contains(&text.len()) && text.bytes().all(plain) {
         return Ok(text);
     }
+
     Err(ChangeError::Invalid(format!(
         "`{what}` is up to {NAME_MAX} letters, digits and `-`, `_`, `.`, `~`"
     )))
@@ -151,6 +164,7 @@ pub(super) fn list<T>(
             "`{what}` has up to {LIST_MAX} entries"
         )));
     }
+
     let expected = match what {
         "networks" => "a network is written 10.0.0.0/8 or 192.0.2.7",
         "methods" => "a method is written in capitals, as in GET",
@@ -161,6 +175,7 @@ pub(super) fn list<T>(
         }
         _ => "a scope is up to 64 visible characters without spaces and quotation marks",
     };
+
     written
         .iter()
         .map(|entry| {

@@ -82,9 +82,11 @@ pub fn plan(
             "a batch has up to {IMPORTED_AT_ONCE} keys; send the others in further batches"
         )));
     }
+
     if records.keys.imported_key(&[0; 32]).is_empty() {
         return Err(unready());
     }
+
     let source = name("source", &import.source)?.into();
     let mut planner = Planner {
         records,
@@ -99,10 +101,12 @@ pub fn plan(
         let report = planner.key(key, &mut plan.edits)?;
         plan.keys.push(report);
     }
+
     for id in import.missing {
         let report = planner.missing(&id, &mut plan.edits)?;
         plan.missing.push(report);
     }
+
     Ok(plan)
 }
 
@@ -124,19 +128,23 @@ pub fn apply(
             at + 1
         )));
     }
+
     let edits = std::mem::take(&mut plan.edits);
     if edits.is_empty() {
         return Ok((plan, Vec::new(), None));
     }
+
     let changed = records.write(edits)?;
     let mut counts = BTreeMap::<KeyOutcome, usize>::new();
     for report in plan.reports().filter(|report| report.writes) {
         *counts.entry(report.outcome).or_default() += 1;
     }
+
     let changes = counts.into_iter().fold(
         AuditChanges::summary("source", source),
         |changes, (outcome, count)| changes.with(outcome.as_str(), count),
     );
+
     Ok((plan, changed, Some(changes)))
 }
 
@@ -149,6 +157,7 @@ impl Planner<'_> {
         let written = edits.len();
         let mut detail = None;
         let (client, holder) = (key.client.clone(), self.holder(&key));
+
         let planned = self
             .owner(&key, edits, &mut detail)
             .and_then(|owner| self.key_of(key, &owner, edits, &mut detail));
@@ -165,6 +174,7 @@ impl Planner<'_> {
             }
             Err(why) => return Err(why),
         };
+
         let client = self.owners.get(&*client).map(|(_, found)| found.clone());
         Ok(ImportedKeyReport {
             outcome,
@@ -182,6 +192,7 @@ impl Planner<'_> {
             self.records
                 .with_replica(|replica| replica.get(key.id.record_id()))
         };
+
         known
             .iter()
             .filter_map(held)
@@ -200,6 +211,7 @@ impl Planner<'_> {
         if let Some((owner, _)) = self.owners.get(&client) {
             return Ok(owner.clone());
         }
+
         if self
             .records
             .with_replica(|replica| last_revoked(replica, &client))
@@ -217,6 +229,7 @@ impl Planner<'_> {
             );
             return Ok(KeyOwner::Revoked);
         }
+
         let context = ChangeContext {
             author: self.author,
             is_admin: false,
@@ -229,10 +242,12 @@ impl Planner<'_> {
             .as_ref()
             .and_then(|record| from_json(record.content(CLIENT_PROFILE_GROUP)))
             .unwrap_or_default();
+
         let mut profile = ClientProfile {
             name: client.clone(),
             ..before.clone()
         };
+
         if new.is_some() {
             profile.note = text(
                 "client_note",
@@ -241,6 +256,7 @@ impl Planner<'_> {
             )?;
             profile.source_name = Some(profile.note.clone()).filter(|name| !name.is_empty());
         }
+
         if let Some(wanted) = key
             .client_ref
             .clone()
@@ -260,6 +276,7 @@ impl Planner<'_> {
                 }
             }
         }
+
         if new.is_some() || profile != before {
             edits.push(self.edit(
                 id,
@@ -267,6 +284,7 @@ impl Planner<'_> {
                 vec![(CLIENT_PROFILE_GROUP, to_json(&profile))],
             ));
         }
+
         let found = match new {
             Some(_) => FoundClient {
                 state: ClientState::New,
@@ -277,6 +295,7 @@ impl Planner<'_> {
                 source_name: Some(before.source_name.unwrap_or(before.note)),
             },
         };
+
         self.owners.insert(client, (KeyOwner::Client(id), found));
         Ok(KeyOwner::Client(id))
     }
@@ -301,6 +320,7 @@ impl Planner<'_> {
             .iter()
             .filter_map(|held| held.proof.as_ref())
             .map(|proof| &proof.source);
+
         if let Some(other) = sources.find(|source| source.as_deref() != Some(&*self.source)) {
             let other = other.as_deref().unwrap_or("another one");
             return Err(ChangeError::Invalid(format!(
@@ -308,6 +328,7 @@ impl Planner<'_> {
                  two"
             )));
         }
+
         let earlier = held
             .iter()
             .filter(|held| held.record.id != target.id.record_id());
@@ -316,6 +337,7 @@ impl Planner<'_> {
                 .chain(earlier.clone().filter_map(HeldKey::id))
                 .collect()
         };
+
         if held.iter().any(|held| held.record.end.is_some()) {
             if !held
                 .iter()
@@ -327,16 +349,20 @@ impl Planner<'_> {
                     ..self.edit(target.id.record_id(), RecordKind::API_KEY, Vec::new())
                 });
             }
+
             return Ok((KeyOutcome::Revoked, ids()));
         }
+
         let KeyOwner::Client(owner) = owner else {
             return Ok((KeyOutcome::Revoked, ids()));
         };
+
         let now = unix_millis(self.wall);
         let current = held
             .iter()
             .find(|held| held.terms.retires.is_none_or(|retires| retires > now))
             .or(held.first());
+
         let client: Arc<str> = key.client.as_str().into();
         let before = current
             .map(|current| current.terms.clone())
@@ -350,12 +376,14 @@ impl Planner<'_> {
                 )
             });
         }
+
         let is_moved = current.is_some_and(|current| {
             current
                 .proof
                 .as_ref()
                 .is_none_or(|proof| *proof.owner != *owner.to_string())
         });
+
         // A new name at the source must not undo what an operator has done to the client.
         if is_moved
             && let Some(left) =
@@ -366,6 +394,7 @@ impl Planner<'_> {
             if left.end.is_some() {
                 return Ok((KeyOutcome::Revoked, ids()));
             }
+
             if profile.disabled {
                 terms.disabled = true;
                 terms.missing = false;
@@ -376,6 +405,7 @@ impl Planner<'_> {
                 ));
             }
         }
+
         let outcome = match current {
             None => KeyOutcome::Created,
             Some(_) if before.disabled && !terms.disabled => KeyOutcome::Enabled,
@@ -387,6 +417,7 @@ impl Planner<'_> {
             }) if *proof.pepper != target.pepper.to_string() => KeyOutcome::Renewed,
             Some(_) => return Ok((KeyOutcome::Unchanged, ids())),
         };
+
         let made = current
             .and_then(|current| current.proof.as_ref())
             .map(|proof| proof.made);
@@ -396,6 +427,7 @@ impl Planner<'_> {
             (API_KEY_TERMS_GROUP, to_json(&terms)),
         ];
         edits.push(self.edit(target.id.record_id(), RecordKind::API_KEY, groups));
+
         if let Some(old) = current.filter(|current| current.record.id != target.id.record_id()) {
             let retired = ApiKeyTerms {
                 retires: Some(now),
@@ -407,6 +439,7 @@ impl Planner<'_> {
                 vec![(API_KEY_TERMS_GROUP, to_json(&retired))],
             ));
         }
+
         Ok((outcome, ids()))
     }
 
@@ -434,6 +467,7 @@ impl Planner<'_> {
             .find(|held| held.record.id == target.id.record_id())
             .and_then(|held| held.proof.clone());
         let new = target.to_proof(self.source.clone(), client, owner, self.wall);
+
         match before {
             Some(before) => ApiKeyProof {
                 client: new.client,
@@ -476,9 +510,11 @@ impl Planner<'_> {
             holder: None,
             client: None,
         };
+
         if let Err(ChangeError::Invalid(why)) = self.check_first(&[id.to_string()]) {
             return Ok(report(KeyOutcome::Refused, false, Some(why)));
         }
+
         let held = find_key(self.records, id, false).map(HeldKey::new);
         let Some(held) = held.filter(|held| {
             held.proof.as_ref().and_then(|proof| proof.source.as_ref()) == Some(&self.source)
@@ -489,12 +525,14 @@ impl Planner<'_> {
                 Some(format!("no key `{id}` was imported from this source")),
             ));
         };
+
         if held.record.end.is_some() {
             return Ok(report(KeyOutcome::Revoked, false, None));
         }
         if held.terms.disabled {
             return Ok(report(KeyOutcome::Unchanged, false, None));
         }
+
         let terms = ApiKeyTerms {
             disabled: true,
             missing: true,
@@ -505,6 +543,7 @@ impl Planner<'_> {
             RecordKind::API_KEY,
             vec![(API_KEY_TERMS_GROUP, to_json(&terms))],
         ));
+
         Ok(report(KeyOutcome::Disabled, true, None))
     }
 
@@ -547,17 +586,20 @@ fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerm
     if let Some(scopes) = key.scopes {
         terms.scopes = list("scopes", scopes, scope)?;
     }
+
     if let Some(plan) = key.plan {
         terms.plan = plan
             .map(|plan| name("plan", &plan).map(Arc::from))
             .transpose()?;
     }
+
     if let Some(expires) = key.expires {
         let is_same = expires
             .zip(terms.expires)
             .is_some_and(|(new, old)| new.abs_diff(old) < EXPIRY_TOLERANCE);
         terms.expires = if is_same { terms.expires } else { expires };
     }
+
     if let Some(networks) = key.networks {
         let networks = list("networks", Some(networks), |text| text.parse().ok())?;
         if !networks.is_empty() || terms.networks == terms.source_networks {
@@ -565,6 +607,7 @@ fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerm
         }
         terms.source_networks = networks;
     }
+
     let restriction = key
         .restriction
         .map(|why| text("restriction", why, NOTE_MAX))
@@ -577,10 +620,12 @@ fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerm
             terms.missing = true;
         }
     }
+
     if terms.missing && terms.blocked.is_none() {
         terms.disabled = false;
         terms.missing = false;
     }
+
     Ok(terms)
 }
 

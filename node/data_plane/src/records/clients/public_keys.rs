@@ -36,6 +36,7 @@ pub fn set_public_keys(
     record
         .as_ref()
         .map_or(Ok(()), |record| check_may_change(record, context))?;
+
     let before: ClientKeys = from_json(
         record
             .as_ref()
@@ -46,6 +47,7 @@ pub fn set_public_keys(
         list("scopes", Some(scopes), scope)
     })?;
     let public = check(&new.public_keys).map_err(ChangeError::Invalid)?;
+
     let empty = RecordEdit {
         id,
         kind: RecordKind::CLIENT,
@@ -62,6 +64,7 @@ pub fn set_public_keys(
             rest: before.rest,
         }),
     ));
+
     apply_edits(records, vec![edit], id, changed_client)
 }
 
@@ -86,17 +89,20 @@ fn check(text: &str) -> Result<Arc<str>, String> {
     let wrong = |why: &str| {
         format!("`public_keys` is a public key or certificate in PEM, or a key set (JWKS): {why}")
     };
+
     if text.len() > LENGTH_MAX {
         return Err(wrong(
             "this is longer than 8 KiB; certificates (`x5c`) in a key set are not needed",
         ));
     }
+
     if is_private(text) {
         return Err(wrong(
             "this has a private key or a shared secret, which only the client may have; \
              nothing was stored",
         ));
     }
+
     let set = KeySet::parse_any(text.as_bytes()).map_err(|why| wrong(&why))?;
     if let Some(key) = set.unused().first() {
         return Err(wrong(&format!(
@@ -104,6 +110,7 @@ fn check(text: &str) -> Result<Arc<str>, String> {
             key.why
         )));
     }
+
     Ok(text.into())
 }
 
@@ -123,6 +130,7 @@ fn is_private(text: &str) -> bool {
     if !text.starts_with('{') {
         return text.contains("PRIVATE KEY");
     }
+
     let set: Value = serde_json::from_str(text).unwrap_or_default();
     let keys = set["keys"].as_array().into_iter().flatten().chain([&set]);
     keys.filter_map(Value::as_object).any(|key| {
@@ -155,6 +163,7 @@ mod tests {
                 json!([{ "id": null, "type": "EC" }])
             );
         }
+
         // The key of RFC 8037, appendix A.2.
         let key = json!({
             "kty": "OKP",
@@ -162,6 +171,7 @@ mod tests {
             "kid": "1",
             "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",
         });
+
         let set = json!({ "keys": [key] }).to_string();
         assert_eq!(check(&format!("\n{set}\n")).as_deref(), Ok(&*set));
         assert_eq!(
@@ -176,6 +186,7 @@ mod tests {
             &KeyPair::generate().expect("a key").serialize_pem(),
             "private key",
         );
+
         for key in [
             json!({ "kty": "oct", "k": "c2VjcmV0" }),
             json!({ "kty": "OKP", "crv": "Ed25519", "d": "abc", "x": "abc" }),
@@ -183,6 +194,7 @@ mod tests {
             refused(&json!({ "keys": [key] }).to_string(), "private key");
             refused(&key.to_string(), "private key");
         }
+
         refused("", "not JSON");
         refused("-----BEGIN PUBLIC KEY-----", "not a PEM public key");
         refused("{\"keys\": []}", "no key that verifies");

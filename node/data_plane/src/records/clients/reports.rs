@@ -38,11 +38,13 @@ pub fn key_report(records: &ReplicatedRecords, record: &Record) -> Option<ApiKey
             .map_or_else(KeyRefusal::as_str, |()| "active"),
         None => "unknown",
     };
+
     let kind = match &*proof.env {
         OPERATOR_ENV => "token",
         _ if proof.is_secret => "secret",
         _ => "key",
     };
+
     Some(ApiKeyReport {
         id: id.to_string(),
         r#type: kind.into(),
@@ -142,10 +144,12 @@ fn changed(record: &Record) -> Option<LastRecordChange> {
         .values()
         .max_by_key(|group| group.stamp)
         .map(|group| (group.stamp, &group.author, &group.origin));
+
     let end = record
         .end
         .as_ref()
         .map(|end| (end.stamp, &end.author, &end.origin));
+
     end.or(last).map(|(stamp, by, at)| LastRecordChange {
         when: format_date(stamp.wall_time()),
         by: by.clone(),
@@ -172,11 +176,13 @@ pub fn record_json(record: &Record) -> Value {
         RecordKind::BACKLOG => json!("backlog"),
         RecordKind(other) => json!(other),
     };
+
     let key = if record.kind == RecordKind::API_KEY {
         ApiKeyId::from_record_id(record.id)
     } else {
         None
     };
+
     let mut says = Map::new();
     for group in record.groups.values() {
         if let Ok(Value::Object(members)) = serde_json::from_slice(&group.content) {
@@ -187,6 +193,7 @@ pub fn record_json(record: &Record) -> Value {
             );
         }
     }
+
     json!({
         "kind": kind,
         "id": key.map_or_else(|| record.id.to_string(), |key| key.to_string()),
@@ -214,6 +221,7 @@ pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
                     ),
                 },
             };
+
             Some(RecordConflict {
                 about,
                 lost: group_json(lost.kind, lost.number, &lost.group)?,
@@ -227,6 +235,7 @@ pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
                     .unwrap_or_default(),
             })
         };
+
         let mut all: Vec<RecordConflict> = replica.lost().filter_map(one).collect();
         all.reverse();
         all

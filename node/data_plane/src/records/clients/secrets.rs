@@ -39,10 +39,12 @@ pub fn renew_secret(
     if let Some(before) = made_before(records, id, wish.as_ref())? {
         return Ok(before);
     }
+
     let (client_edit, owner) = client_for(records, &client, context)?;
     if let Some(record) = records.with_replica(|replica| replica.get(owner)) {
         check_may_change(&record, context)?;
     }
+
     let old = secrets_of(records, owner);
     let now = unix_millis(wall);
     let base = old
@@ -77,18 +79,22 @@ pub fn renew_secret(
             groups,
             end: false,
         });
+
         replaced = Some((record, retiring));
     }
+
     let generated = records
         .keys
         .generate(SECRET_ENV, id, &records.chance())
         .ok_or_else(unready)?;
+
     let proof = ApiKeyProof {
         wish,
         is_secret: true,
         ..generated.to_proof(client, owner, SECRET_ENV.into(), wall)
     };
     edits.push(first(&generated, &proof, &terms, context.author));
+
     let mut done = store_key(records, edits, &generated)?;
     done.reply.is_new_client = Some(is_new_client);
     if let Some((record, terms)) = replaced {
@@ -98,6 +104,7 @@ pub fn renew_secret(
             expires,
         });
     }
+
     Ok(done)
 }
 
@@ -107,6 +114,7 @@ fn secrets_of(records: &ReplicatedRecords, owner: RecordId) -> Vec<(Record, ApiK
     let proof_of = |record: &Record| {
         from_json(record.content(API_KEY_PROOF_GROUP)).filter(|proof: &ApiKeyProof| proof.is_secret)
     };
+
     let mut found: Vec<(u64, Record)> = records.with_replica(|replica| {
         let keys = replica
             .iter()
@@ -122,6 +130,7 @@ fn secrets_of(records: &ReplicatedRecords, owner: RecordId) -> Vec<(Record, ApiK
         .collect()
     });
     found.sort_by_key(|(made, record)| (*made, record.id));
+
     let terms =
         |record: &Record| from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
     found

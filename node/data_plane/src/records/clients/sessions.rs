@@ -54,6 +54,7 @@ pub fn sign_in(
         expires: Some(unix_millis(wall + LASTS)),
         ..ApiKeyTerms::default()
     };
+
     store_key(
         records,
         vec![first(&generated, &proof, &terms, context.author)],
@@ -81,17 +82,20 @@ fn free_id(records: &ReplicatedRecords, user: RecordId) -> Result<ApiKeyId, Chan
         if record.end.is_some() {
             continue;
         }
+
         let made = from_json(record.content(API_KEY_PROOF_GROUP))
             .map_or(0, |proof: ApiKeyProof| proof.made);
         if is_over(&record, records.wall()) {
             return Ok(id);
         }
+
         oldest = oldest.into_iter().chain([(made, id)]).min();
         valid += 1;
         if valid == TOKENS_MAX {
             break;
         }
     }
+
     oldest.map(|(_, id)| id).ok_or_else(|| {
         ChangeError::Invalid("too many tokens of this user were revoked by hand".into())
     })
@@ -109,12 +113,14 @@ pub(super) fn end_all(
             && from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP))
                 .is_some_and(|proof| *proof.owner == *owner)
     };
+
     let valid: Vec<Record> = records.with_replica(|replica| {
         replica
             .iter()
             .filter(|record| is_theirs(record) && !is_over(record, wall))
             .collect()
     });
+
     let end = |record: Record| {
         let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
         let groups = vec![(
@@ -124,6 +130,7 @@ pub(super) fn end_all(
                 ..terms
             }),
         )];
+
         RecordEdit {
             id: record.id,
             kind: record.kind,
@@ -132,6 +139,7 @@ pub(super) fn end_all(
             end: false,
         }
     };
+
     valid.into_iter().map(end).collect()
 }
 
@@ -140,6 +148,7 @@ pub(super) fn is_over(record: &Record, wall: SystemTime) -> bool {
     let Some(proof) = from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP)) else {
         return false;
     };
+
     let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
     *proof.owner != *token_owner(&proof.client).to_string()
         && (record.end.is_some()

@@ -72,6 +72,7 @@ impl Fixture {
                 sign_in(records, &user, context)
             })
             .expect("a token");
+
         made["key"].as_str().expect("a token").into()
     }
 
@@ -95,6 +96,7 @@ fn a_client_admin_gains_no_role_in_the_admin_api() {
         node.create_user(CLIENT_ADMIN, "eve", json!({ "admin_roles": ["viewer"] })),
         Err(true)
     );
+
     node.create_user(ADMIN, "ana", json!({ "admin_roles": ["viewer"] }))
         .expect("a user");
     node.create_user(CLIENT_ADMIN, "bob", json!({ "roles": ["buyer"] }))
@@ -105,6 +107,7 @@ fn a_client_admin_gains_no_role_in_the_admin_api() {
     let secret = secret.expect("a secret");
 
     type Command<'a> = Box<dyn Fn(&str) -> Result<Value, bool> + 'a>;
+
     let key = "-----BEGIN PUBLIC KEY-----\n\
                MCowBQYDK2VwAyEA11qYAYKxCrfVS/7TyWQHOg7hcvPapiMlrwIaaPcHURo=\n\
                -----END PUBLIC KEY-----\n";
@@ -178,10 +181,12 @@ fn a_client_admin_gains_no_role_in_the_admin_api() {
             }),
         ),
     ];
+
     for (what, command) in &commands {
         assert_eq!(command("ana"), Err(true), "{what}");
         assert!(command("bob").is_ok(), "{what}");
     }
+
     for (is_admin, expected) in [(CLIENT_ADMIN, Some(true)), (ADMIN, None)] {
         let rotated = node.command(is_admin, |records, context| {
             rotate(records, text(&secret, "id"), OVERLAP, context)
@@ -201,7 +206,9 @@ fn a_user_needs_a_name_of_its_own() {
             "{name}"
         );
     }
+
     assert!(users::find(&node.0, "acme").is_none());
+
     node.command(CLIENT_ADMIN, |records, context| {
         users::change(
             records,
@@ -229,6 +236,7 @@ fn a_new_secret_has_the_scopes_of_the_old_one_which_ends_later() {
         first["expires"].is_null()
             && text(&second, "expires") > text(&second["replaces"], "expires")
     );
+
     for secret in [&first, &second] {
         let (keys, secret) = (&node.0.keys, text(secret, "key").as_bytes());
         assert!(
@@ -239,12 +247,14 @@ fn a_new_secret_has_the_scopes_of_the_old_one_which_ends_later() {
             keys.authenticate(secret, node.0.wall()).is_err(),
             "no route accepts it"
         );
+
         let verdict = verify_key(&node.0, secret);
         assert_eq!(
             (&*verdict.result, verdict.r#type.as_deref()),
             ("granted", Some("secret"))
         );
     }
+
     let rotated = node.command(CLIENT_ADMIN, |records, context| {
         rotate(records, text(&second, "id"), OVERLAP, context)
     });
@@ -261,11 +271,13 @@ fn a_key_never_becomes_a_secret() {
         })
         .expect("a key");
     assert!(node.renew_secret("acme", json!({}))["replaces"].is_null());
+
     let rotated = node
         .command(CLIENT_ADMIN, |records, context| {
             rotate(records, text(&key, "id"), OVERLAP, context)
         })
         .expect("a key");
+
     for key in [&key, &rotated] {
         let found = node
             .0
@@ -284,6 +296,7 @@ fn tokens_of_a_user_end_with_the_password_and_fill_no_space() {
     let node = Fixture::new();
     let terms = json!({ "admin_roles": ["viewer"] });
     node.create_user(ADMIN, "ana", terms).expect("a user");
+
     let shown: Vec<String> = (0..40).map(|_| node.sign_in("ana")).collect();
     assert_eq!(
         shown
@@ -300,13 +313,16 @@ fn tokens_of_a_user_end_with_the_password_and_fill_no_space() {
         })
         .expect("a user")
     };
+
     change(None, json!({ "disabled": true }));
     assert_eq!(node.refusal(&shown[39]), Some(KeyRefusal::Disabled));
+
     change(None, json!({ "disabled": false }));
     assert_eq!(
         (node.refusal(&shown[39]), tokens(&node.0).len()),
         (None, 32)
     );
+
     change(Some(node.password()), json!({}));
     assert!(shown.iter().all(|token| node.refusal(token).is_some()));
     assert_eq!(
@@ -322,12 +338,14 @@ fn nothing_that_is_shown_has_a_hash() {
         .create_user(ADMIN, "ana", json!({ "scopes": ["read"] }))
         .expect("a user");
     node.renew_secret("ana", json!({}));
+
     let records: Vec<Record> = node.0.with_replica(|replica| replica.iter().collect());
     let stored = format!(
         "{:?}",
         records.iter().map(Record::encode).collect::<Vec<_>>()
     );
     assert!(stored.contains("$argon2id$"));
+
     let dumped: Vec<Value> = records
         .iter()
         .flat_map(|record| {
@@ -338,6 +356,7 @@ fn nothing_that_is_shown_has_a_hash() {
             ]
         })
         .collect();
+
     for text in [json!(dumped).to_string(), shown.to_string()] {
         assert!(
             text.contains("ana") && !text.contains("argon2") && !text.contains("hash"),

@@ -43,20 +43,24 @@ pub fn create_token(
                 .map(|pattern| Arc::from(format!("{CONFINED_SCOPE}{pattern}"))),
         );
     }
+
     let (id, wish) = new_key_id(records, &[b"token ", body].concat(), context)?;
     if let Some(before) = made_before(records, id, wish.as_ref())? {
         return Ok(before);
     }
+
     let generated = records
         .keys
         .generate(OPERATOR_ENV, id, &records.chance())
         .ok_or_else(unready)?;
     check_operator_name(&name)?;
+
     let owner = token_owner(&name);
     let proof = ApiKeyProof {
         wish,
         ..generated.to_proof(name, owner, OPERATOR_ENV.into(), wall)
     };
+
     store_key(
         records,
         vec![first(&generated, &proof, &terms, context.author)],

@@ -61,6 +61,7 @@ pub fn create(
             "there is a user or a client `{name}` already; {help}"
         )));
     };
+
     let profile = ClientProfile {
         name,
         disabled: change.disabled.unwrap_or_default(),
@@ -72,6 +73,7 @@ pub fn create(
         password.group(),
         (USER_TERMS_GROUP, to_json(&terms)),
     ];
+
     apply_edits(records, vec![edit], id, changed_user)
 }
 
@@ -91,6 +93,7 @@ pub fn change(
             client_record_of(records, name, context)?
         }
     };
+
     let mut groups = Vec::new();
     if let Some(disabled) = change.disabled {
         let profile: ClientProfile =
@@ -103,18 +106,22 @@ pub fn change(
             }),
         ));
     }
+
     let terms = changed_user_terms(
         change,
         from_json(before.content(USER_TERMS_GROUP)).unwrap_or_default(),
         context,
     )?;
     groups.push((USER_TERMS_GROUP, to_json(&terms)));
+
     let mut edits = Vec::new();
     if let Some(password) = password {
         groups.push(password.group());
+
         // Whoever has signed in with the old password has to know the new one.
         edits = sessions::end_all(records, before.id, context);
     }
+
     edits.push(RecordEdit {
         id: before.id,
         kind: RecordKind::CLIENT,
@@ -122,6 +129,7 @@ pub fn change(
         groups,
         end: false,
     });
+
     apply_edits(records, edits, before.id, changed_user)
 }
 
@@ -185,6 +193,7 @@ fn changed_user_terms(
     if let Some(roles) = change.roles {
         terms.roles = list("roles", roles, scope)?;
     }
+
     if let Some(roles) = change.admin_roles {
         let roles = list("admin_roles", roles, |role| {
             AdminRole::parse(role).map(|role| Arc::from(role.as_str()))
@@ -194,5 +203,6 @@ fn changed_user_terms(
         }
         terms.admin_roles = roles;
     }
+
     Ok(terms)
 }

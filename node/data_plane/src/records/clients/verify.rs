@@ -16,6 +16,7 @@ pub fn verify_key(records: &ReplicatedRecords, secret: &[u8]) -> ApiKeyVerdict {
         Err(RefusedApiKey { key: None, .. }) => keys.authenticate_client_secret(secret, wall),
         found => found,
     };
+
     match found {
         Ok(key) => ApiKeyVerdict {
             scopes: Some(key.terms.scopes.clone()),
@@ -46,6 +47,7 @@ fn verdict_about(key: &ApiKey, result: &str) -> ApiKeyVerdict {
     } else {
         "key"
     };
+
     ApiKeyVerdict {
         result: result.into(),
         r#type: Some(kind.into()),
@@ -63,6 +65,7 @@ fn since(replica: &Replica, key: &ApiKey, reason: KeyRefusal) -> Option<SystemTi
             let ended = replica
                 .get(key.id.record_id())
                 .and_then(|record| Some(record.end.as_ref()?.stamp.wall_time()));
+
             // A key that another node created while its client was revoked has no end of its own,
             // and ended with the client.
             ended.or_else(|| {

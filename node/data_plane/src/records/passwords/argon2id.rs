@@ -32,6 +32,7 @@ pub(crate) fn hash_password(password: &str, salt: [u8; 16]) -> Result<String, St
              without line breaks and other control characters"
         ));
     }
+
     // The default of the crate is what OWASP recommends: 19 MiB, 2 passes, 1 lane.
     let hash = Argon2::default().hash_password_with_salt(&normalize(password.as_bytes()), &salt);
     hash.map(|hash| hash.to_string())
@@ -74,6 +75,7 @@ fn normalize(password: &[u8]) -> Cow<'_, [u8]> {
     if text.is_ascii() {
         return password.into();
     }
+
     let spaced: String = text
         .chars()
         .map(|c| {
@@ -84,6 +86,7 @@ fn normalize(password: &[u8]) -> Cow<'_, [u8]> {
             }
         })
         .collect();
+
     ComposingNormalizerBorrowed::new_nfc()
         .normalize(&spaced)
         .into_owned()
@@ -144,6 +147,7 @@ mod tests {
             .expect("a hash")
             .to_string();
         assert!(is_right(&hash, b"correct horse"));
+
         for (cost, fits) in [
             ("m=65536,t=3,p=4", true),
             ("m=131073,t=1,p=1", false),
@@ -156,6 +160,7 @@ mod tests {
                 "{cost}"
             );
         }
+
         for damaged in [
             "",
             "$argon2id$",

@@ -46,6 +46,7 @@ impl Fixture {
                 ..UserPassword::default()
             })
         });
+
         let groups = [(CLIENT_PROFILE_GROUP, to_json(&profile))]
             .into_iter()
             .chain(password.map(|hash| (USER_PASSWORD_GROUP, hash)));
@@ -86,6 +87,7 @@ async fn only_an_enabled_user_with_the_right_password_is_let_in() {
         node.check("ana", "correct horse").await.as_deref(),
         Ok("ana")
     );
+
     for (name, password) in [
         ("ana", "correct hors"),
         ("ana", ""),
@@ -109,12 +111,14 @@ async fn a_remembered_password_ends_with_its_user() {
         assert!(node.check("ana", "correct horse").await.is_ok());
         assert_eq!(node.remembered(), 1, "it is hashed once");
     }
+
     node.write("ana", None, true);
     assert_eq!(
         node.check("ana", "correct horse").await,
         Err(PasswordError::Wrong),
         "disabled"
     );
+
     node.write("ana", Some("battery staple"), false);
     assert_eq!(
         node.check("ana", "correct horse").await,
@@ -138,6 +142,7 @@ async fn more_passwords_than_can_wait_are_refused() {
         node.check("ana", "correct horse").await,
         Err(PasswordError::Busy)
     );
+
     drop(all);
     assert!(node.check("ana", "correct horse").await.is_ok());
 }

@@ -59,12 +59,14 @@ impl ForwardTarget<'_> {
         let Affinity::Prefer(_) = self.affinity else {
             return self.affinity;
         };
+
         // ingress-nginx ejects no pod, so its sessions outlast errors.
         let bind = if live.route.matcher.is_of_ingress {
             Affinity::Hold
         } else {
             Affinity::Prefer
         };
+
         endpoint_cookie::marked_endpoint(&self.to.service, headers, secret)
             .map_or(self.affinity, bind)
     }
@@ -126,6 +128,7 @@ pub(in crate::request) fn resolve<'a>(
                 (arrival.uri, arrival.declared_length),
                 hooks,
             )?;
+
             if live.has_choice {
                 if let Some(list) = operation_list::own_answer(live, parts) {
                     return Ok(ResolvedAction::Respond(list));
@@ -133,6 +136,7 @@ pub(in crate::request) fn resolve<'a>(
                 if let Some(session) = mcp::session(live, &parts.headers, hooks)? {
                     target.affinity = Affinity::Require(session.endpoint);
                 }
+
                 let is_kept_whole = (live.fallback.is_some() || live.is_fallback)
                     && choice::may_fail_over(checked, parts);
                 if is_kept_whole
@@ -143,6 +147,7 @@ pub(in crate::request) fn resolve<'a>(
                     return Err(BodyFault::TooLarge.into());
                 }
             }
+
             ResolvedAction::Forward(target)
         }
     })
@@ -163,6 +168,7 @@ pub(in crate::request) fn forward_target<'a>(
     if to.share.as_ref().is_some_and(|share| share.is_refused) {
         return Err(Rejection::InvalidRule);
     }
+
     let service = &to.service;
     let affinity = match &service.service.balance {
         BalancePolicy::Hash { key, .. } => match route
@@ -189,6 +195,7 @@ pub(in crate::request) fn forward_target<'a>(
         )),
         BalancePolicy::PeakEwma | BalancePolicy::RoundRobin | BalancePolicy::LeastRequests => None,
     };
+
     transform::check_upgrade(checked, &parts.method, route)?;
     let template = TemplateContext {
         route,
@@ -201,23 +208,27 @@ pub(in crate::request) fn forward_target<'a>(
         check_operation(route, checked, &path, parts)?;
         check_grpc_method(route, to, checked, &path, parts)?;
     }
+
     if service.methods.is_some()
         && route.request.has_query_edits()
         && let Some(names) = FieldNames::of(live, checked, &parts.method)
     {
         path = names.without_other_names(route, path);
     }
+
     if transform::wants_raw_query(service, route, checked)
         && let Some(sent) = uri.query()
     {
         path = request_target::with_raw_query(path, sent)
             .map_err(|_| Rejection::BadTarget("the query is not valid"))?;
     }
+
     if let Err(too_large) = transform::check_declared_length(route, declared_length)
         && !grpc_call::is_exempt_from_max_body(route, service, parts, &path)
     {
         return Err(too_large);
     }
+
     Ok(ForwardTarget {
         to,
         affinity: Affinity::preferring(affinity),
@@ -244,6 +255,7 @@ fn check_operation(
     let (Some(document), Some(value)) = (document, route.request.identity_in_path().next()) else {
         return Ok(());
     };
+
     let find = |path: &str| {
         document
             .used
@@ -254,6 +266,7 @@ fn check_operation(
             )
             .ok()
     };
+
     if document.is_of_service
         && find(path.path())
             != find(&transform::rewritten_path(
@@ -264,6 +277,7 @@ fn check_operation(
     {
         return Err(ValueRefusal::NoSegment(value.clone()).into());
     }
+
     Ok(())
 }
 
@@ -281,6 +295,7 @@ fn check_grpc_method(
     else {
         return Ok(());
     };
+
     let Some(transcoder) = methods.transcoder() else {
         // Reflected methods may arrive before the request is translated.
         return if methods.reflected().is_some() {
@@ -289,6 +304,7 @@ fn check_grpc_method(
             Ok(())
         };
     };
+
     let find = |path: &str| {
         let call = transcoder
             .find(
@@ -298,6 +314,7 @@ fn check_grpc_method(
             .ok()?;
         Some(call.name().to_string())
     };
+
     if find(path.path())
         != find(&transform::rewritten_path(
             route,
@@ -307,6 +324,7 @@ fn check_grpc_method(
     {
         return Err(ValueRefusal::NoSegment(value.clone()).into());
     }
+
     Ok(())
 }
 

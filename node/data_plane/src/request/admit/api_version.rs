@@ -53,6 +53,7 @@ pub(in crate::request) fn choose_version(
             .collect::<Vec<_>>()
             .join(", ")
     };
+
     let mut refused = Vec::new();
     let named = versions.sources.iter().find_map(|source| match source {
         VersionSource::Path => {
@@ -86,6 +87,7 @@ pub(in crate::request) fn choose_version(
             })
         }
     });
+
     match named {
         Some(Ok(index)) => Ok(index),
         Some(Err(UnknownVersion(name))) => Err(VersionError::Unknown {
@@ -123,6 +125,7 @@ impl MediaVersions {
             let Some(version) = in_media_type(api, media_type) else {
                 continue;
             };
+
             match (version, weight(media_type)) {
                 (Ok(index), 0.0) if !found.refused.contains(&index) => found.refused.push(index),
                 (_, 0.0) => {}
@@ -133,6 +136,7 @@ impl MediaVersions {
                 (Err(name), _) => _ = found.unknown.get_or_insert(name),
             }
         }
+
         found
     }
 
@@ -179,14 +183,17 @@ fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, Unkn
         .find(|(name, _)| name.trim() == "version");
     if let Some((_, value)) = parameter {
         let found = find(api, value.trim().trim_matches('"'));
+
         // Other types have versions of their own, such as `text/plain;version=0.0.4` for metrics.
         return (found.is_ok() || subtype.ends_with("json")).then_some(found);
     }
+
     // Other types may have a part that looks like a version, such as `image/svg+xml`.
     if kind != "application" || !subtype.starts_with("vnd.") {
         return None;
     }
     let words: Vec<&str> = subtype.split(SEPARATORS).skip(1).collect();
+
     // The name of a version may have separators itself. The longest name that fits is meant:
     // `v1.1`, not `v1`.
     let length_if_named = |version: &ApiVersion| {
@@ -197,6 +204,7 @@ fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, Unkn
             .any(|part| part == name)
             .then_some(name.len())
     };
+
     let named = api
         .versions
         .iter()
@@ -205,11 +213,13 @@ fn in_media_type(api: &ApiConfig, media_type: &str) -> Option<Result<usize, Unkn
     if let Some((_, index)) = named.max_by_key(|(length, _)| *length) {
         return Some(Ok(index));
     }
+
     let looks_like_one = |word: &&&str| {
         word.len() > 1
             && word.starts_with('v')
             && word[1..].bytes().all(|byte| byte.is_ascii_digit())
     };
+
     words
         .iter()
         .find(looks_like_one)
@@ -263,6 +273,7 @@ mod tests {
             .iter()
             .map(ToString::to_string)
             .collect::<String>();
+
         let gateway = loaded.gateway.unwrap_or_else(|| panic!("{problems}"));
         *gateway
             .routes
@@ -283,6 +294,7 @@ mod tests {
             )
         });
         let headers: HeaderMap = headers.collect();
+
         match choose_version(
             versions,
             VersionRequest {
@@ -304,6 +316,7 @@ mod tests {
             "/{version}/orders/**",
             "default = \"v2\"",
         );
+
         for (target, expected) in [
             ("/v1/orders/7", "v1"),
             ("/2/orders", "v2"),
@@ -325,6 +338,7 @@ mod tests {
             "/orders/**",
             "default = \"v2\"",
         );
+
         for (target, headers, expected) in [
             ("/orders", &[][..], "v2"),
             ("/orders", &[("api-version", "1")], "v1"),
@@ -424,6 +438,7 @@ mod tests {
                 "{accept}"
             );
         }
+
         let old = "application/vnd.shop.v1+json";
         assert_eq!(
             chosen(

@@ -39,6 +39,7 @@ pub(in crate::request) fn check_on_route(
     if !hooks.has_bans() {
         return Ok(());
     }
+
     let known = ban_caller(checked, caller.identity());
     let is_address_judged = known.is_address_judged && !caller.awaits_only_sessions();
     refuse(
@@ -62,6 +63,7 @@ pub(in crate::request) fn check_client(
     if !hooks.has_bans() {
         return Ok(());
     }
+
     refuse(
         BanCaller {
             is_address_judged: false,
@@ -79,6 +81,7 @@ fn ban_caller<'a>(checked: &CheckedRequest<'_>, caller: Option<&'a Identity>) ->
             Credential::ApiKey(_) | Credential::Token(_) | Credential::Certificate(_)
         )
     };
+
     let client = caller.map(|identity| &identity.client.name);
     BanCaller {
         address: checked.origin.client_ip,
@@ -110,6 +113,7 @@ pub(in crate::request) fn struck_caller(
         && !report.is_unread_request
         && !report.is_refused_by_ban()
         && !has_old_cookie;
+
     let route = report.route.as_ref().map(|live| live.route.id.as_str());
     is_callers_fault.then(|| BanCaller {
         address: report.client_ip,
@@ -125,6 +129,7 @@ fn proven_client(report: &RequestReport) -> Option<&Arc<str>> {
     if report.has_refused_credential {
         return None;
     }
+
     let (identity, live) = report.identity.as_ref().zip(report.route.as_ref())?;
     let is_shared = match &identity.credential {
         // A service that names no user gives all its callers the name of its provider.
@@ -136,6 +141,7 @@ fn proven_client(report: &RequestReport) -> Option<&Arc<str>> {
         Credential::Webhook(_) => true,
         _ => false,
     };
+
     // A tenant's own provider can give a caller any name.
     let is_trusted = live.providers.iter().all(|provider| !provider.is_of_object);
     (!is_shared && is_trusted).then_some(&identity.client.name)

@@ -89,6 +89,7 @@ fn among_several<'a>(
     let LiveAction::Forward(forward) = &live.action else {
         return None;
     };
+
     // The cache stores only what the route's own service answers.
     let has_fallbacks =
         may_fail_over(checked, parts) && !cache::takes(live, &parts.method) && !caller.is_refused();
@@ -97,6 +98,7 @@ fn among_several<'a>(
         .ok()
         .flatten()
         .map(|session| session.side);
+
     let start = match of_session.or_else(|| {
         candidates
             .all
@@ -112,12 +114,14 @@ fn among_several<'a>(
                 Start::Number(keys.split_number(forward.sticky.as_deref(), || hooks.random_u64()))
             }),
     };
+
     let (route, to) = candidates.choose(start, parts);
     if route.is_fallback
         && let Err(why) = judge_fallback(route, checked, caller.identity(), parts, arrival, hooks)
     {
         *caller = Identification::Decided(Err(why));
     }
+
     Some((route, to))
 }
 
@@ -140,6 +144,7 @@ pub(in crate::request) fn next<'a>(
         false if hooks.has_own_connection_to(&present.service) => Start::Held(side),
         false => Start::Side(side),
     };
+
     Some(Candidates::of(live, |fallback| failed.leads_to(fallback), hooks).choose(start, parts))
         .filter(|(_, to)| !std::ptr::eq(*to, present))
 }
@@ -169,6 +174,7 @@ pub(in crate::request) fn judge_fallback(
         |checked: &CheckedRequest<'_>| checked.sent_path.as_ref().map(|sent| sent.readings.clone());
     let judged = readings(checked);
     sent_path::check(live, checked, parts, arrival)?;
+
     if readings(checked) == judged || conditions::hold(live, checked, parts, identity, hooks) {
         Ok(())
     } else {
@@ -185,6 +191,7 @@ impl<'a> Candidates<'a> {
                 .filter(|it| takes(&it.config))
                 .map(|it| (&*it.route, &it.route.sides()[0])),
         );
+
         Self {
             now: if all.len() > sides {
                 hooks.time_for_health()
@@ -205,6 +212,7 @@ impl<'a> Candidates<'a> {
                 .0
                 .push((self.all[skipped].1.service.clone(), obstacle));
         }
+
         self.all[choice.destination]
     }
 }

@@ -100,6 +100,7 @@ fn evaluate_all(
     {
         *caller = Identification::Decided(Err(Rejection::Condition));
     }
+
     let request = Request {
         live,
         checked,
@@ -114,15 +115,18 @@ fn evaluate_all(
         .filter_map(|limit| Some((limit, limit.when.as_ref()?)))
     {
         let limit = &own.name;
+
         // That a refused caller has no claims is no failure to report.
         let holds = if caller.is_refused() {
             request.judge(when, ExpressionUse::When(limit), hooks).ok()
         } else {
             request.holds(when, ExpressionUse::When(limit), hooks)
         };
+
         evaluated
             .exempt
             .extend((holds == Some(false)).then(|| limit.clone()));
+
         if holds == Some(true) {
             evaluated.exempt.extend(
                 live.route
@@ -133,6 +137,7 @@ fn evaluate_all(
             );
         }
     }
+
     if !caller.is_refused() {
         for (key, expression) in live.route.computed_values() {
             let value = request.run(expression, hooks, Expression::text);
@@ -141,6 +146,7 @@ fn evaluate_all(
                 ExpressionUse::Value(key),
                 value.as_ref().map(Option::is_some).map_err(String::as_str),
             );
+
             evaluated.values.extend(
                 value
                     .ok()
@@ -149,6 +155,7 @@ fn evaluate_all(
             );
         }
     }
+
     (!evaluated.exempt.is_empty() || !evaluated.values.is_empty()).then(|| Box::new(evaluated))
 }
 
@@ -172,6 +179,7 @@ pub(in crate::request) fn hold_for_path(
         .conditions()
         .iter()
         .filter(|condition| reads_path(condition) || reads_captures(condition));
+
     conditions.all(|condition| {
         request
             .results(condition, request.inputs(Some(path), hooks), path)
@@ -217,6 +225,7 @@ pub(in crate::request) fn maybe_exempt(
     let may_be_false = |when: &Arc<Expression>| {
         when.reads_identity() || request.run(when, hooks, Expression::holds) == Ok(false)
     };
+
     let limits = live.route.limits.iter();
     limits
         .filter(|limit| limit.yields_to.is_some() || limit.when.as_ref().is_some_and(may_be_false))
@@ -258,6 +267,7 @@ impl Request<'_> {
         if !hooks.can_evaluate(condition) {
             return Some(true);
         }
+
         let holds = self.judge(condition, role, hooks);
         hooks.expression_evaluated(
             condition,
@@ -282,6 +292,7 @@ impl Request<'_> {
             .iter()
             .flat_map(|sent| &sent.readings)
             .map(|reading| Some(&**reading));
+
         let mut results = [None].into_iter().chain(readings).flat_map(|reading| {
             self.results(
                 condition,
@@ -289,6 +300,7 @@ impl Request<'_> {
                 reading.unwrap_or(self.checked.path.match_text()),
             )
         });
+
         results
             .find(|result| *result != Ok(best))
             .unwrap_or(Ok(best))
@@ -309,6 +321,7 @@ impl Request<'_> {
         let captured = reads_captures(condition)
             .then(|| as_served::routed_captures(&self.live.route, captured, condition))
             .flatten();
+
         let holds = |url_path: &str, reading: Option<&str>| {
             condition.holds(&Inputs {
                 url_path: &as_served::as_condition_writes(url_path, condition),
@@ -316,6 +329,7 @@ impl Request<'_> {
                 ..inputs
             })
         };
+
         let is_other = routed.is_some() || captured.is_some();
         let as_routed = is_other.then(|| {
             holds(
@@ -323,6 +337,7 @@ impl Request<'_> {
                 captured.as_deref().or(inputs.reading),
             )
         });
+
         [holds(path, inputs.reading)].into_iter().chain(as_routed)
     }
 
@@ -348,6 +363,7 @@ impl Request<'_> {
             identity,
             request_id: hooks.request_id(),
         };
+
         Inputs {
             live,
             template,
@@ -379,6 +395,7 @@ impl RequestInputs for Inputs<'_> {
             identity,
             ..
         } = self.template;
+
         let owned = |text: Arc<str>| InputValue::Text(Cow::Owned(text.to_string()));
         let found = match input {
             Input::Method => Some(InputValue::Text(self.parts.method.as_str().into())),
@@ -430,6 +447,7 @@ impl RequestInputs for Inputs<'_> {
                 .field(name)
                 .or_else(|| checked.sent.as_ref()?.input(name)),
         };
+
         found.unwrap_or(InputValue::Missing)
     }
 }
@@ -442,6 +460,7 @@ impl Inputs<'_> {
         let SentValue::Query(name) = name else {
             return None;
         };
+
         let names = FieldNames::of(self.live, checked, &self.parts.method)?;
         let mut values = names.values(&checked.query, name);
         Some(match (String::from_utf8(values.next()?), values.next()) {

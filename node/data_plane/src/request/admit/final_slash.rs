@@ -29,6 +29,7 @@ pub(in crate::request) fn check(
     if route.matcher.path.catch_all.is_none() {
         return Ok(());
     }
+
     let table = arrival.snapshot.routing_table();
     let own = checked.routing_request(
         table,
@@ -36,11 +37,13 @@ pub(in crate::request) fn check(
         &parts.method,
         &parts.headers,
     );
+
     let is_stricter = |other: &Route| {
         !route
             .protection()
             .is_at_least_as_strict_as(other.protection())
     };
+
     let is_passed = |other: &Route| {
         other.id != route.id
             && other.matcher.path.catch_all.is_none()
@@ -50,12 +53,14 @@ pub(in crate::request) fn check(
             && other.shares_endpoints_with(route)
             && (is_stricter(other) || other.inner_routes().any(|inner| is_stricter(inner)))
     };
+
     let sent = arrival.uri.path();
     let readings = if route.transparent && !request_target::is_plain(sent) {
         PathReadings::of(sent)
     } else {
         None
     };
+
     for path in [own.path].into_iter().chain(
         readings
             .iter()
@@ -80,5 +85,6 @@ pub(in crate::request) fn check(
             return Err(Rejection::Path(PathRefusal::OtherReading(why.into())));
         }
     }
+
     Ok(())
 }

@@ -82,6 +82,7 @@ pub(in crate::request) fn is_guessing(
     let Rejection::Unidentified(AuthenticationRejection { why: Some(why), .. }) = rejection else {
         return false;
     };
+
     let is_guess = matches!(
         why,
         CredentialRefusal::Key(KeyRefusal::Unknown)
@@ -203,6 +204,7 @@ pub(in crate::request) fn from_memory(
     if live.providers.is_empty() {
         return Identification::Decided(Ok(None));
     }
+
     if live
         .route
         .access
@@ -216,12 +218,14 @@ pub(in crate::request) fn from_memory(
         apply_edits(parts, checked, live, Vec::new());
         return Identification::Decided(Ok(None));
     }
+
     let mut pending = PendingIdentity::new(live.route.auth_rule);
     pending.ask_from_memory(&Inquiry::of_route(live, parts, checked), hooks);
     if pending.waiting.is_empty() {
         apply_edits(parts, checked, live, pending.moved_tokens);
         return Identification::Decided(pending.tally.outcome(&live.providers, &live.route.access));
     }
+
     Identification::Pending(pending)
 }
 
@@ -242,6 +246,7 @@ pub(in crate::request) fn remove_from_query(
                 })
             )
     };
+
     if !checked.query.is_empty()
         && let Some(query) = query_without_credentials(&checked.query, live, is_key)
     {
@@ -265,12 +270,14 @@ pub(in crate::request) async fn by_waiting(
         live_route,
     };
     limits::peek(request, parts, hooks)?;
+
     *caller = match std::mem::replace(caller, Identification::Decided(Ok(None))) {
         Identification::Pending(pending) => {
             Identification::Decided(hooks.ask_providers(pending, &request, parts, body).await)
         }
         decided => decided,
     };
+
     bans::check_client(live_route, checked, caller, hooks)
 }
 
@@ -293,6 +300,7 @@ pub(in crate::request) fn identify_by_any(
         },
         hooks,
     );
+
     if pending.waiting.is_empty() {
         Identification::Decided(pending.tally.outcome(providers, access))
     } else {
@@ -325,10 +333,12 @@ impl PendingIdentity {
                             None
                         },
                     );
+
                     self.waiting.push((place, reason));
                     continue;
                 }
             };
+
             if !self.count(inquiry, place, answer, token, hooks) {
                 self.waiting.clear();
                 return;
@@ -353,14 +363,17 @@ impl PendingIdentity {
             } else {
                 identity
             };
+
             hooks.caller_identified(&identity, false);
             if self.tally.checks_each() {
                 identity
                     .check_access(inquiry.access)
                     .map_err(IdentityRefusal::Forbidden)?;
             }
+
             Ok(identity)
         });
+
         match &answer {
             Ok(identity) => {
                 hooks.provider_accepted(provider, identity);
@@ -369,6 +382,7 @@ impl PendingIdentity {
                         .request
                         .accepted_token(provider, access_token.as_ref())
                 });
+
                 self.moved_tokens.extend(access_token);
                 self.moved_tokens.extend(
                     inquiry
@@ -382,6 +396,7 @@ impl PendingIdentity {
             }
             Err(why) => hooks.provider_tried(provider, why.as_str(), why.credential()),
         }
+
         let goes_on = self.tally.add(inquiry.providers, place, answer);
         if let Some(why) = self
             .tally
@@ -390,11 +405,13 @@ impl PendingIdentity {
         {
             hooks.credential_refused(provider, why);
         }
+
         if let Some(joined) = self.tally.identity()
             && !self.tally.checks_each()
         {
             hooks.caller_identified(joined, false);
         }
+
         goes_on
     }
 
@@ -454,6 +471,7 @@ impl PendingIdentity {
                                 outbound,
                             ))
                             .await;
+
                             let answer = answer.map_err(introspection_refusal);
                             let has_failed =
                                 matches!(answer, Err(IdentityRefusal::ExternalUnavailable));
@@ -465,6 +483,7 @@ impl PendingIdentity {
                                     .map_or(GRANTED, IdentityRefusal::as_str),
                                 has_failed,
                             );
+
                             answer
                         }
                         Err(why) => Err(why),
@@ -491,25 +510,31 @@ impl PendingIdentity {
                 }
                 _ => unreachable!("a provider waits for what its own method needs"),
             };
+
             if !self.count(&inquiry, place, answer, access_token, context) {
                 break;
             }
+
             if self.tally.checks_each() {
                 // A service may have accepted a caller that the route's rules refuse.
                 edits.clear();
             }
         }
+
         if matches!(body, IncomingBody::Whole(_)) {
             // The caller has been told to go on.
             parts.headers.remove(header::EXPECT);
         }
+
         if live.cache.is_some() && !edits.is_empty() {
             parts.extensions.insert(ServiceHeaders(
                 edits.iter().map(|edit| edit.name().clone()).collect(),
             ));
         }
+
         edits.append(&mut self.moved_tokens);
         apply_edits(parts, request.checked, live, edits);
+
         self.tally.outcome(&live.providers, &live.route.access)
     }
 }
@@ -527,6 +552,7 @@ fn try_provider(
     if hooks.lacks_records() && request.needs_records(provider, hooks.wall_time()) {
         return Attempt::Decided(Err(IdentityRefusal::Stale));
     }
+
     Attempt::Decided(match &provider.method {
         LiveAuthMethod::ApiKey => identify_by_key(provider, request, hooks),
         LiveAuthMethod::Certificate(policy) => identify_by_certificate(policy, hooks),
@@ -545,6 +571,7 @@ fn try_provider(
                     {
                         hooks.edit_response(login::removal_of_cookie(login, request.checked));
                     }
+
                     Err(why)
                 }
             }
@@ -598,11 +625,13 @@ fn link_client(
     if hooks.lacks_records() && provider.provider.uses_records() {
         return Err(IdentityRefusal::Stale);
     }
+
     let identity = client_link::link(identity, &provider.provider, hooks.keys());
     if let Err(why) = client_link::check(&identity.client) {
         hooks.caller_identified(&identity, true);
         return Err(IdentityRefusal::Unproven(CredentialRefusal::Client(why)));
     }
+
     Ok(identity)
 }
 
@@ -629,6 +658,7 @@ fn identify_by_key(
             key.inspect(|key| hooks.caller_identified(key.identity(), true));
             IdentityRefusal::Unproven(CredentialRefusal::Key(reason))
         })?;
+
     let allowed = if provider
         .provider
         .stale_ok
@@ -638,6 +668,7 @@ fn identify_by_key(
     } else {
         request.check_key(&key).map_err(IdentityRefusal::Forbidden)
     };
+
     allowed
         .inspect_err(|why| {
             hooks.key_denied(
@@ -684,16 +715,19 @@ async fn ask_service(
         .or(checked.head.authority.as_ref())
         .and_then(|host| host.to_str().ok())
         .unwrap_or_default();
+
     let mut path_and_query = checked.path.text.to_string();
     if !checked.query.is_empty() {
         path_and_query.push('?');
         path_and_query.push_str(&checked.query);
     }
+
     let mut headers = parts.headers.clone();
     head_checks::strip_request(&mut headers, &checked.head);
     for (name, value) in known.iter().flat_map(|identity| identity.header_fields()) {
         headers.insert(name, value.clone());
     }
+
     let name = provider.provider.name.as_str();
     let asked = ExternalAuthRequest {
         trace: context.begin_call(CallPurpose::Authorize, name, &parts.headers),
@@ -710,6 +744,7 @@ async fn ask_service(
         private: &context.connection.private,
         received: context.wall_time(),
     };
+
     let (answer, is_shared) = service
         .decide(
             context.world(),
@@ -717,6 +752,7 @@ async fn ask_service(
             &context.connection.environment.keys.issued.forgotten,
         )
         .await;
+
     match answer {
         Ok(_) if is_shared => {
             context
@@ -732,6 +768,7 @@ async fn ask_service(
         Err(ExternalRefusal::Refused(_)) => context.end_call(name, "refused", false),
         Err(ExternalRefusal::Unavailable) => context.end_call(name, "unavailable", true),
     }
+
     match answer {
         Ok(accepted) => {
             edits.extend(accepted.request_edits);
@@ -740,6 +777,7 @@ async fn ask_service(
                 .caller
                 .user
                 .unwrap_or_else(|| provider.provider.name.as_str().into());
+
             let identity = Identity::new(
                 Arc::new(Client::external(user.clone())),
                 Credential::External(user),

@@ -18,10 +18,12 @@ pub(in crate::request) fn of(request: &KeyInputs<'_>) -> Importance {
                 .eq_ignore_ascii_case(known.as_str().as_bytes())
         })
     };
+
     let asked = request
         .headers
         .get_all(X_IMPORTANCE)
         .iter()
         .flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+
     asked.filter_map(named).fold(given, Importance::min)
 }

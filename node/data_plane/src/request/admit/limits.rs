@@ -47,11 +47,13 @@ pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(
         .deny
         .iter()
         .any(|network| network.contains(&client));
+
     let allowed = networks.allow.is_empty()
         || networks
             .allow
             .iter()
             .any(|network| network.contains(&client));
+
     if denied || !allowed {
         Err(Rejection::NetworkDenied)
     } else {
@@ -138,12 +140,14 @@ impl KeyInputs<'_> {
             KeyPart::All => Some(&b"all"[..]),
             KeyPart::Route => Some(self.route.id_without_operation().as_str().as_bytes()),
         };
+
         // An empty value counts as absent, so that a caller does not get a bucket of its own with
         // an empty header.
         match found.filter(|value| !value.is_empty()) {
             Some(value) => take(value),
             None => return false,
         }
+
         true
     }
 
@@ -176,6 +180,7 @@ impl KeyInputs<'_> {
                 self.read_part(part, &mut |value| _ = hasher.value(value));
                 return format!("#{:08x}", hasher.finish().parts().0 >> 32);
             }
+
             let value = key_part_value(self, part, redact).unwrap_or_else(|| "-".into());
             if value.len() <= SHOWN_MAX {
                 value
@@ -183,6 +188,7 @@ impl KeyInputs<'_> {
                 value.chars().take(SHOWN_MAX).collect()
             }
         };
+
         live.limit.key.iter().map(one).collect()
     }
 
@@ -198,12 +204,14 @@ impl KeyInputs<'_> {
                 .iter()
                 .any(|part| matches!(part, KeyPart::Client | KeyPart::ApiKey | KeyPart::Claim(_)))
         };
+
         // A sender of webhooks may not try again, so forged requests use up only the buckets of
         // their own addresses.
         let is_shared_with_sender = || {
             !limit.key.contains(&KeyPart::ClientIp)
                 && self.route.providers.iter().any(|it| it.is_webhook())
         };
+
         match &limit.plan {
             _ if self.exempt.contains(&limit.name) => false,
             Some(plan) => self.plan().is_some_and(|theirs| theirs == *plan),
@@ -221,14 +229,17 @@ impl KeyInputs<'_> {
             KeyPart::Cookie(name) => cookies(self.headers, name).count().max(1),
             _ => 1,
         };
+
         let combinations = parts.iter().map(sent).fold(1, usize::saturating_mul);
         if combinations > VALUES_MAX {
             return None;
         }
+
         let mut several = Vec::new();
         if combinations <= 1 {
             return Some(several);
         }
+
         for combination in 0..combinations {
             let mut rest = combination;
             let mut hasher = limited.policy.key_hasher();
@@ -240,11 +251,13 @@ impl KeyInputs<'_> {
                     _ = hasher.value(value)
                 })
             });
+
             let key = hasher.finish();
             if complete && !several.contains(&key) {
                 several.push(key);
             }
         }
+
         Some(several)
     }
 
@@ -257,6 +270,7 @@ impl KeyInputs<'_> {
         if !self.is_subject_to(&limited.limit, true) {
             return Ok(SmallVec::new());
         }
+
         let mut hasher = limited.policy.key_hasher();
         match (
             self.hash(&limited.limit.key, &mut hasher),
@@ -289,6 +303,7 @@ impl KeyInputs<'_> {
                 complete = false;
             }
         }
+
         complete
     }
 }
@@ -352,6 +367,7 @@ pub(in crate::request) fn take<'a>(
     if live.limits.is_empty() {
         return Ok(LimitResult::none(live));
     }
+
     let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
     check_limits(live, &keys, !caller.is_refused(), |checks| {
         hooks.take_from_limits(checks)
@@ -374,6 +390,7 @@ pub(in crate::request) fn peek(
             .checked
             .key_inputs(&parts.headers, &live.route, None)
     };
+
     let peek = |checks: &[LimitCheck<'_>]| match live.has_body_operations {
         // The operation may cost less than its route.
         true => hooks.peek_limits(
@@ -384,6 +401,7 @@ pub(in crate::request) fn peek(
         ),
         false => hooks.peek_limits(checks),
     };
+
     check_limits(live, &keys, false, peek)
         .map(drop)
         .inspect_err(|why| hooks.limit_refused(why, &keys))
@@ -427,11 +445,13 @@ pub(crate) fn check_limits<'a>(
                 .get_or_insert_with(|| (0..index).collect());
             continue;
         }
+
         let check = |key| LimitCheck {
             policy: &limited.policy,
             key,
             cost: live.cost_in_advance(index),
         };
+
         match (complete, limited.limit.missing) {
             (false, MissingKeyPolicy::Skip) => {
                 let several = keys
@@ -447,20 +467,24 @@ pub(crate) fn check_limits<'a>(
             (false, MissingKeyPolicy::Refuse) => return Err(Rejection::LimitKey),
             _ => {}
         }
+
         if let Some(checked) = &mut result.checked_limits {
             checked.push(index);
         }
         checks.push(check(hasher.finish()));
     }
+
     if checks.is_empty() {
         return Ok(result);
     }
+
     let Some(decision) = take(&checks) else {
         result.undecided_keys = checks.iter().map(|check| check.key).collect();
         return Ok(result);
     };
     let granted = decision.is_granted();
     result.decision = Some(Box::new(decision));
+
     if granted {
         Ok(result)
     } else {
@@ -501,6 +525,7 @@ impl<'a> LimitResult<'a> {
             .checked_limits
             .as_ref()
             .map_or(tightest, |checked| checked[tightest]);
+
         Some(RemainingLimit {
             index,
             left: verdict.remaining(),
@@ -519,6 +544,7 @@ impl<'a> LimitResult<'a> {
         let retry_after = decision
             .retry_after()
             .unwrap_or(Duration::from_secs(u32::MAX.into()));
+
         LimitRejection {
             policy: self.limit(tightest).limit.name.clone(),
             retry_after,

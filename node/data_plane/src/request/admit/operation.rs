@@ -54,6 +54,7 @@ pub(in crate::request) async fn choose<'a>(
     if caller.is_refused() {
         return Ok(());
     }
+
     if let Some(value) = operations.by.identity() {
         let position =
             caller_values::single(value, caller.identity(), &route.route).and_then(|name| {
@@ -61,6 +62,7 @@ pub(in crate::request) async fn choose<'a>(
                     .position(Some(&name))
                     .ok_or_else(|| ValueRefusal::Unlisted(value.clone()).into())
             });
+
         match position {
             Ok(position) => enter(
                 &route.operations[position],
@@ -73,11 +75,14 @@ pub(in crate::request) async fn choose<'a>(
             )?,
             Err(why) => *caller = Identification::Decided(Err(why)),
         }
+
         return Ok(());
     }
+
     if route.is_mcp {
         mcp::check_origin(&route.route, caller.identity().is_some(), &parts.headers)?;
     }
+
     limits::peek(
         MatchedRequest {
             checked,
@@ -86,14 +91,17 @@ pub(in crate::request) async fn choose<'a>(
         parts,
         hooks,
     )?;
+
     let Some(whole) = hooks.whole_body(body, route).await? else {
         return Ok(());
     };
+
     // The caller has been told to go on.
     parts.headers.remove(header::EXPECT);
     if !whole.is_empty() && !is_plain_json(&parts.headers) {
         return Err(Rejection::Operation(OperationRefusal::MediaType));
     }
+
     let position = match operations.by.clone() {
         OperationSelector::Field(field) => {
             if whole.is_empty() && operation_list::is_for_models(&field, &parts.method, checked) {
@@ -104,6 +112,7 @@ pub(in crate::request) async fn choose<'a>(
                     return Ok(());
                 }
             }
+
             let name = field.clone();
             let value = hooks
                 .work_on_body(whole.clone(), move |whole| {
@@ -117,6 +126,7 @@ pub(in crate::request) async fn choose<'a>(
             {
                 return Ok(());
             }
+
             let position = position.ok_or(Rejection::Operation(OperationRefusal::Unknown))?;
             let named = Named {
                 operations,
@@ -139,6 +149,7 @@ pub(in crate::request) async fn choose<'a>(
                 let shown = shown(route, operations, caller.identity(), checked, parts, hooks);
                 parts.extensions.insert(shown);
             }
+
             if operations.routes.is_empty() {
                 return Ok(());
             }
@@ -149,6 +160,7 @@ pub(in crate::request) async fn choose<'a>(
                 .ok_or(Rejection::Operation(OperationRefusal::UnknownTool))?
         }
     };
+
     enter(
         &route.operations[position],
         live,
@@ -172,6 +184,7 @@ fn enter<'a>(
 ) -> Result<(), Rejection> {
     hooks.route_found(chosen, &parts.headers);
     *live = chosen;
+
     // These have run for the route, and the operation has another id, and may have another path and
     // method.
     sent_path::check(chosen, checked, parts, arrival)?;
@@ -180,6 +193,7 @@ fn enter<'a>(
     if let Err(why) = allowed.and_then(|()| check_caller(chosen, caller.identity(), checked)) {
         *caller = Identification::Decided(Err(why));
     }
+
     Ok(())
 }
 
@@ -195,6 +209,7 @@ fn is_plain_preflight(
         .fallbacks()
         .map(|fallback| &*fallback.route)
         .chain([route]);
+
     cors::preflight_method(parts).is_some()
         && served.all(|live| live.route.request.method_for(&parts.method) == Method::OPTIONS)
         && !METHOD_OVERRIDES
@@ -229,6 +244,7 @@ fn shown(
         check_caller(own, identity, checked).is_ok()
             && conditions::hold(own, checked, parts, identity, hooks)
     };
+
     ShownOperations {
         operations: operations.clone(),
         are_shown: route.operations.iter().map(|own| is_open(own)).collect(),
@@ -259,6 +275,7 @@ impl Named<'_> {
         let names = FieldNames::of(live, checked, &parts.method);
         for (name, value) in parameters(&checked.query) {
             let plain = name.split('[').next().unwrap_or_default();
+
             // The body may be one field of the message, and a parameter then has that field's name
             // in front.
             let is_of_message = |names: &FieldNames| {
@@ -267,6 +284,7 @@ impl Named<'_> {
                         .split('.')
                         .any(|part| operation_name::is_same_name(part, &self.field))
             };
+
             let is_field = operation_name::is_same_name(plain, &self.field)
                 || names.as_ref().is_some_and(is_of_message);
             if is_field
@@ -276,6 +294,7 @@ impl Named<'_> {
                 return Err(UnclearBody::UrlDiffers.into());
             }
         }
+
         let Some(names) = names else { return Ok(()) };
         let method = live.route.request.method_for(&parts.method);
         let has_message_in_query = method == Method::GET
@@ -283,11 +302,13 @@ impl Named<'_> {
         if has_message_in_query || self.differs_in_path(live, method, checked) {
             return Err(UnclearBody::UrlDiffers.into());
         }
+
         let field = self.field;
         let is_other_name = move |name: &str| name != &*field && names.are_same(&field, name);
         let has_other_name = hooks
             .work_on_body(body, |body| operation_name::has_member(body, is_other_name))
             .await;
+
         if has_other_name {
             Err(UnclearBody::OtherCase.into())
         } else {
@@ -309,10 +330,12 @@ impl Named<'_> {
             matches!(names, [only] if operation_name::is_same_name(only, &self.field))
                 .then(|| self.value.clone())
         };
+
         let mut transcoders = live
             .sides()
             .iter()
             .filter_map(|to| to.service.methods.as_ref()?.transcoder());
+
         path.is_some_and(|path| {
             transcoders.any(|transcoder| {
                 !matches!(transcoder.with_fields(method, &path, of_body), Ok(None))
@@ -343,6 +366,7 @@ fn check_caller(
 ) -> Result<(), Rejection> {
     let (route, client_ip) = (&operation.route, checked.origin.client_ip);
     limits::check_network(&route.networks, client_ip)?;
+
     let is_asked = route
         .providers
         .iter()
@@ -352,6 +376,7 @@ fn check_caller(
             .exempt
             .iter()
             .any(|network| network.contains(&client_ip));
+
     match identity {
         _ if !is_asked => Ok(()),
         Some(identity) => identity
@@ -367,6 +392,7 @@ fn is_plain_json(headers: &HeaderMap) -> bool {
     let (Some(Ok(only)), None) = (types.next().map(|value| value.to_str()), types.next()) else {
         return false;
     };
+
     let mut pieces = only
         .split(';')
         .map(|piece| piece.trim().to_ascii_lowercase());

@@ -87,11 +87,13 @@ fn decide(
     if hooks.ask_service_load(service, importance, caller_hash(request)) == Verdict::Pass {
         return Ok(());
     }
+
     let is_enforced = service
         .service
         .overload
         .is_some_and(|policy| policy.mode == LimitMode::Enforce);
     hooks.overload_refused(service, importance, is_enforced);
+
     if is_enforced {
         Err(Rejection::Overloaded {
             importance,

@@ -52,6 +52,7 @@ fn admit_under(
         return Ok(());
     }
     connection.environment.pressure.count_refused_request();
+
     // Connections may be what fills the memory, and callers that try again would keep them open for
     // ever.
     if pressure.memory >= PressureStep::NORMAL && importance >= Importance::Normal {
@@ -61,5 +62,6 @@ fn admit_under(
             connection.timer.request_shutdown()
         }
     }
+
     Err(Rejection::NodeOverloaded(retry_after(world.random_u64())))
 }

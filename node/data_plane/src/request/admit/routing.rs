@@ -42,6 +42,7 @@ pub(in crate::request) fn find_route<'a>(
         snapshot,
         ..
     } = arrival;
+
     let routing = checked.routing_request(
         snapshot.routing_table(),
         connection.listener,
@@ -49,6 +50,7 @@ pub(in crate::request) fn find_route<'a>(
         &parts.headers,
     );
     let mut found = None;
+
     // A preflight is sent with `OPTIONS` and names the method that it asks about.
     if let Some(method) = cors::preflight_method(parts) {
         let candidate = hooks.find_route(
@@ -58,6 +60,7 @@ pub(in crate::request) fn find_route<'a>(
                 ..routing
             },
         );
+
         if let Some(route) = candidate.filter(|route| route.cors.is_some()) {
             let live = &*kept.insert(snapshot.live_route(route).clone());
             let cors = live
@@ -65,6 +68,7 @@ pub(in crate::request) fn find_route<'a>(
                 .cors
                 .as_deref()
                 .expect("it is the route that was found");
+
             hooks.route_found(live, &parts.headers);
             hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest {
                 route: Some(route),
@@ -72,12 +76,15 @@ pub(in crate::request) fn find_route<'a>(
                 parts,
                 arrival,
             });
+
             limits::check_network(&route.networks, checked.origin.client_ip)?;
             return Err(EarlyAnswer::Preflight { cors, method });
         }
+
         found = candidate
             .filter(|route| cors::forwards_preflight(route, snapshot.routing_table(), &routing));
     }
+
     let Some(route) = found.or_else(|| hooks.find_route(snapshot.routing_table(), &routing)) else {
         hooks.offer_to_sample(SampleSlot::NO_ROUTE, || RoutedRequest {
             route: None,
@@ -85,13 +92,16 @@ pub(in crate::request) fn find_route<'a>(
             parts,
             arrival,
         });
+
         if !routing.explicit_listener_only || connection.listener.redirect.is_none() {
             bans::check(checked, None, hooks)?;
             return Err(Rejection::NoRoute.into());
         }
+
         let (status, location) = redirect::to_https(connection.listener, checked)?;
         return Err(EarlyAnswer::RedirectToHttps { status, location });
     };
+
     let live = &*kept.insert(snapshot.live_route(route).clone());
     hooks.route_found(live, &parts.headers);
     hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest {
@@ -100,16 +110,19 @@ pub(in crate::request) fn find_route<'a>(
         parts,
         arrival,
     });
+
     if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &routing)
     {
         return Err(Rejection::Closed.into());
     }
+
     if snapshot.has_operations_at_fixed_path {
         final_slash::check(route, checked, parts, arrival)?;
     }
     if live.names_added_header {
         checked.write_origin(&mut parts.headers);
     }
+
     Ok(live)
 }
 
@@ -129,6 +142,7 @@ pub(in crate::request) fn find_again<'t>(
             &mut (),
         )
     });
+
     asked_about
         .filter(|route| route.cors.is_some() || cors::forwards_preflight(route, table, routing))
         .or_else(|| table.find(routing, &mut ()))
@@ -146,6 +160,7 @@ pub(in crate::request) fn choose_version<'a>(
     let Some(versions) = &live.route.versions else {
         return Ok(live);
     };
+
     let asked = VersionRequest {
         path: &checked.path.text,
         query: &checked.query,
@@ -157,6 +172,7 @@ pub(in crate::request) fn choose_version<'a>(
     if versions.api.versions[index].has_ended(hooks.wall_time()) {
         return Err(Rejection::VersionEnded);
     }
+
     Ok(&live.versions[index])
 }
 
@@ -175,11 +191,13 @@ pub(in crate::request) fn choose_operation<'a>(
     let Some(position) = find_operation(operations, &live.route, &checked.path, parts)? else {
         return Ok(live);
     };
+
     hooks.route_found(&live.operations[position], &parts.headers);
     limits::check_network(
         &live.operations[position].route.networks,
         checked.origin.client_ip,
     )?;
+
     Ok(&live.operations[position])
 }
 
@@ -198,24 +216,28 @@ pub(in crate::request) fn find_operation(
     } else {
         Cow::Borrowed(&*path.text)
     };
+
     let find_at = |method: &Method, path: &str| {
         let method = if document.is_of_service {
             route.request.method_for(method)
         } else {
             method
         };
+
         let index = document
             .used
             .document
             .find(method, document.below_base(path).ok_or(Vec::new())?)?;
         operations.position(index).ok_or(Vec::new())
     };
+
     let find = |method: &Method| find_at(method, &path);
     let is_stricter = |position: &usize| {
         !route
             .protection()
             .is_at_least_as_strict_as(operations.routes[*position].protection())
     };
+
     match find(&parts.method) {
         Ok(position) => Ok(Some(position)),
         // The endpoint may ignore a final slash.
@@ -246,6 +268,7 @@ pub(in crate::request) fn check_route<'a>(
     if checked.head.was_forwarded() && live.loop_marks.are_in(&parts.headers, &listener.name) {
         return Err(Rejection::Loop);
     }
+
     if checked.path.double_slash
         && route.double_slash
         && matches!(live.action, LiveAction::Forward(_))
@@ -267,6 +290,7 @@ pub(in crate::request) fn check_route<'a>(
             hooks.head_checked(checked);
         }
     }
+
     check_spelling(&checked.path, route)?;
     limits::check_network(&route.networks, checked.origin.client_ip)
 }
@@ -287,5 +311,6 @@ pub(in crate::request) fn check_spelling(
     if path.double_escape && !route.double_escape {
         return Err(Rejection::Path(PathRefusal::DoubleEscape));
     }
+
     Ok(())
 }

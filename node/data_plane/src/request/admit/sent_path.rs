@@ -68,6 +68,7 @@ fn decide(
     if sent == "*" || request_target::is_plain(sent) {
         return Ok(None);
     }
+
     let path_error = checked
         .set_aside
         .as_ref()
@@ -77,11 +78,13 @@ fn decide(
     {
         return Err(Rejection::Path(PathRefusal::Judged(error)));
     }
+
     if route.refuses_above_root
         && PathReadings::of(sent).is_some_and(|readings| readings.leaves_root)
     {
         return Err(Rejection::Path(PathRefusal::LeavesRoute));
     }
+
     let passes_as_sent = match &route.request.path {
         Some(PathRewrite::To(_)) => false,
         // The service that judges is shown the normal form, so the endpoint must not be able to
@@ -93,6 +96,7 @@ fn decide(
         }
         Some(PathRewrite::StripPrefix(_)) | None => true,
     };
+
     let prefix = stripped_prefix(route, checked);
     let text = passes_as_sent
         .then(|| without_prefix(sent.as_bytes(), prefix, route))
@@ -109,6 +113,7 @@ fn decide(
         .as_deref()
         .or_else(|| checked.path.strip_prefix(prefix))
         .unwrap_or(&checked.path.text);
+
     let request = ReadRequest {
         live,
         checked,
@@ -121,12 +126,14 @@ fn decide(
     } else {
         request.check_readings(rest)?
     };
+
     let raw = match parts.extensions.get::<RawTarget>() {
         Some(raw) if text.is_some() => raw
             .path()
             .and_then(|path| without_prefix(path, prefix, route)),
         _ => None,
     };
+
     Ok(Some(Box::new(SentPath {
         text,
         raw: raw.map(Into::into),
@@ -159,6 +166,7 @@ fn without_prefix(path: &[u8], prefix: &str, route: &Route) -> Option<Vec<u8>> {
     } else {
         request_target::merge_slashes(path)
     };
+
     let slashes = path
         .iter()
         .enumerate()
@@ -191,12 +199,14 @@ impl ReadRequest<'_> {
             has_expressions,
             ..
         } = self.live;
+
         let snapshot = self.arrival.snapshot;
         let has_rules = *has_expressions
             || version.is_some()
             || route.operation.is_some()
             || route.operations.is_some()
             || route.service_document().is_some();
+
         let may_leave = start.may_climb && self.is_confined();
         if has_rules
             || may_leave
@@ -205,6 +215,7 @@ impl ReadRequest<'_> {
         {
             return false;
         }
+
         !snapshot.routing_table().depends_on_rest(
             self.checked.head.host(),
             &[self.prefix, &start.prefix].concat(),
@@ -227,6 +238,7 @@ impl ReadRequest<'_> {
             .limits
             .iter()
             .flat_map(|limit| limit.key.iter());
+
         parts.filter_map(|part| {
             if let KeyPart::Path(name) = part {
                 Some(&**name)
@@ -244,11 +256,13 @@ impl ReadRequest<'_> {
         if readings.leaves_root && self.is_confined() {
             return Err(Rejection::Path(PathRefusal::LeavesRoute));
         }
+
         if !self.are_of_one_service_operation(&readings) {
             return Err(Rejection::Path(PathRefusal::OtherReading(
                 "an endpoint may read the path as that of another operation".into(),
             )));
         }
+
         let is_prefix_alone = self.checked.path.match_text() == self.prefix;
         let whole = |rest: &String| {
             if is_prefix_alone && rest == "/" {
@@ -257,6 +271,7 @@ impl ReadRequest<'_> {
                 [self.prefix, rest].concat()
             }
         };
+
         let readings: Vec<String> = readings.all.iter().map(whole).collect();
         for reading in readings.iter() {
             if let Some(other) = self.other_rule(reading)? {
@@ -267,6 +282,7 @@ impl ReadRequest<'_> {
                 return Err(Rejection::Path(PathRefusal::OtherReading(why.into())));
             }
         }
+
         Ok(readings)
     }
 
@@ -280,6 +296,7 @@ impl ReadRequest<'_> {
         else {
             return true;
         };
+
         let operation = |reading: &String| {
             let whole = [self.prefix, reading].concat();
             let path = NormalPath::of_reading(&whole);
@@ -293,6 +310,7 @@ impl ReadRequest<'_> {
                 )
                 .ok()
         };
+
         readings
             .all
             .windows(2)
@@ -310,6 +328,7 @@ impl ReadRequest<'_> {
             arrival,
             ..
         } = *self;
+
         let snapshot = arrival.snapshot;
         let table = snapshot.routing_table();
         let own = checked.routing_request(
@@ -318,6 +337,7 @@ impl ReadRequest<'_> {
             &parts.method,
             &parts.headers,
         );
+
         let asked = RoutingRequest {
             path: reading,
             ..own
@@ -331,11 +351,13 @@ impl ReadRequest<'_> {
                 |other| format!("belongs to route `{}`", other.id),
             )));
         };
+
         if snapshot.closed.are_possible()
             && snapshot.closed.refuse(&snapshot.gateway, route, &asked)
         {
             return Err(Rejection::Closed);
         }
+
         if let Some(versions) = &route.versions {
             let asked = VersionRequest {
                 path: reading,
@@ -347,6 +369,7 @@ impl ReadRequest<'_> {
             };
             route = &versions.routes[index];
         }
+
         if let Some(operations) = &route.operations {
             match routing::find_operation(
                 operations,
@@ -360,6 +383,7 @@ impl ReadRequest<'_> {
                 Err(_) => return Ok(Some("is not an operation of the OpenAPI document".into())),
             }
         }
+
         if route.id
             != *live
                 .route
@@ -368,6 +392,7 @@ impl ReadRequest<'_> {
         {
             return Ok(Some(format!("belongs to `{}`", route.id)));
         }
+
         // Captures are read by the match that the request has met.
         let has_captures =
             live.has_expressions && live.route.matcher.path.capture_names().next().is_some();
@@ -377,9 +402,11 @@ impl ReadRequest<'_> {
                 route.matcher.match_text
             )));
         }
+
         let differs = |name: &&str| {
             capture(route, reading, name) != capture(&live.route, checked.path.match_text(), name)
         };
+
         Ok(self
             .counted_captures()
             .find(differs)

@@ -87,6 +87,7 @@ fn take_all(
             }
         }
     }
+
     Ok(HeldSlots(Some(Box::new(held))))
 }
 
@@ -102,6 +103,7 @@ impl HeldSlots {
                     .count_decision(held.key, true);
             }
         }
+
         std::mem::take(self)
     }
 }

@@ -59,6 +59,7 @@ pub(in crate::request) fn check_head(
     let Some(head) = checked else {
         return Err(refusal);
     };
+
     aside.get_or_insert_default().refusal = Some(refusal);
     Ok(head)
 }
@@ -112,6 +113,7 @@ pub(in crate::request) fn require_route(
     else {
         return Ok(());
     };
+
     let Arrival {
         connection,
         snapshot,
@@ -120,16 +122,19 @@ pub(in crate::request) fn require_route(
     let table = snapshot.routing_table();
     let routing =
         checked.routing_request(table, connection.listener, &parts.method, &parts.headers);
+
     let is_transparent = |method| {
         table
             .find(&RoutingRequest { method, ..routing }, &mut ())
             .is_some_and(|route| route.transparent)
     };
+
     let is_page =
         ListenerPath::of(checked, connection.listener, &snapshot.gateway.tokens).is_some();
     let asked_about = cors::preflight_method(parts);
     let is_taken = !is_page
         && (is_transparent(&parts.method) || asked_about.as_ref().is_some_and(is_transparent));
+
     if is_taken {
         Ok(())
     } else {
@@ -155,6 +160,7 @@ pub(in crate::request) fn begin(
     {
         return give_back(live, checked, parts, arrival, hooks);
     }
+
     Ok(())
 }
 
@@ -176,26 +182,31 @@ fn give_back(
     } else if checked.head.offers_other_upgrade() {
         hooks.something_dropped(hints::of_dropped_upgrade());
     }
+
     if checked.head.has_underscores() {
         let is_dropped = |name: &HeaderName| {
             !name.as_str().contains('_')
                 && !route.named_headers.contains(name)
                 && imitates(name, live, checked.head.host(), arrival)
         };
+
         if let Some((name, _)) =
             head_checks::take_underscored(&mut parts.headers, |name, _, _| is_dropped(name)).first()
         {
             hooks.something_dropped(hints::of_dropped_header(name, true, route));
         }
     }
+
     let Some(aside) = &mut checked.set_aside else {
         return Ok(());
     };
+
     if let Some(refusal) = aside.refusal.take()
         && !route.transparent
     {
         return Err(refusal);
     }
+
     let is_kept = route.underscores_at(listener) == UnderscoreRule::Keep;
     let mut first_dropped = None;
     for (name, value) in std::mem::take(&mut aside.underscored) {
@@ -206,9 +217,11 @@ fn give_back(
             first_dropped.get_or_insert((name, imitates));
         }
     }
+
     if let Some((name, imitates)) = first_dropped {
         hooks.something_dropped(hints::of_dropped_header(&name, imitates, route));
     }
+
     Ok(())
 }
 

@@ -56,6 +56,7 @@ pub(in crate::request) async fn answer(
     )
     .await?;
     context.has_unread_body = body.is_none();
+
     let account =
         account_of(admitted, context).ok_or(Rejection::Account(AccountRefusal::NoSubject))?;
     let below = admitted
@@ -65,6 +66,7 @@ pub(in crate::request) async fn answer(
         .split('/')
         .filter(|it| !it.is_empty())
         .skip(policy.path.matches('/').count());
+
     let change = change_of(&parts.method, &below.collect::<Vec<_>>(), body.as_deref())
         .map_err(Rejection::Account)?;
     if change.is_some()
@@ -76,6 +78,7 @@ pub(in crate::request) async fn answer(
     {
         return Err(Rejection::Operation(OperationRefusal::ForeignOrigin));
     }
+
     let done = match change {
         Some(change) => Some(apply(change, account.clone(), policy.clone(), context).await),
         None => None,
@@ -86,6 +89,7 @@ pub(in crate::request) async fn answer(
         .get(header::ACCEPT)
         .and_then(|it| it.to_str().ok())
         .is_some_and(|it| it.contains("text/html"));
+
     let as_json = |content: Value| {
         listener_paths::page_response(
             format!("{content:#}\n").into(),
@@ -93,11 +97,13 @@ pub(in crate::request) async fn answer(
             &parts.method,
         )
     };
+
     let status = match &done {
         Some(Ok(CreatedApiKey { key: Some(_), .. })) => StatusCode::CREATED,
         Some(Err(why)) => Rejection::Account(*why).status(),
         Some(Ok(_)) | None => StatusCode::OK,
     };
+
     let mut response = match done {
         done if wants_page => {
             // A new key is shown only once, so it must not be lost with the overview.
@@ -107,11 +113,13 @@ pub(in crate::request) async fn answer(
                 .map_or(overview.as_ref().err(), |done| done.as_ref().err())
                 .copied()
                 .map(Rejection::Account);
+
             if let Some(why) = &refusal {
                 context
                     .report
                     .set_rejection(why, &context.connection.settings.listener);
             }
+
             let content = page::content(policy, &account.owner, done.as_ref(), overview.as_ref());
             plain_page(
                 refusal.map_or(status, |why| why.status()),
@@ -126,6 +134,7 @@ pub(in crate::request) async fn answer(
             if let Some(key) = key {
                 content["key"] = key.into();
             }
+
             let mut response = as_json(content);
             *response.status_mut() = status;
             response
@@ -136,10 +145,12 @@ pub(in crate::request) async fn answer(
                 .map_err(Rejection::Account)?,
         ),
     };
+
     response.headers_mut().insert(
         header::CACHE_CONTROL,
         HeaderValue::from_static("private, no-store, no-transform"),
     );
+
     Ok(response)
 }
 
@@ -204,6 +215,7 @@ async fn apply(
         if done.changed.is_empty() {
             return Ok(done.reply);
         }
+
         let (event, what) = match change {
             AccountChange::Create { .. } => ("created", format!("POST {}/keys", policy.path)),
             AccountChange::Rotate { id } => {
@@ -213,16 +225,19 @@ async fn apply(
                 ("revoked", format!("DELETE {}/keys/{id}", policy.path))
             }
         };
+
         environment
             .telemetry
             .metrics
             .counter(&ACCOUNT_CHANGES, &[event])
             .add(1);
+
         let made = done
             .reply
             .key
             .is_some()
             .then(|| format!("/v1/apikeys/{}", done.reply.api_key.id));
+
         let status = if made.is_some() { 201 } else { 200 };
         let event = AuditEvent {
             who: account.client,
@@ -237,9 +252,11 @@ async fn apply(
             &environment.telemetry.access_log,
             event,
         ));
+
         if let Some(cluster) = &environment.cluster_node {
             cluster.send_records(&done.changed);
         }
+
         Ok(done.reply)
     })
     .await
@@ -275,12 +292,14 @@ async fn overview(
         own.keys(environment.pages.records())
     })
     .await?;
+
     let environment = &context.connection.environment;
     let parsed = |page: bytes::Bytes| serde_json::from_slice::<Value>(&page).unwrap_or_default();
     let (valid, ended): (Vec<_>, Vec<_>) = keys
         .iter()
         .partition(|(_, report)| report.state == "active");
     let (mut plan, mut limits, mut usage) = (policy.plan.clone(), json!([]), Value::Null);
+
     if let Some((key, _)) = valid.first().copied().or(keys.first()) {
         plan = key.identity().plan();
         let routes = context.snapshot.all_routes().filter(|live| {
@@ -288,6 +307,7 @@ async fn overview(
                 .iter()
                 .any(|it| it.provider.method.is_api_key())
         });
+
         let counted = listener_paths::caller_limits(
             environment,
             routes.map(|live| &**live),
@@ -298,6 +318,7 @@ async fn overview(
         limits =
             parsed(listener_paths::limits(environment, counted, key.identity()).await)["limits"]
                 .take();
+
         usage = environment
             .pages
             .usage
@@ -306,6 +327,7 @@ async fn overview(
             .map(parsed)
             .unwrap_or_default();
     }
+
     let valid = valid.iter().map(|key| {
         key_json(
             &key.1,
@@ -316,6 +338,7 @@ async fn overview(
             },
         )
     });
+
     let keys: Vec<_> = valid
         .chain(
             ended
@@ -324,6 +347,7 @@ async fn overview(
                 .map(|(_, key)| key_json(key, &key.state)),
         )
         .collect();
+
     Ok(json!({
         "client": account.client,
         "plan": plan,
@@ -345,6 +369,7 @@ fn key_json(key: &ApiKeyReport, state: &str) -> Value {
         last_used,
         ..
     } = key;
+
     json!({
         "id": id,
         "name": name,

@@ -41,6 +41,7 @@ pub(in crate::request) async fn discard(
         *body = IncomingBody::Empty;
         return;
     }
+
     // A caller that sends `Expect: 100-continue` is not told to go on, so its body is not read.
     // HTTP/2 ends this stream alone, and the connection stays open.
     let is_skippable = context.is_h1() && !parts.headers.contains_key(header::EXPECT);
@@ -53,6 +54,7 @@ async fn read_to_end(body: &mut IncomingBody) -> bool {
     if body.size_hint().lower() > DISCARDED_MAX {
         return false;
     }
+
     let reading = async {
         let mut read = 0;
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
@@ -62,8 +64,10 @@ async fn read_to_end(body: &mut IncomingBody) -> bool {
                 return false;
             }
         }
+
         true
     };
+
     tokio::time::timeout(DISCARD_TIMEOUT, reading)
         .await
         .unwrap_or(false)
@@ -86,8 +90,10 @@ pub(crate) async fn read_whole(
             }
             whole.extend_from_slice(data);
         }
+
         Ok(Some(whole.freeze()))
     };
+
     tokio::time::timeout(within, reading)
         .await
         .unwrap_or(Err(Rejection::BodyTooSlow))

@@ -73,6 +73,7 @@ pub(in crate::request) async fn respond(
     let Err(answer) = admission else {
         unreachable!("a request that is admitted is answered by its action")
     };
+
     match answer {
         EarlyAnswer::Rejected(why) => Err(why),
         EarlyAnswer::Page(page, mut checked) => {
@@ -83,6 +84,7 @@ pub(in crate::request) async fn respond(
                     .and_then(|()| pressure::admit(context, || Importance::Normal));
                 admitted.inspect_err(|_| context.has_unread_body = true)?;
             }
+
             // A limit may count by a forwarded header.
             checked.write_origin(&mut parts.headers);
             apart(|| listener_paths::serve_page(page, &checked, parts, body, context)).await

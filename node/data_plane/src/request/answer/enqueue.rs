@@ -73,6 +73,7 @@ pub(in crate::request) async fn store(
 ) -> Result<Response<ResponseBody>, Rejection> {
     let name = &queue_of(admitted).queue.name;
     context.begin_call(CallPurpose::Enqueue, name, &HeaderMap::new());
+
     let changed = parts
         .extensions
         .get::<cache::ServiceHeaders>()
@@ -83,6 +84,7 @@ pub(in crate::request) async fn store(
         Err(rejection) => rejection.code().as_str(),
     };
     context.end_call(name, outcome, stored.is_err());
+
     stored.inspect_err(|_| forward.return_headers(parts))
 }
 
@@ -124,6 +126,7 @@ async fn store_request(
             format!("{}\n", serde_json::json!({ "challenge": challenge })),
         ));
     }
+
     let environment = &context.connection.environment;
     let id = message.envelope.id;
     let queue = environment.queues.get_or_add(&enqueue.queue.name);
@@ -133,11 +136,13 @@ async fn store_request(
             .as_ref()
             .map(|path| status_page::open(path, id, &queue, admitted, context))
     };
+
     let page = open_page(id);
     message.headers.extend(
         page.as_ref()
             .map(|_| (X_SHOAL_HAS_PAGE, HeaderValue::from_static("1"))),
     );
+
     let stored = store_message(
         (message, former),
         group.as_deref(),
@@ -146,12 +151,14 @@ async fn store_request(
         environment,
     )
     .await;
+
     match stored {
         Ok(Stored::Now) => queue.count("stored", 1),
         Ok(Stored::Earlier(_)) => queue.count("repeated", 1),
         Err(QueueRefusal::TooLarge | QueueRefusal::IdTaken) => {}
         Err(_) => queue.count("refused", 1),
     }
+
     Ok(match stored.map_err(Rejection::Queue)? {
         Stored::Earlier(earlier) => accepted(
             earlier,
@@ -220,6 +227,7 @@ pub(in crate::request) async fn store_message(
             }
         }
     };
+
     tokio::time::timeout(config.wait, storing)
         .await
         .unwrap_or(Err(QueueRefusal::Unconfirmed))
@@ -241,16 +249,19 @@ async fn message_of(
         )
         .into());
     }
+
     let size_max = route
         .max_body
         .map_or(u64::MAX, |size| size.0)
         .min(WHOLE_BODY_MAX);
+
     // A body that the route has changed may be larger than `max_body`.
     let size_max = if route.request.body.is_empty() {
         size_max
     } else {
         WHOLE_BODY_MAX
     };
+
     let body = bodies::read_request(
         &mut forward.request,
         size_max as usize,
@@ -258,6 +269,7 @@ async fn message_of(
         context,
     )
     .await?;
+
     let request = &forward.request;
     let key = message_key::of(
         (forward, forward.sent_body().unwrap_or(&body)),
@@ -265,12 +277,14 @@ async fn message_of(
         admitted,
         context,
     );
+
     let random = || {
         MessageId(
             u128::from(context.world().random_u64()) << 64
                 | u128::from(context.world().random_u64()),
         )
     };
+
     let keys =
         admitted
             .checked
@@ -279,6 +293,7 @@ async fn message_of(
     for part in enqueue.group.iter() {
         keys.read_part(part, &mut |value| group = Some(value.to_vec()));
     }
+
     let envelope = Envelope {
         id: key.as_ref().map_or_else(random, |key| key.id),
         stored: context.wall_time(),
@@ -290,6 +305,7 @@ async fn message_of(
         affinity: forward.to.affinity.key().and_then(NonZeroU64::new),
         fingerprint: key.as_ref().map(|key| key.fingerprint),
     };
+
     let mut headers = kept_headers(&request.headers, enqueue, changed, admitted, context);
     for (name, value) in request
         .identity
@@ -298,6 +314,7 @@ async fn message_of(
     {
         headers.append(name, value.clone());
     }
+
     headers.extend(cache::Write::note(admitted, context).map(|note| (cache::X_SHOAL_PURGE, note)));
     let method = request.method.clone();
     let target = request.path.clone();
@@ -346,6 +363,7 @@ fn kept_headers(
                 .chain(&edits.add)
                 .any(|(set, _)| set == name)
     };
+
     let is_credential = |name: &HeaderName| {
         Enqueue::is_credential(name)
             || gateway
@@ -353,12 +371,14 @@ fn kept_headers(
                 .iter()
                 .any(|provider| !provider.is_webhook() && provider.header == name)
     };
+
     let kept = all
         .iter()
         .filter(|(name, value)| is_named(name) && !is_credential(name) && !value.is_sensitive());
     let mut headers: HeaderMap = kept
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
+
     if !live.names_added_header {
         let added = context.added_headers(&admitted.checked);
         if let Some(host) = &added.host {
@@ -366,6 +386,7 @@ fn kept_headers(
         }
         added.insert_into(&mut headers);
     }
+
     headers
 }
 
@@ -381,14 +402,17 @@ fn accepted(
     } else {
         response
     };
+
     let response = if enqueue.is_on_request {
         response.header("preference-applied", "respond-async")
     } else {
         response
     };
+
     let response = page.into_iter().fold(response, |response, path| {
         response.header(header::LOCATION, path)
     });
+
     match enqueue.status == StatusCode::OK.as_u16() {
         // Slack would show a body to the person who has typed a command.
         true => with_body(response, String::new()),
@@ -408,6 +432,7 @@ fn with_body(response: http::response::Builder, json: String) -> Response<Respon
             HeaderValue::from_static("application/json"),
         )
     };
+
     response
         .header(header::CONTENT_LENGTH, json.len())
         .body(ResponseBody::whole(json.into()))
@@ -433,6 +458,7 @@ mod tests {
                     .collect(),
             )
         };
+
         for values in [
             &["respond-async"][..],
             &["wait=10, Respond-Async"],
@@ -441,6 +467,7 @@ mod tests {
         ] {
             assert!(prefers(values), "{values:?}");
         }
+
         for values in [
             &[][..],
             &["respond-asynchronously"],

@@ -61,6 +61,7 @@ pub(in crate::request) async fn try_first(
     let (PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward)) = action else {
         return Ok(());
     };
+
     let is_refused = !is_read(&parts.method)
         && admitted
             .live_route
@@ -71,6 +72,7 @@ pub(in crate::request) async fn try_first(
     let is_plain_read = is_read(&parts.method)
         && forward.request.upgrade.is_none()
         && matches!(forward.request.body, AttemptBody::Empty);
+
     // No file has a path that only a transparent route takes.
     let is_odd = admitted
         .checked
@@ -80,6 +82,7 @@ pub(in crate::request) async fn try_first(
     if is_odd || !is_plain_read && !is_refused {
         return Ok(());
     }
+
     let found = respond(
         admitted,
         (&forward.request.headers, forward.sent_headers()),
@@ -87,6 +90,7 @@ pub(in crate::request) async fn try_first(
         context,
     )
     .await;
+
     match found.and_then(|response| {
         if is_refused {
             Err(Rejection::File(FileRefusal::Method))
@@ -101,6 +105,7 @@ pub(in crate::request) async fn try_first(
             return Err(why);
         }
     }
+
     Ok(())
 }
 
@@ -138,6 +143,7 @@ async fn respond(
         .files
         .as_ref()
         .is_some_and(|files| files.precompressed);
+
     let search = FileSearch {
         codings: if is_precompressed {
             compression::accepted_codings(asked)
@@ -165,6 +171,7 @@ async fn respond(
         now: context.started(),
         wall: unix_time(context.wall_time()),
     };
+
     let found = match search.find_cached() {
         Some(found) => found,
         None => {
@@ -177,6 +184,7 @@ async fn respond(
                 .unwrap_or(Err(FileRefusal::Unreadable))
         }
     };
+
     match found.map_err(Rejection::File)? {
         Found::Directory => {
             let location = redirect::location_header(
@@ -195,19 +203,23 @@ async fn respond(
                 as_served::may_serve(route, path, checked, routes, sent)
                     && conditions::hold_for_path(admitted, path, parts, context)
             };
+
             if !as_served::paths_of_file(route, checked.path.match_text(), &added)
                 .iter()
                 .all(is_admitted)
             {
                 return Err(Rejection::File(FileRefusal::Missing));
             }
+
             let mut response = file_response(file, asked, context)?;
             for (name, value) in route.files.iter().flat_map(|files| &files.headers) {
                 response.headers_mut().insert(name, value.clone());
             }
+
             if is_precompressed {
                 compression::add_vary(response.headers_mut());
             }
+
             Ok(response)
         }
     }
@@ -226,10 +238,12 @@ fn file_response(
     if has_changed(asked, &headers) {
         return Err(Rejection::File(FileRefusal::Changed));
     }
+
     // A page names the other files, so browsers must not guess how long it stays as it is.
     if open.content_type.starts_with("text/html") {
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     }
+
     let length = open.checked.stamp.length;
     let is_head = context.method() == Method::HEAD;
     let (status, part) = match Conditions::of(asked).select(
@@ -250,26 +264,31 @@ fn file_response(
                 header::CONTENT_RANGE,
                 range.try_into().expect("numbers are a value"),
             );
+
             (
                 StatusCode::PARTIAL_CONTENT,
                 part.start as u64..part.end as u64,
             )
         }
     };
+
     if status != StatusCode::NOT_MODIFIED {
         headers.insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static(open.content_type),
         );
+
         headers.extend(open.coding.map(|coding| {
             (
                 header::CONTENT_ENCODING,
                 HeaderValue::from_static(coding.name()),
             )
         }));
+
         headers.insert(header::CONTENT_LENGTH, (part.end - part.start).into());
         headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     }
+
     let mut response = Response::new(match &open.checked.content {
         _ if is_head || part.is_empty() => ResponseBody::whole(Bytes::new()),
         Some(whole) => ResponseBody::whole(whole.slice(part.start as usize..part.end as usize)),
@@ -280,6 +299,7 @@ fn file_response(
         }
     });
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
+
     Ok(response)
 }
 
@@ -295,6 +315,7 @@ fn has_changed(asked: &HeaderMap, own: &HeaderMap) -> bool {
             tag.trim_ascii() == b"*" || tag.trim_ascii() == own[header::ETAG].as_bytes()
         });
     }
+
     let date = |value: Option<&HeaderValue>| httpdate::parse_http_date(value?.to_str().ok()?).ok();
     date(asked.get(header::IF_UNMODIFIED_SINCE))
         .is_some_and(|held| date(own.get(header::LAST_MODIFIED)) > Some(held))

@@ -141,6 +141,7 @@ impl ListenerPath {
         if let Some(page) = TokenPath::of(path, listener, tokens) {
             return Some(Self::Token(page));
         }
+
         let (page, serves) = match path {
             "/livez" => (Self::Health(HealthProbe::Live), listener.serve_health),
             "/readyz" => (Self::Health(HealthProbe::Ready), listener.serve_health),
@@ -156,6 +157,7 @@ impl ListenerPath {
                 is_challenge(request, listener.challenged_names.as_ref()?),
             ),
         };
+
         serves.then_some(page)
     }
 
@@ -187,6 +189,7 @@ pub(in crate::request) async fn serve_page(
         | ListenerPath::EnvoyLimits
         | ListenerPath::Resource => Unrouted::OwnPage,
     };
+
     let response = match page {
         ListenerPath::Token(page) => {
             token_response(page, &environment, checked, parts, body, context).await?
@@ -207,6 +210,7 @@ pub(in crate::request) async fn serve_page(
                 "application/json",
                 &parts.method,
             );
+
             for name in [
                 header::ACCESS_CONTROL_ALLOW_ORIGIN,
                 header::ACCESS_CONTROL_ALLOW_HEADERS,
@@ -215,6 +219,7 @@ pub(in crate::request) async fn serve_page(
                     .headers_mut()
                     .insert(name, HeaderValue::from_static("*"));
             }
+
             response
         }
         ListenerPath::Challenge => {
@@ -257,6 +262,7 @@ pub(in crate::request) async fn serve_page(
                     limits(&environment, counted, &identity).await
                 }
             };
+
             let mut response = page_response(shown, "application/json", &parts.method);
             response.headers_mut().insert(
                 header::CACHE_CONTROL,
@@ -265,6 +271,7 @@ pub(in crate::request) async fn serve_page(
             response
         }
     };
+
     Ok(own_answer(response, context))
 }
 
@@ -309,6 +316,7 @@ async fn token_response(
         form = read_whole(body, token_service::BODY_MAX, listener.bounds.body_idle).await?;
         context.has_unread_body = form.is_none();
     }
+
     let host = checked
         .origin
         .host
@@ -316,6 +324,7 @@ async fn token_response(
         .or(checked.head.authority.as_ref())
         .and_then(|host| host.to_str().ok())
         .unwrap_or_default();
+
     let request = TokenRequest {
         method: &parts.method,
         headers: &parts.headers,
@@ -330,6 +339,7 @@ async fn token_response(
                 .all(|address| address.ip().is_loopback()),
         caller: OnceLock::new(),
     };
+
     let snapshot = context.snapshot.clone();
     let (response, error) = token_service::respond(
         page,
@@ -343,8 +353,10 @@ async fn token_response(
     if let Some(identity) = request.caller.into_inner() {
         context.caller_identified(&identity, false);
     }
+
     head.headers
         .insert(header::CONTENT_LENGTH, body.len().into());
+
     Ok(Response::from_parts(
         head,
         ResponseBody::whole(if parts.method == Method::HEAD {
@@ -367,6 +379,7 @@ fn health_response(is_healthy: bool, method: &Method) -> Response<ResponseBody> 
     } else {
         StatusCode::SERVICE_UNAVAILABLE
     };
+
     response
 }
 
@@ -376,6 +389,7 @@ pub(super) fn page_response(
     method: &Method,
 ) -> Response<ResponseBody> {
     let length = body.len();
+
     // On HTTP/2, nothing else removes the body of a response to `HEAD`.
     let mut response = Response::new(ResponseBody::whole(if method == Method::HEAD {
         Bytes::new()
@@ -446,14 +460,17 @@ fn caller(
             challenges: vec![provider.challenge.clone()],
         })
     };
+
     let caller = identify::identify_by_any(snapshot.route_providers(), parts, checked, context);
     bans::check(checked, caller.identity(), context)?;
+
     let identified = match caller {
         Identification::Decided(identified) => identified?,
         // The page is for those who call routes: what such a call takes to find out is remembered
         // then.
         Identification::Pending(_) => None,
     };
+
     identified.ok_or_else(no_credentials)
 }
 
@@ -469,9 +486,11 @@ async fn own_usage(
     ) {
         return Err(Rejection::Forbidden(AccessDenial::Claim));
     }
+
     let month = request_target::query_values(&checked.query, "month")
         .next()
         .unwrap_or_else(|| b"this".into());
+
     environment
         .pages
         .usage
@@ -512,6 +531,7 @@ pub(super) fn caller_limits<'r>(
             ));
         }
     }
+
     found
 }
 
@@ -529,6 +549,7 @@ pub(super) async fn limits(
     if let Some(shown) = environment.pages.limit_status_cache.get(&caller, now) {
         return shown;
     }
+
     let mut limits = Vec::with_capacity(found.len());
     for CallerLimit {
         name,
@@ -551,6 +572,7 @@ pub(super) async fn limits(
         } else {
             seconds_rounded_up(reset)
         };
+
         limits.push(json!({
             "name": name,
             "allows": allows,
@@ -560,6 +582,7 @@ pub(super) async fn limits(
             "reset_s": reset_s,
         }));
     }
+
     let shown = Bytes::from(format!(
         "{:#}\n",
         json!({ "client": identity.client.name, "limits": limits })
@@ -568,6 +591,7 @@ pub(super) async fn limits(
         .pages
         .limit_status_cache
         .insert(caller, shown.clone(), now);
+
     shown
 }
 
@@ -603,6 +627,7 @@ fn usage(
     {
         return None;
     }
+
     let counted = keys.limit_key(limited)?;
     let (remaining, reset) = if limit.concurrent.is_some() {
         (
@@ -627,6 +652,7 @@ fn usage(
         let verdict = decision.verdicts().next()?;
         (verdict.remaining(), verdict.reset())
     };
+
     let owner = if limit.scope == LimitScope::Cluster {
         environment
             .pages
@@ -635,12 +661,14 @@ fn usage(
     } else {
         None
     };
+
     let usage = KeyUsageReport {
         is_quota: limit.quota.is_some(),
         burst: limited.policy.burst(),
         remaining,
         owner,
     };
+
     Some(CallerLimit {
         name: limit.name.to_string(),
         allows: limit.rate_text(),

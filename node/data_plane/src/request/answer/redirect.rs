@@ -18,11 +18,13 @@ pub(crate) fn location(
         .scheme
         .as_deref()
         .unwrap_or(checked.origin.scheme.as_str());
+
     let host = redirect.host.as_deref().unwrap_or(checked.head.host());
     let path = match &redirect.path {
         Some(template) => render_target(template, route, &checked.path.text)?,
         None => checked.path.text.clone().into_owned(),
     };
+
     if host.is_empty() {
         // Without a host, only a redirect to another path is possible.
         if redirect.scheme.is_some() || redirect.port.is_some() {
@@ -32,12 +34,14 @@ pub(crate) fn location(
         }
         return location_header(with_one_slash(&path), redirect.keep_query, checked);
     }
+
     // The caller's port is kept only if neither the host nor the scheme is replaced.
     let caller_port = if redirect.host.is_none() && redirect.scheme.is_none() {
         checked.head.port
     } else {
         None
     };
+
     location_header(
         address(scheme, host, redirect.port.or(caller_port), &path),
         redirect.keep_query,
@@ -58,6 +62,7 @@ fn render_target(template: &PathTemplate, route: &Route, path: &str) -> Result<S
     let Some((index, (before, after))) = with_query else {
         return render_path(template, route, path);
     };
+
     let last = (!before.is_empty()).then(|| PathTemplatePart::Literal(before.into()));
     let of_path = PathTemplate(template.0[..index].iter().cloned().chain(last).collect());
     let mut target = format!("{}?{after}", render_path(&of_path, route, path)?);
@@ -71,11 +76,13 @@ fn render_target(template: &PathTemplate, route: &Route, path: &str) -> Result<S
                     .path
                     .capture(path, name)
                     .ok_or(TargetError::Capture)?;
+
                 // A capture stays within one parameter.
                 target.push_str(&percent::encode(capture).replace("%25", "%"));
             }
         }
     }
+
     Ok(target)
 }
 
@@ -91,6 +98,7 @@ pub(crate) fn to_https(
             "there is no Host, and this address redirects by it",
         ));
     }
+
     let location = location_header(
         address(
             "https",
@@ -101,6 +109,7 @@ pub(crate) fn to_https(
         true,
         checked,
     )?;
+
     Ok((redirect.status, location))
 }
 

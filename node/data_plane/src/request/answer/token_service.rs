@@ -106,12 +106,14 @@ impl TokenPath {
         if path == JWKS_PATH {
             return Some(Self::Keys);
         }
+
         if METADATA_PATHS.contains(&path) {
             return Some(Self::Metadata);
         }
         if !listener.serve_auth {
             return None;
         }
+
         match path.strip_prefix(&*tokens.path)? {
             "" => Some(Self::Token),
             "/revoke" => Some(Self::Revoke),
@@ -157,6 +159,7 @@ pub(crate) async fn respond(
             result
         }
     };
+
     let error = result.as_ref().err().map(OAuthError::label);
     let mut response = match result {
         Ok(content) => {
@@ -169,17 +172,20 @@ pub(crate) async fn respond(
         }
         Err(error) => error.response(),
     };
+
     let headers = response.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/json"),
     );
+
     let caching = if page.takes_form() || error.is_some() {
         "no-store"
     } else {
         "public, max-age=300"
     };
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
+
     (response, error)
 }
 
@@ -192,21 +198,25 @@ async fn respond_to_form(
     if *request.method != Method::POST {
         return Err(OAuthError::method("POST"));
     }
+
     if !request.is_private {
         let text = "this address is reached without TLS, so others could read the secret: \
                     use https, and replace the secret if you have sent one";
         return Err(OAuthError::invalid_request(text));
     }
+
     if service.records.is_incomplete() {
         return Err(OAuthError::unavailable(
             "this node does not have the clients of its cluster yet",
         ));
     }
+
     if request.has_query {
         return Err(OAuthError::invalid_request(
             "send parameters in the body: proxies log query strings",
         ));
     }
+
     let form = Form::parse(request.headers, request.body.as_deref())?;
     match page {
         TokenPath::Revoke => revoke(service, config, request, &form).await,
@@ -263,6 +273,7 @@ async fn issue_to_user(
             ),
         })?;
     request.identified(&user.client, Credential::Password(user.client.name.clone()));
+
     let owner = AuthenticatedClient {
         client: user.client,
         record: user.record,
@@ -297,6 +308,7 @@ async fn issue(
         plan: owner.plan.as_deref(),
         lifetime: config.lifetime,
     };
+
     let token = service
         .records
         .keys
@@ -306,6 +318,7 @@ async fn issue(
             "this node has no key to sign tokens with yet; try again in a moment",
         )
     })?;
+
     let mut answer = json!({
         "access_token": token,
         "token_type": "Bearer",
@@ -314,6 +327,7 @@ async fn issue(
     if !scopes.is_empty() {
         answer["scope"] = json!(scopes.join(" "));
     }
+
     Ok(answer)
 }
 
@@ -322,6 +336,7 @@ fn granted_scopes(asked: Option<&str>, allowed: &[Arc<str>]) -> Result<Vec<Arc<s
     let Some(asked) = asked else {
         return Ok(allowed.to_vec());
     };
+
     let mut granted: Vec<Arc<str>> = Vec::new();
     for scope in asked.split(' ').filter(|scope| !scope.is_empty()) {
         let Some(known) = allowed.iter().find(|known| ***known == *scope) else {
@@ -330,14 +345,17 @@ fn granted_scopes(asked: Option<&str>, allowed: &[Arc<str>]) -> Result<Vec<Arc<s
             } else {
                 allowed.join(" ")
             };
+
             let text =
                 format!("this client may not have all of these scopes; it may have: {known}");
             return Err(OAuthError::new(OAuthErrorKind::InvalidScope, text));
         };
+
         if !granted.contains(known) {
             granted.push(known.clone());
         }
     }
+
     Ok(granted)
 }
 
@@ -362,6 +380,7 @@ async fn revoke(
             Err(OAuthError::no_client())
         };
     };
+
     match &client {
         Some(client) if is_tokens_client(&token, &client.client) => {}
         Some(_) => {
@@ -374,13 +393,16 @@ async fn revoke(
         None if is_tokens_client(&token, &token.client) && token.client.user().is_some() => {}
         None => return Err(OAuthError::no_client()),
     }
+
     if !service.records.keys.is_token_active(&token, wall) {
         return Ok(Value::Null);
     }
+
     let revoked = offload(&*service.world, {
         let service = service.clone();
         move || write_revocation(&service, token.id, &token.client.name)
     });
+
     revoked.await.map(|()| Value::Null)
 }
 
@@ -395,6 +417,7 @@ fn write_revocation(
             "too many tokens were revoked today; this one expires by itself",
         ));
     }
+
     let edit = RecordEdit {
         id,
         kind: RecordKind::REVOKED_TOKEN,
@@ -415,6 +438,7 @@ fn write_and_send(service: &TokenService, edit: RecordEdit) -> Result<Record, Re
     if let Some(cluster) = &service.cluster_node {
         cluster.send_records(&changed);
     }
+
     changed
         .into_iter()
         .find(|record| record.id == id)
@@ -445,10 +469,12 @@ fn introspect(
     else {
         return Ok(json!({ "active": false }));
     };
+
     let mut answer = Map::from_iter([
         ("active".to_string(), json!(true)),
         ("token_type".to_string(), json!("Bearer")),
     ]);
+
     for name in [
         "iss",
         "sub",
@@ -464,9 +490,11 @@ fn introspect(
             answer.insert(name.to_string(), value.clone());
         }
     }
+
     if token.client.user().is_some() {
         answer.insert("username".to_string(), json!(token.client.name));
     }
+
     Ok(answer.into())
 }
 
@@ -481,12 +509,14 @@ fn metadata(config: &TokensConfig, address: &str) -> Value {
         "client_secret_post",
         "private_key_jwt",
     ];
+
     let algorithms = assertion::ALGORITHMS.map(|(name, _)| name);
     let grants: &[&str] = if config.password_grant {
         &["client_credentials", "password"]
     } else {
         &["client_credentials"]
     };
+
     json!({
         "issuer": issuer,
         "token_endpoint": format!("{issuer}{}", config.path),

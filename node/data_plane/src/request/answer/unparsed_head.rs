@@ -20,11 +20,13 @@ pub(crate) fn reject_unread(
     context
         .report
         .set_rejection(&why, &caller.settings.listener);
+
     let reason = match why.detail() {
         Cow::Borrowed(reason) => reason,
         // A detail that quotes a header cannot occur here: the head was not parsed.
         Cow::Owned(_) => "the head could not be read",
     };
+
     let cause = UnreadableCause {
         status: Some(why.status()),
         code: why.code(),
@@ -36,6 +38,7 @@ pub(crate) fn reject_unread(
         cause,
         Some(context.request_id().as_str()),
     );
+
     let mut response = why.into_response(&context, false);
     context.head_ready(response.status());
     caller.timer.close_after_response();

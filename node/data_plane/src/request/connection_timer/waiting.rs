@@ -25,16 +25,19 @@ impl ConnectionTimer {
         if blocked != 0 {
             return is_old(blocked).then_some(CallerWait::Stalled);
         }
+
         let upload_read = self.upload_read.load(Relaxed);
         if upload_read != 0 && is_old(upload_read) {
             return Some(CallerWait::Stalled);
         }
+
         let mut streams = self.streams();
         if streams.count() > 0 {
             let is_stalled = streams.count_stalled(now, most) == streams.count()
                 && self.held_responses.load(Relaxed) >= active;
             return is_stalled.then_some(CallerWait::Stalled);
         }
+
         (active == 0 && is_old(self.since.load(Relaxed))).then(|| {
             if self.is_in_head() {
                 CallerWait::Stalled

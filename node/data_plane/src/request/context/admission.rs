@@ -97,6 +97,7 @@ impl AdmitHooks for RequestContext {
         if let Some(own) = RequestId::given(headers) {
             self.report.request_id = own;
         }
+
         self.connection.timer.set_write_stall(
             self.connection
                 .settings
@@ -161,6 +162,7 @@ impl AdmitHooks for RequestContext {
         let Some(chain) = connection.tls.as_ref().and_then(|tls| tls.chain.as_deref()) else {
             return false;
         };
+
         connection
             .listener
             .settings
@@ -252,6 +254,7 @@ impl AdmitHooks for RequestContext {
         } else {
             "refused"
         };
+
         // A ban in shadow mode is found again once the operation is known.
         if self
             .report
@@ -268,6 +271,7 @@ impl AdmitHooks for RequestContext {
                 .counter(&BAN_REFUSALS, &[found.name(), result])
                 .add(1);
         }
+
         Some(found)
     }
 
@@ -324,6 +328,7 @@ impl AdmitHooks for RequestContext {
                 .chain([(provider.index, identity.clone())])
                 .collect();
         }
+
         provider.metrics.count_result(identify::GRANTED);
         self.outcomes_of(provider)
             .count_success(|| self.report.path());
@@ -364,6 +369,7 @@ impl AdmitHooks for RequestContext {
                 .counter(&EXPRESSION_ERRORS, &[live.route.id.as_str(), role.key()])
                 .add(1);
         }
+
         if result.is_err() || matches!((role, result), (ExpressionUse::Require, Ok(false))) {
             let notes = self.report.rules.get_or_insert_default();
             if notes.condition.is_none() {
@@ -407,6 +413,7 @@ impl AdmitHooks for RequestContext {
         if let Some(metrics) = &service.overload_metrics {
             metrics.count_refusal(importance);
         }
+
         if is_enforced {
             // The log and the service's metrics name it, although no endpoint is asked.
             self.attempts.service = Some(service.clone());
@@ -443,6 +450,7 @@ impl AdmitHooks for RequestContext {
         let Rejection::Limited(limited) = why else {
             return;
         };
+
         let Some(live) = self.report.route.as_ref().and_then(|route| {
             route
                 .all_limits()
@@ -450,6 +458,7 @@ impl AdmitHooks for RequestContext {
         }) else {
             return;
         };
+
         let redact = &self.snapshot.gateway.telemetry.access_log.redact;
         self.environment().telemetry.stats.refused_callers.count(
             &limited.policy,

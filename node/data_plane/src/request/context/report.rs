@@ -132,6 +132,7 @@ impl RequestReport {
         let wall = world.wall_time();
         let headers = &request.headers;
         let trusted = snapshot.is_trusted(connection.address.ip());
+
         // The id of a trace that begins here has the same random numbers, which cost more than most
         // else here.
         let [high, low, span] = world.random_triple();
@@ -139,6 +140,7 @@ impl RequestReport {
         let request_id = RequestId::of(headers, trusted, wall, chance);
         let trace = Trace::of(headers, span, chance);
         let logged = snapshot.reporting.log.select_headers(headers);
+
         Self {
             started,
             wall_time: wall,
@@ -202,9 +204,11 @@ impl RequestReport {
         self.error_code = Some(rejection.code());
         self.rejected_with = Some(rejection.status());
         self.rejection_title = rejection.title();
+
         if let Some(rules) = &mut self.rules {
             // Another provider has accepted the caller, or the refusal was only observed.
             use Rejection::*;
+
             rules.refused_by.take_if(|_| {
                 !matches!(
                     rejection,
@@ -212,12 +216,14 @@ impl RequestReport {
                 )
             });
         }
+
         if rejection
             .ended_session()
             .is_some_and(|(_, why)| why != SessionFault::Missing)
         {
             self.rules.get_or_insert_default().is_refused_for_old_cookie = true;
         }
+
         if let Rejection::Limited(limited) = rejection {
             self.limit = Some(limited.policy.clone());
         }
@@ -250,6 +256,7 @@ impl RequestReport {
         } else {
             None
         });
+
         let Some(rules) = &mut self.rules else { return };
         if let Some(hint) = &rules.hint {
             log.write_once(
@@ -258,6 +265,7 @@ impl RequestReport {
                 self.request_id.as_str(),
             );
         }
+
         rules.hint.take_if(|_| !has_failed);
     }
 
@@ -272,11 +280,13 @@ impl RequestReport {
         } = *ended;
         let environment = &connection.environment;
         let bytes_in = attempts.upload.as_ref().map_or(0, |upload| upload.bytes());
+
         let latency = if self.has_unknown_length {
             self.time_to_head
         } else {
             duration
         };
+
         let completed = CompletedRequest {
             method: &self.method,
             status,
@@ -284,6 +294,7 @@ impl RequestReport {
             bytes_in,
             bytes_out: self.bytes_out,
         };
+
         match &self.route {
             Some(live) => live.metrics.record(completed),
             None => environment
@@ -292,13 +303,16 @@ impl RequestReport {
                 .unrouted
                 .record(self.unrouted, completed),
         }
+
         match &attempts.service {
             Some(service) => service.metrics.count_response(status),
             None => environment.telemetry.stats.node.count_response(status),
         }
+
         if let Some(code) = self.error_code {
             environment.telemetry.stats.node.count_rejection(code);
         }
+
         connection.listener.metrics.active_requests.sub(1);
         if let Some(version) = self.route.as_ref().and_then(|live| live.version.as_deref()) {
             let anonymous = || {
@@ -308,6 +322,7 @@ impl RequestReport {
                     "(anonymous)".into()
                 }
             };
+
             let caller = self
                 .identity
                 .as_ref()
@@ -317,9 +332,11 @@ impl RequestReport {
                 .version_calls
                 .record(version, caller, self.wall_time);
         }
+
         if !ended.settings.bans.rules.is_empty() {
             self.count_for_bans(ended, self.rejected_with.unwrap_or(status));
         }
+
         let outcome = self.outcome(attempts, status);
         self.count_outcome(ended, status, outcome);
         self.count_usage(ended, outcome, bytes_in, latency);
@@ -341,6 +358,7 @@ impl RequestReport {
                 .as_ref()
                 .and_then(|host| host.to_str().ok()?.split(':').next())
                 .unwrap_or_default();
+
             let at = self.route.as_ref().map_or(
                 StruckAt::Nowhere {
                     host,
@@ -370,17 +388,20 @@ impl RequestReport {
         if route.is_none() && matches!(self.unrouted, Unrouted::Monitoring) {
             return;
         }
+
         let outcome = match self.rejected_with {
             Some(own) if own.is_client_error() => UsageOutcome::Refused,
             _ if outcome == Outcome::Failed => UsageOutcome::Failed,
             _ => UsageOutcome::Served,
         };
+
         let cost = match route {
             Some(route) if outcome != UsageOutcome::Refused => {
                 self.cost.map_or(route.cost, |it| it.cost)
             }
             _ => 0,
         };
+
         let client = self.identity.as_deref().map(UsingClient::of);
         let used = UsedRequest {
             outcome,
@@ -418,6 +439,7 @@ impl RequestReport {
                 self.rejection_title,
             );
         }
+
         let EndedRequest {
             connection,
             settings,
@@ -428,6 +450,7 @@ impl RequestReport {
         let environment = &connection.environment;
         let policy = &settings.log;
         let chance = self.trace.chance();
+
         let outcome = RequestOutcome {
             status: status.as_u16(),
             has_error: self.error_code.is_some()
@@ -444,6 +467,7 @@ impl RequestReport {
         if outcome.has_error || outcome.waited >= settings.requests.slow {
             symptoms::count(self, ended, &outcome);
         }
+
         let kind = RequestKind::of(&outcome, &settings.requests, chance);
         let is_logged = !self.is_unread_request
             && policy.wants(
@@ -455,20 +479,24 @@ impl RequestReport {
                 .route
                 .as_ref()
                 .is_none_or(|live| live.route.has_access_log());
+
         if !is_logged && kind.is_none() {
             return;
         }
+
         let listed = attempts.to_log(status);
         let line = self.log_line(ended, status, bytes_in, &listed);
         if is_logged {
             environment.telemetry.access_log.write(policy, &line);
         }
+
         if let Some(kind) = kind {
             let route = self.route.as_ref().map(|live| &live.route.place);
             let provider = self.refusing_provider();
             let cause = provider
                 .map(|it| &*it.why)
                 .or_else(|| Some(attempts.grpc_error()?.name()));
+
             let provider = provider.map(|it| it.name.as_str());
             let record = RequestRecord {
                 provider,
@@ -501,6 +529,7 @@ impl RequestReport {
             ..
         } = *ended;
         let attempt = attempts.last.as_ref();
+
         AccessLogLine {
             wall: connection.environment.world.wall_time(),
             request_id: self.request_id.as_str(),

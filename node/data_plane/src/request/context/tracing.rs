@@ -63,12 +63,14 @@ impl RequestTracing {
         } else {
             None
         };
+
         let is_sampled = is_sampled(
             asked,
             is_trusted || settings.trust_callers,
             settings.sample,
             trace.chance(),
         );
+
         Some(Self {
             is_sampled,
             // A trace that the caller wants recorded, and that is not, must not be recorded by the
@@ -107,6 +109,7 @@ impl RequestContext {
         else {
             return HeaderMap::new();
         };
+
         let mut headers = trace_headers(sent);
         if tracing.is_told {
             write_parent(
@@ -116,6 +119,7 @@ impl RequestContext {
                 tracing.is_sampled,
             );
         }
+
         let begin = *wall_time
             + self
                 .connection
@@ -123,6 +127,7 @@ impl RequestContext {
                 .world
                 .now()
                 .saturating_duration_since(*started);
+
         let call = CallSpan {
             purpose,
             callee: callee.into(),
@@ -136,6 +141,7 @@ impl RequestContext {
             .into_iter()
             .chain([call])
             .collect();
+
         headers
     }
 
@@ -154,6 +160,7 @@ impl RequestContext {
         else {
             return;
         };
+
         let end = *wall_time
             + self
                 .connection
@@ -161,6 +168,7 @@ impl RequestContext {
                 .world
                 .now()
                 .saturating_duration_since(*started);
+
         if let Some(call) = tracing
             .calls
             .iter_mut()
@@ -245,11 +253,13 @@ impl RequestReport {
         let (Some(tracing), Some(settings)) = (&self.tracing, &settings.otlp.traces) else {
             return;
         };
+
         let grpc_status = if tracing.is_grpc {
             tracing.grpc_status
         } else {
             attempts.last.as_ref().and_then(|last| last.grpc_status())
         };
+
         if self.is_unread_request
             || !(tracing.is_sampled
                 || outcome == Outcome::Failed
@@ -257,15 +267,18 @@ impl RequestReport {
         {
             return;
         }
+
         // Probes of a load balancer are no part of a trace.
         if self.route.is_none() && self.trace.parent_id.is_none() && self.error_code.is_none() {
             return;
         }
+
         let authority = if settings.shows_host {
             self.authority.as_ref()
         } else {
             None
         };
+
         let user_agent = if settings.shows_user_agent {
             tracing
                 .user_agent
@@ -274,6 +287,7 @@ impl RequestReport {
         } else {
             None
         };
+
         let service = attempts
             .service
             .as_ref()
@@ -282,6 +296,7 @@ impl RequestReport {
             .endpoint_path
             .as_ref()
             .map_or("", PathAndQuery::path);
+
         let policy = &ended.settings.log;
         let listed = policy
             .span_attributes
@@ -338,6 +353,7 @@ impl RequestReport {
                 ("error_code", self.error_text()),
             ],
         };
+
         let mut spans = Vec::with_capacity(SPANS_SIZE);
         request.encode(&mut spans);
         let last = attempts.earlier.len();
@@ -353,6 +369,7 @@ impl RequestReport {
                 None if number < last => AttemptOutcome::Closed,
                 None => AttemptOutcome::Cancelled,
             };
+
             // The endpoint is at work until its response has ended.
             let is_streamed = number == last && outcome.status().is_some();
             let target = &attempt.upstream.target;
@@ -361,6 +378,7 @@ impl RequestReport {
                 .iter()
                 .flat_map(|rules| &rules.left_services)
                 .find(|left| number < left.attempts);
+
             let span = AttemptSpan {
                 number,
                 time: SpanTime {
@@ -383,6 +401,7 @@ impl RequestReport {
             };
             span.encode(&request, &mut spans);
         }
+
         let count = (1 + last + tracing.calls.len()) as u64 + u64::from(attempts.last.is_some());
         for (number, call) in tracing.calls.iter().enumerate() {
             let mut call = call.clone();
@@ -391,6 +410,7 @@ impl RequestReport {
                     .duration_since(call.time.begin)
                     .unwrap_or_default();
             }
+
             // A stored message has the trace headers of a first attempt.
             let id = if call.purpose == CallPurpose::Enqueue {
                 self.trace.attempt_id(0)
@@ -399,6 +419,7 @@ impl RequestReport {
             };
             call.encode(&self.trace, id, tracing.is_sampled, &mut spans);
         }
+
         connection
             .environment
             .telemetry
@@ -419,6 +440,7 @@ impl RequestReport {
         } else {
             duration
         };
+
         attempts.broken_off.is_some()
             // Callers can ask for methods that do not exist, as for paths.
             || grpc_status.is_some_and(|status| status.is_server_error() && status != GrpcStatus::UNIMPLEMENTED)

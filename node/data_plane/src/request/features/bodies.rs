@@ -87,6 +87,7 @@ pub(in crate::request) fn takes(
                 if forward.request.headers.contains_key(header::IF_MATCH)
         )
     };
+
     context.snapshot.uses_bodies && (live.bodies.is_some() || has_tags())
 }
 
@@ -105,6 +106,7 @@ pub(in crate::request) async fn check_request(
     let Some(bodies) = &admitted.live_route.bodies else {
         return Ok(());
     };
+
     match check_and_change(forward, admitted, context).await {
         Ok(Some(text)) => report(bodies, BodyResult::Shadow, text, context),
         Ok(None) => {}
@@ -115,6 +117,7 @@ pub(in crate::request) async fn check_request(
                 } else {
                     BodyResult::Request
                 };
+
                 report(bodies, result, fault.operator_text(), context);
                 if let Some(sampled) = &context.sampled
                     && **fault != BodyFault::NoMemory
@@ -122,10 +125,12 @@ pub(in crate::request) async fn check_request(
                     sampled.note_refusal(&context.snapshot.gateway);
                 }
             }
+
             forward.return_headers(parts);
             return Err(rejection);
         }
     }
+
     Ok(())
 }
 
@@ -139,6 +144,7 @@ async fn check_and_change(
     let mut shadow = incoming.check_head(&|_| true)?;
     let mut rules = incoming.rules();
     let memory = &context.connection.environment.bodies.memory;
+
     if let Some(sent) = forward.sent_body() {
         shadow = check_sent_body(&incoming, sent, context).await?.or(shadow);
         rules = BodyRules {
@@ -147,11 +153,13 @@ async fn check_and_change(
             ..rules
         };
     }
+
     let reading = if matches!(forward.request.body, AttemptBody::Empty) {
         BodyReading::Whole
     } else {
         rules.reading()
     };
+
     let target = incoming.without_hidden_parameters();
     let transcoder = forward
         .to
@@ -159,6 +167,7 @@ async fn check_and_change(
         .methods
         .as_ref()
         .and_then(GrpcMethods::transcoder);
+
     let with_set_fields =
         |transcoder: Arc<Transcoder>| incoming.with_set_fields(&transcoder, target.as_ref());
     let target = transcoder
@@ -166,6 +175,7 @@ async fn check_and_change(
         .transpose()?
         .flatten()
         .or(target);
+
     let (size_max, too_large) = match reading {
         BodyReading::Stream(fault) => {
             return Ok(shadow.or(fault.map(|fault| fault.operator_text())));
@@ -173,6 +183,7 @@ async fn check_and_change(
         BodyReading::Whole => (rules.size_max(), BodyFault::TooLarge),
         BodyReading::Refuse(fault) => (0, fault),
     };
+
     let body = read_request(&mut forward.request, size_max, too_large, context).await?;
     let work =
         incoming_request(forward, admitted, context).work(rules, body.clone(), memory, false);
@@ -180,6 +191,7 @@ async fn check_and_change(
     if worked.body.is_some() && admitted.live_route.route.enqueue.is_some() {
         forward.keep_sent_body(&body);
     }
+
     let request = &mut forward.request;
     shadow = shadow.or(worked.shadow.map(|fault| fault.operator_text()));
     if let Some(changed) = &worked.body {
@@ -189,12 +201,14 @@ async fn check_and_change(
             worked.content_type,
         );
     }
+
     // The caller has been told to go on.
     request.headers.remove(header::EXPECT);
     request.body = AttemptBody::whole(worked.body.unwrap_or(body));
     if let Some(target) = target {
         (request.path, request.query) = (target, None);
     }
+
     Ok(shadow)
 }
 
@@ -228,6 +242,7 @@ async fn check_sent_body(
             .shadow
         }
     };
+
     Ok(fault.map(|fault| fault.operator_text()))
 }
 
@@ -253,6 +268,7 @@ pub(in crate::request) async fn read_in_place(
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
+
     let size_max = live
         .route
         .max_body
@@ -263,6 +279,7 @@ pub(in crate::request) async fn read_in_place(
         size_max,
         context,
     );
+
     let whole = read_upload(
         UploadBody::Once(upload),
         size_max as usize,
@@ -271,6 +288,7 @@ pub(in crate::request) async fn read_in_place(
     )
     .await?;
     *body = IncomingBody::Whole(whole.clone());
+
     Ok(whole)
 }
 
@@ -349,6 +367,7 @@ fn template_context<'a>(
         identity,
         ..
     } = admitted;
+
     TemplateContext {
         route: &live_route.route,
         checked,
@@ -382,9 +401,11 @@ async fn read<B: Body<Data = Bytes> + Unpin>(
     if expected > max {
         return Err(ReadError::TooLarge);
     }
+
     if body.is_end_stream() {
         return Ok(WholeBody::default());
     }
+
     let mut trailers = None;
     let mut whole = Vec::new();
     let mut memory = budget.reserve(0).ok_or(ReadError::NoMemory)?;
@@ -400,6 +421,7 @@ async fn read<B: Body<Data = Bytes> + Unpin>(
         if length > max {
             return Err(ReadError::TooLarge);
         }
+
         if length > whole.capacity() {
             let room = (2 * length).min(expected).max(length);
             if !memory.grow_to(room, length) {
@@ -407,8 +429,10 @@ async fn read<B: Body<Data = Bytes> + Unpin>(
             }
             whole.reserve_exact(room - whole.len());
         }
+
         whole.extend_from_slice(&data);
     }
+
     Ok(WholeBody {
         bytes: memory.hold(whole),
         trailers,
@@ -436,6 +460,7 @@ pub(in crate::request) async fn run_apart<T: Send + 'static>(
         .clone()
         .acquire_owned()
         .await;
+
     // The thread counts until the work is done, also if the caller has left.
     offload(&**context.world(), move || (work(), thread).0).await
 }

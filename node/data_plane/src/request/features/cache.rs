@@ -75,21 +75,25 @@ pub(in crate::request) async fn answer(
     else {
         return Ok(());
     };
+
     let answered = find_or_fetch(forward, admitted, route, parts, context).await;
     if let Some(outcome) = context.report.cache {
         route
             .metrics
             .count_result(outcome.result as usize, outcome.result.as_str());
     }
+
     if let Some(mut response) = answered.inspect_err(|_| forward.return_headers(parts))? {
         if context.report.cache.is_some_and(|outcome| {
             matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated)
         }) {
             endpoint_cookie::set(response.headers_mut(), forward, admitted, context);
         }
+
         header_map::recycle(std::mem::take(&mut forward.request.headers));
         *action = PreparedAction::Answered(Some(response));
     }
+
     Ok(())
 }
 
@@ -119,12 +123,14 @@ async fn find_or_fetch(
         gateway: &context.snapshot.gateway,
         request_id: context.request_id(),
     };
+
     let key = match keyed.key(route, environment.cache.secret.load().writer(), || {
         environment.region_silence()
     }) {
         Ok(key) => key,
         Err(why) => return bypass(why, forward, admitted, route, context),
     };
+
     let asked = RequestDirectives::of(&request.headers);
     let conditions = Conditions::of(&request.headers);
     let now = context.started();
@@ -133,6 +139,7 @@ async fn find_or_fetch(
         || miss::sent_headers(forward, admitted, context),
         now,
     );
+
     if let Some(usable) = &found.usable
         && let age = ResponseAge::of(usable, now)
         && age.reuse(&asked) == Reuse::Fresh
@@ -150,6 +157,7 @@ async fn find_or_fetch(
         )
         .map(Some);
     }
+
     // Boxed, so that a hit needs no room for it.
     Box::pin(Miss::new(forward, admitted, route, key, asked, conditions, context).resolve()).await
 }
@@ -219,6 +227,7 @@ fn finish_write(
     let (Some(write), environment) = (context.write.take(), &context.connection.environment) else {
         return;
     };
+
     let is_success = (200..400).contains(&response.status().as_u16());
     let is_in_doubt = context.attempts.is_in_doubt();
     if is_success || is_in_doubt {

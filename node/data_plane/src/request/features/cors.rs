@@ -21,6 +21,7 @@ pub(crate) fn preflight_method(parts: &Parts) -> Option<Method> {
     if parts.method != Method::OPTIONS || !parts.headers.contains_key(header::ORIGIN) {
         return None;
     }
+
     Method::from_bytes(
         parts
             .headers
@@ -43,6 +44,7 @@ pub(crate) fn forwards_preflight(
             .find(preflight, &mut ())
             .is_some_and(|other| other.matcher.methods.contains(&Method::OPTIONS))
     };
+
     !route.protection().needs_credentials()
         && matches!(route.action, RouteAction::Forward(_))
         && !is_named()
@@ -62,36 +64,44 @@ pub(crate) fn preflight_response(
             "origin, access-control-request-method, access-control-request-headers",
         ),
     );
+
     let Some(allowed) = allowed(cors, headers.get(header::ORIGIN)) else {
         return response;
     };
     response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
+
     let methods = if cors.methods.is_empty() {
         method.to_string()
     } else {
         cors.methods.join(", ")
     };
+
     if let Ok(methods) = HeaderValue::try_from(methods) {
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
     }
+
     // Browsers allow GET, HEAD and POST whatever the list says, but not the headers that they have
     // asked for.
     if !cors.allows_method(method) {
         return response;
     }
+
     let fields = if cors.headers.is_empty() {
         headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned()
     } else {
         None
     };
+
     if let Some(fields) = fields.or_else(|| joined(&cors.headers)) {
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, fields);
     }
+
     response_headers.insert(
         header::ACCESS_CONTROL_MAX_AGE,
         HeaderValue::from(cors.max_age.as_secs()),
     );
     allow_credentials(cors, response_headers);
+
     response
 }
 
@@ -109,6 +119,7 @@ pub(crate) fn add_headers(
         headers.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
         headers.remove(header::ACCESS_CONTROL_EXPOSE_HEADERS);
     }
+
     if !cors.origins.contains(&CorsOrigin::Any) {
         headers.append(header::VARY, HeaderValue::from_static("origin"));
     }
@@ -118,11 +129,13 @@ pub(crate) fn add_headers(
     if method != Method::OPTIONS && !cors.allows_method(method) {
         return;
     }
+
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
     let mut exposed: Vec<HeaderName> = cors.expose.to_vec();
     if WebForm::of(headers).is_some() {
         exposed.extend(EXPOSED);
     }
+
     if live.route.enqueue.is_some() {
         exposed.extend(enqueue::EXPOSED);
     }

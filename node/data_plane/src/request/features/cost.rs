@@ -73,6 +73,7 @@ pub(in crate::request) fn watch(
                 .cache
                 .is_some_and(|cache| cache.result == CacheResult::Miss),
         };
+
         if is_own {
             cost.watch(response);
         }
@@ -102,6 +103,7 @@ impl PendingCost {
             &admitted.live_route.route,
             admitted.identity.as_deref(),
         );
+
         let mut buckets = Vec::new();
         for (index, limit) in admitted.live_route.limits.iter().enumerate() {
             if live.is_counted_by[index] && admitted.limit_result.is_granted_by(index) {
@@ -114,11 +116,13 @@ impl PendingCost {
                 );
             }
         }
+
         let meter = SharedMeter(Arc::new(Mutex::new(CostMeter::new(live.settings.clone()))));
         let read_path = parts
             .method
             .is_safe()
             .then(|| cluster::stable_hash(&[admitted.checked.path.text.as_bytes()]));
+
         Box::new(Self {
             live: live.clone(),
             buckets,
@@ -165,6 +169,7 @@ impl PendingCost {
             bytes_in: attempts.upload.as_ref().map_or(0, |upload| upload.bytes()),
             read_path: self.read_path,
         };
+
         let (charge, news) = self
             .meter
             .lock()
@@ -172,6 +177,7 @@ impl PendingCost {
         if let (Some((id, tokens)), Some(cluster)) = (news, &environment.cluster_node) {
             cluster.tell_charged_work(id, tokens);
         }
+
         self.live
             .metrics
             .count(charge.basis as usize, charge.basis.as_str(), charge.cost);
@@ -180,6 +186,7 @@ impl PendingCost {
             return charge;
         }
         let mut buckets = std::mem::take(&mut self.buckets);
+
         // Also those of a store, so that this node can go on from there if the store stops
         // answering.
         for (policy, key) in buckets.iter() {
@@ -192,7 +199,9 @@ impl PendingCost {
                 now,
             );
         }
+
         buckets.retain(|(policy, _)| policy.is_store_backed());
+
         // There is no runtime if the request ends because the process does.
         if !buckets.is_empty()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
@@ -213,6 +222,7 @@ impl PendingCost {
                     .await;
             });
         }
+
         charge
     }
 }
@@ -225,6 +235,7 @@ impl BodyWatcher for SharedMeter {
         } else if let Some(trailers) = frame.and_then(Frame::trailers_ref) {
             meter.read_trailers(trailers);
         }
+
         if is_last {
             meter.end();
         }

@@ -109,6 +109,7 @@ pub(in crate::request) async fn begin(
     let PreparedAction::Forward(forward) = action else {
         return Ok(());
     };
+
     let context = CallContext {
         apis: &context.snapshot.gateway.apis,
         ..CallContext::of(context)
@@ -116,6 +117,7 @@ pub(in crate::request) async fn begin(
     if !transcoding::is_grpc_content(&forward.request.headers) {
         forward.restore_call_headers();
     }
+
     let begun = begin_request(
         &forward.to,
         &mut forward.request,
@@ -126,6 +128,7 @@ pub(in crate::request) async fn begin(
     forward.call = begun
         .inspect_err(|_| forward.return_headers(parts))?
         .map(Box::new);
+
     Ok(())
 }
 
@@ -141,6 +144,7 @@ pub(in crate::request) async fn begin_request(
     let Some(methods) = &to.service().methods else {
         return Ok(None);
     };
+
     let mut call = CallRequest {
         methods,
         service: to.service(),
@@ -155,6 +159,7 @@ pub(in crate::request) async fn begin_request(
             .as_ref()
             .and_then(|transcoder| transcoder.method(request.path.path()))
     };
+
     if transcoding::is_grpc_content(&request.headers) {
         let form = WebForm::of(&request.headers);
         let method = by_name();
@@ -163,11 +168,13 @@ pub(in crate::request) async fn begin_request(
         {
             call.bound_each_message(method.message_max());
         }
+
         return match form {
             Some(form) => call.begin_web(form).await.map(Some),
             None => Ok(None),
         };
     }
+
     if let Some(form) = ConnectForm::of(
         &request.method,
         &request.headers,
@@ -179,12 +186,14 @@ pub(in crate::request) async fn begin_request(
             return call.begin_connect(form, method).await.map(Some);
         }
     }
+
     if matches!(call.methods, GrpcMethods::Unknown) {
         return Err(CallRefusal::Content(
             "this service takes gRPC, gRPC-Web and binary Connect calls only".to_string(),
         )
         .into());
     }
+
     call.begin_json(&*transcoder.ok_or(Rejection::NoMethods)?)
         .await
         .map(Some)
@@ -200,6 +209,7 @@ impl CallRequest<'_> {
                     methods.ask_again();
                 }
             })?;
+
         let target = self.request.path.clone();
         let headers = &self.request.headers;
         let query = target.query().unwrap_or_default();
@@ -209,6 +219,7 @@ impl CallRequest<'_> {
         } else {
             call.with_route_parameters(self.version_parameters())
         };
+
         let stream = call.stream_form(headers);
         let is_head = self.request.method == Method::HEAD;
         if headers
@@ -220,13 +231,16 @@ impl CallRequest<'_> {
             )
             .into());
         }
+
         if call.takes_stream() && !matches!(self.request.body, AttemptBody::Empty) {
             self.translate(call.request_stream(query, content_type.as_ref())?, true);
         } else {
             let body = self.read(call.message_max(), CallRefusal::TooLarge).await?;
             self.send_whole(call.encode(&body, query, content_type.as_ref())?);
         }
+
         self.write_head(call.path().clone(), None);
+
         Ok(PendingCall::Json(JsonCall {
             call,
             stream,
@@ -247,6 +261,7 @@ impl CallRequest<'_> {
             .grpc
             .as_deref()
             .map_or(0, transcoding::message_max);
+
         let takes_stream = method.as_ref().is_some_and(GrpcCall::takes_stream);
         let call = ConnectCall::new(
             form,
@@ -255,6 +270,7 @@ impl CallRequest<'_> {
             message_max,
         )?;
         let timeout = transcoding::connect_timeout(&self.request.headers)?;
+
         if form.is_stream {
             self.translate(call.request_stream(&self.request.headers)?, takes_stream);
         } else if self.request.method == Method::GET {
@@ -263,12 +279,14 @@ impl CallRequest<'_> {
             let body = self.read(message_max, CallRefusal::TooLarge).await?;
             self.send_whole(call.encode_body(body, &self.request.headers)?);
         }
+
         remove_all(&mut self.request.headers, |name| {
             name.as_str().starts_with("connect-")
         });
         let path =
             PathAndQuery::try_from(self.request.path.path()).map_err(|_| CallRefusal::Path)?;
         self.write_head(path, timeout);
+
         Ok(PendingCall::Connect(call))
     }
 
@@ -279,15 +297,18 @@ impl CallRequest<'_> {
             self.send_whole(form.decode(body)?);
             self.request.headers.remove(header::CONTENT_LENGTH);
         }
+
         let headers = &mut self.request.headers;
         for name in [header::ACCEPT, header::ACCEPT_ENCODING] {
             headers.remove(name);
         }
+
         headers.insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/grpc"),
         );
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
+
         Ok(PendingCall::Web(form))
     }
 
@@ -296,12 +317,14 @@ impl CallRequest<'_> {
         let Some((name, _)) = self.live.version.as_deref() else {
             return Vec::new();
         };
+
         let sources = self
             .context
             .apis
             .iter()
             .filter(|api| api.name == *name)
             .flat_map(|api| &api.sources);
+
         sources
             .filter_map(|source| {
                 if let VersionSource::Query(name) = source {
@@ -329,6 +352,7 @@ impl CallRequest<'_> {
         if is_client_stream && !self.live.route.is_max_body_written {
             upload.remove_size_limit();
         }
+
         upload.translate(messages);
         self.request.body = AttemptBody::Once(Some(UploadBody::Once(upload)));
     }
@@ -343,6 +367,7 @@ impl CallRequest<'_> {
                     .upload
                     .and_then(|upload| Rejection::of_upload(upload))
             };
+
             let frame = frame.map_err(|_| rejection().unwrap_or(Rejection::CallerGone))?;
             let data = frame.data_ref().map_or(&[][..], |data| data);
             if whole.len() + data.len() > max {
@@ -350,6 +375,7 @@ impl CallRequest<'_> {
             }
             whole.extend_from_slice(data);
         }
+
         Ok(whole.freeze())
     }
 
@@ -362,17 +388,20 @@ impl CallRequest<'_> {
     /// caller has said that it waits.
     fn write_head(self, path: PathAndQuery, timeout: Option<Duration>) {
         let request = self.request;
+
         // A call has no method of HTTP by which it could be told whether it may be repeated.
         request.is_idempotent = matches!(
             request.method,
             Method::GET | Method::HEAD | Method::PUT | Method::DELETE
         );
+
         (
             request.method,
             request.path,
             request.raw_path,
             request.query,
         ) = (Method::POST, path, None, None);
+
         let headers = &mut request.headers;
         remove_all(headers, |name| {
             is_about_encoding(name)
@@ -381,11 +410,13 @@ impl CallRequest<'_> {
                     "content-encoding" | "accept" | "accept-encoding" | "range"
                 )
         });
+
         headers.insert(
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/grpc"),
         );
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
+
         // Counted from the beginning of the request, as `forward` reads it.
         let total = self.live.route.deadlines_at(&self.service.service).total;
         if let Some(time) = total.into_iter().chain(timeout).min()
@@ -410,6 +441,7 @@ pub(in crate::request) fn is_exempt_from_max_body(
     let Some(transcoder) = service.methods.as_ref().and_then(GrpcMethods::transcoder) else {
         return false;
     };
+
     let by_rule = || {
         if transcoding::is_grpc_content(&parts.headers) {
             None
@@ -417,6 +449,7 @@ pub(in crate::request) fn is_exempt_from_max_body(
             transcoder.find(&parts.method, path).ok()
         }
     };
+
     transcoder
         .method(path.path())
         .or_else(by_rule)
@@ -437,6 +470,7 @@ pub(in crate::request) fn connect_form(
             .rsplit('/')
             .next()
             .is_some_and(|name| name.starts_with(|first: char| first.is_ascii_uppercase()));
+
         is_method
             && live.is_some_and(|live| {
                 live.route
@@ -445,6 +479,7 @@ pub(in crate::request) fn connect_form(
                     .any(|service| service.grpc.is_some())
             })
     };
+
     let shown = || {
         ConnectForm::of(
             &parts.method,
@@ -452,6 +487,7 @@ pub(in crate::request) fn connect_form(
             parts.uri.query().unwrap_or_default(),
         )
     };
+
     parts
         .extensions
         .get()

@@ -35,6 +35,7 @@ impl WebForm {
             .get(header::CONTENT_TYPE)?
             .as_bytes()
             .strip_prefix(b"application/grpc-web")?;
+
         let is = |rest: &[u8]| matches!(rest.first(), None | Some(b'+' | b';' | b' '));
         match kind.strip_prefix(b"-text") {
             Some(rest) if is(rest) => Some(Self::Text),
@@ -56,12 +57,14 @@ impl WebForm {
             Self::Binary => Ok(body),
             Self::Text => {
                 let mut decoded = Vec::with_capacity(body.len() / 4 * 3);
+
                 // A body may be made of several parts, each with padding of its own.
                 for part in body.split(|byte| *byte == b'=') {
                     UNPADDED
                         .decode_vec(part, &mut decoded)
                         .map_err(|_| Rejection::BadRequest("the body is not base64"))?;
                 }
+
                 Ok(decoded.into())
             }
         }
@@ -85,12 +88,14 @@ impl WebForm {
             lines.extend_from_slice(value.as_bytes());
             lines.extend_from_slice(b"\r\n");
         }
+
         let prefix = GrpcPrefix {
             flags: TRAILERS,
             length: lines.len(),
         }
         .encode()
         .expect("trailers are bounded");
+
         self.encode([&prefix[..], &lines].concat().into())
     }
 

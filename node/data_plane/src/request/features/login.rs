@@ -89,6 +89,7 @@ impl Site {
             .or(checked.head.authority.as_ref())
             .and_then(|host| host.to_str().ok())
             .unwrap_or_default();
+
         Self {
             is_https,
             authority: named
@@ -133,6 +134,7 @@ impl LoginVisit {
             }
             _ => false,
         };
+
         Box::new(Self {
             page,
             logins,
@@ -189,6 +191,7 @@ pub(in crate::request) fn begin<'a>(
         Some((directory, "backchannel")) => (directory, LoginPath::Backchannel),
         _ => return Ok(()),
     };
+
     let of_path = logins
         .all()
         .filter(|used| *used.login.policy.path == *directory);
@@ -200,9 +203,11 @@ pub(in crate::request) fn begin<'a>(
             ))
         })
         .collect();
+
     if found.is_empty() {
         return Ok(());
     }
+
     found.sort_by_key(|(closeness, _)| std::cmp::Reverse(*closeness));
     let visit = LoginVisit::new(
         page,
@@ -210,6 +215,7 @@ pub(in crate::request) fn begin<'a>(
         checked,
         parts,
     );
+
     // A session passes a ban on its address here, as it does on routes. The last page of a logout
     // has none any more.
     let now = unix_seconds(hooks.wall_time());
@@ -221,6 +227,7 @@ pub(in crate::request) fn begin<'a>(
     {
         bans::check(checked, None, hooks)?;
     }
+
     Err(EarlyAnswer::Login(visit))
 }
 
@@ -237,6 +244,7 @@ pub(in crate::request) fn refuse<'a>(
     let Some((index, _)) = why.ended_session() else {
         return why.into();
     };
+
     let name = live
         .providers
         .iter()
@@ -247,6 +255,7 @@ pub(in crate::request) fn refuse<'a>(
     if parts.method != Method::GET || !is_navigation(parts) {
         return why.into();
     }
+
     let mut visit = LoginVisit::new(LoginPath::Start, vec![used.clone()], checked, parts);
     visit.target = format!(
         "{}{}{}",
@@ -254,6 +263,7 @@ pub(in crate::request) fn refuse<'a>(
         if checked.query.is_empty() { "" } else { "?" },
         checked.query
     );
+
     visit.has_callback = serves(
         used,
         &format!("{}/callback", used.login.policy.path),
@@ -264,6 +274,7 @@ pub(in crate::request) fn refuse<'a>(
     .is_some();
     visit.document = live.route.place.document().map(String::from);
     visit.refusal = Some(why);
+
     EarlyAnswer::Login(visit)
 }
 
@@ -299,6 +310,7 @@ fn is_navigation(parts: &Parts) -> bool {
             .iter()
             .any(|it| it.to_str().is_ok_and(|it| it.contains("text/html")))
     };
+
     match parts.headers.get("sec-fetch-mode") {
         Some(mode) => mode == "navigate",
         None => accepts_pages() && !parts.headers.contains_key("x-requested-with"),

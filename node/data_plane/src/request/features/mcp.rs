@@ -45,18 +45,21 @@ pub(in crate::request) fn check_headers(
             .is_ok_and(|decoded| decoded == text.as_bytes()),
         None => value == text,
     };
+
     let has_method = headers.get_all("mcp-method").iter().all(|value| {
         message
             .method
             .as_deref()
             .is_some_and(|method| says(value, method))
     });
+
     let has_tool = message.tool.as_deref().is_none_or(|tool| {
         headers
             .get_all("mcp-name")
             .iter()
             .all(|value| says(value, tool))
     });
+
     if has_method && has_tool {
         Ok(())
     } else {
@@ -75,16 +78,19 @@ pub(in crate::request) fn check_origin(
     if route.matcher.host != HostPattern::Any || has_credential {
         return Ok(());
     }
+
     let is_known = |origin: &str| {
         let is_local = origin
             .parse::<Uri>()
             .is_ok_and(|uri| matches!(uri.host(), Some("localhost" | "127.0.0.1" | "[::1]")));
         is_local || route.cors.as_ref().is_some_and(|cors| cors.allows(origin))
     };
+
     let are_known = headers
         .get_all(header::ORIGIN)
         .iter()
         .all(|origin| origin.to_str().is_ok_and(is_known));
+
     if are_known {
         Ok(())
     } else {
@@ -104,9 +110,11 @@ pub(in crate::request) fn session(
     } else {
         None
     };
+
     let Some((sent, secret)) = sent.and_then(|sent| Some((sent, hooks.cookie_secret()?))) else {
         return Ok(None);
     };
+
     let found = split_id(sent).and_then(|(mark, _)| {
         let mut sides = live.sides().iter().enumerate();
         sides.find_map(|(side, to)| {
@@ -116,6 +124,7 @@ pub(in crate::request) fn session(
             })
         })
     });
+
     found
         .map(Some)
         .ok_or(Rejection::Operation(OperationRefusal::SessionGone))

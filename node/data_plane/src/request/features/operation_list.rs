@@ -56,6 +56,7 @@ pub(in crate::request) fn own_answer(
         body: model_list::EMPTY.into(),
         content_type: HeaderValue::from_static("application/json"),
     });
+
     (live.has_body_operations
         && !live.is_mcp
         && parts.extensions.get::<ShownOperations>().is_some())
@@ -86,15 +87,18 @@ pub(in crate::request) async fn finish(
     ) else {
         return Ok(());
     };
+
     let live = admitted.live_route;
     let is_stream = response
         .headers()
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+
     let whole = whole_response::read(response, live.route.response.body_max(), context)
         .await?
         .bytes;
     response.extensions_mut().remove::<cache::StoredBodyId>();
+
     let listed = if live.is_mcp {
         bodies::run_apart(move || tools(&whole, is_stream, &shown), context)
             .await
@@ -106,6 +110,7 @@ pub(in crate::request) async fn finish(
         };
         listed
     };
+
     let headers = response.headers_mut();
     content_head::describe(headers, Some(listed.len()), None);
     headers.remove(header::ETAG);
@@ -114,6 +119,7 @@ pub(in crate::request) async fn finish(
         HeaderValue::from_static("private, no-store"),
     );
     *response.body_mut() = ResponseBody::whole(listed.into());
+
     Ok(())
 }
 
@@ -133,6 +139,7 @@ fn tools(body: &[u8], is_stream: bool, shown: &ShownOperations) -> Option<String
     if !is_stream {
         return filtered(text);
     }
+
     let mut events = String::new();
     for event in text
         .replace("\r\n", "\n")
@@ -146,6 +153,7 @@ fn tools(body: &[u8], is_stream: bool, shown: &ShownOperations) -> Option<String
             .map(|line| &line["data:".len()..])
             .collect::<Vec<_>>()
             .join("\n");
+
         // Pings, and the first event of a stream that can be resumed, have no message.
         let is_message = json.trim_start().starts_with(['{', '[']);
         let data = if is_message {
@@ -153,6 +161,7 @@ fn tools(body: &[u8], is_stream: bool, shown: &ShownOperations) -> Option<String
         } else {
             data.join("\n")
         };
+
         events.extend(
             others
                 .into_iter()
@@ -161,5 +170,6 @@ fn tools(body: &[u8], is_stream: bool, shown: &ShownOperations) -> Option<String
         );
         events.push('\n');
     }
+
     Some(events)
 }

@@ -87,6 +87,7 @@ pub(in crate::request) async fn request(
             .processor(name)
             .cloned()
             .ok_or(Rejection::ProcessorFailed)?;
+
         let asked = Asked {
             admitted,
             shown: &mut shown,
@@ -99,6 +100,7 @@ pub(in crate::request) async fn request(
                 .map(|()| None),
             ProcessorProtocol::ExtProc => Stream::show_request(&processor, asked, context).await,
         };
+
         let remark = shown.take_remark();
         match waits {
             Ok(Some(stream)) => streams.push(stream.with_remark(remark)),
@@ -110,19 +112,23 @@ pub(in crate::request) async fn request(
             )?,
         }
     }
+
     if matches!(body, IncomingBody::Whole(_)) {
         // The caller has been told to go on.
         parts.headers.remove(header::EXPECT);
     }
+
     if !streams.is_empty() {
         awaited.get_or_insert_default().streams = OpenStreams(streams);
     }
+
     replaced.query = shown
         .has_new_target()
         .then(|| admitted.checked.query.to_string());
     if replaced.query.is_some() || replaced.body.is_some() {
         parts.extensions.insert(replaced);
     }
+
     shown.apply(admitted, parts, context)
 }
 
@@ -177,6 +183,7 @@ fn conclude(
             Some(why),
         ),
     };
+
     processor.count(result);
     context.end_call(
         &config.name,
@@ -188,6 +195,7 @@ fn conclude(
         .rules
         .get_or_insert_default()
         .add_processor(&config.name, result, error);
+
     rejection.map_or(Ok(()), Err)
 }
 
@@ -205,6 +213,7 @@ fn shown_request(
         context.accepted_by,
         &context.connection.environment.keys,
     );
+
     headers.remove(header::EXPECT);
     headers.extend(
         checked
@@ -213,6 +222,7 @@ fn shown_request(
             .clone()
             .map(|host| (header::HOST, host)),
     );
+
     for (name, value) in admitted
         .identity
         .iter()
@@ -220,6 +230,7 @@ fn shown_request(
     {
         headers.insert(name, value.clone());
     }
+
     context.added_headers(checked).insert_into(&mut headers);
     let separator = if checked.query.is_empty() { "" } else { "?" };
     ShownRequest::new(
@@ -247,6 +258,7 @@ impl Asked<'_, '_> {
         if part != ShownPart::Body || !self.has_body() {
             return Ok(None);
         }
+
         let live = self.admitted.live_route;
         let longest = self
             .body
@@ -256,6 +268,7 @@ impl Asked<'_, '_> {
         if processor.config.is_shadow() && longest.is_none_or(|length| length > WHOLE_BODY_MAX) {
             return Err(Stop::Failed(ProcessorError::RequestNotShown));
         }
+
         bodies::read_in_place(self.body, live, context)
             .await
             .map(Some)

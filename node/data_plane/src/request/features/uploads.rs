@@ -51,10 +51,12 @@ pub(in crate::request) async fn buffer(
     let ResolvedAction::Forward(target) = &admitted.action else {
         return Ok(());
     };
+
     let route = &admitted.live_route.route;
     if admitted.checked.head.upgrade.is_some() || !is_buffered(route, target, &parts.headers) {
         return Ok(());
     }
+
     if !matches!(body, IncomingBody::Whole(_)) {
         let size_max = route.max_body.map_or(u64::MAX, |size| size.0);
         let upload = UploadBody::Once(prepare::limited_upload(
@@ -62,6 +64,7 @@ pub(in crate::request) async fn buffer(
             size_max,
             context,
         ));
+
         let deadline = route
             .deadlines_at(&target.to.service.service)
             .total
@@ -73,12 +76,14 @@ pub(in crate::request) async fn buffer(
             None => receive(upload, context).await?,
         };
     }
+
     // The caller has been told to go on.
     parts.headers.remove(header::EXPECT);
     if let Some(length) = body.size_hint().exact() {
         parts.headers.remove(header::TRAILER);
         parts.headers.insert(header::CONTENT_LENGTH, length.into());
     }
+
     Ok(())
 }
 
@@ -87,16 +92,19 @@ async fn receive(
     context: &mut RequestContext,
 ) -> Result<IncomingBody, Rejection> {
     let declared = upload.size_hint().lower();
+
     // A body that is declared as too large for the disk is refused before the caller sends it.
     let mut piece = if declared > MEMORY_MAX as u64 {
         Bytes::new()
     } else {
         next_piece(&mut upload, context).await?
     };
+
     if declared <= MEMORY_MAX as u64 && piece.len() <= MEMORY_MAX {
         count("memory", context);
         return Ok(IncomingBody::Whole(piece));
     }
+
     let storage = context.connection.environment.bodies.uploads.clone();
     let mut file = match UploadFile::create(
         storage,
@@ -115,6 +123,7 @@ async fn receive(
                     "bodies over 64 KiB are streamed in spite of `buffer_uploads`: {error}"
                 ),
             });
+
             let rest = upload
                 .into_unread()
                 .map_or(IncomingBody::Empty, |upload| upload.into_rest());
@@ -124,6 +133,7 @@ async fn receive(
         }
         Err(error) => return Err(refuse(&error, context)),
     };
+
     loop {
         file.append(piece)
             .await
@@ -143,6 +153,7 @@ async fn next_piece(upload: &mut UploadBody, context: &RequestContext) -> Result
         .upload
         .as_deref()
         .ok_or(Rejection::CallerGone)?;
+
     let mut memory = context
         .connection
         .environment
@@ -150,6 +161,7 @@ async fn next_piece(upload: &mut UploadBody, context: &RequestContext) -> Result
         .memory
         .reserve(0)
         .ok_or(BodyFault::NoMemory)?;
+
     let mut piece = Vec::new();
     while piece.len() <= MEMORY_MAX
         && !status.is_complete()
@@ -163,6 +175,7 @@ async fn next_piece(upload: &mut UploadBody, context: &RequestContext) -> Result
             return Err(BodyFault::NoMemory.into());
         }
     }
+
     Ok(memory.hold(piece))
 }
 
@@ -171,10 +184,12 @@ fn refuse(error: &StorageError, context: &mut RequestContext) -> Rejection {
         topic: "upload_space",
         text: error.to_string(),
     });
+
     if matches!(error, StorageError::TooLarge(_)) {
         count("refused", context);
         return BodyFault::BeyondSpace.into();
     }
+
     report("refused", Symptom::RefusedUpload, error, context);
     BodyFault::NoSpace.into()
 }

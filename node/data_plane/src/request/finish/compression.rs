@@ -92,12 +92,14 @@ impl ResponseCompression {
     /// `If-None-Match` and `If-Match`, because the endpoint does not know them.
     fn of_request(method: &Method, headers: &mut HeaderMap) -> Self {
         let accepted = AcceptedCodings::of(headers);
+
         // A 304 has the caller use what it holds, so that must be in a coding which this request
         // accepts.
         let held_tags = remove_suffixes(headers, header::IF_NONE_MATCH, |coding| {
             accepted.accepts(coding)
         });
         remove_suffixes(headers, header::IF_MATCH, |_| true);
+
         Self {
             accepted,
             held_tags,
@@ -119,14 +121,17 @@ impl ResponseCompression {
             None if self.is_head => None,
             _ => response.body().size_hint().exact(),
         };
+
         let status = response.status();
         let Some(coding) = self.choose_coding(status, length, response.headers_mut()) else {
             return response;
         };
+
         if self.is_head {
             describe_coding(coding, response.headers_mut());
             return response;
         }
+
         // The compressed forms of a stored body are stored beside it.
         let store = &environment.cache.store;
         let stored = response.extensions().get::<StoredBodyId>().copied();
@@ -135,12 +140,14 @@ impl ResponseCompression {
             describe_coding(coding, response.headers_mut());
             return response.map(|_| ResponseBody::whole(Bytes::clone(&body)));
         }
+
         let Some(memory) = environment
             .compression_memory
             .reserve(encoder::memory_max(coding))
         else {
             return response;
         };
+
         describe_coding(coding, response.headers_mut());
         let compressor = Compressor::new(
             coding,
@@ -148,6 +155,7 @@ impl ResponseCompression {
             environment.telemetry.stats.node.compression(coding),
             memory,
         );
+
         let response = response.map(|body| body.compressed(compressor));
         if let (Some(key), Some(stored), Some(body)) = (key, stored, response.body().as_whole())
             && store.may_keep(body.len())
@@ -158,6 +166,7 @@ impl ResponseCompression {
                 Item::Compressed(store.lent.keep(body[..].into()), stored.route),
             );
         }
+
         response
     }
 
@@ -179,9 +188,11 @@ impl ResponseCompression {
             100..200 | 204 | 205 => return None,
             _ => {}
         }
+
         if !has_compressible_type(headers) || forbids_changes(headers) {
             return None;
         }
+
         // Also without compression, or a cache would give this response to callers that should get
         // a compressed one.
         add_vary(headers);
@@ -192,6 +203,7 @@ impl ResponseCompression {
         } else {
             SIZE_MIN
         };
+
         let is_worthwhile = length.is_none_or(|length| length >= size_min);
         if is_original && is_whole && is_worthwhile {
             self.accepted.preferred()
@@ -209,6 +221,7 @@ impl ResponseCompression {
         let Some(tag) = headers.get(header::ETAG) else {
             return;
         };
+
         let accepted = ContentCoding::VARIANTS
             .iter()
             .copied()
@@ -221,6 +234,7 @@ impl ResponseCompression {
                     .iter()
                     .any(|held| held.to_str().is_ok_and(|held| held.contains(tag)))
             });
+
         if let Some(held) = held {
             headers.insert(header::ETAG, held);
             add_vary(headers);
@@ -233,10 +247,12 @@ fn describe_coding(coding: ContentCoding, headers: &mut HeaderMap) {
     for name in OF_ORIGINAL_BYTES.iter() {
         headers.remove(name);
     }
+
     headers.insert(
         header::CONTENT_ENCODING,
         HeaderValue::from_static(coding.name()),
     );
+
     if let Some(tag) = headers
         .get(header::ETAG)
         .and_then(|tag| with_suffix(tag, coding))
@@ -262,9 +278,11 @@ fn remove_suffixes(
     let header::Entry::Occupied(mut lines) = headers.entry(name) else {
         return Vec::new();
     };
+
     let mut changed = Vec::new();
     for line in lines.iter_mut() {
         let Ok(sent) = line.to_str() else { continue };
+
         // A tag contains no quotation mark, so this can only be at its end.
         let removed = ContentCoding::VARIANTS
             .iter()
@@ -279,6 +297,7 @@ fn remove_suffixes(
             changed.push(std::mem::replace(line, known));
         }
     }
+
     changed
 }
 
@@ -293,6 +312,7 @@ fn has_compressible_type(headers: &HeaderMap) -> bool {
     else {
         return false;
     };
+
     let media_type = written
         .split(';')
         .next()
@@ -302,6 +322,7 @@ fn has_compressible_type(headers: &HeaderMap) -> bool {
     if media_type == "text/event-stream" || media_type.starts_with("application/grpc") {
         return false;
     }
+
     media_type.starts_with("text/")
         || COMPRESSIBLE.contains(&&*media_type)
         || COMPRESSIBLE_SUFFIXES

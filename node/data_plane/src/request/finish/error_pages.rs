@@ -20,9 +20,11 @@ pub(in crate::request) fn rejection_response(
         Some(live) => live.route.errors.as_ref(),
         None => context.snapshot.routing_table().default_errors(),
     };
+
     let Some(pages) = pages else {
         return rejection.into_response(context, false);
     };
+
     let code = rejection.code();
     let title = rejection.title();
     let is_foreign = matches!(rejection, Rejection::External(_) | Rejection::Processor(_));
@@ -32,6 +34,7 @@ pub(in crate::request) fn rejection_response(
     } else if let Some(page) = pages.for_own(response.status().as_u16(), code) {
         replace(&mut response, page, code.as_str(), title, context);
     }
+
     response
 }
 
@@ -43,6 +46,7 @@ pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &Reques
         Some(route) => (route.response.always == Some(true)).then_some(&route.response.headers),
         None => context.snapshot.routing_table().default_error_headers(),
     };
+
     let Some(edits) = edits else { return };
     let text = |part: &ValueTemplatePart| match part {
         ValueTemplatePart::Literal(literal) => Some(literal.to_string()),
@@ -55,10 +59,12 @@ pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &Reques
         ValueTemplatePart::Variable(RequestVariable::Route) => Some(route?.id.to_string()),
         _ => None,
     };
+
     let forbids_storing = |headers: &HeaderMap| {
         directives(headers, &header::CACHE_CONTROL).any(|it| *it.name == *b"no-store")
     };
     let is_unstorable = forbids_storing(headers);
+
     template_context::edit_headers(headers, edits, |value| match value {
         HeaderEditValue::Fixed(value) => Some(value.clone()),
         HeaderEditValue::Template { template, .. } => HeaderValue::try_from(
@@ -72,6 +78,7 @@ pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &Reques
         )
         .ok(),
     });
+
     // A lifetime that is meant for the route's responses would have browsers and CDNs keep an
     // outage.
     if is_unstorable {
@@ -138,11 +145,13 @@ pub(in crate::request) fn put_body(
     for name in outdated.iter() {
         headers.remove(name);
     }
+
     headers.insert(header::CONTENT_TYPE, content_type);
     headers.insert(header::CONTENT_LENGTH, body.len().into());
     response
         .extensions_mut()
         .remove::<crate::request::features::cache::StoredBodyId>();
+
     *response.body_mut() = ResponseBody::whole(if context.method() == Method::HEAD {
         Bytes::new()
     } else {

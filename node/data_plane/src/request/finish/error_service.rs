@@ -37,6 +37,7 @@ impl Asked {
             .get(header::HOST)
             .cloned()
             .or_else(|| HeaderValue::try_from(parts.uri.authority()?.as_str()).ok());
+
         let format = parts.headers.get(header::ACCEPT).cloned();
         let target = parts
             .uri
@@ -48,6 +49,7 @@ impl Asked {
             ("x-format", format),
             ("x-original-uri", target),
         ];
+
         Self(
             all.into_iter()
                 .filter_map(|(name, value)| Some((HeaderName::from_static(name), value?)))
@@ -87,12 +89,14 @@ pub(in crate::request) async fn replace(
     let Some(live) = &context.report.route.clone() else {
         return;
     };
+
     let status = response.status().as_u16();
     let Some(errors) =
         of(live).filter(|it| it.statuses.contains(&status) && (is_own || it.is_for_endpoints))
     else {
         return;
     };
+
     let Asked(mut headers) = parts
         .extensions
         .remove()
@@ -109,12 +113,14 @@ pub(in crate::request) async fn replace(
         errors.service.as_str(),
         &parts.headers,
     ));
+
     let page = fetch(errors, headers, live, context).await;
     context.end_call(
         errors.service.as_str(),
         if page.is_some() { "answered" } else { "failed" },
         page.is_none(),
     );
+
     if let Some(page) = page {
         let content_type = page
             .headers()
@@ -140,6 +146,7 @@ async fn fetch(
         destination,
         affinity: Affinity::None,
     };
+
     let path = PathAndQuery::from_static("/");
     let request = OwnRequest {
         method: Method::GET,
@@ -149,6 +156,7 @@ async fn fetch(
         body: AttemptBody::Empty,
         made_for: None,
     };
+
     let mut attempts = Attempts::single();
     let exchange = async {
         let response = to
@@ -160,6 +168,7 @@ async fn fetch(
             .await;
         let (head, body) = response.ok()?.into_parts();
         to.service().metrics.count_response(head.status);
+
         let body = Limited::new(body, PAGE_BYTES_MAX)
             .collect()
             .await
@@ -167,10 +176,12 @@ async fn fetch(
             .to_bytes();
         Some(Response::from_parts(head, body))
     };
+
     let page = timeout(PATIENCE, exchange).await;
     let failure = page.is_err().then_some(EndpointFailure::Timeout);
     let page = page.ok().flatten();
     attempts.end(world.now(), page.is_none(), failure);
+
     // A status that has no body, or that needs further headers, would not be a page.
     page.filter(|page| {
         matches!(page.status().as_u16(), 200 | 400..600)

@@ -36,9 +36,11 @@ impl<'a> LinkMap<'a> {
             .response
             .links
             .filter(|rule| *rule != LinkRewrite::Keep)?;
+
         let ResolvedAction::Forward(target) = &admitted.action else {
             return None;
         };
+
         let sent = &*checked.path.text;
         let rewritten = transform::rewritten_path(
             route,
@@ -46,6 +48,7 @@ impl<'a> LinkMap<'a> {
             PathOwner::Caller(admitted.identity.as_deref()),
         )
         .ok()?;
+
         // The end of the path that the route passes on unchanged.
         let rest = match &route.request.path {
             None | Some(PathRewrite::StripPrefix(_)) => &*rewritten,
@@ -59,12 +62,14 @@ impl<'a> LinkMap<'a> {
             }
             .unwrap_or_default(),
         };
+
         let prefix = |path: &str| {
             path.strip_suffix(rest)
                 .unwrap_or(path)
                 .trim_end_matches('/')
                 .to_string()
         };
+
         let service = &*target.to.service;
         let base = service
             .service
@@ -72,6 +77,7 @@ impl<'a> LinkMap<'a> {
             .as_deref()
             .unwrap_or_default()
             .trim_end_matches('/');
+
         Some(Self {
             inner: format!("{base}{}", prefix(&rewritten)),
             outer: prefix(sent),
@@ -86,10 +92,12 @@ impl<'a> LinkMap<'a> {
         if self.rule == LinkRewrite::Redirects {
             return;
         }
+
         edit_each(headers, header::CONTENT_LOCATION, |text| {
             self.reference(text)
         });
         edit_each(headers, header::LINK, |text| Some(self.link(text)));
+
         set_cookie::edit_each(headers, |cookie| {
             let text = |name| {
                 cookie
@@ -98,12 +106,14 @@ impl<'a> LinkMap<'a> {
             };
             let is_inner_domain = text("Domain")
                 .is_some_and(|domain| self.is_inner_domain(domain.trim_start_matches('.')));
+
             // Browsers refuse a cookie with this prefix unless its path is `/`.
             if !cookie.name().starts_with(b"__Host-")
                 && let Some(path) = text("Path").and_then(|path| self.cookie_path(path))
             {
                 cookie.set(&format!("Path={path}"));
             }
+
             if is_inner_domain {
                 cookie.remove("Domain");
             }
@@ -117,6 +127,7 @@ impl<'a> LinkMap<'a> {
                 .filter(|(own, _)| own.eq_ignore_ascii_case(start))
                 .map(|(_, it)| it)
         };
+
         let starts = [("http://", 80), ("https://", 443), ("//", 80)];
         let Some((rest, default_port)) = starts
             .into_iter()
@@ -128,10 +139,12 @@ impl<'a> LinkMap<'a> {
                 None
             };
         };
+
         let (written, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         if written.contains('@') {
             return None;
         }
+
         let authority: Authority = written.parse().ok()?;
         let head = &self.checked.head;
         let origin = &self.checked.origin;
@@ -140,6 +153,7 @@ impl<'a> LinkMap<'a> {
             .as_ref()
             .or(head.authority.as_ref())
             .and_then(|own| own.to_str().ok());
+
         let is_callers = [own, head.authority.as_ref().and_then(|it| it.to_str().ok())]
             .iter()
             .flatten()
@@ -149,18 +163,21 @@ impl<'a> LinkMap<'a> {
         {
             return None;
         }
+
         let path = if path.starts_with('/') {
             path.to_string()
         } else {
             format!("/{path}")
         };
         let path = self.path(&path).unwrap_or_else(|| with_one_slash(&path));
+
         // An endpoint that sends its caller to https would otherwise do so again and again.
         let scheme = if is_callers && default_port == 443 {
             Scheme::Https
         } else {
             origin.scheme
         };
+
         Some(own.map_or_else(
             || path.clone(),
             |own| format!("{}://{own}{path}", scheme.as_str()),
@@ -180,10 +197,12 @@ impl<'a> LinkMap<'a> {
         if !path.starts_with('/') {
             return None;
         }
+
         // With a slash at its end, a cookie for the whole application would not be sent to `/app`
         // itself.
         let is_whole = path.strip_suffix('/') == Some(&*self.inner);
         let rewritten = self.path(if is_whole { &self.inner } else { path })?;
+
         // The prefix may have text of the caller.
         Some(rewritten.replace(';', "%3B"))
     }
@@ -198,6 +217,7 @@ impl<'a> LinkMap<'a> {
             let Some(end) = rest.find(if is_link { '>' } else { '"' }) else {
                 break;
             };
+
             let new = is_link.then(|| self.reference(&rest[..end])).flatten();
             rewritten.extend([
                 before,
@@ -206,6 +226,7 @@ impl<'a> LinkMap<'a> {
             ]);
             text = &rest[end + 1..];
         }
+
         rewritten + text
     }
 
@@ -218,6 +239,7 @@ impl<'a> LinkMap<'a> {
         let is_at = |own: &str, own_port: u16| {
             own_port == port && (is_told || own.eq_ignore_ascii_case(host))
         };
+
         self.is_named(authority.as_str())
             || self.service.endpoints.load().located.iter().any(|it| {
                 is_at(&it.endpoint.host, it.endpoint.port)
@@ -267,6 +289,7 @@ fn edit_each(headers: &mut HeaderMap, name: HeaderName, edit: impl Fn(&str) -> O
     let header::Entry::Occupied(mut values) = headers.entry(name) else {
         return;
     };
+
     for value in values.iter_mut() {
         if let Some(edited) = str::from_utf8(value.as_bytes())
             .ok()

@@ -28,6 +28,7 @@ pub(in crate::request) fn mark(
     let live = admitted.live_route;
     let route = &live.route;
     let is_personal = live.is_personal;
+
     // A provider in shadow mode changes nothing for an endpoint that checks credentials itself.
     let has_caller = route.protection().asks_credentials()
         || admitted.identity.is_some() && route.auth_rule == config::AuthRule::Optional;
@@ -38,6 +39,7 @@ pub(in crate::request) fn mark(
     if !(is_personal || is_stored_here || has_caller && is_storable) {
         return;
     }
+
     let headers = response.headers_mut();
     let edits = [&route.response.headers]
         .into_iter()
@@ -51,9 +53,11 @@ pub(in crate::request) fn mark(
                 .any(|(own, _)| own == name)
         })
     };
+
     if is_written(&header::CACHE_CONTROL) && says(headers, &["public", "s-maxage"]) {
         return;
     }
+
     // What an external service adds, such as a cookie, is for this caller.
     let may_be_for_all = !is_personal
         && context.service_edits.is_empty()
@@ -64,9 +68,11 @@ pub(in crate::request) fn mark(
     if may_be_for_all && says(headers, &["public"]) {
         return;
     }
+
     for name in FOR_CDNS.iter().filter(|name| !is_written(name)) {
         headers.remove(name);
     }
+
     if !says(headers, &["no-store"]) || says(headers, &["public", "s-maxage"]) {
         make_private(headers);
     }
@@ -81,9 +87,11 @@ pub(in crate::request) fn mark_answer_of_processor(
     if context.report.identity.is_none() || says(headers, &["public"]) {
         return;
     }
+
     for name in &FOR_CDNS {
         headers.remove(name);
     }
+
     if !says(headers, &["no-store"]) {
         make_private(headers);
     }

@@ -50,6 +50,7 @@ pub(in crate::request) fn edit_each(headers: &mut HeaderMap, edit: impl Fn(&mut 
     let header::Entry::Occupied(mut lines) = headers.entry(header::SET_COOKIE) else {
         return;
     };
+
     for line in lines.iter_mut() {
         let mut parts = line.as_bytes().split(|byte| *byte == b';');
         let pair = parts.next().unwrap_or_default();
@@ -61,6 +62,7 @@ pub(in crate::request) fn edit_each(headers: &mut HeaderMap, edit: impl Fn(&mut 
         let mut cookie = SetCookie { pair, attributes };
         edit(&mut cookie);
         cookie.attributes.insert(0, pair.into());
+
         if let Ok(mut edited) = HeaderValue::from_bytes(&cookie.attributes.join(&b"; "[..])) {
             edited.set_sensitive(line.is_sensitive());
             *line = edited;
@@ -77,6 +79,7 @@ pub(in crate::request) fn add_flags(headers: &mut HeaderMap, flags: &CookieFlags
         {
             return;
         }
+
         if flags.secure {
             cookie.set("Secure");
         }

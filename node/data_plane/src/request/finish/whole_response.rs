@@ -68,6 +68,7 @@ pub(in crate::request) fn ask(
         PreparedAction::Files => (&parts.method, &mut parts.headers),
         _ => return,
     };
+
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     let is_processed = awaited
         .as_ref()
@@ -75,21 +76,25 @@ pub(in crate::request) fn ask(
     if is_read && let Some(awaited) = awaited.as_mut() {
         awaited.held = Conditions::of(headers);
     }
+
     let edits = bodies::tag_suffix(admitted, context);
     if is_processed || edits.is_some() {
         headers.insert(
             header::ACCEPT_ENCODING,
             HeaderValue::from_static("identity"),
         );
+
         if headers.get_all(header::RANGE).iter().any(is_of_bytes) {
             headers.remove(header::RANGE);
             headers.remove(header::IF_RANGE);
         }
     }
+
     if is_processed && is_read {
         Conditions::remove_from(headers);
     } else if let Some(suffix) = edits {
         entity_tags::keep_own_tags(headers, &suffix);
+
         // A date does not say whose copy the caller has.
         if admitted
             .live_route
@@ -114,16 +119,19 @@ pub(in crate::request) async fn finish(
         content_head::describe(response.headers_mut(), None, None);
         response.headers_mut().remove(header::ETAG);
     }
+
     let is_processed = !streams.is_empty();
     let edits = bodies::tag_suffix(admitted, context);
     if is_processed || edits.is_some() {
         // The compressed forms of the original must not be served in its place.
         response.extensions_mut().remove::<cache::StoredBodyId>();
     }
+
     process::response(streams, response, admitted, context).await?;
     if edits.is_some() {
         bodies::change_response(response, admitted, context).await?;
     }
+
     let processed = response.extensions_mut().remove::<ProcessedBody>();
     let headers = response.headers_mut();
     if let Some(ProcessedBody(checksum)) = processed {
@@ -135,6 +143,7 @@ pub(in crate::request) async fn finish(
     } else if let Some(suffix) = edits {
         entity_tags::add_suffix(headers, &suffix);
     }
+
     // Without a tag, a date does not say whose copy the caller has.
     if is_processed
         && held.has_tags()
@@ -142,6 +151,7 @@ pub(in crate::request) async fn finish(
     {
         *response = cache::not_modified(std::mem::take(response.headers_mut()));
     }
+
     Ok(())
 }
 
@@ -179,6 +189,7 @@ pub(in crate::request) async fn read(
         Some(coding) if !is_partial(response) => coding,
         _ => return Err(Rejection::ResponseUnprocessed),
     };
+
     let mut whole = bodies::read_response(response, size_max, context).await?;
     if head.is_packed() {
         let memory = &context.connection.environment.bodies.memory;
@@ -190,6 +201,7 @@ pub(in crate::request) async fn read(
         let plain = bodies::run_apart(move || coding.unpack(packed, size_max), context)
             .await
             .map_err(|_| Rejection::ResponseUnprocessed)?;
+
         drop(room);
         whole.bytes = memory
             .reserve_for_body(plain.len(), plain.len())
@@ -200,6 +212,7 @@ pub(in crate::request) async fn read(
     } else {
         *response.body_mut() = whole.clone().into();
     }
+
     Ok(whole)
 }
 
@@ -211,6 +224,7 @@ pub(in crate::request) fn describe(headers: &mut HeaderMap, body: &WholeBody) {
         body.trailers.is_none().then_some(body.bytes.len()),
         None,
     );
+
     if body.trailers.is_some() {
         headers.extend(announced.map(|names| (header::TRAILER, names)));
     }

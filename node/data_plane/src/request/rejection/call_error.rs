@@ -29,6 +29,7 @@ impl Rejection {
             let body = &response.body()[..response.body().len().min(MESSAGE_MAX)];
             return GrpcStatus::new(own.grpc, &String::from_utf8_lossy(body));
         }
+
         let shape = self.shape();
         let details = CallRejection {
             status: shape.grpc,
@@ -66,6 +67,7 @@ impl Rejection {
         let Self::Processor(response) = self else {
             return HeaderMap::new();
         };
+
         let mut headers = ImmediateStatus::of(response)
             .map(|_| response.headers().clone())
             .unwrap_or_default();
@@ -76,6 +78,7 @@ impl Rejection {
         ] {
             headers.remove(name);
         }
+
         headers
     }
 
@@ -92,10 +95,12 @@ impl Rejection {
             self.status_with(&self.with_bound(self.shape().title), context.request_id())
                 .to_trailers(),
         );
+
         if let Some(wait) = self.retry_after() {
             let millis = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             headers.insert("grpc-retry-pushback-ms", HeaderValue::from(millis));
         }
+
         response
     }
 
@@ -107,6 +112,7 @@ impl Rejection {
         form: ConnectForm,
     ) -> Response<ResponseBody> {
         let status = self.status_with(&self.with_bound(&self.detail()), context.request_id());
+
         // A caller that has sent the wrong type may not know envelopes, and would take 200 for a
         // success.
         let is_stream = form.is_stream
@@ -119,11 +125,13 @@ impl Rejection {
         } else {
             error_json(&status)
         };
+
         let content_type = if is_stream {
             form.content_type()
         } else {
             HeaderValue::from_static("application/json")
         };
+
         let length = HeaderValue::from(body.len());
         let mut response = Response::new(ResponseBody::whole(
             if context.method() == http::Method::HEAD {
@@ -132,17 +140,20 @@ impl Rejection {
                 body
             },
         ));
+
         if !is_stream {
             // An external service may refuse with a redirect, which is no error to such a caller.
             let own =
                 Some(self.status()).filter(|own| own.is_client_error() || own.is_server_error());
             *response.status_mut() = own.unwrap_or_else(|| status.http_status());
         }
+
         *response.headers_mut() = self.metadata();
         response.headers_mut().extend([
             (header::CONTENT_TYPE, content_type),
             (header::CONTENT_LENGTH, length),
         ]);
+
         self.with_advice(response, context)
     }
 }

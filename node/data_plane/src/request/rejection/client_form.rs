@@ -29,6 +29,7 @@ pub(super) fn of(
     if !counts_tokens && !route.is_selected_by_body() {
         return None;
     }
+
     let message = format!("{title}: {detail} ({code})");
     let members = match live.is_mcp {
         true => vec![
@@ -41,6 +42,7 @@ pub(super) fn of(
             json!({ "message": message, "type": "gateway_error", "code": code }),
         )],
     };
+
     Some(ClientForm {
         members,
         is_mcp: live.is_mcp,

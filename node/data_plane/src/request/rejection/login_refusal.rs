@@ -76,10 +76,12 @@ impl LoginRefusal {
             Some(link) => format!("<p><a href=\"{link}\">Try again</a></p>\n"),
             None => String::new(),
         };
+
         let content = format!(
             "<p>{detail}</p>\n{again}<p><a href=\"/\">Go to the start page</a></p>\n{}",
             help_line(code, context)
         );
+
         plain_page(
             status,
             if self == Self::NotSignedOut {
@@ -133,6 +135,7 @@ pub(in crate::request) fn plain_page(
          padding: 0 1rem\">\n\
          <h1>{title}</h1>\n{content}\n"
     );
+
     let length = page.len();
     let mut response = Response::new(ResponseBody::whole(if context.method() == Method::HEAD {
         Bytes::new()
@@ -140,6 +143,7 @@ pub(in crate::request) fn plain_page(
         page.into()
     }));
     *response.status_mut() = status;
+
     response.headers_mut().extend([
         (header::CONTENT_LENGTH, length.into()),
         (
@@ -157,5 +161,6 @@ pub(in crate::request) fn plain_page(
             HeaderValue::from_static("strict-origin"),
         ),
     ]);
+
     response
 }

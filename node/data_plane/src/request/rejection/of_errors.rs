@@ -17,6 +17,7 @@ impl Rejection {
         {
             return Self::Underscore(name.clone());
         }
+
         match error {
             RequestHeadError::MethodConnect => Self::NotImplemented,
             RequestHeadError::MethodTrace => Self::Method,

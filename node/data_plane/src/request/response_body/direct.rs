@@ -36,6 +36,7 @@ impl ResponseBody {
                     && !headers.contains_key(header::CONTENT_LENGTH)
             }
         };
+
         // In all other cases, hyper may frame the body differently.
         let is_direct = is_suited
             && matches!(response.status().as_u16(), 200 | 206)
@@ -51,6 +52,7 @@ impl ResponseBody {
         if !is_direct {
             return None;
         }
+
         let mut body = std::mem::replace(
             response.body_mut(),
             Self {
@@ -62,6 +64,7 @@ impl ResponseBody {
         if let (Some(context), None) = (&mut body.context, length) {
             context.release_read_buffer();
         }
+
         Some(body)
     }
 
@@ -77,6 +80,7 @@ impl ResponseBody {
         let UpstreamBody::File(file) = &mut streamed.upstream_body else {
             unreachable!("with a length, `take_direct` takes only files")
         };
+
         let part = match file.poll_cached_part(cx) {
             Poll::Ready(Ok(part)) => part,
             Poll::Ready(Err(error)) => return Poll::Ready(self.break_off(error)),
@@ -86,6 +90,7 @@ impl ResponseBody {
                     .map(|_late| self.break_off(ResponseError::Idle));
             }
         };
+
         streamed.has_progressed = true;
         let sent = ready!(send(
             cx,
@@ -93,17 +98,20 @@ impl ResponseBody {
             part
         ))?;
         file.advance(sent);
+
         if sent == 0 {
             return Poll::Ready(
                 self.break_off(ResponseError::Broken("the file has become shorter".into())),
             );
         }
+
         if let Some(context) = &mut self.context {
             context.report.bytes_out += sent as u64;
         }
         if self.is_end_stream() {
             self.finish(None);
         }
+
         Poll::Ready(Ok(()))
     }
 

@@ -139,6 +139,7 @@ impl Body for UpstreamBody {
                 if translation.is_finished() {
                     return Poll::Ready(None);
                 }
+
                 let frame = ready!(Pin::new(&mut **body).poll_frame(cx)).transpose();
                 match frame.and_then(|frame| translation.translate(frame)) {
                     Ok(Some(frame)) => return Poll::Ready(Some(Ok(frame))),
@@ -204,10 +205,12 @@ impl UpstreamBody {
             *logout = Box::pin(std::future::ready(()));
             return Poll::Ready(Some(Err(ResponseError::SignedOut)));
         }
+
         let frame = ready!(Pin::new(&mut *self).poll_frame(cx));
         if self.is_end_stream() {
             self.release();
         }
+
         Poll::Ready(frame)
     }
 
@@ -227,6 +230,7 @@ impl UpstreamBody {
             if is_last {
                 self.release();
             }
+
             if is_last || !passed.is_empty() {
                 return Poll::Ready((!passed.is_empty()).then(|| Ok(Frame::data(passed))));
             }

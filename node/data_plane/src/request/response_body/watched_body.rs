@@ -68,15 +68,18 @@ impl StalledResponse for SharedBody {
                     .unread_since
                     .is_some_and(|since| now.saturating_duration_since(since) >= stall_max)
         };
+
         if !state.is_unread || state.streamed.upstream_body.is_end_stream() {
             return is_blocking(&state);
         }
+
         let since = *state.unread_since.get_or_insert(now);
         let is_late = state
             .streamed
             .deadline
             .as_ref()
             .is_some_and(|deadline| deadline.deadline().into_std() <= now);
+
         if is_late || now.saturating_duration_since(since) >= stall_max {
             state.streamed.upstream_body = UpstreamBody::Ended;
             state.streamed.failed = Some(Box::new(if is_late {
@@ -84,12 +87,15 @@ impl StalledResponse for SharedBody {
             } else {
                 ResponseError::CallerStalled
             }));
+
             state.in_flight = None;
+
             // The rest of the upload has no receiver.
             if let Some(upload) = &state.streamed.upload {
                 upload.forbid_pauses();
             }
         }
+
         is_blocking(&state)
     }
 }

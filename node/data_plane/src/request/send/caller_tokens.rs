@@ -42,6 +42,7 @@ pub(super) async fn attach(
     if headers.contains_key(header::AUTHORIZATION) {
         return Ok(());
     }
+
     let CallerTokens {
         environment,
         tokens,
@@ -50,11 +51,13 @@ pub(super) async fn attach(
         .iter()
         .find(|token| exchanger.settings.takes_tokens_of(&token.provider))
         .ok_or(Rejection::NotExchanged)?;
+
     let node = (
         &*environment.pages.outbound,
         &*environment.telemetry.metrics,
         &environment.keys.issued.forgotten,
     );
+
     // The request's own call ends a little sooner, and records its failure. That of another request
     // may take longer.
     match timeout(
@@ -67,5 +70,6 @@ pub(super) async fn attach(
         Ok(Err(ExchangeError::Refused)) => return Err(Rejection::NotExchanged),
         Ok(Err(ExchangeError::Unavailable)) | Err(_) => return Err(Rejection::NoCredentials),
     };
+
     Ok(())
 }

@@ -58,6 +58,7 @@ pub async fn add_actors(
         for live in environment.snapshot.load().queues.iter() {
             queues.get_or_add(&live.config.name);
         }
+
         for queue in queues.all() {
             queue.changed.notify_one();
             let task = QueueTask {
@@ -77,6 +78,7 @@ pub async fn add_actors(
                 ));
             }
         }
+
         match timeout(
             if queues.has_listed() {
                 Duration::MAX
@@ -117,6 +119,7 @@ impl BackgroundTask for QueueTask {
             .upgrade()
             .map(|it| it.status().clone())
             .unwrap_or_default();
+
         json!({
             "waiting": waiting,
             "dead": dead,
@@ -142,16 +145,19 @@ async fn serve(
             .map(|live| live.config.clone())
             .filter(|it| it.store.is_broker())
     };
+
     let connection_of = |config: &Option<Arc<QueueConfig>>| {
         config
             .as_ref()
             .map(|it| (it.store.clone(), it.wait, it.deliver.is_some()))
     };
+
     loop {
         let mut revisions = environment.snapshot.changes();
         let config = in_broker();
         queue.status().broker = config.as_ref().map(|_| BrokerStatus::default());
         queue.broker.inbox().give_all_back();
+
         let working = async {
             let deliverer = Deliverer::new(queue.clone(), environment.clone(), config.is_some());
             let config = config.as_deref();
@@ -159,11 +165,13 @@ async fn serve(
             let watching = watch_stream(&queue, config, &environment);
             tokio::join!(biased; queue.write_pending(), deliverer.run(), connecting, watching)
         };
+
         let replaced = async {
             while revisions.changed().await.is_ok()
                 && connection_of(&in_broker()) == connection_of(&config)
             {}
         };
+
         tokio::select! {
             biased;
             () = replaced => {}
@@ -181,6 +189,7 @@ async fn connect(
     let Some(config) = config else {
         return pending().await;
     };
+
     // The files say whether it is paused.
     if queue.has_files() && queue.with_files(|_| Ok(())).await.is_ok() {
         // An error is reported. The messages in the broker do not depend on the files.
@@ -194,8 +203,10 @@ async fn connect(
             ));
         }
     }
+
     let node = environment.snapshot.load().gateway.node.name.clone();
     let receives = config.deliver.is_some();
+
     match (
         AmqpClient::new(outbound, queue, config, &node),
         &config.store,
@@ -229,20 +240,25 @@ async fn watch_stream(
                 .with_files(move |files| files.set_has_stream(has_stream))
                 .await;
         }
+
         let mut status = queue.status();
         (status.has_stream, status.left_in_redis) = (has_stream, None);
     };
+
     if is_in_redis {
         return remember(true).await;
     }
+
     while queue.has_files() && !queue.status().is_open {
         sleep(RECOVERY).await;
     }
+
     while queue.status().has_stream {
         let settings = environment.snapshot.load().gateway.redis.clone();
         environment
             .redis_queues
             .keep_for_queues(settings.as_ref(), None);
+
         match (RedisQueue {
             store: &environment.redis_queues,
             queue,
@@ -257,6 +273,7 @@ async fn watch_stream(
             Err(_) if settings.is_none() => queue.status().left_in_redis = None,
             Err(_) => {}
         }
+
         sleep(RECOVERY).await;
     }
 }
@@ -273,6 +290,7 @@ impl RequestEnvironment {
                 .providers
                 .iter()
                 .map(|provider| &provider.method);
+
             methods.any(|method| {
                 matches!(
                     method,
@@ -280,6 +298,7 @@ impl RequestEnvironment {
                 )
             })
         };
+
         message.read(&MessageReader {
             keys: &self.signing_keys(config),
             path: config.deliver.as_ref().map_or("/", |deliver| &deliver.path),

@@ -80,6 +80,7 @@ pub(in crate::request) fn is_alone(line: &HeaderValue, service: &LiveService) ->
     let BalancePolicy::Cookie { name, .. } = &service.service.balance else {
         return false;
     };
+
     line.as_bytes().split(|byte| *byte == b';').all(|pair| {
         let value = pair
             .trim_ascii()
@@ -148,11 +149,13 @@ pub(in crate::request) fn set(
     let ResolvedAction::Forward(target) = &admitted.action else {
         return;
     };
+
     let Some(id) =
         answering_endpoint(service, context).filter(|id| forward.to.affinity.key() != Some(*id))
     else {
         return;
     };
+
     let mark = mark(
         &context
             .connection
@@ -164,6 +167,7 @@ pub(in crate::request) fn set(
         service,
         id,
     );
+
     let max_age = max_age_s
         .map(|seconds| format!("; Max-Age={seconds}"))
         .unwrap_or_default();
@@ -172,6 +176,7 @@ pub(in crate::request) fn set(
         .route
         .object_rules()
         .and_then(|rules| rules.cookie_attributes.as_deref());
+
     let attributes = of_ingress.unwrap_or("Path=/; HttpOnly; SameSite=Lax");
     let secure =
         if admitted.checked.origin.scheme == Scheme::Https && !attributes.ends_with("; Secure") {
@@ -179,6 +184,7 @@ pub(in crate::request) fn set(
         } else {
             ""
         };
+
     let cookie = format!(
         "{name}={:016x}{mark:016x}; {attributes}{max_age}{secure}",
         target.affinity.key().unwrap_or_default()

@@ -56,11 +56,13 @@ pub(in crate::request) async fn begin(
     let ResolvedAction::Forward(target) = &admitted.action else {
         return Ok(());
     };
+
     let is_needed = live.fallback.is_some()
         || live.is_fallback
         || stream_usage::wants_body(live, target, &parts.method, body);
     if is_needed && choice::may_fail_over(&admitted.checked, parts) {
         let body = bodies::read_in_place(body, live, context).await?;
+
         // The caller has been told to go on.
         parts.headers.remove(header::EXPECT);
         *spare = Some(Box::new(Spare {
@@ -68,6 +70,7 @@ pub(in crate::request) async fn begin(
             body,
         }));
     }
+
     Ok(())
 }
 
@@ -87,6 +90,7 @@ pub(in crate::request) async fn forward<'a>(
         let PreparedAction::Forward(prepared) = action else {
             unreachable!("only a request that is forwarded has a fallback")
         };
+
         // Also before the first attempt, because the upload or a processor may have taken long.
         let next = choice::next(
             (prepared.to.route, prepared.to.destination),
@@ -96,6 +100,7 @@ pub(in crate::request) async fn forward<'a>(
             context,
         );
         count_skipped(admitted, parts, context);
+
         if let Some(next) = next {
             parts.headers = spare.headers.clone();
             go_on(next, admitted, parts, context)?;
@@ -104,13 +109,16 @@ pub(in crate::request) async fn forward<'a>(
             } else {
                 IncomingBody::Whole(spare.body.clone())
             };
+
             *action = prepare::forward(admitted, parts, body, context);
             if whole_response::takes(admitted.live_route) {
                 whole_response::ask(awaited, action, admitted, parts, context);
             }
+
             is_checked = false;
             continue;
         }
+
         if !is_checked {
             is_checked = true;
             let to = prepared.to.destination;
@@ -119,15 +127,18 @@ pub(in crate::request) async fn forward<'a>(
             has_to_leave = checked.inspect_err(|_| parts.headers = spare.headers.clone())?;
             continue;
         }
+
         if admitted.live_route.fallback.is_none() {
             context.snapshot.keep_only_for_report();
         }
+
         let has_callers_key = has_callers_key(prepared, &spare.headers);
         let answer = stream_usage::forward(prepared, &admitted.checked, context).await;
         if !conclude(&answer, prepared, has_callers_key, context) {
             context.snapshot.keep_only_for_report();
             return answer.inspect_err(|_| parts.headers = spare.headers);
         }
+
         has_to_leave = true;
         failed = match answer {
             Ok(response) => Failed::Status(response.status().as_u16()),
@@ -157,6 +168,7 @@ async fn check_for_service<'a>(
     if checked.is_ok() && bodies::takes(live, action, context) {
         checked = bodies::check_request(action, admitted, parts, context).await;
     }
+
     if checked.is_err()
         && is_of_service
         && live.fallbacks().any(|later| failed.leads_to(&later.config))
@@ -170,6 +182,7 @@ async fn check_for_service<'a>(
             .add(1);
         return Ok(true);
     }
+
     checked.map(|()| false)
 }
 
@@ -191,6 +204,7 @@ fn go_on<'a>(
         snapshot: &context.snapshot,
     };
     choice::judge_fallback(live, checked, identity, parts, &arrival, context)?;
+
     let mut target = action::forward_target(
         live,
         to,
@@ -200,10 +214,12 @@ fn go_on<'a>(
         (&parts.uri, None),
         context,
     )?;
+
     if let Some(path) = parts.extensions.get::<ProcessedPath>() {
         target.path = path.for_endpoint(live, checked, identity, parts, context)?;
     }
     (admitted.live_route, admitted.action) = (live, ResolvedAction::Forward(target));
+
     Ok(())
 }
 
@@ -222,20 +238,24 @@ fn conclude(
     if live.fallback.is_none() {
         return false;
     }
+
     let Some(reason) = failure(answer, live) else {
         if answer.is_ok() {
             service.outcomes.count(None);
         }
         return false;
     };
+
     let status = answer
         .as_ref()
         .map_or_else(Rejection::status, Response::status);
+
     // A refusal of one caller's own key says nothing about the service.
     let is_of_caller = has_callers_key && status.is_client_error();
     service
         .outcomes
         .count((!is_of_caller).then_some(status.as_u16()));
+
     // It is the purpose of some fallbacks to take what exceeds a quota, or what the service does
     // not have.
     if !is_of_caller
@@ -251,6 +271,7 @@ fn conclude(
                     .map_or(status.as_str(), |why| why.title())
             )
         };
+
         let reason = Reason {
             route: Some(live.route.id.as_str()),
             ..Reason::new(Outcome::Failed, &text)
@@ -259,6 +280,7 @@ fn conclude(
             .counter(&context.connection.environment.telemetry.outcomes)
             .count(reason);
     }
+
     let attempts = context.attempts.earlier.len() + usize::from(context.attempts.last.is_some());
     let left = LeftService {
         name: service.service.name.clone(),
@@ -271,12 +293,14 @@ fn conclude(
         .get_or_insert_default()
         .left_services
         .push(left);
+
     if let Ok(response) = answer {
         service.metrics.count_response(status);
         if !is_of_caller && let Some(pause) = pause(response) {
             prepared.to.destination.pause_until(now + pause);
         }
     }
+
     context
         .connection
         .environment
@@ -285,6 +309,7 @@ fn conclude(
         .counter(&FALLBACKS, &[live.route.id.as_str(), reason])
         .add(1);
     context.attempts.leave_service(now);
+
     true
 }
 
@@ -303,6 +328,7 @@ fn count_skipped(admitted: &AdmittedRequest<'_>, parts: &mut Parts, context: &Re
                 "down"
             }
         };
+
         context
             .connection
             .environment
@@ -321,6 +347,7 @@ fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
             .into_iter()
             .filter_map(|name| Some((name, prepared.request.headers.get(name)?)))
     };
+
     let service = prepared.to.service();
     service.service.token_exchange().is_some()
         || service.credentials.is_none()
@@ -331,6 +358,7 @@ fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
 /// Returns why the request goes on to a fallback. `None` if the caller gets this answer.
 fn failure(answer: &Answer, live: &LiveRoute) -> Option<&'static str> {
     use Rejection::*;
+
     match answer.as_ref().map(|response| response.status().as_u16()) {
         Ok(status) if !live.fallbacks().any(|later| later.config.follows(status)) => None,
         Ok(429) => Some("throttled"),

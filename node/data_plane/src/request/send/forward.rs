@@ -143,6 +143,7 @@ pub(crate) async fn forward(
         h1_timer,
         context.world,
     );
+
     let is_call = is_call(service, request, h1_timer.is_some());
     if is_call && let Some(timeout) = grpc_timeout::read(&request.headers) {
         context.attempts.has_callers_deadline = live
@@ -152,12 +153,15 @@ pub(crate) async fn forward(
             .is_none_or(|total| timeout < total);
         deadlines.set_grpc_timeout(timeout, context.started, service.methods.is_some());
     }
+
     if service.service.base_path.is_some() && !is_call {
         request.put_below_base(&service.service)?;
     }
+
     context.attempts.service = Some(service.clone());
     service.budget.deposit(context.started);
     context.attempts.permit = Some(service.state.breaker().acquire_request()?);
+
     if let Some(tokens) = service
         .credentials
         .as_ref()
@@ -174,6 +178,7 @@ pub(crate) async fn forward(
     {
         return Err(Rejection::NoCredentials);
     }
+
     if let Some(ServiceCredentials::Exchange(exchanger)) = &service.credentials {
         let within = deadlines.at_most(TOKEN_WAIT);
         apart(|| {
@@ -198,6 +203,7 @@ pub(crate) async fn forward(
         to,
         tried: TriedEndpoints::default(),
     };
+
     // Whether a closed connection to this endpoint was replaced already, and whether the next
     // attempt has to open a new one.
     let mut has_replaced = false;
@@ -211,13 +217,16 @@ pub(crate) async fn forward(
             retries.tried,
             context,
         )?;
+
         if is_call {
             attempt.expect_grpc(retries.may_follow_status(attempt.endpoint, context));
         }
+
         let mut failure = match attempt.run(std::mem::take(&mut needs_new), context).await {
             Ok(response) => {
                 retries.tried = retries.tried.with(attempt.endpoint);
                 let status = attempt.failure_status.unwrap_or(response.status().as_u16());
+
                 // Only errors can be in the list, and most responses are spared the search.
                 if status >= 400
                     && policy.statuses.contains(&status)
@@ -230,6 +239,7 @@ pub(crate) async fn forward(
                     apart(|| wait_before_retry(delay, context)).await;
                     continue;
                 }
+
                 if let Some(credentials) = &service.credentials {
                     note_acceptance(
                         credentials,
@@ -239,12 +249,14 @@ pub(crate) async fn forward(
                         &**context.world,
                     );
                 }
+
                 sample.answered(status, context.attempts);
                 request.finish();
                 return Ok(response);
             }
             Err(failure) => deadlines.excuse(failure),
         };
+
         if let Some(rejection) = context
             .attempts
             .upload
@@ -253,18 +265,21 @@ pub(crate) async fn forward(
         {
             return Err(rejection);
         }
+
         let resend = attempt.resend_after(&mut failure);
         if !has_replaced && matches!(resend, Resend::OnNewConnection | Resend::Unprocessed) {
             has_replaced = true;
             needs_new = resend == Resend::OnNewConnection;
             continue;
         }
+
         // An endpoint that has not looked at the request may receive it again.
         let may_repeat_endpoint = resend == Resend::Unprocessed;
         if !may_repeat_endpoint {
             retries.tried = retries.tried.with(attempt.endpoint);
             has_replaced = false;
         }
+
         context.attempt_failed(failure.endpoint_failure(), Some(failure.outcome()));
         if resend != Resend::Never
             && let Some(delay) =
@@ -273,6 +288,7 @@ pub(crate) async fn forward(
             apart(|| wait_before_retry(delay, context)).await;
             continue;
         }
+
         context.attempts.fault = context.attempts.fault.or(failure.fault());
         return Err(failure.into());
     }
@@ -291,6 +307,7 @@ fn note_acceptance(
     if let Some(tokens) = credentials.tokens() {
         tokens.response_received(status, sent, world);
     }
+
     let is_only_credential = || match credentials {
         ServiceCredentials::Fixed { name, value } => {
             let is_key =
@@ -300,6 +317,7 @@ fn note_acceptance(
         ServiceCredentials::Token { .. } => true,
         ServiceCredentials::Exchange(_) => false,
     };
+
     match status.as_u16() {
         ..=399 => service.outcomes.refused_credentials.end(),
         status @ (401 | 402) if is_only_credential() => service
@@ -334,12 +352,14 @@ impl Retries<'_> {
             self.policy.backoff_min,
             self.policy.backoff_max,
         );
+
         let is_allowed = !deadlines.is_over(world.now() + delay)
             && (may_repeat_endpoint || self.has_endpoint_besides(self.tried))
             && context.attempts.may_retry(self.policy.max)
             // A request that tries an endpoint which failed others does so on behalf of all, and
             // does not pay for its next attempt.
             && (attempt.is_trial || self.withdraw(&**world));
+
         is_allowed.then_some(delay)
     }
 
@@ -366,6 +386,7 @@ impl Retries<'_> {
                 .metrics
                 .count_retry(RetryResult::OverBudget);
         }
+
         is_affordable
     }
 }

@@ -36,6 +36,7 @@ impl<'a> LaterSpan<'a> {
         {
             return None;
         }
+
         let world = &environment.world;
         let own = Trace::of(headers, world.random_u64(), [0, 0]);
         let parent = Trace {
@@ -43,6 +44,7 @@ impl<'a> LaterSpan<'a> {
             ..own
         };
         write_parent(headers, &parent, own.span_id, true);
+
         let time = SpanTime {
             begin: world.wall_time(),
             duration: Duration::ZERO,
@@ -53,6 +55,7 @@ impl<'a> LaterSpan<'a> {
             time,
             result: Some(("no_response".into(), true)),
         };
+
         Some(Self {
             environment,
             parent,
@@ -79,6 +82,7 @@ impl Drop for LaterSpan<'_> {
             .world
             .now()
             .saturating_duration_since(self.started);
+
         let mut encoded = Vec::new();
         self.call.encode(&self.parent, self.id, true, &mut encoded);
         self.environment

@@ -130,11 +130,13 @@ impl Copies {
                 && (context.world().random_u64() >> 11)
                     < (mirror.config.share.0 * (1_u64 << 53) as f64) as u64
         };
+
         let fields: usize = request
             .headers
             .iter()
             .map(|(name, value)| name.as_str().len() + value.len())
             .sum();
+
         // A head is kept, cloned and written.
         let size = COPY_OVERHEAD + 3 * (fields + request.path.as_str().len());
         let mut skipped = Vec::new();
@@ -145,9 +147,11 @@ impl Copies {
                 Err(why) => skipped.push((mirror.clone(), why)),
             }
         }
+
         let request = (!targets.is_empty())
             .then(|| copied_request(forward, admitted, context))
             .flatten();
+
         (request.is_some() || !skipped.is_empty()).then(|| {
             Box::new(Self {
                 skipped,
@@ -167,19 +171,23 @@ impl Copies {
         {
             return;
         }
+
         let notes = &mut context.report.rules.get_or_insert_default().mirrors;
         notes.extend(
             self.targets
                 .iter()
                 .map(|target| (target.mirror.config.service.clone(), "copied")),
         );
+
         for (mirror, why) in self.skipped {
             mirror.count(why);
             notes.push((mirror.config.service.clone(), why.as_str()));
         }
+
         let Some((request, body)) = self.request else {
             return;
         };
+
         let answer = self
             .targets
             .iter()
@@ -211,28 +219,34 @@ fn target(
         .snapshot
         .destination(route, Way::Mirror, &mirror.config.service)
         .ok_or(CopyResult::Failed)?;
+
     let may_leave = || {
         PathReadings::of(forward.request.path.path()).is_none_or(|readings| readings.leaves_root)
     };
+
     if route.transparent && to.service.service.base_path.is_some() && may_leave() {
         return Err(CopyResult::Failed);
     }
+
     if !environment.pressure.load().is_calm()
         || present.load.is_limiting()
         || to.service.load.is_limiting()
     {
         return Err(CopyResult::Overload);
     }
+
     let slot = mirror
         .slots
         .clone()
         .try_acquire_owned()
         .map_err(|_| CopyResult::Full)?;
+
     let memory = environment
         .copies
         .memory
         .reserve(size)
         .ok_or(CopyResult::Full)?;
+
     Ok(Target {
         mirror: mirror.clone(),
         to,
@@ -248,6 +262,7 @@ fn copied_request(
     let ResolvedAction::Forward(target) = &admitted.action else {
         return None;
     };
+
     let mut headers = forward.request.headers.clone();
     let request = &mut forward.request;
     let environment = &context.connection.environment;
@@ -258,6 +273,7 @@ fn copied_request(
     {
         headers.append(name, value.clone());
     }
+
     if !admitted.live_route.names_added_header {
         let added = context.added_headers(&admitted.checked);
         if let Some(host) = &added.host {
@@ -265,10 +281,12 @@ fn copied_request(
         }
         added.insert_into(&mut headers);
     }
+
     // The body is sent as a whole.
     for name in [header::EXPECT, header::TRANSFER_ENCODING, header::TRAILER] {
         headers.remove(name);
     }
+
     let client = admitted
         .identity
         .as_ref()
@@ -277,6 +295,7 @@ fn copied_request(
         || admitted.checked.origin.client_ip.to_string(),
         str::to_string,
     );
+
     let (copy, body) = body_copy(&environment.copies.memory);
     let body = request.show_body_to(Box::new(copy)).then_some(body);
     let copied = CopiedRequest {
@@ -296,6 +315,7 @@ fn copied_request(
         caller_and_path: stable_hash(&[caller.as_bytes(), admitted.checked.path.text.as_bytes()]),
         client,
     };
+
     Some((copied, body))
 }
 

@@ -54,6 +54,7 @@ impl<'a> Outgoing<'a> {
             body,
             made_for,
         } = own;
+
         if made_for.is_none_or(|other| other.service.name != self.service().service.name) {
             if let Some(credentials) = made_for.and_then(|other| other.credentials.as_ref()) {
                 credentials.remove(&mut headers);
@@ -62,6 +63,7 @@ impl<'a> Outgoing<'a> {
                 credentials.replace(&mut headers);
             }
         }
+
         UpstreamRequest {
             is_idempotent: method == Method::GET,
             method,
@@ -93,6 +95,7 @@ impl<'a> Outgoing<'a> {
             grpc_call::begin_request(self, &mut request, call_context, &mut Extensions::new())
                 .await?;
         let response = forward::forward(self, &mut request, &mut context).await?;
+
         match call {
             Some(call) => call.finish(response, call_context).await,
             None => Ok(response),

@@ -71,6 +71,7 @@ pub(in crate::request) fn action<'a>(
     } = admitted;
     context.attempts.slots = slots.confirm(live);
     context.report.remaining = limit_result.remaining();
+
     match action {
         ResolvedAction::Respond(_) if live.route.enqueue.is_some() => PreparedAction::QueueStatus,
         ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),
@@ -101,6 +102,7 @@ pub(in crate::request) fn forward<'a>(
     else {
         unreachable!("the action was looked at")
     };
+
     let secret = || {
         context
             .connection
@@ -110,6 +112,7 @@ pub(in crate::request) fn forward<'a>(
             .load()
             .cookie_writer()
     };
+
     let to = Outgoing {
         route: live,
         destination: target.to,
@@ -121,6 +124,7 @@ pub(in crate::request) fn forward<'a>(
     } else {
         None
     };
+
     let request = upstream_request(
         parts,
         body,
@@ -130,9 +134,11 @@ pub(in crate::request) fn forward<'a>(
         identity.as_ref(),
         context,
     );
+
     if let Some(sent) = &mut sent {
         sent.take_written(&request.headers, live);
     }
+
     let is_stored = enqueue::of(live, SentRequest::headers(sent.as_deref(), &request)).is_some()
         && request.upgrade.is_none();
     let prepared = PreparedForward {
@@ -141,6 +147,7 @@ pub(in crate::request) fn forward<'a>(
         call: None,
         sent,
     };
+
     if is_stored {
         PreparedAction::Enqueue(prepared)
     } else {
@@ -162,6 +169,7 @@ fn upstream_request(
         .head
         .upgrade
         .and_then(|_| parts.extensions.remove::<OnUpgrade>());
+
     let head = UpstreamHead {
         checked,
         live,
@@ -173,16 +181,19 @@ fn upstream_request(
         (context.accepted_by, &context.connection.environment.keys),
         || context.added_headers(checked),
     );
+
     context
         .report
         .trace_upstream_request(&mut parts.headers, &target.path);
     head.edit(parts, context.request_id(), context.is_h1());
+
     let is_websocket = checked.head.upgrade == Some(Upgrade::WebSocket);
     let method = if is_websocket {
         &parts.method
     } else {
         live.route.request.method_for(&parts.method)
     };
+
     // A raw query need not be a valid URI, so it is carried beside the path.
     let query = match parts.extensions.get::<RawTarget>() {
         Some(raw_target) if wants_raw_query(&target.to.service, &live.route, checked) => {
@@ -190,11 +201,13 @@ fn upstream_request(
         }
         _ => None,
     };
+
     let body = upload(body, method, live, context);
     let identity = match identity {
         Some(identity) if live.route.request.headers.is_empty() => Some(identity.clone()),
         _ => None,
     };
+
     UpstreamRequest {
         method: method.clone(),
         is_idempotent: false,
@@ -219,15 +232,18 @@ fn upload(
     if body.is_end_stream() {
         return AttemptBody::Empty;
     }
+
     let limited = limited_upload(
         body,
         live.route.max_body.map_or(u64::MAX, |size| size.0),
         context,
     );
+
     let is_repeatable = matches!(
         *method,
         Method::PUT | Method::DELETE | Method::OPTIONS | Method::GET | Method::HEAD
     );
+
     if is_repeatable {
         AttemptBody::Replayable(ReplayBuffer::new(limited))
     } else {
@@ -256,12 +272,14 @@ pub(in crate::request) fn limited_upload(
     };
     let status = Arc::new(UploadStatus::default());
     context.attempts.upload = Some(status.clone());
+
     let mut upload = Box::new(LimitedUpload::new(
         body,
         limits,
         status,
         context.world().clone(),
     ));
+
     if let Some(taker) = context
         .sampled
         .as_mut()
@@ -269,5 +287,6 @@ pub(in crate::request) fn limited_upload(
     {
         upload.show_to(taker);
     }
+
     upload
 }

@@ -61,12 +61,14 @@ fn is_completion(
             Some(JsonStep::Name(name)) if **name == *OPTIONS
         )
     };
+
     let mut edited = live.route.request.json_edits().flat_map(|edits| {
         edits
             .remove
             .iter()
             .chain(edits.set.iter().map(|(path, _)| path))
     });
+
     live.counts_tokens()
         && method == Method::POST
         && service.methods.is_none()
@@ -97,8 +99,10 @@ pub(in crate::request) async fn forward(
             response.extensions_mut().insert(UnaskedUsage);
             return Ok(response);
         }
+
         context.attempts.leave_service(context.world().now());
     }
+
     let context = &mut context.for_forwarding(prepared, checked);
     forward::forward(&prepared.to, &mut prepared.request, context).await
 }
@@ -113,11 +117,13 @@ async fn asking(
     if !is_completion(to.route, to.service(), &request.method, &request.path) {
         return Ok(None);
     }
+
     let sent = bodies::read_request(request, usize::MAX, BodyFault::TooLarge, context).await?;
     request.body = AttemptBody::whole(sent.clone());
     let Some(changed) = context.work_on_body(sent, asking_for_usage).await else {
         return Ok(None);
     };
+
     let length = changed.len();
     let memory = context
         .connection
@@ -128,10 +134,12 @@ async fn asking(
         .ok_or(BodyFault::NoMemory)?;
     let mut asking = request.with_body(memory.hold(changed.into()));
     content_head::describe(&mut asking.headers, Some(length), None);
+
     asking.headers.insert(
         header::ACCEPT_ENCODING,
         HeaderValue::from_static("identity"),
     );
+
     Ok(Some(asking))
 }
 

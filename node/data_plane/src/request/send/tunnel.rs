@@ -85,6 +85,7 @@ pub(crate) fn spawn_tunnel(
             stream,
             permit,
         } = endpoint_half;
+
         let activity = AtomicU64::new(0);
         let mut down = ActivityStream {
             io: TokioIo::new(down),
@@ -96,6 +97,7 @@ pub(crate) fn spawn_tunnel(
             activity: &activity,
             read: &caller.bytes[1],
         };
+
         let logout = logout_of(caller.identity.as_deref(), &caller.connection.environment);
         tokio::select! {
             Some(()) = OptionFuture::from(logout) => {}
@@ -104,6 +106,7 @@ pub(crate) fn spawn_tunnel(
             () = caller.connection.listener.drain.wait_for(DrainStage::Aborted) => {}
             () = poll_fn(|cx| permit.poll_close(cx)) => {}
         }
+
         caller.count_bytes();
         drop((permit, in_flight));
     });
@@ -122,6 +125,7 @@ async fn both_ways(
         let _ = copy(&mut from_caller, &mut to_endpoint).await;
         let _ = to_endpoint.shutdown().await;
     };
+
     let downwards = async {
         let _ = copy(&mut from_endpoint, &mut to_caller).await;
         let _ = to_caller.shutdown().await;
@@ -147,6 +151,7 @@ async fn copy(
         if piece.is_empty() {
             return Ok(());
         }
+
         to.write_all(&piece).await?;
         to.flush().await?;
     }
@@ -181,6 +186,7 @@ impl AsyncRead for UpstreamHalf {
         if self.first.is_empty() {
             return Pin::new(&mut self.stream).poll_read(cx, buf);
         }
+
         let here = self.first.len().min(buf.remaining());
         buf.put_slice(&self.first[..here]);
         self.first = self.first.slice(here..);
@@ -225,6 +231,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, S> {
                 .fetch_add((buf.filled().len() - before) as u64, Relaxed);
             self.activity.fetch_add(1, Relaxed);
         }
+
         read
     }
 }

@@ -46,6 +46,7 @@ impl UpstreamHead<'_> {
             let protocols = transform::upgrade_protocols(&parts.headers, checked.head.upgrade);
             parts.extensions.insert(OfferedProtocols(protocols));
         }
+
         let headers = &mut parts.headers;
         head_checks::strip_request(headers, &checked.head);
         if live.names_added_header
@@ -57,6 +58,7 @@ impl UpstreamHead<'_> {
                     .cloned()
                     .or_else(|| parts.uri.authority()?.as_str().try_into().ok())
             };
+
             let host = live
                 .route
                 .transparent
@@ -65,6 +67,7 @@ impl UpstreamHead<'_> {
                 .unwrap_or_else(|| authority.clone());
             headers.insert(header::HOST, host);
         }
+
         remove_credentials(headers, live, accepted_by, keys);
         if live.route.request.keep.is_some() {
             transform::keep_listed_headers(headers, live, parts.extensions.get());
@@ -72,11 +75,13 @@ impl UpstreamHead<'_> {
         if checked.head.has_underscores() {
             self.remove_lookalikes(headers, parts.extensions.get(), parts.extensions.get());
         }
+
         if live.has_processors
             && let Some(processed) = parts.extensions.get::<ProcessedHeaders>()
         {
             processed.insert_into(headers);
         }
+
         // The caller's own headers of these names were removed before. Edits may change them, and
         // so need them among the others.
         if let Some(identity) = identity
@@ -86,6 +91,7 @@ impl UpstreamHead<'_> {
                 headers.append(name, value.clone());
             }
         }
+
         if let Some(credentials) = &target.to.service.credentials {
             credentials.replace(headers);
         }
@@ -104,6 +110,7 @@ impl UpstreamHead<'_> {
             target,
             identity,
         } = self;
+
         let headers = &mut parts.headers;
         let edits = &live.route.request.headers;
         if target.to.service.service.via {
@@ -112,6 +119,7 @@ impl UpstreamHead<'_> {
                 HeaderValue::from_static(if is_h1 { "1.1 shoal" } else { "2.0 shoal" }),
             );
         }
+
         if !edits.is_empty() {
             TemplateContext {
                 route: &live.route,
@@ -121,6 +129,7 @@ impl UpstreamHead<'_> {
             }
             .edit_headers(headers, edits);
         }
+
         if let Some(share) = &target.to.share {
             TemplateContext {
                 route: &live.route,
@@ -130,6 +139,7 @@ impl UpstreamHead<'_> {
             }
             .edit_headers(headers, &share.request);
         }
+
         head_checks::remove_underscored_duplicates(headers, &checked.head, edits);
         if checked.head.upgrade.is_some()
             && let Some(OfferedProtocols(protocols)) = parts.extensions.remove()
@@ -177,6 +187,7 @@ fn insert_added(headers: &mut HeaderMap, added: AddedHeaders<'_>, keeps_request_
     } else {
         Vec::new()
     };
+
     added.insert_into(headers);
     if !own.is_empty() {
         headers.remove(&X_REQUEST_ID);

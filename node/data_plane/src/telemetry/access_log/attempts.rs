@@ -69,13 +69,16 @@ pub(super) fn encode(attempts: &[AttemptRecord], out: &mut Vec<u8>) {
             },
             &attempt.upstream,
         );
+
         field(out, b",\"outcome\":", attempt.outcome.as_str());
         if let Some(status) = attempt.outcome.status() {
             count(out, b",\"status\":", status.into());
         }
+
         millis(out, b",\"duration_ms\":", attempt.duration);
         out.push(b'}');
     }
+
     if !attempts.is_empty() {
         out.push(b']');
     }

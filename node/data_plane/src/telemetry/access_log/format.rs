@@ -72,6 +72,7 @@ impl LineFormat {
                     .filter(|it| SEPARATORS.contains(it)),
             );
         }
+
         Self {
             format: format.clone(),
             redact: log.redact.clone(),
@@ -91,6 +92,7 @@ impl LineFormat {
                 .collect(),
             AccessLogFormat::Line(template) => template.parts.iter().collect(),
         };
+
         parts
             .into_iter()
             .filter_map(|part| {
@@ -121,9 +123,11 @@ impl LineFormat {
                         text => json::write_string(out, text.bytes(), FIELD_MAX),
                     }
                 });
+
                 out.push(b'}');
             }
         }
+
         out.push(b'\n');
     }
 
@@ -143,6 +147,7 @@ impl LineFormat {
         let AccessLogFormat::Fields(fields) = &self.format else {
             return;
         };
+
         for (name, template) in fields {
             if let Some(value) = self.member(&template.parts, policy, logged) {
                 visit(name, value);
@@ -164,6 +169,7 @@ impl LineFormat {
                 out.extend_from_slice(literal.as_bytes());
                 continue;
             }
+
             match self
                 .value(part, policy, logged)
                 .filter(|value| !value.bytes().is_empty())
@@ -190,6 +196,7 @@ impl LineFormat {
         if let [only] = parts {
             return self.value(only, policy, logged);
         }
+
         let mut text = Vec::new();
         for part in parts {
             text.extend_from_slice(
@@ -198,6 +205,7 @@ impl LineFormat {
                     .map_or(b"-", FieldValue::bytes),
             );
         }
+
         Some(FieldValue::Text(text.into()))
     }
 
@@ -211,6 +219,7 @@ impl LineFormat {
             Logged::Request(line) => line.wall,
             Logged::Unreadable(line) => line.wall,
         };
+
         match (part, logged) {
             (LogPart::Literal(literal), _) => text(&**literal),
             (LogPart::Field(LogField::Ts), _) => {
@@ -398,6 +407,7 @@ fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 
 fn write_escaped(value: &[u8], separators: &[u8], out: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+
     for &byte in value.iter().take(FIELD_MAX) {
         if matches!(byte, b' '..=b'~')
             && !matches!(byte, b'"' | b'\\')
@@ -420,6 +430,7 @@ fn common_log_time(wall: SystemTime) -> String {
     const MONTHS: [&str; 12] = [
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
     ];
+
     let seconds = unix_seconds(wall);
     let (year, month, day) = date(seconds / 86_400);
     format!(

@@ -203,6 +203,7 @@ impl AccessLogPolicy {
             origin.extend_from_slice(key);
             json::write_string(&mut origin, value.as_bytes(), FIELD_MAX);
         }
+
         let shown = |name: &HeaderName| {
             let mut key = Vec::new();
             json::write_string(&mut key, name.as_str().as_bytes(), FIELD_MAX);
@@ -213,12 +214,14 @@ impl AccessLogPolicy {
                 redacted: redacted(name),
             }
         };
+
         let is_written = log.to != AccessLogTarget::Off;
         let (success, errors) = if is_written || is_exported {
             (SamplingRate::of(log.success), SamplingRate::of(log.errors))
         } else {
             (SamplingRate(0), SamplingRate(0))
         };
+
         let format = if is_written {
             log.format
                 .as_ref()
@@ -226,12 +229,14 @@ impl AccessLogPolicy {
         } else {
             None
         };
+
         let exported_text = collector
             .and_then(|otlp| otlp.log_format.as_ref())
             .map(|format| LineFormat::new(format, log, node));
         let exported_fields = collector
             .and_then(|otlp| otlp.log_fields.as_ref())
             .map(|format| LineFormat::new(format, log, node));
+
         let span_attributes = otlp
             .and_then(|otlp| otlp.span_attributes.as_ref())
             .map(|format| LineFormat::new(format, log, node));
@@ -239,6 +244,7 @@ impl AccessLogPolicy {
             .into_iter()
             .flatten()
             .flat_map(LineFormat::headers);
+
         let selected = [&header::USER_AGENT]
             .into_iter()
             .chain(&log.headers)
@@ -296,6 +302,7 @@ impl AccessLogPolicy {
                 kept.append(name, value.clone());
             }
         }
+
         kept
     }
 
@@ -309,10 +316,12 @@ impl AccessLogPolicy {
             None => out.extend_from_slice(b"\",\"msg\":\"request\""),
             Some(delivery) => delivery.encode(out),
         }
+
         field(out, b",\"request_id\":", line.request_id);
         if let Some(trace) = line.trace {
             unescaped(out, b",\"trace_id\":\"", trace.trace_id.text().digits());
             unescaped(out, b",\"span_id\":\"", trace.span_id.text().digits());
+
             // Without a parent the trace id was created here, and only this line has it.
             optional(
                 out,
@@ -320,6 +329,7 @@ impl AccessLogPolicy {
                 trace.parent_id.map(|parent| parent.text()).as_deref(),
             );
         }
+
         out.extend_from_slice(&self.origin);
         field(out, b",\"method\":", line.method);
         optional(
@@ -327,11 +337,13 @@ impl AccessLogPolicy {
             b",\"host\":",
             line.host.map(|host| self.shown_host(host)),
         );
+
         field(
             out,
             b",\"path\":",
             &line.path[..memchr::memchr(b'?', line.path.as_bytes()).unwrap_or(line.path.len())],
         );
+
         optional(out, b",\"route\":", line.route);
         count(out, b",\"status\":", line.status.as_u16().into());
         optional(out, b",\"error_code\":", line.error_code);
@@ -341,6 +353,7 @@ impl AccessLogPolicy {
         if let Some(duration) = line.upstream_duration {
             millis(out, b",\"upstream_ms\":", duration);
         }
+
         optional(out, b",\"service\":", line.service);
         optional(out, b",\"upstream\":", line.upstream);
         count(out, b",\"retries\":", line.retries.into());
@@ -349,19 +362,23 @@ impl AccessLogPolicy {
             field(out, b",\"cache\":", result);
             optional(out, b",\"not_stored\":", not_stored);
         }
+
         optional(out, b",\"body_problem\":", line.body_problem);
         if let Some(rules) = line.rules {
             for (name, value) in rules.fields() {
                 field(out, format!(",\"{name}\":").as_bytes(), &value);
             }
         }
+
         if let Some((cost, basis)) = line.cost {
             count(out, b",\"cost\":", cost);
             field(out, b",\"cost_basis\":", basis);
         }
+
         optional(out, b",\"limit\":", line.limit);
         optional(out, b",\"client\":", line.client);
         optional(out, b",\"key\":", line.key);
+
         let peer = address_text(line.peer_ip);
         unescaped(out, b",\"peer_ip\":\"", peer.as_bytes());
         let client = if line.client_ip == line.peer_ip {
@@ -369,9 +386,11 @@ impl AccessLogPolicy {
         } else {
             address_text(line.client_ip)
         };
+
         unescaped(out, b",\"client_ip\":\"", client.as_bytes());
         optional(out, b",\"tls\":", line.tls);
         field(out, b",\"proto\":", line.proto);
+
         if let Some(user_agent) = line.headers.get(&header::USER_AGENT) {
             out.extend_from_slice(b",\"ua\":");
             json::write_string(
@@ -384,6 +403,7 @@ impl AccessLogPolicy {
                 FIELD_MAX,
             );
         }
+
         self.headers(line.headers, out);
         self.claims(line.identity, out);
         out.extend_from_slice(b"}\n");
@@ -400,6 +420,7 @@ impl AccessLogPolicy {
         self.encode(line, &mut out);
         out.truncate(out.len() - b"}\n".len());
         field(&mut out, b",\"kind\":", record.kind);
+
         millis(&mut out, b",\"head_ms\":", record.waited);
         optional(
             &mut out,
@@ -408,6 +429,7 @@ impl AccessLogPolicy {
         );
         optional(&mut out, b",\"provider\":", record.provider);
         optional(&mut out, b",\"cause\":", record.cause);
+
         if let Some(rules) = line.rules.filter(|rules| !rules.left_services.is_empty()) {
             let names: Vec<_> = rules
                 .left_services
@@ -416,18 +438,21 @@ impl AccessLogPolicy {
                 .collect();
             field(&mut out, b",\"left_services\":", &names.join(","));
         }
+
         if let Some(place) = record.route {
             field(&mut out, b",\"route_at\":", &short_place(place));
         }
         if let Some(condition) = line.rules.and_then(|rules| rules.condition.as_ref()) {
             field(&mut out, b",\"condition_text\":", &condition.to_string());
         }
+
         if let Some((name, left, burst)) = record.remaining {
             field(&mut out, b",\"remaining\":{\"limit\":", name);
             count(&mut out, b",\"left\":", left);
             count(&mut out, b",\"of\":", burst);
             out.push(b'}');
         }
+
         out.push(b'}');
         out
     }
@@ -500,6 +525,7 @@ impl AccessLogPolicy {
         if let Some(status) = line.cause.status {
             count(out, b",\"status\":", status.as_u16().into());
         }
+
         field(out, b",\"error_code\":", line.cause.code.as_str());
         field(out, b",\"reason\":", line.cause.reason);
         count(out, b",\"count\":", line.count);
@@ -510,6 +536,7 @@ impl AccessLogPolicy {
                 address_text(client_ip).as_bytes(),
             );
         }
+
         field(out, b",\"proto\":", line.cause.proto);
         out.extend_from_slice(b"}\n");
     }
@@ -523,6 +550,7 @@ impl AccessLogPolicy {
             json::write_string(out, value.as_bytes(), FIELD_MAX);
             separator = b",";
         }
+
         if separator == b"," {
             out.push(b'}');
         }
@@ -535,6 +563,7 @@ impl AccessLogPolicy {
             let Some(first) = values.next() else { continue };
             out.extend_from_slice(separator);
             out.extend_from_slice(&shown.key);
+
             match values.next() {
                 _ if shown.redacted => json::write_string(out, REDACTED.as_bytes(), FIELD_MAX),
                 None => json::write_string(out, first.as_bytes(), FIELD_MAX),
@@ -544,8 +573,10 @@ impl AccessLogPolicy {
                     FIELD_MAX,
                 ),
             }
+
             separator = b",";
         }
+
         if separator == b"," {
             out.push(b'}');
         }
@@ -560,11 +591,13 @@ pub(super) fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>) -> Vec<u
         if !joined.is_empty() {
             joined.extend_from_slice(b", ");
         }
+
         joined.extend_from_slice(value.as_bytes());
         if joined.len() > FIELD_MAX {
             break;
         }
     }
+
     joined
 }
 
@@ -637,6 +670,7 @@ pub(crate) fn timestamp(out: &mut Vec<u8>, wall: SystemTime) {
 /// Dates after 9999 become the last day of 9999.
 pub(super) fn date(days: u64) -> (u32, u32, u32) {
     const LAST: u64 = 2_932_896;
+
     // 719,468 days lie between 0000-03-01 and 1970-01-01.
     let days = days.min(LAST) as u32 + 719_468;
     let era = days / 146_097;
@@ -645,11 +679,13 @@ pub(super) fn date(days: u64) -> (u32, u32, u32) {
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;
     let day = day - (153 * month + 2) / 5 + 1;
+
     let (year, month) = if month < 10 {
         (year, month + 3)
     } else {
         (year + 1, month - 9)
     };
+
     (year + era * 400, month, day)
 }
 

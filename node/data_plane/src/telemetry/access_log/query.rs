@@ -47,6 +47,7 @@ impl QueryRedaction {
             None if has_api_key(parameter) => REDACTED.to_string(),
             _ => parameter.to_string(),
         };
+
         query.split('&').map(shown).collect::<Vec<_>>().join("&")
     }
 

@@ -60,6 +60,7 @@ impl Disk for LogDisk {
         if self.full {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let text = String::from_utf8(content.to_vec()).expect("lines are UTF-8");
         self.written
             .send((path.into(), text))
@@ -117,6 +118,7 @@ fn policy() -> AccessLogPolicy {
         credential_parameters: Vec::new(),
         format: None,
     };
+
     let node = config::NodeConfig {
         name: "west-1".into(),
         region: "west".into(),
@@ -135,6 +137,7 @@ fn policy() -> AccessLogPolicy {
         drain_wait: Duration::ZERO,
         drain_bound: Duration::ZERO,
     };
+
     AccessLogPolicy::new(&log, &node, &config::Revision("a1f3c9".into()), None)
 }
 
@@ -187,6 +190,7 @@ async fn lines_are_written_to_the_current_target() {
     log.send_to(&AccessLogTarget::File("first".into()));
     write(&log, &policy, "/1");
     write(&log, &policy, "/2");
+
     log.flush(&world).await.expect("there is room");
     log.flush(&world).await.expect("there is room");
     log.send_to(&AccessLogTarget::File("second".into()));
@@ -204,6 +208,7 @@ async fn lines_are_written_to_the_current_target() {
         assert_eq!(text.lines().count(), paths.len());
         seen.push((path, paths));
     }
+
     assert_eq!(
         seen,
         [
@@ -222,6 +227,7 @@ async fn lines_are_written_without_an_explicit_flush() {
         let log = log.clone();
         async move { log.run(&world, |error| panic!("{error}")).await }
     });
+
     let policy = policy();
     let mut written = 0;
     let mut read = 0;
@@ -230,6 +236,7 @@ async fn lines_are_written_without_an_explicit_flush() {
             write(&log, &policy, "/");
             written += 1;
         }
+
         while read < written {
             read += received
                 .recv()
@@ -240,6 +247,7 @@ async fn lines_are_written_without_an_explicit_flush() {
                 .count();
         }
     }
+
     running.abort();
     assert_eq!((read, log.dropped.get()), (3_000, 0));
 }
@@ -254,6 +262,7 @@ async fn lines_that_do_not_fit_are_dropped_and_counted() {
     for _ in 0..2_000 {
         write(&log, &policy, &path);
     }
+
     log.flush(&world).await.expect("there is room");
     let (_, text) = received.recv().await.expect("something fitted");
     assert!(text.len() <= BUFFER_MAX && text.ends_with("}\n"));
@@ -270,6 +279,7 @@ async fn lines_for_a_full_disk_are_counted_and_reported() {
         log.flush(&world).await.expect_err("nowhere to go").kind(),
         io::ErrorKind::NotFound
     );
+
     log.send_to(&AccessLogTarget::File("log".into()));
     write(&log, &policy, "/2");
     write(&log, &policy, "/3");
@@ -292,6 +302,7 @@ fn lines_of_more_threads_than_buffers_are_all_kept_in_the_order_of_their_thread(
             .take(20_000)
             .map(move |number| [thread, number])
     };
+
     std::thread::scope(|scope| {
         for thread in 0..8 {
             scope.spawn(move || {
@@ -301,6 +312,7 @@ fn lines_of_more_threads_than_buffers_are_all_kept_in_the_order_of_their_thread(
             });
         }
     });
+
     let kept: Vec<u8> = log.buffers.iter().flat_map(LineBuffer::take).collect();
     assert!((0..8).all(|thread| {
         kept.chunks(2)

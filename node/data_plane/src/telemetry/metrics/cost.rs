@@ -28,6 +28,7 @@ impl RouteCostMetrics {
             [&COST_REQUESTS, &COST]
                 .map(|family| self.metrics.counter(family, &[&self.route, basis]))
         };
+
         let [requests, sum] = self.counters[number].get_or_init(new);
         requests.add(1);
         sum.add(cost);

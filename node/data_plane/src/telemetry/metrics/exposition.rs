@@ -35,6 +35,7 @@ pub(super) fn render(metrics: &Metrics) -> String {
             page.series(family.name, family.unit, &labels_text(labels), &cell);
         }
     }
+
     page.0
 }
 
@@ -51,8 +52,10 @@ impl ExpositionText {
                     _ => self.0.push(character),
                 }
             }
+
             self.0.push('\n');
         }
+
         self.put(format_args!("# TYPE {name} {}\n", kind.name()));
     }
 
@@ -86,6 +89,7 @@ impl ExpositionText {
             }
             self.put(format_args!("\"}} {count}\n"));
         }
+
         self.line_start(name, "_sum", labels);
         self.seconds(snapshot.sum);
         self.0.push('\n');
@@ -132,6 +136,7 @@ fn labels_text<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
         if !text.is_empty() {
             text.push(',');
         }
+
         text.push_str(name);
         text.push_str("=\"");
         for character in value.chars() {
@@ -142,7 +147,9 @@ fn labels_text<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> String {
                 _ => text.push(character),
             }
         }
+
         text.push('"');
     }
+
     text
 }

@@ -562,6 +562,7 @@ mod tests {
                 "{}: `_total` is for counters",
                 family.name
             );
+
             match family.unit {
                 MetricUnit::Seconds => assert!(stem.ends_with("_seconds"), "{}", family.name),
                 MetricUnit::Bytes => assert!(stem.ends_with("_bytes"), "{}", family.name),
@@ -571,11 +572,13 @@ mod tests {
                     family.name
                 ),
             }
+
             assert!(
                 family.help().ends_with('.') && !family.help().contains('\n'),
                 "{}",
                 family.name
             );
+
             let derived = family.labels.iter().any(|label| label.values == Derived);
             let named = family
                 .labels
@@ -610,17 +613,20 @@ mod tests {
              request metrics only with their first request.\n\n\
              | name | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |\n",
         );
+
         for family in FAMILIES {
             let labels: Vec<_> = family
                 .labels
                 .iter()
                 .map(|label| format!("`{}`", label.name))
                 .collect();
+
             let unit = match family.unit {
                 MetricUnit::Count => "",
                 MetricUnit::Bytes => "bytes",
                 MetricUnit::Seconds => "seconds",
             };
+
             page += &format!(
                 "| `{}` | {} | {unit} | {} | {} |\n",
                 family.name,
@@ -629,6 +635,7 @@ mod tests {
                 family.help().replace('|', "\\|")
             );
         }
+
         for (what, bounds) in [
             ("of requests and attempts", &histogram::REQUEST_BOUNDS),
             ("of `shoal_overhead_seconds`", &histogram::OVERHEAD_BOUNDS),
@@ -639,6 +646,7 @@ mod tests {
                 .collect();
             page += &format!("\nBuckets {what}, in seconds: {}.\n", bounds.join(", "));
         }
+
         page
     }
 
@@ -655,6 +663,7 @@ mod tests {
                 .expect("the repository is writable");
             std::fs::write(path, page()).expect("the repository is writable");
         }
+
         let written =
             std::fs::read_to_string(path).expect("docs/metrics.md is part of the repository");
         assert!(

@@ -51,6 +51,7 @@ impl FamilySeries {
         if let Some(cell) = own.get(&values) {
             return Ok(cell.clone());
         }
+
         let other = self.shared_values(&values);
         *is_new = !beyond.contains_key(&values);
         if reserve() {
@@ -60,9 +61,11 @@ impl FamilySeries {
             let cell = before.unwrap_or_else(|| MetricCell::new(self.family.kind));
             return Ok(own.entry(values).or_insert(cell).clone());
         }
+
         if let Some(cell) = beyond.get(&values) {
             return Ok(cell.clone());
         }
+
         Err(beyond
             .entry(values)
             .or_insert(MetricCell::new(self.family.kind))
@@ -125,8 +128,10 @@ impl FamilySeries {
             }
             stays
         });
+
         let before = own.len();
         own.retain(|values, _| !is_gone(values));
+
         before - own.len()
     }
 
@@ -138,17 +143,20 @@ impl FamilySeries {
             beyond,
             shared,
         } = &mut *lock(&self.series);
+
         let keys = |map: &SeriesMap| {
             with_first(map, first)
                 .map(|(values, _)| values.clone())
                 .collect::<Vec<_>>()
         };
+
         for (values, cell) in keys(beyond)
             .iter()
             .filter_map(|values| beyond.remove_entry(values))
         {
             add_to_shared(shared, self.shared_values(&values), &cell);
         }
+
         keys(own)
             .iter()
             .filter_map(|values| own.remove(values))
@@ -216,6 +224,7 @@ impl FamilySeries {
                 }
             }
         }
+
         sums
     }
 

@@ -89,12 +89,14 @@ impl RouteMetrics {
         template: impl Into<Arc<str>>,
     ) -> Self {
         let route = route.into();
+
         // Only while there is enough space, because there may be ten thousand routes.
         if metrics.has_room() {
             for code in FIRST_CODES.iter() {
                 metrics.counter(&HTTP_RESPONSES, &[&route, code]);
             }
         }
+
         Self {
             metrics: metrics.clone(),
             sample_slot: SampleSlot::of_route(&route),
@@ -110,6 +112,7 @@ impl RouteMetrics {
         let Some(cells) = self.cells.get() else {
             return totals;
         };
+
         for by_class in cells.durations.iter().filter_map(OnceLock::get) {
             for (class, histogram) in by_class.iter().enumerate() {
                 let Some(snapshot) = histogram.get().map(|histogram| histogram.snapshot()) else {
@@ -121,6 +124,7 @@ impl RouteMetrics {
                 }
             }
         }
+
         totals
     }
 
@@ -145,10 +149,12 @@ impl RouteMetrics {
                     .histogram(&HTTP_SERVER_REQUEST_DURATION, &values)
             })
             .record(request.duration);
+
         cells.codes.add(code, || {
             self.metrics
                 .counter(&HTTP_RESPONSES, &[&self.route, request.status.as_str()])
         });
+
         if request.bytes_in > 0 {
             cells.bytes_in.add(request.bytes_in);
         }
@@ -302,12 +308,14 @@ impl ServiceMetrics {
             service: service.into(),
             cells: OnceLock::new(),
         };
+
         // Otherwise the empty histograms of a few hundred unused services would leave no series for
         // the routes that get requests.
         if metrics.has_room() {
             new.cells();
             metrics.gauge(&HTTP_CLIENT_OPEN_CONNECTIONS, &[&new.service]);
         }
+
         new
     }
 
@@ -318,6 +326,7 @@ impl ServiceMetrics {
             service,
             cells,
         } = self;
+
         cells.get_or_init(|| {
             Box::new(ServiceCells {
                 request_duration: metrics.histogram(&HTTP_CLIENT_REQUEST_DURATION, &[service]),
@@ -363,6 +372,7 @@ impl ServiceMetrics {
                 gauge.set(0.0);
             }
         }
+
         for ((region, state), count) in counts {
             if self.needs_cell(
                 &UPSTREAM_ENDPOINTS,
@@ -448,6 +458,7 @@ impl ProviderMetrics {
         for result in RESULTS.iter() {
             metrics.counter(&AUTH_DECISIONS, &[provider, result]);
         }
+
         Self {
             metrics: metrics.clone(),
             provider: provider.into(),
@@ -499,6 +510,7 @@ impl NodeMetrics {
         for code in ErrorCode::all() {
             metrics.counter(&REJECTIONS, &[code.as_str()]);
         }
+
         Self {
             metrics: metrics.clone(),
             overhead: metrics.histogram(&OVERHEAD_TIME, &[]),
@@ -591,6 +603,7 @@ impl<K: Copy + PartialEq, const N: usize> CounterSlots<K, N> {
                 return counter.add(1);
             }
         }
+
         find().add(1);
     }
 }
@@ -631,6 +644,7 @@ mod tests {
                 .snapshot()
                 .count()
         };
+
         assert_eq!(
             (
                 count("GET", "2xx"),
@@ -639,6 +653,7 @@ mod tests {
             ),
             (2, 1, 1)
         );
+
         let code = |code| metrics.counter(&HTTP_RESPONSES, &["stock", code]).get();
         assert_eq!(
             (code("200"), code("204"), code("418"), code("799")),
@@ -657,6 +672,7 @@ mod tests {
                 route.record(request(&Method::GET, code));
             }
         }
+
         for code in 200..260 {
             assert_eq!(
                 metrics
@@ -680,6 +696,7 @@ mod tests {
                 .add(1);
             NodeMetrics::new(&metrics).count_rejection(ErrorCode::LimitExceeded);
         }
+
         for (family, values) in [
             (&HTTP_RESPONSES, &["stock", "200"][..]),
             (&RETRIES, &["inventory", "over_budget"]),
@@ -710,6 +727,7 @@ mod tests {
         let node = NodeMetrics::new(&metrics);
         node.set_config("1", "a1f3c9");
         node.set_config("2", "b2e4d8");
+
         let page = metrics.render();
         assert!(
             page.contains("shoal_config_info{version=\"2\",hash=\"b2e4d8\"} 1\n")

@@ -17,6 +17,7 @@ impl OverloadMetrics {
         } else {
             "shadow"
         };
+
         Self {
             limit: metrics.gauge(&OVERLOAD_LIMIT, &[service]),
             refusals: std::array::from_fn(|at| {

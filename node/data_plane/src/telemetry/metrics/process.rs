@@ -38,6 +38,7 @@ impl ProcessMetrics {
         {
             self.resident_memory.set(bytes as f64);
         }
+
         if let Some(nanos) = disk
             .read(Path::new("/proc/self/stat"))
             .ok()
@@ -45,6 +46,7 @@ impl ProcessMetrics {
         {
             self.cpu.absolute(nanos);
         }
+
         if let Ok(fds) = disk.list(Path::new("/proc/self/fd")) {
             // One of the descriptors was opened to list the others.
             self.open_fds.set(fds.len().saturating_sub(1) as f64);
@@ -94,6 +96,7 @@ fn resident(status: &[u8]) -> Option<u64> {
 /// The name of the program, in parentheses, may contain spaces and parentheses.
 fn cpu(stat: &[u8]) -> Option<u64> {
     const TICK: u64 = 10_000_000;
+
     let name_end = stat.iter().rposition(|byte| *byte == b')')?;
     let mut fields = std::str::from_utf8(&stat[name_end + 1..])
         .ok()?
@@ -117,6 +120,7 @@ mod tests {
             resident(b"Name:\tshoal\nVmHWM:\t   99 kB\nVmRSS:\t   2048 kB\n"),
             Some(2_097_152)
         );
+
         for nonsense in [
             &b""[..],
             b"42 (shoal",

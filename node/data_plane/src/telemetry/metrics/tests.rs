@@ -29,15 +29,18 @@ fn parse(page: &str) -> Vec<ParsedSample> {
             } else {
                 &[""]
             };
+
             assert!(
                 allowed
                     .iter()
                     .any(|suffix| sample.name == format!("{name}{suffix}")),
                 "{line} under {name}"
             );
+
             samples.push(sample);
         }
     }
+
     samples
 }
 
@@ -52,6 +55,7 @@ fn sample(line: &str) -> ParsedSample {
                 .trim_start_matches(',')
                 .split_once("=\"")
                 .expect("a label has a value");
+
             let mut value = String::new();
             let mut characters = after.char_indices();
             let end = loop {
@@ -65,17 +69,21 @@ fn sample(line: &str) -> ParsedSample {
                     (_, character) => value.push(character),
                 }
             };
+
             labels.push((name.to_owned(), value));
             rest = &after[end + 1..];
         }
+
         rest = &rest[1..];
     }
+
     let value = rest
         .strip_prefix(' ')
         .expect("a space")
         .replace("+Inf", "inf")
         .parse()
         .expect("a number");
+
     ParsedSample {
         name: name.to_owned(),
         labels,
@@ -104,6 +112,7 @@ fn a_gauge_is_counted_or_set() {
     let gauge = Metrics::new(100).gauge(&CONNECTIONS, &["main"]);
     let held = (gauge.hold(), gauge.hold());
     assert_eq!(gauge.get(), 2.0);
+
     drop(held);
     gauge.set(2.5);
     gauge.add(3);
@@ -117,14 +126,17 @@ fn beyond_the_maximum_names_are_merged_and_results_are_not() {
     for route in ["a", "b", "c", "d"] {
         metrics.counter(&HTTP_RESPONSES, &[route, "200"]).add(1);
         metrics.counter(&HTTP_RESPONSES, &[route, "503"]).add(1);
+
         // A family without names of objects is never limited.
         metrics.counter(&REJECTIONS, &["E5030"]).add(1);
     }
+
     let samples = parse(&metrics.render());
     let responses: Vec<_> = values(&samples, "shoal_http_responses_total")
         .iter()
         .map(|s| (s.labels[0].1.as_str(), s.labels[1].1.as_str(), s.value))
         .collect();
+
     assert_eq!(
         responses,
         [
@@ -163,6 +175,7 @@ fn shared_lines_are_sums_however_often_values_are_set() {
                 .sum::<f64>()
         })
     };
+
     for _scrape in 0..3 {
         for (service, count) in [("a", 1), ("b", 2), ("c", 4)] {
             metrics
@@ -175,8 +188,10 @@ fn shared_lines_are_sums_however_often_values_are_set() {
                 .gauge(&TLS_CERT_NOT_AFTER, &[service])
                 .set((100 * count) as f64);
         }
+
         assert_eq!(shown(), [7.0, 70.0, 100.0, 9.0]);
     }
+
     // A removed object no longer counts in a gauge, and still counts in a counter.
     metrics.remove_objects(|object, name| {
         object == ConfigObject::Service && name == "c"
@@ -189,6 +204,7 @@ fn shared_lines_are_sums_however_often_values_are_set() {
     metrics
         .gauge(&UPSTREAM_ENDPOINTS, &["b", "eu", "healthy"])
         .add(1);
+
     let samples = parse(&metrics.render());
     let endpoints: Vec<_> = values(&samples, "shoal_upstream_endpoints")
         .iter()
@@ -209,6 +225,7 @@ fn removed_objects_make_space_for_others() {
             .histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", route, "GET", "2xx"])
             .record(Default::default());
     }
+
     let none = metrics.counter(&HTTP_RESPONSES, &[NO_ROUTE, "404"]);
     none.add(1);
     metrics.counter(&RETRIES, &["gone", "success"]).add(1);
@@ -219,6 +236,7 @@ fn removed_objects_make_space_for_others() {
         .iter()
         .map(|s| s.labels[1].1.as_str())
         .collect();
+
     assert_eq!(routes, ["kept"]);
     assert_eq!(
         values(&samples, "shoal_retries_total").len(),
@@ -258,9 +276,11 @@ fn a_route_beyond_the_maximum_keeps_its_own_durations_and_their_sum_never_falls(
         .map(|sample| sample.value)
         .collect()
     };
+
     for route in ["a", "b", "b", "c"] {
         durations(route).record(Default::default());
     }
+
     assert_eq!(exposed(), [4.0]);
     assert_eq!(
         ["a", "b", "c"].map(|route| durations(route).snapshot().count()),
@@ -287,6 +307,7 @@ fn unused_services_leave_series_for_what_gets_requests() {
             .iter()
             .any(|sample| sample.labels[0].1 == object)
     };
+
     assert!(has(HTTP_RESPONSES.name, "busy") && has(SERVICE_RESPONSES.name, "s999"));
     assert!(
         has(SERVICE_RESPONSES.name, "s0"),
@@ -305,6 +326,7 @@ fn the_text_format() {
     duration.record(std::time::Duration::from_micros(1_500));
     duration.record(std::time::Duration::from_secs(60));
     metrics.counter(&PROCESS_CPU, &[]).add(1_250_000_000);
+
     let page = metrics.render();
     for expected in [
         "# TYPE http_client_request_duration_seconds histogram\n\
@@ -320,6 +342,7 @@ fn the_text_format() {
     ] {
         assert!(page.contains(expected), "{expected}\nis not in\n{page}");
     }
+
     assert_eq!(
         page,
         metrics.render(),
@@ -336,6 +359,7 @@ fn what_is_written_through_a_handle_is_on_the_page() {
     counter.absolute(5);
     gauge.set(0.5);
     gauge.decrement(0.25);
+
     let samples = parse(&metrics.render());
     assert_eq!(values(&samples, "shoal_rejections_total")[0].value, 7.0);
     assert_eq!(values(&samples, PROCESS_OPEN_FDS.name)[0].value, 0.25);
@@ -352,6 +376,7 @@ proptest! {
                 .counter(&HTTP_REQUEST_BYTES, &[name])
                 .add(index as u64);
         }
+
         // Only line feeds separate lines. Other line separators may be part of a value.
         let page = metrics.render();
         let samples: Vec<_> = page
@@ -363,6 +388,7 @@ proptest! {
             .iter()
             .map(|sample| (&sample.labels[0].1, sample.value))
             .collect();
+
         let expected: Vec<_> = names
             .iter()
             .enumerate()

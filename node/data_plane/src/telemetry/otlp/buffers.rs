@@ -44,13 +44,16 @@ impl ExportBuffers {
                 Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
                 Err(TryLockError::WouldBlock) => continue,
             };
+
             if buffer.items.len() + items.len() > BUFFER_MAX {
                 continue;
             }
+
             buffer.items.extend_from_slice(items);
             buffer.count += count;
             return Some(self.waiting.fetch_add(items.len(), Relaxed));
         }
+
         None
     }
 
@@ -63,6 +66,7 @@ impl ExportBuffers {
             if buffer.count == 0 || batch.items.len() + buffer.items.len() > BATCH_MAX {
                 continue;
             }
+
             self.waiting.fetch_sub(buffer.items.len(), Relaxed);
             let taken = std::mem::take(&mut *buffer);
             drop(buffer);
@@ -73,6 +77,7 @@ impl ExportBuffers {
                 batch.items.extend_from_slice(&taken.items);
             }
         }
+
         (batch.count > 0).then_some(batch)
     }
 }
@@ -89,6 +94,7 @@ mod tests {
             .filter(|number| buffers.add(&item, 1, *number).is_some())
             .count();
         assert_eq!(added, BUFFERS * BUFFER_MAX / item.len());
+
         let batches: Vec<_> = std::iter::from_fn(|| buffers.take()).collect();
         assert!(batches.iter().all(|batch| batch.items.len() <= BATCH_MAX
             && batch.items.len() == batch.count as usize * item.len()));

@@ -98,6 +98,7 @@ impl<'a> GrpcCall<'a> {
                 Some(self.path.trim_start_matches('/')),
             );
         }
+
         attributes.text("rpc.status_code", self.status.map(GrpcStatus::name));
     }
 

@@ -24,6 +24,7 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
         .path
         .split_once('?')
         .map_or(line.path, |(path, _)| path);
+
     let status = line.status.as_u16();
     let chosen = policy
         .exported_text
@@ -35,6 +36,7 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
             bytes(out, 9, trace.trace_id.bytes());
             bytes(out, 10, trace.span_id.bytes());
         }
+
         let mut to = Attributes {
             out,
             field: ATTRIBUTES,
@@ -44,6 +46,7 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
                 chosen_attribute(name, &value, &mut to)
             });
         }
+
         to.own("request_id", Some(line.request_id));
         to.own(
             "parent_span_id",
@@ -62,9 +65,11 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
         to.number("http.request.body.size", line.bytes_in);
         to.number("http.response.body.size", line.bytes_out);
         to.decimal("shoal.dur_ms", millis(line.duration));
+
         if let Some(duration) = line.upstream_duration {
             to.decimal("shoal.upstream_ms", millis(duration));
         }
+
         to.own("service", line.service);
         to.own("upstream", line.upstream);
         to.number("shoal.retries", line.retries);
@@ -72,14 +77,17 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
         to.own("cache", line.cache.map(|(result, _)| result));
         to.own("not_stored", line.cache.and_then(|(_, why)| why));
         to.own("body_problem", line.body_problem);
+
         if let Some(rules) = line.rules {
             for (name, value) in rules.fields() {
                 to.own(name, Some(&value));
             }
         }
+
         if let Some((cost, _)) = line.cost {
             to.number("shoal.cost", cost);
         }
+
         to.own("cost_basis", line.cost.map(|(_, basis)| basis));
         to.own("limit", line.limit);
         to.own("client", line.client);
@@ -97,12 +105,14 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
             "user_agent.original",
             policy.shown_user_agent(line.headers).as_deref(),
         );
+
         for (name, values) in policy.shown_headers(line.headers) {
             to.texts(
                 &format!("http.request.header.{name}"),
                 values.iter().map(|value| &**value),
             );
         }
+
         for (name, claim) in policy.shown_claims(line.identity) {
             to.text(&format!("shoal.claims.{name}"), Some(&claim));
         }
@@ -136,6 +146,7 @@ pub(crate) fn encode_unreadable_line(
         if let Some(status) = line.cause.status {
             to.number("http.response.status_code", status.as_u16());
         }
+
         to.own("error_code", Some(line.cause.code.as_str()));
         to.own("reason", Some(line.cause.reason));
         to.number("shoal.count", line.count);
@@ -168,6 +179,7 @@ fn record(
         "warn" => 13,
         _ => 17,
     };
+
     message(out, ITEMS, |out| {
         fixed64(out, 1, nanos(wall));
         number(out, 2, severity);
@@ -184,6 +196,7 @@ fn attempts(attempts: &[AttemptRecord], to: &mut Attributes<'_>) {
     if attempts.is_empty() {
         return;
     }
+
     // A list of maps: `AnyValue.array_value` with `AnyValue.kvlist_value`.
     attribute_with(to.out, to.field, "shoal.attempts", |out| {
         message(out, 5, |out| {
@@ -197,10 +210,12 @@ fn attempts(attempts: &[AttemptRecord], to: &mut Attributes<'_>) {
                             "outcome",
                             AttributeValue::Text(attempt.outcome.as_str()),
                         );
+
                         let status = attempt.outcome.status();
                         if let Some(status) = status {
                             attribute(out, 1, "status", AttributeValue::Number(status.into()));
                         }
+
                         attribute(
                             out,
                             1,

@@ -55,6 +55,7 @@ pub(super) fn message(out: &mut Vec<u8>, field: u8, write: impl FnOnce(&mut Vec<
     tag(out, field, WireType::Bytes);
     let begin = out.len();
     write(out);
+
     // The length comes first, and is known last.
     let end = out.len();
     encode_varint((end - begin) as u64, out);

@@ -55,6 +55,7 @@ impl ExportQueue {
     /// waited long enough.
     pub(crate) async fn wait_until_due(&self) {
         self.work_available.notified().await;
+
         // The timeout and enough items are handled alike.
         let _ = timeout(SEND_INTERVAL, self.enough.notified()).await;
     }

@@ -107,6 +107,7 @@ impl CallSpan {
             CallPurpose::Enqueue => ("enqueue", "queue", PRODUCER),
             CallPurpose::Deliver => ("deliver", "queue", CLIENT),
         };
+
         let name = &format!("{verb} {}", self.callee);
         let span = SpanHead {
             trace: parent,
@@ -124,6 +125,7 @@ impl CallSpan {
                 .map_or(("cancelled", false), |(word, has_failed)| {
                     (word, *has_failed)
                 });
+
             to.own(attribute, Some(&self.callee));
             to.own("result", Some(result));
             to.text("error.type", has_failed.then_some(result));
@@ -155,6 +157,7 @@ impl RequestSpan<'_> {
             } else {
                 0
             };
+
         let method = method_in_name(self.method);
         let name = self
             .template
@@ -172,6 +175,7 @@ impl RequestSpan<'_> {
             time: self.time,
             flags: flags | sampled(self.is_sampled),
         };
+
         span.encode(out, |to| {
             to.method(self.method.as_str());
             to.text("url.scheme", Some(self.scheme));
@@ -182,15 +186,18 @@ impl RequestSpan<'_> {
             to.number("network.peer.port", self.peer.port());
             to.text("network.protocol.version", Some(version(self.version)));
             to.text("user_agent.original", self.user_agent);
+
             if let Some(status) = self.status {
                 to.number("http.response.status_code", status);
             }
             if let Some(call) = &self.grpc {
                 call.encode(to);
             }
+
             for (name, value) in self.own {
                 to.own(name, *value);
             }
+
             if let Some((policy, line)) = &self.chosen
                 && let Some(fields) = &policy.span_attributes
             {
@@ -198,6 +205,7 @@ impl RequestSpan<'_> {
                     chosen_attribute(name, &value, to)
                 });
             }
+
             // A caller's mistake is no error of the server.
             let failed = self
                 .status
@@ -232,17 +240,20 @@ impl AttemptSpan<'_> {
             time: self.time,
             flags: HAS_IS_REMOTE | sampled(request.is_sampled),
         };
+
         span.encode(out, |to| {
             to.method(if grpc.is_some() {
                 "POST"
             } else {
                 request.method.as_str()
             });
+
             let host = if self.host.contains(':') {
                 format!("[{}]", self.host)
             } else {
                 self.host.to_string()
             };
+
             to.text(
                 "url.full",
                 Some(&format!(
@@ -255,6 +266,7 @@ impl AttemptSpan<'_> {
             if self.number > 0 {
                 to.number("http.request.resend_count", self.number as u64);
             }
+
             to.own("service", self.service);
             if let Some(status) = self.outcome.status() {
                 to.number("http.response.status_code", status);
@@ -262,6 +274,7 @@ impl AttemptSpan<'_> {
             if let Some(call) = &grpc {
                 call.encode(to);
             }
+
             let failed = self
                 .outcome
                 .status()
@@ -273,7 +286,9 @@ impl AttemptSpan<'_> {
                     .or(grpc.and_then(|call| call.client_error())),
                 _ => Some(self.outcome.as_str()),
             };
+
             to.text("error.type", error);
+
             // A caller that has gone away says nothing of the endpoint.
             error.is_some() && self.outcome != AttemptOutcome::Cancelled
         });
@@ -301,6 +316,7 @@ impl SpanHead<'_> {
             if let Some(parent) = &self.parent {
                 bytes(out, 4, parent.bytes());
             }
+
             bytes(out, 5, self.name.as_bytes());
             number(out, 6, self.kind);
             fixed64(out, 7, begin);
@@ -311,12 +327,14 @@ impl SpanHead<'_> {
                     u64::try_from(self.time.duration.as_nanos()).unwrap_or(u64::MAX),
                 ),
             );
+
             if details(&mut Attributes {
                 out,
                 field: ATTRIBUTES,
             }) {
                 message(out, 15, |out| number(out, 3, ERROR));
             }
+
             fixed32(out, 16, self.flags);
         });
     }

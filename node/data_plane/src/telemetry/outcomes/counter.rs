@@ -101,6 +101,7 @@ impl OutcomeCounter {
             let (word, bits) = self.place_of(path_hash(path));
             word.fetch_or(bits, Relaxed);
         }
+
         if let Some(outer) = &self.outer {
             outer.count_success(|| path);
         }
@@ -112,6 +113,7 @@ impl OutcomeCounter {
         } else {
             reason.path.map(path_hash)
         };
+
         let column = if reason.outcome == Outcome::Refused
             && (reason.is_over_own_limit || path.is_some_and(|path| !self.knows(path)))
         {
@@ -119,6 +121,7 @@ impl OutcomeCounter {
         } else {
             reason.outcome as usize
         };
+
         self.columns.add(column, 1);
         if reason.waited.as_secs() > self.longest_wait.load(Relaxed) {
             self.longest_wait.store(reason.waited.as_secs(), Relaxed);
@@ -126,6 +129,7 @@ impl OutcomeCounter {
         if reason.outcome == Outcome::Failed {
             self.failed_in_a_row.fetch_add(1, Relaxed);
         }
+
         if self.take_sample(column)
             && let Ok(mut reasons) = self.reasons.try_lock()
         {
@@ -135,6 +139,7 @@ impl OutcomeCounter {
                 reasons.refused_paths.truncate(REASONS_MAX);
                 reasons.refused_paths.push_front(path);
             }
+
             add_reason(&mut reasons.by_column[column], (reason.text)());
         }
     }
@@ -182,10 +187,12 @@ impl OutcomeCounter {
             .samples
             .each_ref()
             .map(|samples| samples.swap(0, Relaxed));
+
         let mut reasons = lock(&self.reasons);
         let Some(reasons) = reasons.as_mut() else {
             return;
         };
+
         for (weights, _) in reasons
             .by_column
             .iter_mut()
@@ -226,6 +233,7 @@ impl OutcomeCounter {
         } else {
             UNKNOWN_PATH
         };
+
         lock(&self.reasons)
             .as_ref()
             .map(|reasons| reasons.by_column[column].clone())
@@ -262,6 +270,7 @@ fn add_reason(weights: &mut BTreeMap<String, u64>, text: String) {
     {
         weights.remove(&rarest);
     }
+
     // One request still weighs something after a few halvings.
     *weights.entry(text).or_default() += 16;
 }

@@ -130,16 +130,19 @@ impl History {
                 self.last_success = Some(now);
             }
         }
+
         let (began, before) = self.step;
         if now < began + STEP {
             return false;
         }
+
         self.step = (now, totals);
         if totals != before {
             self.recent.retain(|(end, _)| now < *end + RECENT);
             self.recent.push_back((now, before));
             self.end_step(totals.since(before), began..now, longest_wait);
         }
+
         totals != before
     }
 
@@ -152,12 +155,14 @@ impl History {
             it.saturating_duration_since(self.counted_until)
                 .as_secs_f64()
         });
+
         // Callers that wait for an answer have not left.
         let pause = if served == 0 {
             (pause - longest_wait.as_secs_f64()).max(0.0)
         } else {
             pause
         };
+
         let have_callers_left = self.usual.served == 0.0
             || pause > PAUSE_SECONDS && self.usual.served_in(pause) > PAUSE_INTERVALS;
         let is_enough = served >= unserved
@@ -170,14 +175,17 @@ impl History {
                 .take()
                 .filter(|it| !verdict::is_outage(it))
                 .unwrap_or_default();
+
             if is_outage {
                 self.usual.last_unserved = 0;
             }
+
             let seconds = if self.usual.served == 0.0 {
                 seconds - pause
             } else {
                 seconds
             };
+
             self.usual.last_unserved += brief.unserved;
             self.usual.add(
                 served,
@@ -188,6 +196,7 @@ impl History {
         } else if unserved > 0 && (is_outage || !have_callers_left) {
             let it = self.interruption.get_or_insert_default();
             it.unserved += unserved;
+
             // Only a success ends an outage, also if callers give up.
             if !is_outage {
                 it.seconds += if it.seconds == 0.0 {
@@ -195,12 +204,15 @@ impl History {
                 } else {
                     seconds
                 };
+
                 it.served_before = self.usual.served;
                 it.usually_served = self.usual.served_in(it.seconds);
                 it.usually_unserved = self.usual.unserved * it.seconds / self.usual.seconds;
             }
+
             self.counted_until = time.end;
         }
+
         let is_troubled =
             self.interruption.is_some() || verdict::has_failing_share(self.recent(time.end).counts);
         self.troubled_since = is_troubled.then(|| self.troubled_since.unwrap_or(time.end));
@@ -218,6 +230,7 @@ impl History {
                 .retain(|earlier| (1..MINUTES as u32).contains(&minute.wrapping_sub(earlier[0])));
             self.minutes.push_back([minute, 0, 0, 0]);
         }
+
         let sums = self.minutes.back_mut().into_iter().flatten().skip(1);
         for (sum, more) in sums.zip([added.served, added.refused, added.failed]) {
             *sum = sum.saturating_add(more.try_into().unwrap_or(u32::MAX));
@@ -259,6 +272,7 @@ impl History {
             counts: recent,
             refused_at_known_paths,
         } = self.recent(now);
+
         (recent.all() > recent.served || failed_in_a_row > 0 || self.interruption.is_some()).then(
             || SubjectOutcomes {
                 recent,
@@ -328,10 +342,12 @@ mod tests {
                     refused,
                     failed: 0,
                 };
+
                 totals.refused_at_known_paths += refused;
                 history.advance(totals, Duration::ZERO, now, 0);
             }
         }
+
         history.numbers(0, now).unwrap_or_default()
     }
 

@@ -45,17 +45,20 @@ pub fn has_lost_paths(it: &SubjectOutcomes) -> bool {
 /// Returns the subject's problem or note with its cause.
 pub fn judge(it: &SubjectOutcomes) -> Option<(ProblemKind, String)> {
     use ProblemKind::*;
+
     let (for_failures, for_outage, for_refusals) = match it.kind {
         SubjectKind::Listener => (ListenerFailing, ListenerFailing, Some(ListenerRefusing)),
         SubjectKind::Provider => (ProviderFailing, ProviderFailing, Some(ProviderRefusing)),
         SubjectKind::Route => (ServerErrors, RouteFailing, Some(RouteRefusing)),
         SubjectKind::Service => (ServiceFailing, ServiceFailing, None),
     };
+
     let OutcomeCounts {
         served,
         refused,
         failed,
     } = it.recent;
+
     let (failure, refusal) = (
         commonest(&it.failure_reasons),
         commonest(&it.refusal_reasons),
@@ -65,10 +68,12 @@ pub fn judge(it: &SubjectOutcomes) -> Option<(ProblemKind, String)> {
         .as_ref()
         .map(|change| format!("; the last change before it: {change}"))
         .unwrap_or_default();
+
     if let minutes @ 1.. = it.quiet_s / 60 {
         change +=
             &format!("; it has had no request for {minutes} min, and one that succeeds ends this");
     }
+
     if failed >= FAILURES_MIN && has_failing_share(it.recent) {
         return Some((
             for_failures,
@@ -78,6 +83,7 @@ pub fn judge(it: &SubjectOutcomes) -> Option<(ProblemKind, String)> {
             ),
         ));
     }
+
     if it.failed_in_a_row >= FAILURES_MIN {
         return Some((
             for_failures,
@@ -87,6 +93,7 @@ pub fn judge(it: &SubjectOutcomes) -> Option<(ProblemKind, String)> {
             ),
         ));
     }
+
     if is_outage(&it.interruption) {
         let reason = if refusal.is_empty() { failure } else { refusal };
         return Some((
@@ -97,6 +104,7 @@ pub fn judge(it: &SubjectOutcomes) -> Option<(ProblemKind, String)> {
             ),
         ));
     }
+
     let are_many = has_lost_paths(it)
         || refused >= REFUSALS_MIN && refused * REFUSED_ONE_IN >= it.recent.all();
     are_many.then_some((

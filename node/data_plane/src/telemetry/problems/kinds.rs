@@ -188,6 +188,7 @@ impl ProblemKind {
     /// What the subject of such a problem is, if its requests are counted.
     pub fn subject_kind(self) -> Option<SubjectKind> {
         use ProblemKind::*;
+
         Some(match self {
             ListenerFull | ListenerFailing | ListenerRefusing | ListenerSilent => {
                 SubjectKind::Listener
@@ -215,6 +216,7 @@ impl ProblemKind {
         } else {
             format!("'{}'", subject.replace('\'', r"'\''"))
         };
+
         match self.subject_kind() {
             Some(kind) if next.starts_with("requests --kind") => {
                 format!("{next} --{} {word}", kind.as_str())
@@ -226,9 +228,11 @@ impl ProblemKind {
     /// Returns the address of the console's page for a subject, in segments.
     pub fn page_for(self, subject: &str) -> Vec<String> {
         use ProblemKind::*;
+
         if let Some(kind) = self.subject_kind() {
             return vec![format!("{}s", kind.as_str()), subject.into()];
         }
+
         let segments: &[&str] = match self {
             EndpointFailing | EndpointSlow | EndpointUntried | DiscoveryFailing => &[
                 "services",
@@ -246,6 +250,7 @@ impl ProblemKind {
             ActorDown => &["actors"],
             _ => &[],
         };
+
         segments.iter().map(ToString::to_string).collect()
     }
 }

@@ -77,6 +77,7 @@ impl RequestTallies {
                     .map(|(subject, _)| subject.clone());
                 subjects.remove(&oldest.unwrap_or_default());
             }
+
             subjects.insert(
                 subject.into(),
                 Tally {
@@ -89,12 +90,15 @@ impl RequestTallies {
                 },
             );
         }
+
         let tally = subjects.get_mut(subject).expect("it has just been added");
         tally.advance(now);
+
         // A flood of equal requests makes few texts.
         if tally.in_step < 10 {
             tally.cause = cause();
         }
+
         tally.total += 1;
         tally.in_step += 1;
         tally.last = now;
@@ -111,6 +115,7 @@ impl RequestTallies {
                 all.push((*symptom, subject.clone(), tally.clone()));
             }
         }
+
         all
     }
 }
@@ -143,12 +148,14 @@ mod tests {
     fn a_request_is_recent_for_half_a_minute_at_most_and_forgotten_after_five() {
         let (tallies, start) = (RequestTallies::default(), Instant::now());
         tallies.count(Symptom::SlowRoute, "shop", start, String::new);
+
         let recent = |second| {
             tallies
                 .all(start + Duration::from_secs(second))
                 .first()
                 .map(|(.., tally)| tally.recent())
         };
+
         assert_eq!(
             [0, 29, 30, 299, 300].map(recent),
             [Some(1), Some(1), Some(0), Some(0), None]
@@ -166,6 +173,7 @@ mod tests {
                 String::new,
             );
         }
+
         let all = tallies.all(start + Duration::from_secs(1));
         assert!(all.len() == SUBJECTS_MAX && all.iter().any(|(_, host, _)| host == "999"));
     }

@@ -78,6 +78,7 @@ impl SamplingRates {
         if self.node_debt <= NODE_BURST && !self.route_debts.contains_key(&slot) {
             return 0;
         }
+
         let debt = self.route_debts.entry(slot).or_default();
         *debt = (least.max(*debt) + cost).min(LEVEL_MAX * ROUTE_STEP);
         *debt / ROUTE_STEP
@@ -101,13 +102,16 @@ impl SamplingRates {
             } else {
                 1
             };
+
             self.route_debts.retain(|slot, debt| {
                 *debt = debt.saturating_sub(each);
                 set_level(*slot, *debt / ROUTE_STEP);
                 *debt > 0
             });
+
             return;
         }
+
         for _ in 0..BUSY_ROUTES_RATE {
             let Some(slot) = self.next_busy_route() else {
                 return;

@@ -100,6 +100,7 @@ impl SampledRequest {
             ProviderAnswer::TokenRefused(why) => why.to_string().len(),
             _ => 0,
         };
+
         let lists = size_of_val(&*self.hidden_matches)
             + size_of_val(&*self.answers)
             + self.answers.iter().map(answer).sum::<usize>();
@@ -134,6 +135,7 @@ fn identity_size(identity: &Identity) -> usize {
         .chain(&identity.roles)
         .map(|name| name.len() + OVERHEAD)
         .sum();
+
     size_of::<Identity>()
         + 3 * identity.h1_fields.len()
         + names
@@ -156,6 +158,7 @@ fn value_size(value: &Value) -> usize {
         Value::Object(members) => members.iter().map(member_size).sum(),
         Value::Null | Value::Bool(_) | Value::Number(_) => 0,
     };
+
     size_of::<Value>() + content
 }
 
@@ -171,6 +174,7 @@ impl HiddenMatch {
             .query
             .iter()
             .map(|(name, wanted)| ("query", &**name, wanted));
+
         let mut hash = FnvHasher::default();
         for (place, name, wanted) in headers.chain(parameters) {
             let wanted = match wanted {
@@ -179,8 +183,10 @@ impl HiddenMatch {
                 ValueMatch::Present => ("present", ""),
                 ValueMatch::Absent => ("absent", ""),
             };
+
             (place, name, wanted).hash(&mut hash);
         }
+
         hash.finish()
     }
 }
@@ -201,6 +207,7 @@ impl KeptHeaders {
             }
             text.push(b'\n');
         }
+
         Self(text)
     }
 

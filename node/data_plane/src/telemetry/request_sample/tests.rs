@@ -32,6 +32,7 @@ impl Traffic {
             else {
                 continue;
             };
+
             self.drawn += 1;
             let request = SampledRequest {
                 at: self.now,
@@ -91,6 +92,7 @@ fn a_busy_node_estimates_its_busy_route_and_keeps_all_of_a_rare_one() {
         traffic.send("rare", u64::from(second % 50 == 0));
     });
     assert_eq!(traffic.kept("rare"), (10, 10));
+
     let (sampled, estimated) = traffic.kept("busy");
     assert!(
         sampled < 1_600 && (900_000..1_100_000).contains(&estimated),
@@ -108,6 +110,7 @@ fn a_rare_route_is_kept_beside_a_hundred_busy_ones() {
         }
         traffic.send("rare", u64::from(second >= 200 && second % 100 == 0));
     });
+
     assert_eq!(traffic.kept("rare"), (3, 3));
 }
 
@@ -131,6 +134,7 @@ fn a_flood_over_all_routes_is_sampled_at_the_rate_of_the_node() {
             traffic.send(route, 1);
         }
     });
+
     assert!(traffic.drawn < 2_100, "{}", traffic.drawn);
 }
 

@@ -27,15 +27,19 @@ pub(crate) fn caller_decision(headers: &HeaderMap) -> Option<bool> {
     {
         return Some(flags(value) & SAMPLED != 0);
     }
+
     if let Some(value) = only_value(headers, &B3) {
         let mut parts = value.split(|byte| *byte == b'-');
+
         // The decision comes third, or alone.
         let first = parts.next();
         return b3_decision(parts.nth(1).or(first)?);
     }
+
     if only_value(headers, &X_B3_FLAGS) == Some(b"1") {
         return Some(true);
     }
+
     b3_decision(only_value(headers, &X_B3_SAMPLED)?)
 }
 
@@ -106,6 +110,7 @@ pub(crate) fn write_parent(
         } else {
             0
         };
+
         set(
             headers,
             &TRACEPARENT,
@@ -115,10 +120,12 @@ pub(crate) fn write_parent(
             ),
         );
     }
+
     if trace.parent_id.is_none() {
         // It is about another trace, or about none.
         headers.remove(&TRACESTATE);
     }
+
     // B3 also has ids of half the length, and a service may know no others.
     let b3_trace_id = trace_id
         .strip_prefix("0000000000000000")
@@ -134,12 +141,14 @@ pub(crate) fn write_parent(
         } else {
             "1"
         };
+
         set(
             headers,
             &B3,
             format!("{b3_trace_id}-{span_id}-{state}-{own_id}"),
         );
     }
+
     if has_b3_parts {
         set(headers, &X_B3_TRACEID, b3_trace_id.to_string());
         set(headers, &X_B3_SPANID, span_id.to_string());
@@ -197,6 +206,7 @@ mod tests {
         let trace = Trace::of(&headers, 0xa1, [0xa2, 0xa3]);
         write_parent(&mut headers, &trace, trace.attempt_id(0), is_sampled);
         replace_parent(&mut headers, trace.attempt_id(0), trace.attempt_id(1));
+
         let mut found: Vec<_> = headers
             .iter()
             .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))
@@ -218,6 +228,7 @@ mod tests {
             ),
             [told("01"), "tracestate: a=1".into()]
         );
+
         assert_eq!(
             forwarded(&[("traceparent", &parent("03"))], false),
             [told("02")]

@@ -20,6 +20,7 @@ fn a_flood_from_one_address_is_logged_once_and_then_every_ten_seconds() {
         code: ErrorCode::HeadTooLarge,
         ..CAUSE
     };
+
     assert!(kinds.count(from(1), CAUSE, at(0)));
     assert!(kinds.count(from(1), other, at(0)));
     assert!(kinds.count(from(2), CAUSE, at(0)));

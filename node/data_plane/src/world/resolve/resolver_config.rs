@@ -52,6 +52,7 @@ impl ResolverConfig {
         let text = |path: &str| -> io::Result<String> {
             Ok(String::from_utf8_lossy(&disk.read(Path::new(path))?).into_owned())
         };
+
         let interface = |name: &str| {
             text(&format!("{INTERFACES}/{name}/ifindex"))
                 .ok()?
@@ -59,6 +60,7 @@ impl ResolverConfig {
                 .parse()
                 .ok()
         };
+
         Self::parse(
             &text(RESOLV_CONF).unwrap_or_default(),
             text(HOSTS).unwrap_or_default(),
@@ -81,6 +83,7 @@ impl ResolverConfig {
             attempts: 2,
             hosts,
         };
+
         for line in resolv_conf.lines() {
             let mut words = line.split_ascii_whitespace();
             match words.next() {
@@ -105,9 +108,11 @@ impl ResolverConfig {
                 _ => {}
             }
         }
+
         if system.servers.is_empty() {
             system.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
         }
+
         system
     }
 
@@ -118,6 +123,7 @@ impl ResolverConfig {
         let Ok(number) = number.parse::<u32>() else {
             return;
         };
+
         match name {
             "ndots" => self.ndots = (number as usize).min(NDOTS_MAX),
             "timeout" => {
@@ -140,6 +146,7 @@ impl ResolverConfig {
                 .next()
                 .is_some_and(|last| last.eq_ignore_ascii_case(top))
         };
+
         let local = below("localhost");
         if local {
             for loopback in [
@@ -154,20 +161,24 @@ impl ResolverConfig {
                 }
             }
         }
+
         if addresses.is_empty() && below("invalid") {
             return Some(DnsResponse::NotFound(DnsNotFound::NoName));
         }
         if addresses.is_empty() || question.kind == DnsRecordType::Srv && !local {
             return None;
         }
+
         addresses.retain(|ip| match question.kind {
             DnsRecordType::A => ip.is_ipv4(),
             DnsRecordType::Aaaa => ip.is_ipv6(),
             DnsRecordType::Srv => false,
         });
+
         if addresses.is_empty() {
             return Some(DnsResponse::NotFound(DnsNotFound::NoRecord));
         }
+
         Some(DnsResponse::Records {
             records: addresses.into_iter().map(DnsRecord::Address).collect(),
             ttl: HOSTS_TTL,
@@ -179,6 +190,7 @@ impl ResolverConfig {
             .hosts
             .lines()
             .map(|line| line.split('#').next().unwrap_or_default());
+
         lines
             .filter_map(|line| {
                 let mut words = line.split_ascii_whitespace();
@@ -195,6 +207,7 @@ impl ResolverConfig {
         if name.ends_with('.') {
             return vec![name.to_string()];
         }
+
         let itself = format!("{name}.");
         let found = self.search.iter().map(|domain| format!("{name}.{domain}."));
         if name.matches('.').count() >= self.ndots {
@@ -211,6 +224,7 @@ fn server(word: &str, interface: &dyn Fn(&str) -> Option<u32>) -> Option<SocketA
     let Some((ip, scope)) = word.split_once('%') else {
         return Some(SocketAddr::new(word.parse().ok()?, PORT));
     };
+
     // The interface may not exist yet. The server is kept, and cannot be reached until it does.
     let number = scope
         .parse()
@@ -223,6 +237,7 @@ fn server(word: &str, interface: &dyn Fn(&str) -> Option<u32>) -> Option<SocketA
             }
         })
         .unwrap_or_default();
+
     Some(SocketAddrV6::new(ip.parse().ok()?, PORT, 0, number).into())
 }
 
@@ -256,6 +271,7 @@ mod tests {
             );
             assert_eq!(found, expected, "{text}");
         };
+
         // resolv.conf(5): without a server, the one on this machine is used.
         check("", "127.0.0.1:53 |  | 1 5 2");
         check(
@@ -300,6 +316,7 @@ mod tests {
                 "{ndots} {name}"
             );
         };
+
         check(1, "orders", "orders.a.test. orders.b.test. orders.");
         check(
             1,
@@ -333,6 +350,7 @@ mod tests {
             };
             assert_eq!(found, expected, "{name} {kind:?}");
         };
+
         check("orders", DnsRecordType::A, "10.0.0.1 10.0.0.2");
         check("ORDERS.", DnsRecordType::Aaaa, "fe80::1");
         check("orders.shop", DnsRecordType::A, "10.0.0.1");

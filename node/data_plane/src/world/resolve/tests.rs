@@ -31,11 +31,13 @@ impl ScriptedDnsServer {
             let tcp = TcpListener::bind("127.0.0.1:0")
                 .await
                 .expect("loopback has a free port");
+
             // The port may be in use for the other transport.
             if let Ok(udp) = UdpSocket::bind(tcp.local_addr().expect("it is bound")).await {
                 break (udp, tcp);
             }
         };
+
         let address = udp.local_addr().expect("it is bound");
         let asked = Arc::new(Mutex::new(Vec::new()));
         let serving = tokio::spawn(serve(udp, tcp, Box::new(script), Arc::clone(&asked)));
@@ -71,6 +73,7 @@ async fn serve(
             query.name()
         ));
     };
+
     let mut datagram = [0; DATAGRAM_MAX];
     loop {
         tokio::select! {
@@ -91,6 +94,7 @@ async fn serve(
                     .read_exact(&mut question)
                     .await
                     .expect("a whole question");
+
                 let question = Message::from_vec(&question).expect("a question");
                 note("tcp", &question);
                 for reply in script(question, true) {
@@ -122,8 +126,10 @@ fn lines(text: &str) -> Vec<Line> {
             "SRV" => RData::SRV(SRV::new(number(3), number(4), number(5), name(words[6]))),
             other => panic!("{other} is not a type"),
         };
+
         Line::from_rdata(name(words[0]), words[1].parse().expect("a ttl"), data)
     };
+
     text.split(',')
         .filter(|text| !text.trim().is_empty())
         .map(line)
@@ -168,6 +174,7 @@ fn addresses(ips: &[&str], ttl: u64) -> DnsResponse {
 #[test]
 fn the_answer_is_at_the_end_of_the_aliases() {
     use DnsRecordType::{A, Aaaa, Srv};
+
     let check = |kind: DnsRecordType, code: ResponseCode, records: &str, expected: DnsResponse| {
         let mut asked = Message::query();
         asked.add_query(Query::query(name("a.test."), record_type(kind)));
@@ -177,6 +184,7 @@ fn the_answer_is_at_the_end_of_the_aliases() {
             "{records}"
         );
     };
+
     let ok = ResponseCode::NoError;
     check(
         A,
@@ -191,6 +199,7 @@ fn the_answer_is_at_the_end_of_the_aliases() {
         "a.test. 30 AAAA ::1, a.test. 5 A 10.0.0.1",
         addresses(&["::1"], 30),
     );
+
     // The smallest TTL of the chain counts, in whatever order the records arrive.
     check(
         A,
@@ -198,6 +207,7 @@ fn the_answer_is_at_the_end_of_the_aliases() {
         "a.test. 30 CNAME b.test., b.test. 7 CNAME c.test., c.test. 60 A 10.0.0.1",
         addresses(&["10.0.0.1"], 7),
     );
+
     check(
         A,
         ok,
@@ -210,6 +220,7 @@ fn the_answer_is_at_the_end_of_the_aliases() {
         "a.test. 4294967295 A 10.0.0.1",
         addresses(&["10.0.0.1"], 0),
     );
+
     // Records that do not answer the question are ignored.
     check(
         A,
@@ -223,6 +234,7 @@ fn the_answer_is_at_the_end_of_the_aliases() {
         "a.test. 30 CNAME b.test., a.test. 30 A 10.0.0.1",
         DnsResponse::NotFound(DnsNotFound::NoRecord),
     );
+
     check(
         A,
         ok,
@@ -236,22 +248,26 @@ fn the_answer_is_at_the_end_of_the_aliases() {
         "",
         DnsResponse::NotFound(DnsNotFound::NoName),
     );
+
     check(
         A,
         ResponseCode::NXDomain,
         "a.test. 30 CNAME b.test.",
         DnsResponse::NotFound(DnsNotFound::NoName),
     );
+
     let srv = |target: &str| DnsRecord::Srv {
         priority: 1,
         weight: 2,
         port: 80,
         target: target.into(),
     };
+
     let services = |target: &str| DnsResponse::Records {
         records: vec![srv(target)],
         ttl: Duration::from_secs(9),
     };
+
     check(Srv, ok, "a.test. 9 SRV 1 2 80 B.test.", services("b.test."));
     check(Srv, ok, "a.test. 9 SRV 1 2 80 .", services("."));
     for code in [
@@ -278,6 +294,7 @@ fn a_referral_is_no_answer() {
         30,
         RData::NS(NS(name("ns.test."))),
     ));
+
     assert!(matches!(
         read(&referral, &asked.queries[0]),
         DnsResponse::Failed(_)
@@ -293,6 +310,7 @@ async fn a_query_is_sent_and_answered() {
         addresses(&["10.0.0.1"], 5)
     );
     assert_eq!(server.asked(), ["udp A a.test."]);
+
     let server =
         ScriptedDnsServer::start(answers("_http._tcp.a.test. 30 SRV 1 2 80 b.test.")).await;
     assert!(matches!(
@@ -316,6 +334,7 @@ async fn a_truncated_response_is_requested_again_over_tcp() {
         vec![reply]
     })
     .await;
+
     let answer = ask(&[&server], "a.test.", DnsRecordType::A).await;
     assert_eq!(answer.addresses().count(), 200);
     assert_eq!(server.asked(), ["udp A a.test.", "tcp A a.test."]);
@@ -327,6 +346,7 @@ async fn responses_to_other_queries_are_ignored() {
         let right = reply(&question, ResponseCode::NoError, "a.test. 30 A 10.0.0.1");
         let mut forged = reply(&question, ResponseCode::NoError, "a.test. 30 A 10.6.6.6");
         forged.metadata.id ^= 1;
+
         let mut other_name = reply(&question, ResponseCode::NoError, "a.test. 30 A 10.6.6.6");
         other_name.queries = vec![Query::query(name("b.test."), RecordType::A)];
         let mut other_type = reply(&question, ResponseCode::NoError, "a.test. 30 A 10.6.6.6");
@@ -377,6 +397,7 @@ async fn a_server_that_fails_or_does_not_respond_is_followed_by_the_next() {
         addresses(&["10.0.0.1"], 30)
     );
     assert_eq!(refusing.asked().len(), 1);
+
     // "Not found" is a valid response, and the order of the servers matters.
     let empty =
         ScriptedDnsServer::start(|question, _| vec![reply(&question, ResponseCode::NXDomain, "")])
@@ -385,6 +406,7 @@ async fn a_server_that_fails_or_does_not_respond_is_followed_by_the_next() {
         ask(&[&empty, &knowing], "a.test.", DnsRecordType::A).await,
         DnsResponse::NotFound(DnsNotFound::NoName)
     );
+
     let answer = ask(&[&refusing], "a.test.", DnsRecordType::A).await;
     assert!(
         matches!(&answer, DnsResponse::Failed(why) if why.contains("answered")),
@@ -398,6 +420,7 @@ async fn a_server_that_fails_or_does_not_respond_is_followed_by_the_next() {
 async fn a_lookup_without_any_response_fails_in_time() {
     let silent = ScriptedDnsServer::start(|_, _| Vec::new()).await;
     let began = Instant::now();
+
     let answer = ask(
         &[&silent, &silent, &silent, &silent, &silent],
         "a.test.",

@@ -8,10 +8,12 @@ fn judged(before: &Value, after: &Value, body: &Value) -> String {
     let [before, after] =
         [before, after].map(|schema| Schema::parse(&schema.to_string()).fit(&shape, 7));
     assert_eq!(before.faults, []);
+
     let new = after
         .open
         .iter()
         .filter(|rule| !before.open.iter().any(|met| rule.follows_from(met)));
+
     if after.faults.is_empty() {
         new.map(|rule| format!("{} {}", rule.path, rule.keyword))
             .collect()
@@ -48,6 +50,7 @@ fn a_change_behind_a_reference_is_seen_and_a_new_name_of_a_definition_is_none() 
             "$defs": { name: { "maximum": most } },
         })
     };
+
     assert_eq!(
         judged(&schema("0", 1), &schema("1", 1), &json!({ "a": 1 })),
         ""
@@ -66,6 +69,7 @@ fn an_alternative_that_a_value_chooses_is_not_judged_where_its_result_may_have_c
             "then": then,
         })
     };
+
     let before = schema(json!({ "required": ["name"] }));
     let body = json!({ "kind": "cat", "name": "x" });
     assert_eq!(
@@ -76,6 +80,7 @@ fn an_alternative_that_a_value_chooses_is_not_judged_where_its_result_may_have_c
         ),
         ""
     );
+
     assert_eq!(
         judged(
             &before,

@@ -61,6 +61,7 @@ impl SourceName {
         } else {
             words.join("-")
         };
+
         stem.truncate(NAME_MAX - 2 * HASH_BYTES - 1);
         let hash = hex::encode(&digest::digest(&digest::SHA256, identity).as_ref()[..HASH_BYTES]);
         let written = name.chars().take(NOTE_MAX).map(|letter| {
@@ -70,6 +71,7 @@ impl SourceName {
                 letter
             }
         });
+
         Self {
             written: written.collect(),
             hashed: format!("{}-{hash}", stem.trim_end_matches('-')),
@@ -86,6 +88,7 @@ impl SourceName {
                 '-'
             }
         };
+
         let name: String = self.written.trim().chars().map(plain).collect();
         if name.len() <= NAME_MAX && name.contains(|letter: char| letter.is_ascii_alphanumeric()) {
             name
@@ -123,12 +126,14 @@ pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
         claim.holds_preferred |= known.holder.as_ref() == Some(&row.client);
         claim.holds_hashed |= known.holder.as_ref() == Some(&row.name.hashed);
     }
+
     let owner = |(client, (known, claims)): (&&str, &(&KnownClient, BTreeMap<&str, Claim<'_>>))| {
         Some((
             client.to_string(),
             owner(client, known, claims)?.hashed.clone(),
         ))
     };
+
     let owners: BTreeMap<String, String> = wanted.iter().filter_map(owner).collect();
     let mut has_changed = false;
     for row in rows
@@ -138,6 +143,7 @@ pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
         has_changed |= row.client != row.name.hashed;
         row.client.clone_from(&row.name.hashed);
     }
+
     has_changed
 }
 
@@ -151,6 +157,7 @@ fn owner<'a>(
     if let Some(claim) = claims.get(client) {
         return Some(claim.name);
     }
+
     let open = || claims.values().filter(|claim| !claim.holds_hashed);
     let best = |fits: &dyn Fn(&Claim<'_>) -> bool| {
         open()
@@ -158,10 +165,12 @@ fn owner<'a>(
             .min_by_key(|claim| (!claim.holds_preferred, claim.name.written != client))
             .map(|claim| claim.name)
     };
+
     let made_for = known
         .source_name
         .as_deref()
         .filter(|name| *name != client && SourceName::of(name).preferred() == client);
+
     match known.state {
         // On a command line, such a name would be taken for an option.
         ClientState::New => best(&|claim| claim.name.written == client || !client.starts_with('-')),

@@ -41,8 +41,10 @@ impl KeyFile {
         } else {
             table::read(&text)?
         };
+
         file.compare_rows();
         file.name_disabled_keys();
+
         Ok(file)
     }
 
@@ -53,6 +55,7 @@ impl KeyFile {
             BTreeMap::<&str, &KeyRow>::new(),
             BTreeMap::<&str, &KeyRow>::new(),
         );
+
         for row in &self.rows {
             let mut wrong = |why| {
                 self.problems.push(RowProblem {
@@ -61,12 +64,14 @@ impl KeyFile {
                     why,
                 })
             };
+
             if let Some(first) = keys.insert(&row.sha256, row) {
                 wrong(format!(
                     "this key of `{}` is the same as in {}",
                     row.name.written, first.place
                 ));
             }
+
             let first = *clients.entry(&row.name.hashed).or_insert(row);
             if first.client_ref != row.client_ref {
                 wrong(format!(
@@ -75,15 +80,18 @@ impl KeyFile {
                 ));
             }
         }
+
         let mut short = self
             .rows
             .iter()
             .filter(|row| row.length.is_some_and(|length| length < KEY_MIN));
+
         if let Some(first) = short.next() {
             let others = match short.count() {
                 0 => String::new(),
                 count => format!(" and {count} more"),
             };
+
             self.warnings.push(format!(
                 "{}{others}: keys of less than {KEY_MIN} characters can be guessed; \
                  replace them soon",
@@ -112,12 +120,14 @@ impl KeyFile {
                 why: why.into(),
             });
         }
+
         let mut reasons = BTreeMap::<&str, BTreeSet<&str>>::new();
         for row in &self.rows {
             if let Some(KeyState::Restricted(why) | KeyState::ShutOff(why)) = &row.state {
                 reasons.entry(why).or_default().insert(&row.name.written);
             }
         }
+
         self.warnings
             .extend(reasons.into_iter().map(|(why, clients)| {
                 format!(
@@ -141,6 +151,7 @@ fn decode(content: &[u8]) -> Result<String, String> {
         String::from_utf16(&units)
             .map_err(|_| "it starts like UTF-16, but is not valid UTF-16".to_string())
     };
+
     match content {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
@@ -178,6 +189,7 @@ fn read_json(text: &str, written: Duration) -> Result<KeyFile, String> {
 
 fn read_yaml(text: &str, written: Duration) -> Result<KeyFile, String> {
     let mut file = read_documents(yaml::read(text)?, written)?;
+
     // YAML has no mark for its end, so only a last key that is shorter than all others shows a cut.
     let last_line = text.rsplit('\n').next().unwrap_or_default();
     if file.cut_off.is_none() && last_line.trim_start_matches([' ', '-']).starts_with("key:") {
@@ -190,6 +202,7 @@ fn read_documents(documents: Vec<Value>, written: Duration) -> Result<KeyFile, S
     if documents.iter().any(kong::is_kong) {
         return kong::read(&documents, written);
     }
+
     let mut keys = Vec::new();
     for document in documents {
         match document {
@@ -201,18 +214,21 @@ fn read_documents(documents: Vec<Value>, written: Duration) -> Result<KeyFile, S
             _ => return Err(EXPECTED.into()),
         }
     }
+
     let (mut file, mut unused) = (KeyFile::default(), BTreeSet::new());
     for (at, key) in keys.iter().enumerate() {
         let place = format!("entry {}", at + 1);
         let Value::Object(members) = key else {
             return Err(format!("{place} is not an object. {EXPECTED}"));
         };
+
         unused.extend(
             members
                 .keys()
                 .filter(|name| Column::of(name).is_none())
                 .cloned(),
         );
+
         match cells(&place, members).and_then(|cells| KeyRow::read(place, &cells)) {
             // Many programs leave out a member such as `revoked` while it is false.
             Ok(row) => file.rows.push(KeyRow {
@@ -222,11 +238,13 @@ fn read_documents(documents: Vec<Value>, written: Duration) -> Result<KeyFile, S
             Err(problem) => file.problems.push(problem),
         }
     }
+
     file.warnings.extend(
         unused
             .into_iter()
             .map(|name| format!("`{name}` is not used{}", Column::advice(&name))),
     );
+
     Ok(file)
 }
 
@@ -252,17 +270,20 @@ fn cells<'a>(place: &str, members: &'a Map<String, Value>) -> Result<Vec<Cell<'a
                 .map(|words| words.join(" ")),
             _ => None,
         };
+
         let why = || RowProblem {
             place: place.into(),
             column: Some(name.clone()),
             why: "the value has to be a string".into(),
         };
+
         Ok(Cell {
             column,
             name,
             text: text.ok_or_else(why)?,
         })
     };
+
     known.map(cell).collect()
 }
 
@@ -277,6 +298,7 @@ mod tests {
             Ok(file) => file,
             Err(why) => return why,
         };
+
         let words = |row: &KeyRow| {
             let scopes = row.scopes.as_ref().map(|scopes| scopes.join("+"));
             [
@@ -292,6 +314,7 @@ mod tests {
             .collect::<Vec<_>>()
             .join(" ")
         };
+
         let problems = file.problems.iter().map(ToString::to_string);
         file.rows
             .iter()
@@ -317,6 +340,7 @@ mod tests {
                     .flat_map(u16::to_le_bytes),
             )
             .collect();
+
         for content in [
             PLAIN.as_bytes().to_vec(),
             PLAIN.replace(',', ";").into(),
@@ -341,6 +365,7 @@ mod tests {
                 String::from_utf8_lossy(&content)
             );
         }
+
         assert_eq!(
             read(format!("Our keys\n\n{PLAIN}").as_bytes()),
             EXPECTED.replace("row 3", "row 5").replace("row 2", "row 4")
@@ -375,6 +400,7 @@ mod tests {
                 read(text.as_bytes())
             )
         };
+
         check("kkkkkkkkkkkkkkkk1,acme\n", "no row names the columns");
         check(
             "key,api_key,client\na,b,c\n",
@@ -438,6 +464,7 @@ mod tests {
             !read(whole.as_bytes()).contains("not complete"),
             "many programs write no last line end"
         );
+
         let cut = "client,key\nacme,kkkkkkkkkkkkkkkk1\nacme,kkkkkkkkkkkkkkkk2\nacme,kkkkkkkk";
         assert!(
             read(cut.as_bytes()).ends_with("row 4, is not complete"),

@@ -110,6 +110,7 @@ impl StateColumn {
                 .find_map(|prefix| str::strip_prefix(name, prefix))
                 .unwrap_or(name)
         };
+
         let subjects = [
             "apikey",
             "key",
@@ -123,6 +124,7 @@ impl StateColumn {
             "app",
             "subscription",
         ];
+
         let name = without(name, &["is"]);
         Self::of_word(name)
             .or_else(|| Self::of_word(without(without(name, &subjects), &["is", "date"])))
@@ -149,6 +151,7 @@ impl StateColumn {
         {
             return Some(Self::Works);
         }
+
         (SHUT_OFF.contains(&stem) || !is_flag && SHUT_OFF_TIMES.contains(&stem))
             .then_some(Self::IsShutOff)
     }
@@ -159,6 +162,7 @@ impl StateColumn {
         let word = &*text.to_lowercase();
         let is_time =
             || word.len() >= 8 && word.starts_with(|letter: char| letter.is_ascii_digit());
+
         match self {
             _ if WORKING.contains(&word) => Some(true),
             _ if SHUT_OFF.contains(&word) => Some(false),

@@ -74,6 +74,7 @@ pub(super) fn is_kong(document: &Value) -> bool {
 
 pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, String> {
     let mut export = Export::default();
+
     // For each kind of list, whether its last page is there.
     let mut pages = BTreeMap::<&str, bool>::new();
     for document in documents {
@@ -81,6 +82,7 @@ pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, St
             export.add_declared(document);
             continue;
         };
+
         for kind in data
             .iter()
             .filter_map(|item| export.add(item))
@@ -89,6 +91,7 @@ pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, St
             *pages.entry(kind).or_default() |= document["next"].is_null();
         }
     }
+
     if export.consumers.named.is_empty()
         && export.consumers.by_custom_id.is_empty()
         && !export.keys.is_empty()
@@ -100,6 +103,7 @@ pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, St
                 .into(),
         );
     }
+
     let mut file = export.rows(written);
     let cut = pages.into_iter().find(|(_, is_whole)| !is_whole);
     file.cut_off = cut.map(|(kind, _)| {
@@ -108,6 +112,7 @@ pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, St
              until it is null"
         )
     });
+
     Ok(file)
 }
 
@@ -118,6 +123,7 @@ impl<'a> Export<'a> {
             self.keys.push((item, None));
             return Some("keys");
         }
+
         if let Some(group) = item["group"].as_str() {
             self.has_groups = true;
             self.groups
@@ -126,6 +132,7 @@ impl<'a> Export<'a> {
                 .insert(group);
             return Some("groups");
         }
+
         if self.consumers.add(item) {
             Some("consumers")
         } else {
@@ -142,6 +149,7 @@ impl<'a> Export<'a> {
                 .extend(list(consumer, "keyauth_credentials").map(|key| (key, Some(consumer))));
             self.has_groups |= !consumer["acls"].is_null();
         }
+
         for item in list(document, "keyauth_credentials").chain(list(document, "acls")) {
             self.add(item);
         }
@@ -163,8 +171,10 @@ impl<'a> Export<'a> {
                     column: Some("consumer".into()),
                     why,
                 });
+
                 continue;
             };
+
             let KeyOwner {
                 name,
                 reference,
@@ -181,11 +191,13 @@ impl<'a> Export<'a> {
                     &mut warnings,
                 )
             });
+
             let cell = |column, name, text: &str| Cell {
                 column,
                 name,
                 text: text.into(),
             };
+
             let text = key["key"].as_str().unwrap_or_default().trim();
             let mut cells = vec![
                 cell(Column::Key, "key", text),
@@ -197,6 +209,7 @@ impl<'a> Export<'a> {
                     .as_ref()
                     .map(|scopes| cell(Column::Scopes, "acls", scopes)),
             );
+
             match KeyRow::read(place, &cells) {
                 Ok(row) => file.rows.push(KeyRow {
                     client: name.preferred(),
@@ -216,6 +229,7 @@ impl<'a> Export<'a> {
                 }),
             }
         }
+
         file.warnings.extend(warnings);
         file
     }
@@ -255,6 +269,7 @@ impl<'a> KeyOwner<'a> {
             ConsumerName::Username(name) => SourceName::of(name),
             ConsumerName::CustomId(id) => SourceName::of_custom_id(id),
         };
+
         let mut reference = consumer["custom_id"].as_str().map(str::trim);
         if reference
             .take_if(|id| id.chars().count() > REFERENCE_MAX || id.contains(char::is_control))
@@ -266,6 +281,7 @@ impl<'a> KeyOwner<'a> {
                  {REFERENCE_MAX} characters"
             ));
         }
+
         let scopes = groups.map(|groups| {
             let (scopes, others): (Vec<&str>, Vec<&str>) =
                 groups.into_iter().partition(|group| is_scope(group));
@@ -274,6 +290,7 @@ impl<'a> KeyOwner<'a> {
             }));
             scopes.join(" ")
         });
+
         Self {
             name,
             reference,
@@ -296,6 +313,7 @@ impl<'a> Consumers<'a> {
             self.by_custom_id
                 .extend(item["custom_id"].as_str().map(|id| (id, item)));
         }
+
         is_consumer
     }
 
@@ -310,6 +328,7 @@ impl<'a> Consumers<'a> {
             self.by_custom_id
                 .get(reference.as_str().or(reference["custom_id"].as_str())?)
         };
+
         names
             .find_map(|name| self.named.get(name))
             .or_else(by_custom_id)
@@ -371,6 +390,7 @@ mod tests {
             Ok(file) => file,
             Err(why) => return why,
         };
+
         let words = |row: &KeyRow| {
             let scopes = row
                 .scopes
@@ -383,6 +403,7 @@ mod tests {
                 row.expires.flatten().unwrap_or_default() / 1_000
             )
         };
+
         file.rows
             .iter()
             .map(words)
@@ -414,6 +435,7 @@ mod tests {
             ],
             "next": null,
         });
+
         let consumers = json!({
             "data": [
                 { "id": "c1", "username": "acme", "custom_id": "42" },
@@ -421,6 +443,7 @@ mod tests {
             ],
             "next": null,
         });
+
         let groups = json!({
             "data": [{ "id": "g1", "group": "read", "consumer": { "id": "c1" } }],
             "next": null,
@@ -434,6 +457,7 @@ mod tests {
             "acme 42 read 0; 43 43  1800000060"
         );
         assert!(rows(std::slice::from_ref(&keys)).contains("curl $KONG/consumers"));
+
         let mut first = keys;
         first["next"] = json!("/key-auths?offset=abc");
         assert!(rows(&[first, consumers]).contains("its keys continue on another page"));
@@ -457,6 +481,7 @@ mod tests {
             ],
         });
         assert_eq!(rows(&[deck]), "acme 42 read 1800000060; acme 42 read 0");
+
         let flat = json!({
             "_format_version": "3.0",
             "consumers": [{ "id": "c1", "username": "acme" }],
@@ -466,6 +491,7 @@ mod tests {
                 { "key": "kkkkkkkkkkkkkkkk3", "consumer": "gone" },
             ],
         });
+
         assert_eq!(
             rows(&[flat]),
             "acme - - 1900000000; acme - - 0; key 3, column `consumer`: the file does not have \

@@ -53,6 +53,7 @@ impl Column {
             .filter(char::is_ascii_alphanumeric)
             .map(|letter| letter.to_ascii_lowercase())
             .collect();
+
         Some(match &*plain {
             "key" | "apikey" => Self::Key,
             "sha256" | "keysha256" | "sha256key" | "keyhash" => Self::Sha256,
@@ -89,6 +90,7 @@ impl Cell<'_> {
         let (Column::State(column), name) = (self.column, self.name) else {
             return None;
         };
+
         Some(match column.works(&self.text) {
             Some(true) => KeyState::Enabled,
             Some(false) => KeyState::ShutOff(format!("`{name}` says that they are disabled")),
@@ -151,14 +153,17 @@ impl KeyRow {
             column: column.map(String::from),
             why: why.into(),
         };
+
         let find = |column: Column| cells.iter().find(|cell| cell.column == column);
         let filled = |column: Column| find(column).filter(|cell| !cell.text.is_empty());
+
         // A value with a line end has probably swallowed the next rows, keys included.
         let is_control = |cell: &&Cell<'_>| {
             cell.text.chars().any(|letter| {
                 letter.is_control() && (letter, cell.column) != ('\t', Column::Scopes)
             })
         };
+
         if let Some(cell) = cells.iter().find(is_control) {
             return Err(problem(
                 Some(cell.name),
@@ -166,6 +171,7 @@ impl KeyRow {
                  closed?",
             ));
         }
+
         let (sha256, length) = match (filled(Column::Key), filled(Column::Sha256)) {
             (Some(key), _) => {
                 check_key(&key.text).map_err(|why| problem(Some(key.name), why))?;
@@ -190,16 +196,19 @@ impl KeyRow {
                 return Err(problem(names, "the key is missing"));
             }
         };
+
         let client = filled(Column::Client).ok_or_else(|| {
             problem(
                 find(Column::Client).map(|cell| cell.name),
                 "the client is missing",
             )
         })?;
+
         let client_ref = filled(Column::ClientRef);
         if let Some(cell) = client_ref.filter(|cell| is_rounded(&cell.text)) {
             return Err(problem(Some(cell.name), ROUNDED));
         }
+
         let expires = find(Column::Expires).map(|cell| match &*cell.text {
             "" => Ok(None),
             text => read_time(text).map(Some).ok_or_else(|| {
@@ -210,6 +219,7 @@ impl KeyRow {
                 )
             }),
         });
+
         let networks = find(Column::Networks).map(|cell| {
             let words = words(&cell.text);
             let networks = networks::parse(
@@ -218,6 +228,7 @@ impl KeyRow {
                     .map(String::as_str)
                     .filter(|word| !matches!(*word, "*" | "any" | "NULL")),
             );
+
             let why = format!(
                 "up to {NETWORKS_MAX} networks are expected, each written 10.0.0.0/8 or 192.0.2.7"
             );
@@ -225,11 +236,13 @@ impl KeyRow {
                 .filter(|networks| networks.len() <= NETWORKS_MAX)
                 .ok_or_else(|| problem(Some(cell.name), &why))
         });
+
         let states = || {
             cells
                 .iter()
                 .filter_map(|cell| Some((cell.state()?, cell.name)))
         };
+
         let name = SourceName::of(&client.text);
         Ok(Self {
             sha256,
@@ -284,6 +297,7 @@ fn is_variable(key: &str) -> bool {
                 .bytes()
                 .all(|b| matches!(b, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
     };
+
     key.strip_prefix('$').is_some_and(is_name)
         || (key.starts_with("${") || key.starts_with("{{")) && key.ends_with('}')
 }
@@ -292,6 +306,7 @@ fn check_key(key: &str) -> Result<(), &'static str> {
     if key.len() > KEY_MAX {
         return Err("a key has up to 1024 bytes");
     }
+
     // Anybody could guess such a key.
     if key.contains("${{") || key.starts_with("{vault://") || is_variable(key) {
         return Err(
@@ -299,6 +314,7 @@ fn check_key(key: &str) -> Result<(), &'static str> {
              with decK by `deck file render --populate-env-vars`",
         );
     }
+
     if is_rounded(key) {
         Err(ROUNDED)
     } else {
@@ -320,6 +336,7 @@ fn read_sha256(text: &str) -> Option<String> {
     if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Some(text.to_ascii_lowercase());
     }
+
     BASE64
         .decode(text.trim_end_matches('='))
         .ok()
@@ -353,6 +370,7 @@ fn read_time(text: &str) -> Option<u64> {
             .into())?,
         _ => text.parse().ok().or_else(|| utc(text.parse().ok()?))?,
     };
+
     time.as_millisecond().try_into().ok()
 }
 
@@ -422,6 +440,7 @@ mod tests {
             ];
             KeyRow::read("row 2".into(), &cells).map(|row| (row.sha256, row.client))
         };
+
         let expected = Ok((
             "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad".to_string(),
             "Acme-Inc.".to_string(),
@@ -441,6 +460,7 @@ mod tests {
             ),
             expected
         );
+
         for (column, text, why) in [
             (Column::Key, "1.23457E+21", "rounded"),
             (Column::Key, "a\nb", "not closed"),

@@ -43,6 +43,7 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
             Some(_) => {}
         }
     }
+
     let mut last = None;
     for (number, row) in rows(text, separator)
         .filter(|(number, row)| *number > header && row.iter().any(|field| !field.is_empty()))
@@ -54,12 +55,14 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
                 text: row.get(at).cloned().unwrap_or_default(),
             })
         };
+
         let cells: Vec<Cell<'_>> = (0..names.len()).filter_map(cell).collect();
         last = Some((number, row.len()));
         match KeyRow::read(format!("row {number}"), &cells) {
             Ok(key) => file.rows.push(key),
             Err(problem) => file.problems.push(problem),
         }
+
         if row.iter().skip(names.len()).any(|field| !field.is_empty()) {
             let why = format!(
                 "the row has more than the {} columns that are named; put quotation marks around \
@@ -73,9 +76,11 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
             });
         }
     }
+
     file.cut_off = last
         .filter(|_| !text.ends_with('\n'))
         .and_then(|(number, fields)| find_cut(&file.rows, number, fields < names.len()));
+
     Ok(file)
 }
 
@@ -105,6 +110,7 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
         .has_headers(false)
         .flexible(true)
         .from_reader(text.as_bytes());
+
     // Text that is UTF-8 has no other errors.
     reader
         .into_records()
@@ -113,6 +119,7 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
             let (line, byte) = record.position().map_or((0, 0), |position| {
                 (position.line(), position.byte() as usize)
             });
+
             // The position is that of the empty lines before the row.
             let empty = text
                 .as_bytes()

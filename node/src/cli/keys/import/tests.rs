@@ -34,6 +34,7 @@ fn check(text: &str, expected: &str) {
         expected,
         "{text}"
     );
+
     for row in file
         .rows
         .iter()
@@ -89,6 +90,7 @@ fn a_key_that_a_table_calls_shut_off_is_disabled_and_named() {
             .collect();
         check(&format!("key,client,{column}\n{rows}"), expected);
     }
+
     check(
         &format!("key,client,enabled,revoked\n{KEY}1,a,true,true\n{KEY}2,b,true,false\n"),
         "off on",
@@ -114,6 +116,7 @@ fn dump(own: &str, rest: &str) -> String {
              {own} }}\n"
         )
     };
+
     format!(
         "_format_version: \"3.0\"\nconsumers:\n{}{}{rest}\n",
         consumer("a", own),
@@ -238,6 +241,7 @@ fn addresses_that_kong_allows_become_the_networks_of_the_key() {
             &format!("{expected} on"),
         );
     }
+
     let group = "consumer_groups: [{ name: g, consumers: [{ username: a }, { username: b }], plugins: [{ name: ip-restriction, _config: c }] }]
 _plugin_configs: { c: { allow: [10.0.0.0/8] } }";
     check(
@@ -256,12 +260,14 @@ fn replies_of_the_admin_api_say_who_is_shut_out_only_with_the_plugins() {
         + &page(r#"{"id":"c","username":"a"}"#);
     check(&both, "-");
     assert!(read(&both).warnings[0].contains("$KONG/plugins"));
+
     let with = |scope: &str| {
         both.clone()
             + &page(&format!(
                 r#"{{"name":"request-termination","config":{{}},"route":null,{scope}}}"#
             ))
     };
+
     check(&with(r#""consumer":{"id":"c"}"#), "off");
     let of_group = with(r#""consumer":null,"consumer_group":{"id":"g"}"#);
     assert!(
@@ -269,6 +275,7 @@ fn replies_of_the_admin_api_say_who_is_shut_out_only_with_the_plugins() {
             .why
             .contains("$KONG/consumer_groups/g")
     );
+
     check(
         &(of_group
             + r#"{"consumer_group":{"id":"g","name":"unpaid"},"consumers":[{"id":"c","username":"a"}]}"#),
@@ -285,6 +292,7 @@ fn keys_and_names_in_yaml_stay_as_they_are_written() {
          ---\nconsumers:\n\
          - <<: { username: 1e5 }\n  keyauth_credentials:\n  - key: 0x1234567890abcdef\n",
     );
+
     let rows: Vec<_> = file
         .rows
         .iter()
@@ -294,6 +302,7 @@ fn keys_and_names_in_yaml_stay_as_they_are_written() {
         rows,
         [("no", Some("007"), Some(26)), ("1e5", None, Some(18))]
     );
+
     check(
         &format!("- key: {KEY}\n  client: a\n  enabled: no\n"),
         "off",
@@ -311,6 +320,7 @@ fn yaml_that_expands_without_bound_is_refused() {
         "x".repeat(1 << 20),
         "*a, ".repeat(10_000)
     );
+
     for text in [
         format!("l0: &l0 [a]\n{levels}"),
         long,

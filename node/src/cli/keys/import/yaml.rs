@@ -42,6 +42,7 @@ pub(in crate::cli) fn read(text: &str) -> Result<Vec<Value>, String> {
             }
             _ => format!("it is not YAML: {error}"),
         })?;
+
     Ok(documents
         .into_iter()
         .map(|document| document.0)
@@ -119,8 +120,10 @@ impl<'de> Visitor<'de> for YamlVisitor {
                 name if is_text(name) => entries.next_value::<Option<String>>()?.into(),
                 _ => entries.next_value::<YamlValue>()?.0,
             };
+
             members.insert(name, value);
         }
+
         Ok(members.into())
     }
 }

@@ -24,16 +24,19 @@ pub(super) fn break_link(run: &mut ChurnRun) -> Result {
     for node in ends {
         run.create_key(node)?;
     }
+
     run.wait_until(began + REPORTED_WITHIN)?;
     let asked = run.any_node();
     run.inspect_problems(
         asked,
         Expected::Between(NODES[ends[0]], vec![NODES[ends[1]]]),
     )?;
+
     let author = *run.rng.pick(&ends);
     run.add_document(author, 0);
     run.inspect_records()?;
     run.heal();
+
     Ok(())
 }
 
@@ -46,10 +49,12 @@ pub(super) fn connect_in_one_direction(run: &mut ChurnRun) -> Result {
     } else {
         vec![inside]
     };
+
     let outside = run.running_except(&side)[0];
     let ends = shim::elapsed() + run.rng.millis(12_000..=18_000);
     run.block_connections_to(&side);
     run.isolate(&side, ends);
+
     let pause = run.rng.millis(0..=10_000);
     run.wait(pause)?;
     run.create_key(inside)?;
@@ -58,11 +63,13 @@ pub(super) fn connect_in_one_direction(run: &mut ChurnRun) -> Result {
     run.heal();
     run.inspect_records()?;
     run.wait_until(ends + REJOINED_WITHIN + WATCHED_FOR)?;
+
     if run.plan.has_documents() {
         run.add_document(inside, 0);
         run.add_document(outside, 0);
         run.inspect_records()?;
     }
+
     run.block_connections_to(&[]);
     Ok(())
 }
@@ -87,6 +94,7 @@ pub(super) fn send_many_keys(run: &mut ChurnRun) -> Result {
     run.heal();
     run.inspect_records()?;
     run.until_members_agree()?;
+
     let added = run.start(Place { region: 1, zone: 1 })?;
     run.until_ready(&[added])?;
     run.wait(WATCHED_FOR)
@@ -105,6 +113,7 @@ pub(super) fn cut_off_minority(run: &mut ChurnRun) -> Result {
     let outside = run.running_except(&side)[0];
     let key = run.create_key(outside)?;
     run.inspect_records()?;
+
     let refused_from = shim::elapsed() + SETTLED_WITHIN + run.plan.stale_ok.unwrap_or_default();
     let ends = refused_from + WATCHED_FOR;
     run.isolate(&side, ends);
@@ -113,10 +122,12 @@ pub(super) fn cut_off_minority(run: &mut ChurnRun) -> Result {
     run.wait_until(ends)?;
     run.inspect_problems(side[0], Expected::Kind("keys_stale"))?;
     run.heal();
+
     // A node that accepts keys again before it has the revocation would let the key work once more.
     while shim::elapsed() < ends + REJOINED_WITHIN {
         run.inspect_revoked(&key, refused_from)?;
         run.wait(Duration::from_millis(500))?;
     }
+
     Ok(())
 }

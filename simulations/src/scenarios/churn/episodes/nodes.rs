@@ -26,6 +26,7 @@ pub(super) fn roll_out(
 ) -> Result {
     let mut blocked_until = blocked_millis.map(|millis| shim::elapsed() + run.rng.millis(millis));
     let (old, surge) = (run.running.clone(), 1 + run.rng.below(2));
+
     // Every other node is killed, or none is.
     let first_killed = run.rng.below(3);
     let killed: Vec<usize> = old
@@ -34,6 +35,7 @@ pub(super) fn roll_out(
         .filter(|(index, _)| index % 2 == first_killed)
         .map(|(_, node)| *node)
         .collect();
+
     for batch in old.chunks(surge) {
         let added = batch
             .iter()
@@ -42,6 +44,7 @@ pub(super) fn roll_out(
         if blocked_until.is_some() {
             run.cut(&added, &old);
         }
+
         for (replaced, new) in batch.iter().zip(added) {
             if let Some(deadline) = blocked_until
                 && !run.is_ready_by(new, deadline)?
@@ -50,6 +53,7 @@ pub(super) fn roll_out(
                 run.heal();
                 blocked_until = None;
             }
+
             run.until_ready(&[new])?;
             if killed.contains(replaced) {
                 run.kill(&[*replaced])
@@ -58,6 +62,7 @@ pub(super) fn roll_out(
             }
         }
     }
+
     if killed.is_empty() {
         run.wait(WATCHED_FOR)
     } else {
@@ -72,6 +77,7 @@ fn inspect_waiting(run: &mut ChurnRun, node: usize, key: &ApiKey) -> Result {
     if answer.status != 503 {
         run.ledger().answers.push(answer);
     }
+
     // Other nodes wait for their certificate or their configuration first.
     if run.plan.episode == Episode::LongBlockedRollout
         && run.plan.joining != Joining::Token
@@ -79,6 +85,7 @@ fn inspect_waiting(run: &mut ChurnRun, node: usize, key: &ApiKey) -> Result {
     {
         run.inspect_problems(node, Expected::Kind("waiting_for_records"))?;
     }
+
     Ok(())
 }
 
@@ -93,17 +100,20 @@ pub(super) fn come_and_die(run: &mut ChurnRun) -> Result {
             .collect::<Result<Vec<_>>>()?;
         run.until_ready(&added)?;
         run.until_members_agree()?;
+
         let candidates = if kills_oldest {
             run.running_in(|place| place.region == 0)
         } else {
             added
         };
+
         run.kill(&candidates[..count]);
         dead += count;
         if dead < DEATHS_MIN {
             run.until_members_agree()?;
         }
     }
+
     watch_survivors(run)
 }
 

@@ -81,17 +81,20 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
         "/v1/apikeys/import",
         json!({ "source": "old", "keys": [{ "sha256": IMPORTED_SHA256, "client": "old" }] }),
     )?;
+
     let (idle, busy, mut leaked) = (
         run.create_key(0)?.secret,
         run.create_key(0)?.secret,
         run.create_key(0)?,
     );
     run.inspect_records()?;
+
     let keys = Rc::new(RefCell::new(Keys {
         valid: vec![IMPORTED.into(), busy],
         revoked: Vec::new(),
     }));
     run.spawn(call(Rc::clone(&run.balancer), Rc::clone(&keys)));
+
     let mut years = Years {
         run,
         keys,
@@ -102,6 +105,7 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
 
     for year in 0..3 {
         let mut events: Vec<_> = ["pepper", "hash", "token"].map(Event::Rotation).into();
+
         // Without a lock-out so far, the spare can still sign itself a certificate.
         events.extend([
             Event::ReplacedSigner,
@@ -112,14 +116,17 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
                 Event::ReplacedSigner
             },
         ]);
+
         while !events.is_empty() {
             let event = events.swap_remove(years.run.rng.below(events.len()));
             let away = matches!(event, Event::Absence).then(|| years.run.any_node());
             away.inspect(|node| years.run.switch_off(*node));
             years.run.skip(PERIOD);
+
             // Links end with the certificates that they were opened with.
             years.run.wait(PLAYED)?;
             years.run.until_members_agree()?;
+
             let node = years.run.any_node();
             years.run.revoke_key(node, &leaked)?;
             let revoked = std::mem::replace(&mut leaked, years.run.create_key(node)?).secret;
@@ -129,11 +136,13 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
             years.play(event, away, &leaked.secret)?;
             years.check_store()?;
         }
+
         if year == 1 {
             years.run.sim.bounce(NODES[spare]);
             years.check_stays_outside(spare)?;
         }
     }
+
     years.run.inspect_records()?;
     years.run.inspect_healing()
 }
@@ -146,17 +155,20 @@ async fn call(balancer: Rc<Balancer>, keys: Rc<RefCell<Keys>>) {
         let Some(node) = ready.get(turn % ready.len().max(1)) else {
             continue;
         };
+
         let pick = |keys: &[String]| {
             keys.get(turn / ready.len() % keys.len().max(1))
                 .cloned()
                 .unwrap_or_default()
         };
+
         let (valid, revoked) = (pick(&keys.borrow().valid), pick(&keys.borrow().revoked));
         let answer = balancer
             .get(*node, "/key", Some(("x-api-key", &valid)))
             .await
             .answer;
         balancer.ledger.borrow_mut().answers.push(answer);
+
         let answer = balancer
             .get(*node, "/key", Some(("x-api-key", &revoked)))
             .await
@@ -174,6 +186,7 @@ impl Years<'_> {
         self.run.trace.line("operator", format_args!("{event:?}"));
         let node = self.run.any_node();
         let place = self.run.hosts[node].place;
+
         match event {
             Event::Rotation(secret) => self.rotate(secret, newest),
             Event::Absence => {
@@ -199,6 +212,7 @@ impl Years<'_> {
             .duration_since(UNIX_EPOCH)?
             .as_millis() as u64
             + 10_000;
+
         let keys: Vec<_> = (0..SHORT_LIVED)
             .map(|_| {
                 json!({
@@ -208,12 +222,14 @@ impl Years<'_> {
                 })
             })
             .collect();
+
         let report = self.run.command(
             node,
             Method::POST,
             "/v1/apikeys/import",
             json!({ "source": "ci", "keys": keys }),
         )?;
+
         if report["keys"][0]["outcome"] == "created" {
             Ok(())
         } else {
@@ -250,6 +266,7 @@ impl Years<'_> {
                 json!({ "name": NODES[node] }),
             )?;
         }
+
         self.run.wait(Duration::from_secs(1))
     }
 
@@ -263,6 +280,7 @@ impl Years<'_> {
         let has_link = listed(&members)?
             .iter()
             .any(|member| !member["link"].is_null());
+
         let is_ready = self.run.ask(node, Method::GET, "/readyz", Value::Null)?.0 == 200;
         if has_link || is_ready {
             return Err(format!(
@@ -272,6 +290,7 @@ impl Years<'_> {
             )
             .into());
         }
+
         self.run.switch_off(node);
         Ok(())
     }
@@ -283,6 +302,7 @@ impl Years<'_> {
             "operator",
             format_args!("{} stores {count} records", NODES[node]),
         );
+
         if count <= RECORDS_MAX {
             Ok(())
         } else {

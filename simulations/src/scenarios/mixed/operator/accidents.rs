@@ -50,6 +50,7 @@ impl Operator {
     pub(super) async fn restart(&mut self, team: usize) {
         let nodes = self.running();
         let is_killed = self.rng.one_in(3);
+
         match self.rng.below(3) {
             0 if nodes.len() > 1 => {
                 let node = *self.rng.pick(&nodes);
@@ -64,9 +65,11 @@ impl Operator {
                 for node in &nodes {
                     self.machines.stop(*node, is_killed).await;
                 }
+
                 for node in &nodes {
                     self.machines.launch(*node);
                 }
+
                 for node in nodes {
                     self.call_when_ready(node).await;
                 }
@@ -87,10 +90,12 @@ impl Operator {
         if nodes.len() == 1 {
             self.add_node().await;
         }
+
         for node in nodes {
             if self.ledger.lock().ready_nodes().len() < self.machines.members.len() {
                 return;
             }
+
             self.machines.stop(node, false).await;
             self.machines
                 .replace_disk(node, DiskFiles::default(), Duration::ZERO);
@@ -109,12 +114,14 @@ impl Operator {
         self.change(document, How::Now).await;
         sleep(PAUSE).await;
         self.machines.stop(node, true).await;
+
         if self.machines.running.is_empty() && self.machines.plan.has_documents {
             let mut ledger = self.ledger.lock();
             ledger.offer(&before);
             ledger.current[team] = before;
             ledger.settle(team, node);
         }
+
         self.machines.replace_disk(node, copy, copied);
         self.start(node).await;
     }
@@ -129,6 +136,7 @@ impl Operator {
             .await
             .body["items"]
             .take();
+
         let names: Vec<_> = queues
             .as_array()
             .into_iter()
@@ -138,6 +146,7 @@ impl Operator {
         let Some(queue) = names.get(team % names.len().max(1)) else {
             return;
         };
+
         self.machines
             .ask(
                 node,
@@ -147,16 +156,19 @@ impl Operator {
                 json!({}),
             )
             .await;
+
         sleep(3 * PAUSE).await;
         let is_stopped = self.rng.one_in(2);
         let is_killed = self.rng.one_in(2);
         if is_stopped {
             self.machines.stop(node, is_killed).await;
         }
+
         self.machines.damage(node, queue, &mut self.rng);
         if is_stopped {
             self.start(node).await;
         }
+
         sleep(PAUSE).await;
         for node in self.running() {
             self.machines
@@ -169,12 +181,14 @@ impl Operator {
                 )
                 .await;
         }
+
         let books = self
             .machines
             .ask(node, "viewer", Method::GET, "/v1/queues", Value::Null)
             .await
             .body["items"]
             .take();
+
         let lost = |reports: &Value| {
             reports
                 .as_array()
@@ -183,6 +197,7 @@ impl Operator {
                 .filter_map(|it| it["books"]["lost"].as_u64())
                 .sum::<u64>()
         };
+
         if lost(&books) > lost(&queues) {
             self.expect_problem(self.running()[0], &["queue_lost"])
                 .await;
@@ -195,6 +210,7 @@ impl Operator {
             self.add_node().await;
             sleep(PAUSE).await;
         }
+
         let node = self.some_node();
         let span = self.ledger.lock().begin(SpanKind::Cut);
         self.machines.set_cut(node, true);
@@ -203,10 +219,12 @@ impl Operator {
         for side in self.running() {
             self.expect_problem(side, &["member_gone"]).await;
         }
+
         if self.rng.one_in(2) {
             self.machines.stop(node, false).await;
             self.start(node).await;
         }
+
         self.revoke().await;
         self.purge(team).await;
         let document = self.draw_next(team);
@@ -215,6 +233,7 @@ impl Operator {
         self.machines.set_cut(node, false);
         self.cut_off = None;
         sleep(SETTLED_WITHIN).await;
+
         let mut ledger = self.ledger.lock();
         ledger.end(span);
         for (_, due) in ledger
@@ -242,9 +261,11 @@ impl Operator {
             }
             nodes
         };
+
         sleep(PAUSE).await;
         self.expect_problem(self.running()[0], &["reload_refused", "document_held"])
             .await;
+
         if has_documents {
             if kind == 1 {
                 for node in &lacking {
@@ -252,15 +273,18 @@ impl Operator {
                     self.start(*node).await;
                 }
             }
+
             self.rotate_secret(1 - team);
             sleep(3 * PAUSE).await;
             self.probe_all().await;
             self.roll_back(1 - team).await;
         }
+
         for node in &lacking {
             self.machines
                 .write_secret(*node, team, self.current(team).secret);
         }
+
         sleep(3 * PAUSE).await;
         self.ledger.lock().end(trouble);
         for node in lacking {
@@ -280,6 +304,7 @@ impl Operator {
             secret: before.secret + 1,
             ..before
         });
+
         for slot in 0..SLOTS.len() {
             let Some(route) = &mut closed.routes[slot] else {
                 continue;
@@ -289,12 +314,15 @@ impl Operator {
                 route.features = features;
             }
         }
+
         for other in self.running() {
             self.machines.write_secret(other, team, closed.secret);
         }
+
         sleep(PAUSE).await;
         self.change(closed, How::Now).await;
         self.start(node).await;
+
         node
     }
 }

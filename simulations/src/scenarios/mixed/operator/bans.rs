@@ -31,9 +31,11 @@ impl Operator {
             self.ledger.lock().strikes_wanted = STRIKES;
             sleep(2 * PAUSE).await;
         }
+
         sleep(SPREAD_WITHIN).await;
         let sure = self.ledger.lock().begin(SpanKind::Ban { is_sure: true });
         sleep(PAUSE).await;
+
         if self.machines.running.len() > 1 && self.rng.one_in(2) {
             let node = self.some_node();
             let is_killed = self.rng.one_in(2);
@@ -43,8 +45,10 @@ impl Operator {
             let document = self.draw_next(team);
             self.change(document, How::Now).await;
         }
+
         sleep(2 * PAUSE).await;
         self.ledger.lock().end(sure);
+
         let node = self.some_node();
         let reply = self
             .machines

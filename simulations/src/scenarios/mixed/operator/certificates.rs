@@ -43,6 +43,7 @@ impl Operator {
             "cert = 'server.pem', key = 'server.pem', client_ca = 'ca.pem', client_crl = \
              '{LIST_FILE}'"
         );
+
         for node in nodes.iter().copied() {
             self.machines.write(
                 node,
@@ -56,6 +57,7 @@ impl Operator {
                 &format!("\n[listen.partners]\nbind = '0.0.0.0:{TLS_PORT}'\ntls = {{ {tls} }}\n"),
             );
         }
+
         self.expect_success(Promise::Truth, "a new listener", &self.reload_all().await);
         let mut callers = Vec::new();
         for (serial, expected) in [
@@ -74,15 +76,18 @@ impl Operator {
                 ));
             }
         }
+
         for node in nodes {
             self.machines.write(node, LIST_FILE, &ca.list(&[REVOKED])?);
         }
+
         self.expect_success(
             Promise::Truth,
             "a new revocation list",
             &self.reload_all().await,
         );
         sleep(PAUSE).await;
+
         for (node, connector, before, mut open, expected) in callers {
             let seen = [
                 before,
@@ -101,6 +106,7 @@ impl Operator {
                 );
             }
         }
+
         Ok(())
     }
 }
@@ -123,6 +129,7 @@ async fn status(connection: &mut Option<Connection>) -> Option<u16> {
         .header("host", NAME)
         .body(Empty::new())
         .ok()?;
+
     Some(
         connection
             .as_mut()?
@@ -165,6 +172,7 @@ impl Ca {
             reason_code: None,
             invalidity_date: None,
         };
+
         let list = CertificateRevocationListParams {
             this_update,
             next_update: date_time_ymd(2040, 1, 1),
@@ -179,6 +187,7 @@ impl Ca {
     fn connector(&self, serial: u8) -> turmoil::Result<TlsConnector> {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone())?;
+
         let settings = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
             .with_protocol_versions(&[&TLS12])?;
         let (chain, key) = (
@@ -188,9 +197,11 @@ impl Ca {
         let mut settings = settings
             .with_root_certificates(roots)
             .with_client_auth_cert(chain, key.into())?;
+
         // With TLS 1.2 it then gets no ticket. Nodes would send each other a key for that, which
         // does not come from the seed.
         settings.resumption = Resumption::disabled();
+
         Ok(Arc::new(settings).into())
     }
 }

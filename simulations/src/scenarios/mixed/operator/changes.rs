@@ -61,6 +61,7 @@ pub(super) fn invalid_drafts(document: &Document) -> [String; 4] {
         format!("validate = '{}'", secret_file(team, document.secret)),
         "request.set.x-key.env = 'FORBIDDEN'".to_owned(),
     ];
+
     mistakes.map(|line| {
         format!(
             "{text}\n[[route]]\nmatch = '/{0}/new'\nauth = 'keys'\nservice = '{0}-audit'\n{line}\n",
@@ -79,6 +80,7 @@ impl Operator {
                 content(document.team, document_text(document)),
             )
         });
+
         let main = texts::main_document(self.machines.plan.defaults());
         for (name, body) in [(
             "main",
@@ -97,6 +99,7 @@ impl Operator {
                     body,
                 )
                 .await;
+
             if !reply.is_success() {
                 return Err(format!(
                     "the first version of `{name}` is answered with {}",
@@ -104,6 +107,7 @@ impl Operator {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -132,6 +136,7 @@ impl Operator {
         if reply.has_code(OPENS) {
             reply = self.try_change(&document, how, "&allow_open").await;
         }
+
         let what = format!(
             "{} of {}",
             if how == How::ByRollback {
@@ -141,6 +146,7 @@ impl Operator {
             },
             TEAMS[document.team]
         );
+
         !reply.has_code(TAKEN_BACK) && self.expect_success(Promise::Teams, &what, &reply)
     }
 
@@ -152,6 +158,7 @@ impl Operator {
             .trace
             .line("operator", format_args!("next: {document:?}"));
         self.ledger.lock().offer(document);
+
         let node = self.some_node();
         let path = format!("/v1/documents/{}", TEAMS[team]);
         let reply = match how {
@@ -180,20 +187,24 @@ impl Operator {
                     .await
             }
         };
+
         let mut ledger = self.ledger.lock();
         if !reply.is_success() {
             ledger.withdraw(document, shim::elapsed() + TAKING_BACK);
             return reply;
         }
+
         if self.machines.plan.has_documents && !options.contains("allow_open") {
             ledger
                 .unflagged
                 .push((shim::elapsed(), before, document.clone()));
         }
+
         ledger.current[team] = document.clone();
         for node in self.confirming(&reply) {
             ledger.settle(team, node);
         }
+
         reply
     }
 
@@ -214,6 +225,7 @@ impl Operator {
             body: Value::Null,
             text: String::new(),
         };
+
         for node in &self.machines.running {
             if reply.is_success() {
                 reply = self
@@ -222,6 +234,7 @@ impl Operator {
                     .await;
             }
         }
+
         reply
     }
 
@@ -264,21 +277,25 @@ impl Operator {
         if slots.is_empty() {
             return;
         }
+
         let slot = *self.rng.pick(&slots);
         let mut broken = self.stamped(before.clone());
         broken.routes[slot]
             .as_mut()
             .expect("the slot has a route")
             .site = *self.rng.pick(&[Site::Wrong, Site::Failing]);
+
         let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
         let ledger = self.ledger.clone();
         let is_stored = self.rng.one_in(2);
+
         // Each call is for another page, so that no cache answers it.
         let page = move |node: usize, number: usize| Call {
             query: format!("v=2&page={number}"),
             prefers_async: is_stored,
             ..Call::aimed(node, team, slot)
         };
+
         let crowd = spawn_local(async move {
             for number in 0..200 {
                 for node in ledger.lock().ready_nodes() {
@@ -287,10 +304,12 @@ impl Operator {
                 sleep(Duration::from_millis(40)).await;
             }
         });
+
         sleep(PAUSE / 4).await;
         let first = self.ledger.lock().arrivals.len();
         let has_passed = self.change(broken, How::AfterTrial).await;
         crowd.abort();
+
         if has_passed {
             let is_failed = |arrival: &&Arrival| {
                 arrival.site != Site::Right && arrival.header("x-shoal-copy").is_none()
@@ -299,6 +318,7 @@ impl Operator {
                 .iter()
                 .filter(is_failed)
                 .count();
+
             // A request may be tried three times.
             if self.machines.plan.has_documents && failed >= 2 * JUDGED_FROM {
                 let evidence = format!(
@@ -310,7 +330,9 @@ impl Operator {
                     .lock()
                     .note(Promise::Undo, "passes its trial", evidence);
             }
+
             self.change(before, How::ByRollback).await;
+
             // The manual asks for a purge if new endpoints answer differently.
             let node = self.some_node();
             self.machines
@@ -323,9 +345,11 @@ impl Operator {
                 )
                 .await;
         }
+
         sleep(PAUSE / 4).await;
         self.ledger.lock().end(trouble);
         sleep(PAUSE / 4).await;
+
         let ready = self.ledger.lock().ready_nodes();
         self.send_all(
             ready
@@ -354,17 +378,20 @@ impl Operator {
                     "a file that is no TOML is reloaded".into(),
                 );
             }
+
             self.probe(node).await;
             self.machines
                 .write_own_file(node, &self.ledger.lock().current);
             return;
         }
+
         let skipped: String = self
             .machines
             .running
             .iter()
             .map(|node| format!("&skip={}", NODES[*node]))
             .collect();
+
         let draft = self.rng.pick(&invalid_drafts(&current)).clone();
         let path = format!(
             "/v1/documents/{}?now{}",
@@ -375,6 +402,7 @@ impl Operator {
             .machines
             .ask(node, TEAMS[team], Method::PUT, &path, content(team, draft))
             .await;
+
         self.probe_all().await;
         let others = self.draw_next(1 - team);
         self.change(others, How::Now).await;
@@ -397,6 +425,7 @@ impl Operator {
             ..Call::aimed(node, team, slot)
         }))
         .await;
+
         let mut renamed = self.stamped(before.clone());
         for (slot, route) in renamed.routes.iter_mut().enumerate() {
             if let Some(route) = route {
@@ -404,12 +433,14 @@ impl Operator {
                 route.queue = route.id.clone();
             }
         }
+
         let freed = before
             .routes
             .iter()
             .flatten()
             .find(|route| route.has_queue())
             .map(|route| route.queue.clone());
+
         if self.change(renamed, How::Now).await
             && let Some(freed) = freed.filter(|_| self.machines.plan.has_documents)
         {
@@ -421,13 +452,16 @@ impl Operator {
             let route = kept.unwrap_or_else(|| {
                 Route::new(1 - team, slot, with_feature(&["auth"].into(), "enqueue"))
             });
+
             others.routes[slot] = Some(Route {
                 queue: freed,
                 ..route
             });
+
             // The name may be refused.
             self.try_change(&others, How::Now, "&allow_open").await;
         }
+
         sleep(PAUSE).await;
         self.ledger.lock().is_away[team] = false;
         self.ledger.lock().end(trouble);

@@ -63,6 +63,7 @@ async fn watch(ledger: SharedLedger, node: usize, stamps: [u32; 2]) {
         if !ledger.lock().is_ready[node] {
             continue;
         }
+
         let mut seen = Vec::new();
         for team in [team, 1 - team, team] {
             seen.extend(
@@ -71,6 +72,7 @@ async fn watch(ledger: SharedLedger, node: usize, stamps: [u32; 2]) {
                     .map(|stamp| stamp == stamps[team]),
             );
         }
+
         if let [before, other, after] = seen[..]
             && before == after
             && before != other
@@ -91,6 +93,7 @@ impl Operator {
         if !self.machines.plan.has_documents {
             return self.apply_changes(0).await;
         }
+
         let before = [0, 1].map(|team| self.current(team));
         let next = [0, 1].map(|team| self.draw_next(team));
         let stamps = next.each_ref().map(|document| document.stamp);
@@ -120,8 +123,10 @@ impl Operator {
                 "a folder with an invalid document is applied".into(),
             );
         }
+
         next.iter()
             .for_each(|document| self.ledger.lock().offer(document));
+
         let is_confirmed = self
             .send_folder(node, folder(next.each_ref().map(document_text)))
             .await;
@@ -133,6 +138,7 @@ impl Operator {
                 "/v1/documents/{}/rollback?allow_open",
                 self.rng.pick(&TEAMS)
             );
+
             let node = self.some_node();
             let reply = self
                 .machines
@@ -142,6 +148,7 @@ impl Operator {
                 self.expect_success(Promise::Undo, "the rollback of a folder", &reply);
             self.settle_on(&next, &before, Some(is_confirmed)).await;
         }
+
         watching.iter().for_each(|task| task.abort());
         self.probe_all().await;
     }
@@ -158,6 +165,7 @@ impl Operator {
         ]);
         let is_tried = self.rng.one_in(2);
         let path = format!("{PATH}&now={}", !is_tried);
+
         // Most fall into the time in which members prepare and store the change.
         let delay = Duration::from_millis(
             self.rng.between(0..=300)
@@ -167,6 +175,7 @@ impl Operator {
                     0
                 },
         );
+
         let asking = self.machines.ask(node, "admin", Method::POST, &path, body);
         let reply = match interruption {
             Interruption::Nothing => Some(asking.await),
@@ -178,6 +187,7 @@ impl Operator {
                     self.machines.set_cut(node, true);
                     sleep(NOTICED).await;
                 };
+
                 let (reply, ()) = tokio::join!(asking, cut);
                 self.machines.set_cut(node, false);
                 sleep(SETTLED_WITHIN).await;
@@ -185,6 +195,7 @@ impl Operator {
                 Some(reply)
             }
         };
+
         match interruption {
             Interruption::Nothing => {
                 if let Some(reply) = reply.as_ref().filter(|it| !it.has_code(TAKEN_BACK)) {
@@ -200,6 +211,7 @@ impl Operator {
             Interruption::CommandEnds => sleep(LEASE).await,
             Interruption::Cut => {}
         }
+
         reply
             .filter(|reply| reply.status != 0)
             .map(|reply| reply.is_success())
@@ -219,16 +231,19 @@ impl Operator {
             Some(is_confirmed) => is_confirmed,
             None => stamp_at(&self.ledger, first, 0).await == Some(next[0].stamp),
         };
+
         let mut ledger = self.ledger.lock();
         if !is_stored {
             next.iter()
                 .for_each(|document| ledger.withdraw(document, shim::elapsed()));
         }
+
         ledger.current = if is_stored { next } else { before }.to_vec();
         for node in 0..NODES.len() {
             ledger.settle(0, node);
             ledger.settle(1, node);
         }
+
         is_stored
     }
 }

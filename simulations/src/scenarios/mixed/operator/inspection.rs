@@ -37,6 +37,7 @@ impl Operator {
             .copied()
             .filter(|habit| ["accents", "odd-paths", SESSIONS].contains(habit))
             .collect();
+
         for _ in 0..EXPLAINED {
             let node = self.some_node();
             let team = self.rng.below(TEAMS.len());
@@ -51,6 +52,7 @@ impl Operator {
                     .key_of(call.who)
                     .map(|key| ledger.keys[key].value.clone())
             };
+
             let mut explained = self
                 .machines
                 .ask(
@@ -61,6 +63,7 @@ impl Operator {
                     question(&call, key.as_deref()),
                 )
                 .await;
+
             let had_origin = call.is_of_app();
             let call = send(
                 self.ledger.clone(),
@@ -70,6 +73,7 @@ impl Operator {
                 },
             )
             .await;
+
             // A call gets its number when it is sent, and the number decides whether it has an
             // `Origin`. Then it was another request.
             if call.is_of_app() != had_origin && !agrees(&explained.body["verdict"], &call) {
@@ -84,6 +88,7 @@ impl Operator {
                     )
                     .await;
             }
+
             if !agrees(&explained.body["verdict"], &call) {
                 let evidence = format!(
                     "`explain` says {} of {call}, which then gets {:?}",
@@ -94,11 +99,13 @@ impl Operator {
                     .lock()
                     .note(Promise::Truth, "explained otherwise", evidence);
             }
+
             let is_copied = explained.body["rules"]
                 .as_array()
                 .into_iter()
                 .flatten()
                 .any(|rule| rule["result"] == "copied");
+
             if is_copied
                 && (explained.body["cache"]["result"] == "hit" || call.status() == Some(202))
             {
@@ -118,6 +125,7 @@ impl Operator {
             .machines
             .ask(node, "viewer", Method::GET, "/v1/openapi.json", Value::Null)
             .await;
+
         for (path, _) in described.body["paths"]
             .as_object()
             .into_iter()
@@ -134,10 +142,12 @@ impl Operator {
                 }
             }
         }
+
         let mirrors = self
             .machines
             .ask(node, "viewer", Method::GET, "/v1/mirrors", Value::Null)
             .await;
+
         for route in mirrors.body["items"]
             .as_array()
             .into_iter()
@@ -154,6 +164,7 @@ impl Operator {
                 )
                 .await;
         }
+
         for (team, name) in TEAMS.iter().enumerate() {
             let next = self.draw_next(team);
             for mut draft in invalid_drafts(&self.current(team))
@@ -167,11 +178,13 @@ impl Operator {
                         super::super::texts::main_document(self.machines.plan.defaults())
                     );
                 }
+
                 let path = format!("/v1/documents/{name}/diff?impact");
                 let compared = self
                     .machines
                     .ask(node, "viewer", Method::POST, &path, content(team, draft))
                     .await;
+
                 if compared.body["impact"]["text"]
                     .as_str()
                     .is_some_and(|text| text.contains("false: claim.name"))
@@ -194,9 +207,11 @@ impl Operator {
         else {
             return vec![path.to_owned()];
         };
+
         let of_teams = TEAMS.iter().flat_map(|team| {
             ["", "-0", "-1", "-2", "-audit", "-quota"].map(|end| format!("{team}{end}"))
         });
+
         let keys: Vec<String> = self
             .ledger
             .lock()
@@ -207,6 +222,7 @@ impl Operator {
         let names = of_teams
             .chain(keys)
             .chain(["main", "acme", "a", "root"].map(String::from));
+
         // A second parameter is a revision, an endpoint or a page of a member, of which the first
         // lists all that it has.
         if after.contains('{') {
@@ -230,12 +246,14 @@ impl Operator {
                 .lock()
                 .trace
                 .line("operator", format_args!("queues: {}", queues.body));
+
             let reports = queues
                 .body
                 .as_array()
                 .or(queues.body["items"].as_array())
                 .into_iter()
                 .flatten();
+
             for report in reports {
                 let books = &report["books"];
                 let count = |values: &[&Value]| {
@@ -244,6 +262,7 @@ impl Operator {
                         .filter_map(|value| value.as_u64())
                         .sum::<u64>()
                 };
+
                 let undelivered = count(&[&report["waiting"], &report["dead"], &books["lost"]]);
                 kept += undelivered;
                 if books.is_object()
@@ -256,6 +275,7 @@ impl Operator {
                         format!("the books do not add up: {report}"),
                     );
                 }
+
                 if count(&[&books["lost"]]) > 0
                     && !self
                         .ledger
@@ -270,8 +290,10 @@ impl Operator {
                     );
                 }
             }
+
             self.machines.read_access_log(*node);
         }
+
         let node = self.some_node();
         let usage = self
             .machines
@@ -281,6 +303,7 @@ impl Operator {
         let is_complete = self.expect_success(Promise::AccountedFor, "a report of usage", &usage)
             && list("silent").is_empty()
             && list("missing").is_empty();
+
         let mut ledger = self.ledger.lock();
         ledger
             .trace
@@ -291,6 +314,7 @@ impl Operator {
                 .filter_map(|row| row["requests"].as_u64())
                 .sum()
         });
+
         ledger.messages_kept = Some(kept);
     }
 }
@@ -310,6 +334,7 @@ fn question(call: &Call, key: Option<&str>) -> Value {
         .into_iter()
         .map(|(name, value)| (name.into(), value.into()))
         .collect();
+
     json!({
         "method": call.method.as_str(),
         "url": format!("http://{HOST}{}", call.target()),
@@ -328,6 +353,7 @@ fn agrees(verdict: &Value, call: &Call) -> bool {
     let Some(answer) = &call.answer else {
         return false;
     };
+
     let may_differ = |status: u64| status == 429 || status == 503;
     match (verdict["kind"].as_str(), verdict["status"].as_u64()) {
         _ if may_differ(answer.status.into()) || answer.status == PROCESSOR_REFUSES => true,

@@ -33,12 +33,14 @@ impl Operator {
         if !self.has_sessions() {
             return Ok(());
         }
+
         for (who, user) in [(Who::Dana, "dana"), (Who::Ole, "ole")] {
             let value = session_of(user, self.machines.plan.nodes - 1)
                 .await
                 .ok_or(format!("{user} cannot sign in"))?;
             let mut ledger = self.ledger.lock();
             ledger.login_requests += 2;
+
             ledger.keys.push(ApiKey {
                 who,
                 id: user.into(),
@@ -46,6 +48,7 @@ impl Operator {
                 revoked: None,
             });
         }
+
         Ok(())
     }
 
@@ -55,6 +58,7 @@ impl Operator {
         let Some(key) = self.ledger.lock().key_of(Who::Ole) else {
             return;
         };
+
         let (asked, before) = *self.ledger.lock().keys[key]
             .revoked
             .get_or_insert((shim::elapsed(), [NEVER; NODES.len()]));
@@ -68,6 +72,7 @@ impl Operator {
                 json!({ "user": "ole" }),
             )
             .await;
+
         if self.expect_success(Promise::Truth, "a logout", &reply) {
             let due = std::array::from_fn(|other| match other == node {
                 true => before[other].min(shim::elapsed()),

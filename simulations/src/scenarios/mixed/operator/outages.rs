@@ -29,10 +29,12 @@ impl Operator {
                 .enumerate()
                 .filter_map(move |(slot, route)| Some((team, slot, route?)))
         };
+
         let can_go_out = |route: &Route| {
             route.has("service.health")
                 || !has_any(&route.features, &["service.discovery", "service.socket"])
         };
+
         (0..TEAMS.len())
             .flat_map(of_team)
             .filter(|(.., route)| {
@@ -49,6 +51,7 @@ impl Operator {
             .collect();
         self.probe_all().await;
         sleep(PAUSE).await;
+
         for span in spans {
             self.ledger.lock().end(span);
         }
@@ -60,17 +63,20 @@ impl Operator {
             .routes_with_alternatives()
             .into_iter()
             .partition(|(.., route)| route.has("service.health"));
+
         for (team, slot, route) in drained {
             let (order, body) = if is_out {
                 ("drain", json!({ "force": true }))
             } else {
                 ("undrain", json!({}))
             };
+
             let path = format!(
                 "/v1/upstreams/{}-{slot}/endpoints/{STORE}:{}/{order}",
                 TEAMS[team],
                 port(team, route.site, Role::First)
             );
+
             for node in &self.machines.running {
                 self.expect_success(
                     Promise::Truth,
@@ -82,6 +88,7 @@ impl Operator {
                 );
             }
         }
+
         if !probed.is_empty() {
             self.ledger.lock().fails_probes = is_out;
             sleep(NOTICED_WITHIN).await;

@@ -45,6 +45,7 @@ impl Operator {
             }
             self.reload_all().await
         };
+
         self.expect_success(Promise::Truth, "new routes", &reply);
         sleep(PAUSE).await;
         for (user, expected) in [
@@ -64,6 +65,7 @@ impl Operator {
             )
             .await;
         }
+
         let again = Request::get("/partner/me").header(
             "authorization",
             format!("Bearer {}", opaque_token("bob", NEVER)),
@@ -71,6 +73,7 @@ impl Operator {
         let status = send(node, again)
             .await
             .and_then(|response| response.headers().get("cache-status").cloned());
+
         if !status
             .as_ref()
             .is_some_and(|status| status.to_str().is_ok_and(|text| text.contains("hit")))
@@ -113,6 +116,7 @@ impl Operator {
             .machines
             .ask(node, "viewer", Method::GET, "/metrics", Value::Null)
             .await;
+
         if !metrics
             .text
             .contains("shoal_auth_cached_decisions_total{provider=\"decider\"} 1")
@@ -123,6 +127,7 @@ impl Operator {
                 "a repeated request is not counted as cached".into(),
             );
         }
+
         for (method, path, body, caller, expected) in [
             (
                 Method::POST,
@@ -192,6 +197,7 @@ async fn call(
     )
     .await?
     .into_parts();
+
     Some((
         head.status.as_u16(),
         String::from_utf8_lossy(&body.collect().await.ok()?.to_bytes()).into(),

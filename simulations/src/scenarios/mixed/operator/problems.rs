@@ -35,6 +35,7 @@ impl Operator {
             )
             .await;
         self.expect_success(Promise::Truth, "a request for the problems", &page);
+
         page.body["items"]
             .as_array()
             .into_iter()
@@ -70,18 +71,21 @@ impl Operator {
         let status = *self
             .rng
             .pick(&[0, 200, 200, 400, 401, 403, 404, 429, 500, 501]);
+
         // Where the endpoints work, the tokens are signed with another key.
         let who = if status == 200 { Who::Forger } else { Who::Ann };
         self.ledger.lock().fixed_status = Some(200);
         if self.served_in_a_pause(team, slot, Who::Ann).await < CALLS_IN_A_PAUSE {
             return;
         }
+
         self.ledger.lock().fixed_status = Some(status);
         let end = shim::elapsed() + Duration::from_secs(60);
         while shim::elapsed() < end {
             if self.served_in_a_pause(team, slot, who).await > 0 {
                 return;
             }
+
             let node = self.some_node();
             if let Some(problem) = self
                 .problems(node)
@@ -96,6 +100,7 @@ impl Operator {
                     .line("operator", format_args!("the incident is named: {problem}"));
             }
         }
+
         let evidence = format!(
             "route {slot} of {} has failed for a minute, while its endpoints answered {status}",
             TEAMS[team]
@@ -119,6 +124,7 @@ impl Operator {
             );
             pause.await;
         }
+
         served
     }
 
@@ -155,7 +161,9 @@ impl Operator {
                 problem["kind"] == *kind && by.iter().any(|action| actions.contains(action))
             })
         };
+
         let node = self.some_node();
+
         // Only a success ends a problem of requests.
         self.ledger.lock().fixed_status = Some(200);
         self.call_each_route().await;
@@ -167,6 +175,7 @@ impl Operator {
                 return;
             }
             let pause = sleep(PAUSE);
+
             // A split may have sent all those calls to its other service.
             if left
                 .iter()
@@ -174,8 +183,10 @@ impl Operator {
             {
                 self.call_each_route().await;
             }
+
             pause.await;
         }
+
         self.ledger.lock().note(
             Promise::Truth,
             "false alarm",

@@ -38,6 +38,7 @@ impl Operator {
         if !self.machines.plan.has_documents {
             return self.apply_broken(team).await;
         }
+
         let name = TEAMS[team];
         let before = self.current(team);
         let next = self.stamped(before.clone());
@@ -45,6 +46,7 @@ impl Operator {
         let guard = guard
             .replace("$TEAM", name)
             .replace("$URL", &format!("http://{STORE}:{PROCESSOR_PORT}"));
+
         let gate = format!(
             "[[route]]\nid = '{name}-gate'\nmatch = '/{name}/stamp'\nquery.city = 'Bonn'\n\
              priority = 1\nauth = 'none'"
@@ -57,10 +59,12 @@ impl Operator {
                 next.stamp
             ),
         );
+
         let call = move |node: usize| Call {
             query: "city=Bonn".into(),
             ..Call::for_stamp(node, team)
         };
+
         let ledger = self.ledger.clone();
         let crowd = spawn_local(async move {
             for _ in 0..200 {
@@ -86,6 +90,7 @@ impl Operator {
                 body.clone(),
             )
             .await;
+
         let findings = preview.body["impact"]["report"]["findings"]
             .as_array()
             .cloned()
@@ -111,6 +116,7 @@ impl Operator {
                 body,
             )
             .await;
+
         crowd.abort();
         let refusals = reply.body["trial"][0]["refusals"].as_u64().unwrap_or(0);
         if accepts || expected == "refused" {
@@ -130,8 +136,10 @@ impl Operator {
                 .lock()
                 .note(Promise::Undo, "passes its trial", evidence);
         }
+
         if reply.is_success() {
             self.ledger.lock().current[team] = next;
+
             // A limit admits the first.
             send(self.ledger.clone(), call(node)).await;
             if send(self.ledger.clone(), call(node)).await.is_served() {
@@ -141,12 +149,14 @@ impl Operator {
                     format!("`{guard}` refuses nobody"),
                 );
             }
+
             self.change(before, How::ByRollback).await;
         } else {
             self.ledger
                 .lock()
                 .withdraw(&next, shim::elapsed() + TAKING_BACK);
         }
+
         sleep(PAUSE / 4).await;
         self.ledger.lock().end(trouble);
         for node in self.running() {

@@ -41,17 +41,20 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
             .and_then(|answer| answer.message_id.as_deref())
             .unwrap_or_default();
         let first = *taken.entry(id).or_insert(call);
+
         // Another node knows nothing of the key, and stores the request under the same id.
         let is_dropped = call
             .answer
             .as_ref()
             .is_some_and(|answer| answer.text.contains("idempotent-replayed"));
+
         let is_stored = |other: &Call| {
             other.status() == Some(202)
                 && other.sent <= call.sent
                 && is_same_request(other, call)
                 && !std::ptr::eq(other, call)
         };
+
         if is_dropped && !is_same_request(first, call) && !ledger.calls.iter().any(is_stored) {
             found.push(Finding::of(
                 ledger,
@@ -62,6 +65,7 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
             ));
         }
     }
+
     let arrived = ledger
         .arrivals
         .iter()
@@ -69,6 +73,7 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
     let delivered: BTreeSet<String> = arrived
         .filter_map(|arrival| arrival.header("x-shoal-message-id"))
         .collect();
+
     // A queue on disk is as safe as that one disk.
     let is_excused =
         |call: &Call| is_unwritten(ledger, call.node, call.sent, call.ended.unwrap_or(NEVER));
@@ -77,6 +82,7 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
         .filter(|(id, call)| !delivered.contains(*id) && !is_excused(call))
         .map(|(_, call)| call)
         .collect();
+
     if let Some(kept) = ledger
         .messages_kept
         .filter(|kept| missing.len() as u64 > *kept)
@@ -85,6 +91,7 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
             "is one of {} messages that have not arrived, and the queues tell of {kept}",
             missing.len()
         );
+
         let mut finding = Finding::of(
             ledger,
             missing[0],
@@ -97,6 +104,7 @@ pub(super) fn messages(ledger: &Ledger) -> Vec<Finding> {
             .extend(ledger.actions(missing[0].sent, NEVER));
         found.push(finding);
     }
+
     found
 }
 
@@ -114,12 +122,14 @@ pub(super) fn usage(ledger: &Ledger) -> Option<Finding> {
         .iter()
         .filter(|call| call.answer.is_some())
         .count() as u64;
+
     let involved: Names = ledger.actions(Duration::ZERO, NEVER);
     let evidence = format!(
         "usage has {reported} requests and says that none is missing; {answered} of {} were \
          answered",
         ledger.calls.len()
     );
+
     (!(answered..=ledger.calls.len() as u64).contains(&reported)).then_some(Finding {
         promise: Promise::AccountedFor,
         symptom: "usage",
@@ -139,6 +149,7 @@ pub(super) fn quotas(ledger: &Ledger) -> Vec<Finding> {
                 .into_iter()
                 .all(|route| route.is_some_and(|route| route.has("limit.quota")))
     };
+
     // A kill or a cut may cost the last counts, and a node that is alone forgets them with its
     // disk.
     let is_sure = |call: &&Call| {
@@ -152,14 +163,17 @@ pub(super) fn quotas(ledger: &Ledger) -> Vec<Finding> {
                     }
             )
         };
+
         !ledger.had(call.sent, call.sent + COUNTED_WITHIN, is_disturbed)
     };
+
     let beyond = |team: usize| {
         let mut served = ledger
             .calls
             .iter()
             .filter(|call| call.team == team)
             .filter(counts);
+
         let used_up = served.by_ref().filter(is_sure).nth(QUOTA - 1)?.ended?;
         let call = served.find(|call| call.sent > used_up + COUNTED_WITHIN)?;
         let mut finding = Finding::of(
@@ -172,5 +186,6 @@ pub(super) fn quotas(ledger: &Ledger) -> Vec<Finding> {
         finding.involved.extend(ledger.actions(used_up, call.sent));
         Some(finding)
     };
+
     (0..TEAMS.len()).filter_map(beyond).collect()
 }

@@ -38,11 +38,13 @@ pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
             .flatten()
             .any(|route| has_any(&route.features, features))
     };
+
     let all_have = |feature: &str| {
         routes
             .iter()
             .all(|route| route.is_some_and(|route| route.has(feature)))
     };
+
     let key = call.key.map(|key| &ledger.keys[key]);
     let credential = bearer(call).or(key.map(|key| key.value.clone()));
     let names = [
@@ -50,11 +52,13 @@ pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
         key.map(|key| key.id.clone()),
         credential.as_deref().map(name_of_credential),
     ];
+
     let made_for = call
         .answer
         .as_ref()?
         .made
         .and_then(|made| ledger.arrivals[made].header("x-case"));
+
     // A route that changes responses does not pass `Range` on.
     let is_whole = body["range"].is_null()
         && any_has(&["response.json", "response.claim", "ext_proc.response"]);
@@ -87,6 +91,7 @@ pub(super) fn own_answer(ledger: &Ledger, call: &Call) -> Option<Finding> {
     } else {
         return None;
     };
+
     let mut shown = body.clone();
     shown["padding"].take();
     let status = call.status()?;
@@ -112,18 +117,21 @@ pub(super) fn own_request(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
             .extend(ledger.actions(call.sent, arrival.at));
         return Some(finding);
     }
+
     let mut lacking = None;
     for call in calls.iter().filter(|call| !is_in_trouble(ledger, call)) {
         for route in ledger.routes_for(call).into_iter().flatten() {
             lacking = Some((*call, lacks(ledger, arrival, call, route)?));
         }
     }
+
     let (call, feature) = lacking?;
     let symptom = if feature == "service.credentials" {
         "old secret"
     } else {
         "not sent"
     };
+
     Some(Finding::of(
         ledger,
         call,
@@ -147,6 +155,7 @@ pub(super) fn own_copy(ledger: &Ledger, copy: &Arrival) -> Option<Finding> {
         (_, Some(_)) if is_mirrored || is_in_trouble(ledger, calls.first()?) => return None,
         _ => (Promise::OwnAnswer, "copied unasked"),
     };
+
     Some(Finding::of(
         ledger,
         calls.first()?,
@@ -160,12 +169,14 @@ pub(super) fn own_copy(ledger: &Ledger, copy: &Arrival) -> Option<Finding> {
 fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Option<&'static str> {
     let has = |name: &str| arrival.header(name).is_some_and(|value| !value.is_empty());
     let rotations = &ledger.rotations[call.team];
+
     // A check for noise repeats a request as it was made.
     let made = if has("x-shoal-copy") {
         call.sent
     } else {
         arrival.at
     };
+
     let due = rotations
         .iter()
         .filter(|at| **at + ROTATED_WITHIN < made)
@@ -174,6 +185,7 @@ fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Opti
         (due..=rotations.len())
             .any(|rotation| value == secret(&format!("{}-{rotation}", TEAMS[call.team])))
     };
+
     let of_route = [
         (
             "request.set",
@@ -215,6 +227,7 @@ fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Opti
                 || arrival.body["price"].is_null() && arrival.body["source"] == "gateway",
         ),
     ];
+
     let has_feature = |feature| route.has_at(arrival.role, feature);
     let of_service = [
         (
@@ -235,14 +248,17 @@ fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Opti
         ),
         ("service.via", Some(has("via"))),
     ];
+
     // A delivery has the settings that its service has by then.
     let is_wrong = |(feature, is_sent): &(_, Option<bool>)| {
         !has("x-shoal-message-id") && *is_sent == Some(!has_feature(*feature))
     };
+
     let of_route = of_route
         .into_iter()
         .find(|(feature, is_sent)| route.has(feature) && !is_sent)
         .map(|(feature, _)| feature);
+
     of_route.or_else(|| Some(of_service.into_iter().find(is_wrong)?.0))
 }
 
@@ -258,6 +274,7 @@ pub(super) fn fresh(ledger: &Ledger, call: &Call) -> Option<Finding> {
         .iter()
         .enumerate()
         .skip(usize::try_from(version).ok()?);
+
     let (missed, change) = later.find(|(_, change)| is_due(ledger, change, call))?;
     let write = change.arrival.map(|arrival| &ledger.arrivals[arrival]);
     let writer = write.and_then(|write| calls_of(ledger, write).first().copied());
@@ -267,11 +284,13 @@ pub(super) fn fresh(ledger: &Ledger, call: &Call) -> Option<Finding> {
         (_, Some(writer)) if writer.answer.is_none() => "after a write without an answer",
         _ => "after a write",
     };
+
     let evidence = format!(
         "reads v{version}, and v{} was made at {:?}",
         missed + 1,
         change.at
     );
+
     let mut finding = Finding::of(ledger, call, Promise::Fresh, symptom, evidence);
     finding.involved.extend(
         writer
@@ -281,6 +300,7 @@ pub(super) fn fresh(ledger: &Ledger, call: &Call) -> Option<Finding> {
     finding
         .involved
         .extend(ledger.actions(change.at, change.at));
+
     Some(finding)
 }
 
@@ -306,6 +326,7 @@ fn is_due(ledger: &Ledger, change: &DataChange, call: &Call) -> bool {
         }
         None => return false,
     };
+
     let cut = ledger
         .spans
         .iter()
@@ -316,5 +337,6 @@ fn is_due(ledger: &Ledger, change: &DataChange, call: &Call) -> bool {
         known_to_all,
         |kind| matches!(kind, SpanKind::Down { is_killed, .. } if is_killed || cut.is_some()),
     );
+
     call.sent > known_to_all && !is_lost
 }

@@ -26,6 +26,7 @@ pub(super) fn passes_over(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
         .routes
         .iter()
         .position(|own| own.as_ref() == Some(route))?;
+
     let is_down = |at| {
         ledger.had(at, at, |kind| {
             kind == SpanKind::KnownDown {
@@ -34,6 +35,7 @@ pub(super) fn passes_over(ledger: &Ledger, arrival: &Arrival) -> Option<Finding>
             }
         })
     };
+
     let is_exempt = call.habits.contains(GRPC)
         || has_any(&route.features, CACHE) && !call.is_write()
         || arrival.header("x-shoal-copy").is_some();
@@ -56,6 +58,7 @@ pub(super) fn reaches_replica(ledger: &Ledger, arrival: &Arrival) -> Option<Find
         .strip_prefix(SESSION)?
         .parse()
         .ok()?;
+
     let own = port(arrival.team, arrival.site, arrival.role);
     let call = *calls_of(ledger, arrival).first()?;
     (own != of_session).then(|| {

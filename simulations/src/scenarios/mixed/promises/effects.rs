@@ -31,6 +31,7 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
         !ledger.arrivals[made].body.is_null()
             && ledger.arrivals[made].header("content-length").is_none()
     };
+
     let (promise, symptom, evidence) =
         if route.has("ext_proc.response") && answer.text.contains(CARD) {
             (
@@ -95,6 +96,7 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
         } else {
             return None;
         };
+
     Some(Finding::of(ledger, call, promise, symptom, evidence.into()))
 }
 
@@ -116,15 +118,18 @@ pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding
             && is_fetched
             && !route.has("split")
     })?;
+
     let was_set_here = |earlier: &Call| {
         with_route(ledger, earlier).is_some_and(|(_, own)| std::ptr::eq(own, route) || own == route)
     };
+
     let has_moved = || {
         route.has("mcp")
             && ledger
                 .actions(call.sent, call.ended.unwrap_or(call.sent))
                 .contains(TAKE_OUT)
     };
+
     let symptom = match (&call.returned, &answer.sticky) {
         // A session comes before the cookie, and a cookie leaves a drained replica.
         _ if route.has("mcp") && call.mcp_session.is_some() || has_moved() => return None,
@@ -134,6 +139,7 @@ pub(super) fn of_balancer_cookie(ledger: &Ledger, call: &Call) -> Option<Finding
         }
         _ => return None,
     };
+
     Some(Finding::of(
         ledger,
         call,
@@ -160,6 +166,7 @@ pub(super) fn of_message_id(ledger: &Ledger, call: &Call) -> Option<Finding> {
         422 if earlier.status == 202 => "repetition refused",
         _ => return None,
     };
+
     Some(Finding::of(
         ledger,
         call,

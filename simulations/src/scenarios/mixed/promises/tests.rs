@@ -30,6 +30,7 @@ fn symptoms(features: &[&'static str], happen: impl FnOnce(&mut Ledger)) -> Vec<
     let mut ledger = ledger.lock();
     ledger.offer(&document(features));
     happen(&mut ledger);
+
     let mut symptoms: Vec<&str> = findings(&ledger)
         .iter()
         .map(|finding| finding.symptom)
@@ -76,6 +77,7 @@ fn answered(
         answer: Some(answer),
         ..call
     });
+
     ledger
         .calls
         .last_mut()
@@ -90,6 +92,7 @@ fn arrives(ledger: &mut Ledger, team: usize, site: Site, header: (&'static str, 
     )]
     .into_iter()
     .collect();
+
     ledger.arrivals.push(Arrival {
         at: s(1),
         team,
@@ -127,6 +130,7 @@ fn a_session_counts_only_where_its_login_does_and_its_cookie_goes_only_to_browse
         (vec![], vec!["not admitted"])
     );
     assert_eq!(check("auth.login", Who::Ann), ["session of another"]);
+
     let check = |cookie| {
         symptoms(&[], |ledger| {
             arrives(ledger, 0, Site::Right, ("cookie", cookie))
@@ -196,6 +200,7 @@ fn an_older_version_may_be_read_for_a_second_after_a_write() {
             answered(ledger, read(Who::Ann), at, 200, stored("ann", 0));
         })
     };
+
     assert_eq!(
         (check(s(1)), check(s(1) + Duration::from_millis(1))),
         (vec![], vec!["after a write"])
@@ -252,6 +257,7 @@ fn an_answer_must_not_come_from_an_endpoint_that_no_route_has() {
             answered(ledger, read(Who::Ann), s(1), 404, Value::Null).made = Some(0);
         })
     };
+
     assert_eq!(
         (check(Site::Right), check(Site::Wrong)),
         (vec![], vec!["answer stays"])
@@ -300,6 +306,7 @@ fn a_response_for_a_known_caller_must_be_kept_from_shared_caches() {
                 said.into()
         })
     };
+
     assert_eq!(
         (check("private, max-age=60"), check("max-age=60")),
         (vec![], vec!["shared by a cache in front"])
@@ -327,6 +334,7 @@ fn a_session_must_not_reach_another_replica() {
             ledger.arrivals[0].body = json!({ "case": 0 });
         })
     };
+
     assert_eq!(
         (check("session-9000"), check("session-9100")),
         (vec![], vec!["other replica"])

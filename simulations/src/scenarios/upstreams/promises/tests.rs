@@ -62,6 +62,7 @@ fn asked(answers: impl IntoIterator<Item = (u64, u16)>) -> RunRecord {
         };
         record.exchanges.insert(Id { caller: 0, number }, exchange);
     }
+
     record
 }
 
@@ -103,6 +104,7 @@ fn a_failure_without_a_fault_is_found() {
         Vec::new(),
         &[],
     );
+
     check(
         &asked(served().chain([(500, 502)])),
         &plan(EndpointFaultKind::Slow),
@@ -130,6 +132,7 @@ fn more_failures_than_are_promised_are_found() {
         Vec::new(),
         &[],
     );
+
     check(
         &asked(served(97).chain(failed())),
         &plan(EndpointFaultKind::Slow),
@@ -152,6 +155,7 @@ fn an_ejected_endpoint_without_a_fault_is_found() {
         ],
         &[],
     );
+
     check_looks(
         EndpointFaultKind::Slow,
         vec![
@@ -163,6 +167,7 @@ fn an_ejected_endpoint_without_a_fault_is_found() {
         ],
         &[14],
     );
+
     check_looks(
         EndpointFaultKind::Slow,
         vec![
@@ -182,6 +187,7 @@ fn too_few_remaining_endpoints_are_found() {
         vec![poll(0, WELL), poll(2_000, three_out)],
         &[14, 15],
     );
+
     let one_dead = ["unhealthy", "ejected", "ejected", "healthy", "healthy"];
     check_looks(
         EndpointFaultKind::Crash,
@@ -202,6 +208,7 @@ fn an_unreachable_endpoint_that_stays_in_rotation_is_found() {
         vec![poll(0, WELL), poll(4_000, WELL)],
         &[16],
     );
+
     // Probes do not notice a slow endpoint.
     check_looks(
         EndpointFaultKind::Slow,
@@ -218,6 +225,7 @@ fn an_endpoint_that_does_not_recover_is_found() {
             poll(8_000, [last, "healthy", "healthy", "healthy", "healthy"]),
         ]
     };
+
     check(
         &asked([]),
         &plan(EndpointFaultKind::Slow),
@@ -241,6 +249,7 @@ fn an_actor_that_does_not_run_again_is_found() {
         change(&mut last.actors);
         vec![poll(0, WELL), last]
     };
+
     let (killed, slow) = (
         || vec![(ms(2_000), pool(1), 0)],
         plan(EndpointFaultKind::Slow),
@@ -260,6 +269,7 @@ fn an_actor_that_does_not_run_again_is_found() {
         killed(),
         &[18],
     );
+
     check(
         &asked([]),
         &slow,

@@ -71,6 +71,7 @@ pub(super) async fn check_handed_out(region: &Region, node: &Gateway) {
 
     for port in ENDPOINT_PORTS.map(|port| port.to_string()) {
         let cookie = format!("cookie: {}", text(&stored["carts"][&port]));
+
         // A single request could reach the right endpoint by chance.
         for _ in 0..6 {
             assert_eq!(
@@ -91,6 +92,7 @@ pub(super) async fn check_clients(region: &Region, node: &Gateway) {
             == 200
     })
     .await;
+
     assert_eq!(
         last_request(region).fields.get("x-said"),
         Some("gold blue"),
@@ -158,10 +160,12 @@ pub(super) async fn check_account(region: &Region, node: &Gateway) {
             .status,
         409
     );
+
     let laptop = list(&account["keys"])
         .iter()
         .find(|key| key["name"] == "laptop")
         .expect("a stored key");
+
     let revoked = call(
         node.main(),
         &format!("DELETE /account/keys/{}", text(&laptop["id"])),

@@ -53,6 +53,7 @@ impl Region {
             data = data.with_stand_in(address.port(), address);
             addresses.insert(name, address);
         }
+
         addresses.insert("pod", addresses["eu-1"]);
 
         data.copy("passphrase", "passphrase");

@@ -27,6 +27,7 @@ pub(super) fn key(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) 
     if signs_in_connection(&asked.headers) || asked.private.get().is_some() {
         return None;
     }
+
     let mut told: Vec<(String, Vec<u8>)> = match policy.protocol {
         ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => {
             http_check::request(policy, "/", asked)
@@ -45,6 +46,7 @@ pub(super) fn key(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) 
                     it.claims.members()
                 ])
             });
+
             let rest = json!([
                 asked.route,
                 asked.client_ip,
@@ -53,6 +55,7 @@ pub(super) fn key(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) 
                 caller
             ])
             .to_string();
+
             asked
                 .header_texts(policy)
                 .into_iter()
@@ -61,6 +64,7 @@ pub(super) fn key(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) 
                 .collect()
         }
     };
+
     told.retain(|(name, _)| !IDS.contains(&name.as_str()) && !name.starts_with("x-b3-"));
     told.sort_by(|one, other| one.0.cmp(&other.0));
     let mut hash = Context::new(&SHA256);
@@ -71,6 +75,7 @@ pub(super) fn key(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) 
         hash.update(&part.len().to_le_bytes());
         hash.update(part);
     }
+
     Some(hash.finish())
 }
 
@@ -96,6 +101,7 @@ pub(super) fn reuse(
                 .request_edits
                 .iter()
                 .chain(&accepted.response_edits);
+
             Reuse::Grant {
                 ttl: claims.map_or(ttl, |claims| time_left(&claims, ttl, asked.received)),
                 names: asked

@@ -65,6 +65,7 @@ pub(super) async fn send(
         .private
         .get()
         .and_then(|private| private.take(std::slice::from_ref(upstream), asked.client_ip));
+
     if let Some(open) = own
         .map(|(_, connection)| PooledConnection::H1(connection))
         .or_else(|| upstream.lease_open())
@@ -76,10 +77,12 @@ pub(super) async fn send(
             answered => return answered,
         }
     }
+
     let connection = upstream
         .lease(world, CONNECT_TIME_MAX)
         .await
         .map_err(CheckError::Connect)?;
+
     exchange(upstream, connection, request, asked).await
 }
 
@@ -98,6 +101,7 @@ async fn exchange(
             next: 0,
         }
     };
+
     let path = request.uri().path_and_query().expect("a check has a path");
     match connection {
         PooledConnection::H1(mut connection) => {
@@ -115,6 +119,7 @@ async fn exchange(
                 identity_fields: &[],
                 upgrade: false,
             };
+
             connection.start_request(&head, upload, None);
             if connection.lacks_owner() {
                 asked.private.get_or_init(Arc::default).adopt(
@@ -123,6 +128,7 @@ async fn exchange(
                     asked.client_ip,
                 );
             }
+
             let head = poll_fn(|cx| connection.poll_head(cx))
                 .await
                 .map_err(CheckError::Head)?;
@@ -137,11 +143,13 @@ async fn exchange(
             } else {
                 Scheme::HTTP
             };
+
             let uri = Uri::builder()
                 .scheme(scheme)
                 .authority(upstream.target.authority.as_bytes())
                 .path_and_query(path.clone());
             *head.uri_mut() = uri.build().expect("the URL was checked");
+
             let mut pending = stream.send(head, upload).await.map_err(CheckError::Head)?;
             let (head, mut body) = poll_fn(|cx| pending.poll_head(cx, drop))
                 .await
@@ -177,6 +185,7 @@ async fn read<E: Error + Send + Sync + 'static>(
             Err(frame) => response.trailers = frame.into_trailers().ok(),
         }
     }
+
     response.body.truncate(BODY_MAX + 1);
     Ok(response)
 }

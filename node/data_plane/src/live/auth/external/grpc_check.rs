@@ -25,6 +25,7 @@ pub(super) fn request(
     let mut request = Request::new(proto::external_auth::encode(&check_request(policy, asked)));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static(proto::external_auth::CHECK);
+
     let headers = request.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
@@ -37,6 +38,7 @@ pub(super) fn request(
 
 fn check_request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> CheckRequest {
     let received = unix_time(asked.received);
+
     // The caller's port is unknown behind a proxy.
     let address = SocketAddress {
         address: asked.client_ip.to_string(),
@@ -52,6 +54,7 @@ fn check_request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -
         size: asked.size(),
         protocol: asked.protocol().to_string(),
     };
+
     let time = Timestamp {
         seconds: i64::try_from(received.as_secs()).unwrap_or_default(),
         nanos: received.subsec_nanos().cast_signed(),
@@ -60,11 +63,13 @@ fn check_request(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -
         time: Some(time),
         http: Some(http),
     };
+
     let source = Peer {
         address: Some(Address {
             socket_address: Some(address),
         }),
     };
+
     CheckRequest {
         attributes: Some(AttributeContext {
             source: Some(source),
@@ -79,14 +84,17 @@ pub(super) fn judge(asked: &ExternalAuthRequest<'_>, answer: HttpResponse) -> Ju
             status: answer.status,
         });
     }
+
     match answer.grpc_status() {
         Some(0) => {}
         Some(status) => return Err(ExternalAuthError::GrpcStatus { status }),
         None => return Err(ExternalAuthError::NoGrpcStatus),
     }
+
     let response = proto::external_auth::decode(answer.body.into())
         .ok_or(ExternalAuthError::NotCheckResponse)?;
     let is_accepted = response.status.is_none_or(|status| status.code == 0);
+
     match response.http_response {
         Some(Answer::ErrorResponse(_)) => Err(ExternalAuthError::Reported),
         Some(Answer::OkResponse(ok)) if is_accepted => accept(ok).map(Ok),
@@ -106,6 +114,7 @@ fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, ExternalAuthError> {
     if !ok.query_parameters_to_set.is_empty() || !ok.query_parameters_to_remove.is_empty() {
         return Err(ExternalAuthError::ChangesQuery);
     }
+
     let mut edits = Vec::with_capacity(ok.headers_to_remove.len() + ok.headers.len());
     for name in &ok.headers_to_remove {
         // `:path` and its like cannot be removed, and Envoy ignores them, too.
@@ -115,6 +124,7 @@ fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, ExternalAuthError> {
                 .map(HeaderEdit::Remove),
         );
     }
+
     for option in ok.headers {
         let is_unsaid = option.append.is_none() && option.append_action == 0;
         edits.push(match edit(option)? {
@@ -131,6 +141,7 @@ fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, ExternalAuthError> {
             edit => edit,
         });
     }
+
     let response_edits = ok
         .response_headers_to_add
         .into_iter()
@@ -138,6 +149,7 @@ fn accept(ok: OkHttpResponse) -> Result<ExternalAccept, ExternalAuthError> {
         .collect::<Result<_, _>>()?;
     let mut told = HeaderMap::new();
     edit_headers(&mut told, edits.clone());
+
     Ok(ExternalAccept {
         caller: ToldCaller::read(&told),
         request_edits: edits,
@@ -160,6 +172,7 @@ fn refuse(
                 .ok_or(ExternalAuthError::RefusalStatus { code })?
         }
     };
+
     let mut headers = HeaderMap::new();
     edit_headers(
         &mut headers,
@@ -169,6 +182,7 @@ fn refuse(
             .map(edit)
             .collect::<Result<_, _>>()?,
     );
+
     Ok(refusal(status, headers, denied.body.into(), asked.method))
 }
 
@@ -179,6 +193,7 @@ fn edit(option: HeaderValueOption) -> Result<HeaderEdit, ExternalAuthError> {
         name: header.key.clone(),
         source: Some(error),
     };
+
     let name =
         HeaderName::from_bytes(header.key.as_bytes()).map_err(|error| wrong(error.into()))?;
     let value = if header.raw_value.is_empty() {
@@ -186,6 +201,7 @@ fn edit(option: HeaderValueOption) -> Result<HeaderEdit, ExternalAuthError> {
     } else {
         &header.raw_value
     };
+
     let value = HeaderValue::from_bytes(value).map_err(|error| wrong(error.into()))?;
     let how = match option.append {
         Some(append) if append.value => HeaderEdit::Add,
@@ -197,5 +213,6 @@ fn edit(option: HeaderValueOption) -> Result<HeaderEdit, ExternalAuthError> {
             AppendAction::OverwriteIfExists => HeaderEdit::SetIfPresent,
         },
     };
+
     Ok(how(name, value))
 }

@@ -70,16 +70,19 @@ mod tests {
                 HeaderValue::from_static(value),
             )
         };
+
         let mut headers = HeaderMap::from_iter([
             pair("a", "1"),
             pair("b", "1"),
             pair("host", "shop"),
             pair("x-shoal-client", "ann"),
         ]);
+
         let edit = |how: fn(HeaderName, HeaderValue) -> HeaderEdit, name, value| {
             let (name, value) = pair(name, value);
             how(name, value)
         };
+
         edit_headers(
             &mut headers,
             vec![
@@ -96,6 +99,7 @@ mod tests {
                 edit(HeaderEdit::Set, "x-shoal-client", "root"),
             ],
         );
+
         let mut left: Vec<_> = headers
             .iter()
             .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))

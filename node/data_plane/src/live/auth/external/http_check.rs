@@ -77,6 +77,7 @@ pub(super) fn request(
         [] => !UNSENT.contains(name) && !name.as_str().contains('_'),
         chosen => chosen.contains(name) || ORIGIN.contains(name) || asked.names_caller(name),
     };
+
     for (name, value) in asked
         .headers
         .iter()
@@ -84,6 +85,7 @@ pub(super) fn request(
     {
         headers.append(name, value.clone());
     }
+
     let method = HeaderValue::try_from(asked.method.as_str()).expect("a method is a token");
     let target = text(asked.path_and_query);
     for (name, value) in [
@@ -97,16 +99,19 @@ pub(super) fn request(
     ] {
         headers.insert(name, value);
     }
+
     for detail in policy.cache.iter().flat_map(|cache| &cache.without) {
         let names: &[&str] = match detail {
             RequestDetail::Path => &["x-forwarded-uri", "x-original-uri", "x-original-url"],
             RequestDetail::Method => &["x-forwarded-method", "x-original-method"],
             RequestDetail::ClientIp => &["x-forwarded-for", "x-real-ip", "forwarded"],
         };
+
         for name in names {
             headers.remove(*name);
         }
     }
+
     request
 }
 
@@ -120,17 +125,20 @@ pub(super) fn envoy_request(
     let mut request = request(policy, prefix, asked);
     let target = [prefix.trim_end_matches('/'), asked.path_and_query].concat();
     *request.uri_mut() = target.parse().map_err(ExternalAuthError::LongPath)?;
+
     // A WebSocket over HTTP/2, which would open a tunnel here.
     *request.method_mut() = if asked.method == Method::CONNECT {
         Method::GET
     } else {
         asked.method.clone()
     };
+
     let headers = request.headers_mut();
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
     if !asked.host.is_empty() {
         headers.insert(header::HOST, text(asked.host));
     }
+
     Ok(request)
 }
 
@@ -175,6 +183,7 @@ pub(super) fn judge(
     answer: HttpResponse,
 ) -> Judgement {
     let status = answer.status;
+
     // Envoy would pass it on, and the caller would take it for the endpoint's success.
     if status.is_success()
         && status != StatusCode::OK
@@ -182,6 +191,7 @@ pub(super) fn judge(
     {
         return Err(ExternalAuthError::OtherSuccess { status });
     }
+
     if status.is_success() {
         return Ok(Ok(accept(policy, &answer.headers)));
     }
@@ -191,6 +201,7 @@ pub(super) fn judge(
     if answer.body.len() > BODY_MAX {
         return Err(ExternalAuthError::LargeRefusal { status });
     }
+
     Ok(Err(refuse(policy, asked, answer)))
 }
 
@@ -210,8 +221,10 @@ fn accept(policy: &ExternalAuthPolicy, answer: &HeaderMap) -> ExternalAccept {
                 .map(|value| HeaderEdit::Add(name.clone(), value.clone()))
                 .collect::<Vec<_>>()
         };
+
         names.iter().flat_map(values).collect()
     };
+
     ExternalAccept {
         caller: ToldCaller::read(answer),
         request_edits: adding(&policy.endpoint_headers),
@@ -240,6 +253,7 @@ fn refuse(
                     .map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone()))
                     .collect(),
             );
+
             refusal(answer.status, headers, answer.body.into(), asked.method)
         }
         None => refusal(
@@ -263,9 +277,11 @@ fn login(
     {
         return None;
     }
+
     if &**login == "{location}" {
         return answer.headers.get(header::LOCATION).cloned();
     }
+
     // A browser asks for the password itself if the service wants `Basic` or the like. It cannot
     // answer `Bearer`.
     let is_bearer = |challenge: &HeaderValue| {
@@ -274,6 +290,7 @@ fn login(
             .first_chunk::<6>()
             .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer"))
     };
+
     let says_how = answer.headers.contains_key(header::LOCATION)
         || !answer
             .headers
@@ -283,17 +300,20 @@ fn login(
     if says_how && !policy.login_for_all {
         return None;
     }
+
     let escaped = |text: &str| {
         let mut escaped = String::new();
         request_target::push_encoded(&mut escaped, text);
         escaped
     };
+
     // oauth2-proxy refuses to return to a path with `//` anywhere in it. In a query, the escape
     // means the same.
     let path = match asked.path_and_query.split_once('?') {
         Some((path, query)) => format!("{path}?{}", query.replace('/', "%2F")),
         None => asked.path_and_query.to_string(),
     };
+
     let login = login.replace("{method}", &escaped(asked.method.as_str()));
     HeaderValue::try_from(
         login
@@ -311,5 +331,6 @@ fn select(headers: &HeaderMap, names: &[HeaderName]) -> HeaderMap {
             selected.append(name, value.clone());
         }
     }
+
     selected
 }

@@ -31,6 +31,7 @@ pub(super) fn request(
     ));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = path.parse().expect("the path of a checked URL");
+
     request.headers_mut().insert(
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/json"),
@@ -38,6 +39,7 @@ pub(super) fn request(
     request
         .headers_mut()
         .insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
+
     if let Some(mut token) = policy
         .token
         .as_ref()
@@ -46,6 +48,7 @@ pub(super) fn request(
         token.set_sensitive(true);
         request.headers_mut().insert(header::AUTHORIZATION, token);
     }
+
     request
 }
 
@@ -55,12 +58,14 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
         .split_once('?')
         .unwrap_or((asked.path_and_query, ""));
     let plain = |escaped: &str| String::from_utf8_lossy(&unescape(escaped)).into_owned();
+
     // A plus is a space only in the query.
     let segments: Vec<_> = path
         .trim_start_matches('/')
         .split('/')
         .map(|segment| plain(&segment.replace('+', "%2B")))
         .collect();
+
     let mut parameters = BTreeMap::<_, Vec<_>>::new();
     for (name, value) in query
         .split('&')
@@ -72,6 +77,7 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
             .or_default()
             .push(plain(value));
     }
+
     let http = json!({
         "id": asked.request_id,
         "method": asked.method.as_str(),
@@ -82,6 +88,7 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
         "size": asked.size(),
         "protocol": asked.protocol(),
     });
+
     let source = json!({ "address": { "socketAddress": { "address": asked.client_ip } } });
     let mut input = json!({
         "attributes": { "source": source, "request": { "http": http } },
@@ -89,6 +96,7 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
         "parsed_query": parameters,
     });
     input["route"] = asked.route.into();
+
     if let Some(caller) = asked.caller {
         input["identity"] = json!({
             "client": caller.client.name,
@@ -98,6 +106,7 @@ fn input(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>) -> Value 
             "claims": caller.claims.members(),
         });
     }
+
     input
 }
 
@@ -111,6 +120,7 @@ pub(super) fn judge(
     if answer.body.len() > BODY_MAX {
         return Err(ExternalAuthError::LargeResult);
     }
+
     let document = serde_json::from_slice(&answer.body)
         .ok()
         .map(|members| Value::Object(keep_digits(members, &answer.body)));
@@ -127,7 +137,9 @@ pub(super) fn judge(
             None => ExternalAuthError::Status { status },
         });
     }
+
     let result = &document.ok_or(ExternalAuthError::NotJsonObject)?["result"];
+
     // Envoy's policies say `allowed`, those for Kong and APISIX `allow`.
     let verdicts: Vec<&Value> = match result {
         Value::Object(members) => ["allowed", "allow"]
@@ -140,9 +152,11 @@ pub(super) fn judge(
         }
         verdict => vec![verdict],
     };
+
     if !verdicts.iter().all(|verdict| verdict.is_boolean()) {
         return Err(ExternalAuthError::NoVerdict);
     }
+
     if !verdicts.is_empty() && verdicts.iter().all(|verdict| **verdict == true) {
         accept(result).map(Ok)
     } else {
@@ -157,6 +171,7 @@ fn accept(result: &Value) -> Result<ExternalAccept, ExternalAuthError> {
     {
         return Err(ExternalAuthError::ChangesQuery);
     }
+
     let set = headers(&result["headers"])?;
     let removed = result["request_headers_to_remove"]
         .as_array()
@@ -165,6 +180,7 @@ fn accept(result: &Value) -> Result<ExternalAccept, ExternalAuthError> {
     let removed = removed
         .filter_map(|name| HeaderName::try_from(name.as_str()?).ok())
         .chain(set.keys().cloned());
+
     Ok(ExternalAccept {
         caller: ToldCaller::read(&set),
         request_edits: removed
@@ -185,8 +201,10 @@ fn refuse(
             .map(|name| &result[name])
             .find(|value| !value.is_null())
     };
+
     let status = first(["http_status", "status_code", "status"])
         .and_then(|status| u16::try_from(status.as_u64()?).ok());
+
     // A policy may give the status of success whatever it decides.
     let status = status
         .filter(|status| (300..600).contains(status))
@@ -196,16 +214,19 @@ fn refuse(
         &mut fields,
         additions(&headers(&result["headers"])?).collect(),
     );
+
     let (kind, body) = match first(["body", "reason", "message"]) {
         Some(Value::String(text)) => ("text/plain; charset=utf-8", text.clone()),
         Some(value) => ("application/json", value.to_string()),
         None => ("", String::new()),
     };
+
     if !body.is_empty() {
         fields
             .entry(header::CONTENT_TYPE)
             .or_insert(HeaderValue::from_static(kind));
     }
+
     Ok(refusal(
         status.unwrap_or(REFUSED_BY_SERVICE),
         fields,
@@ -228,6 +249,7 @@ fn headers(written: &Value) -> Result<HeaderMap, ExternalAuthError> {
             .as_array()
             .map_or(std::slice::from_ref(value), Vec::as_slice)
     }
+
     let mut headers = HeaderMap::new();
     for (name, values) in entries(written)
         .iter()
@@ -238,12 +260,14 @@ fn headers(written: &Value) -> Result<HeaderMap, ExternalAuthError> {
             name: name.clone(),
             source,
         };
+
         for value in entries(values) {
             let text = match value {
                 Value::String(text) => text.clone(),
                 Value::Number(_) | Value::Bool(_) => value.to_string(),
                 _ => return Err(wrong(None)),
             };
+
             let name = HeaderName::try_from(name).map_err(|error| wrong(Some(error.into())))?;
             headers.append(
                 name,
@@ -252,5 +276,6 @@ fn headers(written: &Value) -> Result<HeaderMap, ExternalAuthError> {
             );
         }
     }
+
     Ok(headers)
 }

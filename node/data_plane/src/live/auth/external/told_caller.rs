@@ -31,11 +31,13 @@ impl ToldCaller {
                 .iter()
                 .filter_map(|value| str::from_utf8(value.as_bytes()).ok())
         };
+
         let user = USER
             .iter()
             .flat_map(texts)
             .map(str::trim)
             .find(|user| !user.is_empty());
+
         let groups = GROUPS
             .iter()
             .find(|(name, _)| headers.contains_key(name))
@@ -47,6 +49,7 @@ impl ToldCaller {
                     .map(Arc::from)
                     .collect()
             });
+
         Self {
             user: user.map(Arc::from),
             groups,
@@ -67,10 +70,12 @@ mod tests {
                 HeaderValue::from_static(value),
             )
         });
+
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             headers.append(name, value);
         }
+
         let expected = ToldCaller {
             user: user.map(Arc::from),
             groups: groups.iter().copied().map(Arc::from).collect(),
@@ -97,6 +102,7 @@ mod tests {
             Some("ann"),
             &["staff"],
         );
+
         check(
             &[
                 ("x-authentik-username", "ann"),
@@ -105,6 +111,7 @@ mod tests {
             Some("ann"),
             &["staff, all", "buyers"],
         );
+
         check(
             &[
                 ("x-auth-request-user", ""),

@@ -42,6 +42,7 @@ impl RefusalBudget {
                 *full = now.max(*full) + cost;
             }
         }
+
         has_room
     }
 
@@ -56,6 +57,7 @@ impl RefusalBudget {
             IpAddr::V4(address) => cluster::stable_hash(&[&address.octets()]),
             IpAddr::V6(address) => cluster::stable_hash(&[&address.octets()[..6]]),
         };
+
         [
             (&mut self.networks[hash as usize % NETWORKS], OF_NETWORK),
             (&mut self.all, OF_ALL),

@@ -158,6 +158,7 @@ impl LiveLogin {
         )
         .as_ref()
         .to_vec();
+
         let now = outbound.world.now();
         let mut table = self.refreshes.table();
         if let Some(number) = table.numbers.get(&key).copied() {
@@ -166,10 +167,12 @@ impl LiveLogin {
             }
             table.remove(number);
         }
+
         table.trim(now);
         let (sender, result) = watch::channel(None);
         let number = table.next;
         let refresh = Refresh { began: now, result };
+
         table.next += 1;
         table.bytes += ENTRY_BYTES;
         table.numbers.insert(key.clone(), number);
@@ -182,6 +185,7 @@ impl LiveLogin {
                 bytes: ENTRY_BYTES,
             },
         );
+
         table.ends.insert((now + RESULT_KEPT, number));
         drop(table);
         let login = self.clone();
@@ -191,6 +195,7 @@ impl LiveLogin {
                 Some(member) => member.refresh(&order).await,
                 None => None,
             };
+
             let result = match of_member {
                 None => login.refresh_at_issuer(&order, &outbound).await,
                 // The member may have spent the token, so this node must not.
@@ -198,6 +203,7 @@ impl LiveLogin {
                 Some(Ok(json)) => serde_json::from_slice(&json)
                     .unwrap_or_else(|_| Err(LoginError::MemberAnswer.into())),
             };
+
             let json =
                 Bytes::from(serde_json::to_vec(&result).expect("texts and numbers are JSON"));
             let ended = outbound.world.now();
@@ -208,12 +214,14 @@ impl LiveLogin {
                 }
                 _ => RESULT_KEPT,
             };
+
             login
                 .refreshes
                 .table()
                 .keep_result(number, json.len(), ended + kept);
             sender.send_replace(Some(json));
         });
+
         refresh
     }
 }

@@ -60,6 +60,7 @@ impl TokenAnswer {
         {
             return Err(self.fault(kind));
         }
+
         let lifetime = match self.text("access_token") {
             Some(_) => token_lifetime(&self.members, wall),
             None => token_lifetime(
@@ -67,6 +68,7 @@ impl TokenAnswer {
                 wall,
             ),
         };
+
         Ok(Grant {
             access_token: self.text("access_token").unwrap_or_default().into(),
             refresh_token: self.text("refresh_token").map(String::from),
@@ -79,9 +81,11 @@ impl TokenAnswer {
     fn fault(&self, kind: GrantKind) -> TokenFault {
         let error = self.text("error").unwrap_or_default();
         let is_busy = matches!(self.status.as_u16(), 408 | 429);
+
         // A code that is refused for another reason would be refused at a second attempt, too.
         let is_spent_code = matches!(error, "invalid_grant" | "invalid_code" | "access_denied")
             || error.ends_with("_required");
+
         if self.status.is_success() && error == "invalid_grant" {
             TokenFault::Refused
         } else if !self.status.is_client_error() || is_busy {

@@ -32,6 +32,7 @@ impl LiveLogin {
                 "its `nonce` is not that of this login",
             )));
         }
+
         let subject = of_token["sub"].as_str().unwrap_or_default();
         let of_info = self
             .user_info(grant, subject, outbound)
@@ -44,6 +45,7 @@ impl LiveLogin {
                 ))
             })?;
         self.add_all(grant, answer, of_token, of_info);
+
         Ok(())
     }
 
@@ -65,6 +67,7 @@ impl LiveLogin {
             Err(GrantError::Denied(why)) => return Err(GrantError::Refused(why)),
             claims => claims.map_err(GrantError::into_text),
         };
+
         match (
             of_token,
             self.user_info(grant, subject, outbound).await.transpose(),
@@ -99,6 +102,7 @@ impl LiveLogin {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -117,6 +121,7 @@ impl LiveLogin {
                 .cloned()
                 .collect()
         };
+
         grant.origins = of_info.as_ref().map(|it| ClaimOrigins {
             id_token: only(&of_token, it),
             user_info: only(it, &of_token),
@@ -163,6 +168,7 @@ impl LiveLogin {
             }
             Err(why) => return Err(GrantError::Failed(not_accepted(why))),
         };
+
         if !claims.contains_key("exp")
             || claims
                 .get("sub")
@@ -171,6 +177,7 @@ impl LiveLogin {
         {
             return Err(GrantError::Failed(not_accepted("it lacks `sub` or `exp`")));
         }
+
         if claims
             .get("azp")
             .is_some_and(|party| *party != *self.policy.client.client_id)
@@ -179,6 +186,7 @@ impl LiveLogin {
                 "it was issued to another application",
             )));
         }
+
         Ok(claims)
     }
 
@@ -193,6 +201,7 @@ impl LiveLogin {
         if !self.policy.asks_userinfo || grant.access_token.is_empty() {
             return None;
         }
+
         let url = self.endpoints(outbound).await.ok()?.userinfo.clone()?;
         Some(
             self.ask_user_info(&url, &grant.access_token, subject, outbound)
@@ -218,11 +227,13 @@ impl LiveLogin {
                 url: url.into(),
                 source,
             })?;
+
         let response = issuer_keys::send(outbound, self.issuer.access(), request, TIMEOUT).await?;
         let why = format!(
             "{url} answers {} without the claims of this user as JSON",
             response.status.as_u16()
         );
+
         match (
             response.status.as_u16(),
             serde_json::from_slice(&response.body)

@@ -46,14 +46,17 @@ impl Md5Crypt {
         for part in [password, self.magic.as_bytes(), salt] {
             outer.update(part);
         }
+
         for chunk in password.chunks(inner.len()) {
             outer.update(&inner[..chunk.len()]);
         }
+
         let mut bits = password.len();
         while bits > 0 {
             outer.update(if bits & 1 == 1 { &[0] } else { &password[..1] });
             bits >>= 1;
         }
+
         let mut last: [u8; 16] = outer.finalize().into();
         for round in 0..ROUNDS {
             let (first, end) = if round % 2 == 1 {
@@ -61,10 +64,12 @@ impl Md5Crypt {
             } else {
                 (&last[..], password)
             };
+
             let salt = if round % 3 == 0 { &[] } else { salt };
             let again = if round % 7 == 0 { &[] } else { password };
             last = digest(&[first, salt, again, end]);
         }
+
         encode(&last)
     }
 }
@@ -84,6 +89,7 @@ fn encode(digest: &[u8; 16]) -> [u8; 22] {
             .fold(0, |group, at| group << 8 | usize::from(digest[*at]))
     });
     let last = usize::from(digest[11]);
+
     // Six bits each, the lowest first.
     std::array::from_fn(|at| {
         DIGITS[groups.get(at / 4).copied().unwrap_or(last) >> (at % 4 * 6) & 63]

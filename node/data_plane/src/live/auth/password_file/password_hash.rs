@@ -36,10 +36,12 @@ impl PasswordHash {
                 .and_then(|digest| digest.try_into().ok());
             return digest.map(Self::Sha1).ok_or_else(|| incomplete("{SHA}"));
         }
+
         let Some((kind, rest)) = text.strip_prefix('$').and_then(|text| text.split_once('$'))
         else {
             return Err(unhashed(text));
         };
+
         match kind {
             "2y" | "2a" | "2b" => {
                 let parts = text.parse::<HashParts>().map_err(|cause| {
@@ -115,6 +117,7 @@ fn sha_rounds(text: &str, length: usize) -> Option<u32> {
         [params, _, hash] => (params.parse().ok()?, hash),
         _ => return None,
     };
+
     let is_whole = hash.len() == length
         && hash
             .bytes()
@@ -122,6 +125,7 @@ fn sha_rounds(text: &str, length: usize) -> Option<u32> {
     if !is_whole {
         return None;
     }
+
     // The rounds can only be had as text.
     params.to_string().strip_prefix("rounds=")?.parse().ok()
 }

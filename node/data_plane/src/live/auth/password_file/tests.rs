@@ -90,6 +90,7 @@ fn an_ordinary_file_works_as_it_is() {
         "\u{feff}# staff\r\n\r\n  ann:{strong} \t\r\nbob:{other}:Bob Lee:x\r\n\n#ann:{other}\n\
          ann:{other}\nbjörn ö:{strong}"
     );
+
     let file = parsed(&text);
     assert_eq!(
         check(&file, "ann:a:b ü").as_deref(),
@@ -101,6 +102,7 @@ fn an_ordinary_file_works_as_it_is() {
         check(&file, "bob:the minimum number is still observed").as_deref(),
         Ok("bob")
     );
+
     for wrong in [
         "ann:the minimum number is still observed",
         "ann:",
@@ -110,6 +112,7 @@ fn an_ordinary_file_works_as_it_is() {
     ] {
         assert_eq!(check(&file, wrong), Err(PasswordRefusal::Wrong), "{wrong}");
     }
+
     assert_eq!(
         file.warnings()
             .iter()
@@ -163,6 +166,7 @@ fn an_unusable_line_is_named_and_not_quoted() {
             "line 2 has a hash whose number of rounds",
         ),
     ];
+
     for (line, expected) in cases {
         let error = PasswordFile::parse(format!("#\n{line}\n").as_bytes(), [1, 2])
             .err()
@@ -173,6 +177,7 @@ fn an_unusable_line_is_named_and_not_quoted() {
             "{line}: {error}"
         );
     }
+
     assert!(
         PasswordFile::parse(b"\xe4:x", [1, 2])
             .is_err_and(|why| why.to_string().contains("line 1 is not UTF-8"))
@@ -190,6 +195,7 @@ fn weak_hashes_and_an_empty_file_are_warned_of() {
         warning.line == 1 && warning.message.starts_with("2 passwords"),
         "{warning:?}"
     );
+
     let empty = parsed("# nobody\n");
     assert_eq!(empty.warnings().len(), 1);
     assert_eq!(check(&empty, "a:b"), Err(PasswordRefusal::Wrong));
@@ -218,6 +224,7 @@ fn what_is_no_name_and_password_is_refused_unhashed() {
             value.escape_ascii()
         );
     }
+
     let read = LoginAttempt::parse(b"bAsIc  YTpi", "staff", FROM)
         .expect("the scheme may be written in any case");
     assert_eq!(
@@ -234,6 +241,7 @@ fn a_password_is_remembered_for_minutes_after_its_last_use() {
         checked.map(|checked| checked.map(drop))
     };
     assert_eq!(remembered("a:a:b ü", 0), None);
+
     check(&file, "a:a:b ü").expect("the password is right");
     check(&file, "a:other").expect_err("the password is wrong");
     assert_eq!(
@@ -265,6 +273,7 @@ async fn too_many_passwords_at_once_are_refused_and_none_is_hashed_twice() {
         .acquire_many_owned(file.cores.available_permits() as u32)
         .await
         .expect("it is open");
+
     let throttle = Arc::default();
     let mut waiting: Vec<_> = (0..WAITING_MAX)
         .map(|_| Box::pin(file.check(&world, &throttle, attempt("a:a:b ü"))))
@@ -275,8 +284,10 @@ async fn too_many_passwords_at_once_are_refused_and_none_is_hashed_twice() {
             .iter_mut()
             .all(|check| check.as_mut().poll(&mut context).is_pending())
     );
+
     let one_more = pin!(file.check(&world, &throttle, attempt("a:a:b ü"))).poll(&mut context);
     assert!(matches!(one_more, Poll::Ready(Err(PasswordRefusal::Busy))));
+
     drop(cores);
     for check in waiting {
         assert!(check.await.is_ok());
@@ -298,11 +309,13 @@ async fn of_a_hundred_passwords_at_once_few_are_hashed_after_the_fifth_wrong_one
         .iter()
         .filter(|result| matches!(result, Err(PasswordRefusal::Wrong)))
         .count();
+
     let at_once = file.cores.available_permits();
     assert!(
         (5..5 + at_once).contains(&hashed),
         "{hashed}, {at_once} at once"
     );
+
     let right = file.check(&world, &throttle, attempt("a:a:b ü")).await;
     assert!(
         matches!(right, Err(PasswordRefusal::Throttled(_))),

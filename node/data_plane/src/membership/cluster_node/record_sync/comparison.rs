@@ -48,6 +48,7 @@ impl ClusterNode {
             .peers
             .linked_peer(from)
             .ok_or("there is no link to it")?;
+
         let pace = TransferPace::default();
         let mut comparison = Comparison {
             node: self,
@@ -77,6 +78,7 @@ impl Comparison<'_> {
         for branches in branches.chunks(BRANCHES_AT_ONCE) {
             self.compare_branches(branches).await?;
         }
+
         Ok(theirs
             .iter()
             .fold(0, |root: u128, sum| root.wrapping_add(*sum)))
@@ -99,6 +101,7 @@ impl Comparison<'_> {
                 }
             }
         }
+
         differing.extend(self.fetch_leaves(empty).await?);
         let mut rest = &differing[..];
         while !rest.is_empty() {
@@ -110,12 +113,14 @@ impl Comparison<'_> {
             self.compare_leaves(leaves).await?;
             rest = later;
         }
+
         Ok(())
     }
 
     async fn compare_leaves(&mut self, leaves: &[u16]) -> Result<(), String> {
         let versions = self.fetch("versions", &big_endian(leaves)).await?;
         self.leaf_versions = (versions.len() / leaves.len()).max(1);
+
         let missing = self
             .read_replica(move |replica| replica.missing(&decode_versions(&versions)))
             .await;
@@ -126,6 +131,7 @@ impl Comparison<'_> {
             let last = self.fetch_records("these", &ids).await?.last;
             missing = &missing[count_answered(asked, last)..];
         }
+
         Ok(())
     }
 
@@ -140,6 +146,7 @@ impl Comparison<'_> {
                 .await?
                 .changed
                 .is_empty();
+
             let still = self
                 .read_replica(move |replica| {
                     missing.retain(|leaf, sum| {
@@ -151,6 +158,7 @@ impl Comparison<'_> {
                 })
                 .await;
             missing = still;
+
             if !brought {
                 // These leaves have changed meanwhile, or contain records that this node has
                 // removed or refuses.
@@ -161,6 +169,7 @@ impl Comparison<'_> {
                 );
             }
         }
+
         Ok(differing)
     }
 
@@ -194,6 +203,7 @@ impl Comparison<'_> {
             hops_left: 0,
         };
         let asked = self.node.world.now();
+
         match self.node.peers.ask(&self.peer.node, ask).await {
             Ok(AskReply {
                 status: 200, body, ..

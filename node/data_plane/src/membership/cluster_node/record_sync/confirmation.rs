@@ -49,6 +49,7 @@ impl ClusterNode {
             .values()
             .filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         let others = others.filter(|member| !region || member.info.region == view.region);
+
         // A member that is gone for this node may still respond by way of another one, and then it
         // does so quickly.
         let patience = |seen| {
@@ -58,6 +59,7 @@ impl ClusterNode {
                 within
             }
         };
+
         let names: Vec<(Arc<str>, Duration)> = others
             .map(|member| (member.name.clone(), patience(member.liveness)))
             .collect();
@@ -67,6 +69,7 @@ impl ClusterNode {
             refused: BTreeSet::new(),
         };
         confirmed.refused.extend(self.refused_names());
+
         for some in names.chunks(ASKED_AT_ONCE) {
             let asking = some.iter().map(|(name, patience)| async move {
                 let left = (begun + *patience).saturating_duration_since(self.world.now());
@@ -77,11 +80,13 @@ impl ClusterNode {
                         .ok(),
                 )
             });
+
             for (name, refused) in futures_util::future::join_all(asking).await {
                 confirmed.members.push((name, refused.is_some()));
                 confirmed.refused.extend(refused.into_iter().flatten());
             }
         }
+
         confirmed
     }
 
@@ -104,6 +109,7 @@ impl ClusterNode {
             } else {
                 format!("{PAGE_PREFIX}keeps")
             };
+
             let ask = AskRequest {
                 to: member.to_string(),
                 path,
@@ -120,6 +126,7 @@ impl ClusterNode {
                     .map(|name| name.escape_debug().to_string())
                     .collect();
             }
+
             tokio::time::sleep(ASK_AGAIN).await;
         }
     }

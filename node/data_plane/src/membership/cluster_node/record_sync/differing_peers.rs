@@ -71,6 +71,7 @@ impl DifferingPeers {
         self.failures
             .retain(|peer, _| self.peers.contains_key(peer));
         self.running = None;
+
         let longest = self.peers.iter().min_by_key(|(_, (_, since))| *since);
         let peer = longest
             .filter(|(_, (_, since))| now >= *since + UNDER_WAY)
@@ -103,6 +104,7 @@ impl DifferingPeers {
             }) => (format!("one is refused because {refusal}"), REFUSED_AGAIN),
             Err(why) => (why, COMPARE_AGAIN),
         };
+
         self.peers.entry(peer.clone()).or_insert((told, now)).1 = now + delay;
         self.failures.insert(peer, why);
     }
@@ -158,6 +160,7 @@ mod tests {
         let at = |seconds: u64| begun + Duration::from_secs(seconds);
         let peer = || Arc::<str>::from("b");
         assert!(!differing.is_settled(at(9)), "no peer has reported");
+
         differing.update(peer(), 1, 2, at(0));
         assert_eq!(
             differing.due(1, begun + UNDER_WAY / 2),
@@ -165,20 +168,24 @@ mod tests {
             "a batch may be under way"
         );
         assert!(!differing.is_settled(at(9)));
+
         differing.update(peer(), 1, 3, at(0));
         assert_eq!(
             differing.due(3, at(1)),
             None,
             "another peer has sent the same records"
         );
+
         differing.update(peer(), 1, 2, at(1));
         assert_eq!(
             (differing.due(1, at(2)), differing.due(1, at(2))),
             (Some((peer(), 2)), None)
         );
+
         differing.in_vain.insert(peer(), (1, 2));
         differing.update(peer(), 1, 2, at(3));
         assert!(differing.due(1, at(9)).is_none() && differing.is_settled(at(9)));
+
         for (ours, theirs) in [(1, 3), (4, 2)] {
             differing.update(peer(), ours, theirs, at(10));
             assert_eq!(
@@ -199,6 +206,7 @@ mod tests {
                 refusal,
             })
         };
+
         differing.update("b".into(), 1, 2, now);
         for (result, lacking) in [
             (Err("no reply".into()), 1),
@@ -210,6 +218,7 @@ mod tests {
             differing.compared(peer, told, result, now);
             assert_eq!(differing.lacking(now).count(), lacking);
         }
+
         assert!(differing.is_settled(now));
     }
 }

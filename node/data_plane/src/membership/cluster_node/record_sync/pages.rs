@@ -42,6 +42,7 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
             .take(ASKED_MAX)
             .map(|leaf| u16::from_be_bytes([leaf[0], leaf[1]]))
     };
+
     Some(match page {
         "branches" => records.with_replica(|replica| encode_hashes(&replica.branches())),
         "leaves" => records.with_replica(|replica| {
@@ -63,6 +64,7 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
                 into.put_slice(&id.0);
                 into.put_u64_le(version);
             }
+
             into.freeze()
         }),
         "these" => {

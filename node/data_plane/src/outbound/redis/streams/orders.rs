@@ -23,6 +23,7 @@ impl RedisQueue<'_> {
             mut link,
             keys: [stream, dead],
         } = self.streams()?;
+
         redis::pipe()
             .cmd("XLEN")
             .arg(stream)
@@ -45,6 +46,7 @@ impl RedisQueue<'_> {
             .read(&key, (Source::All, ""), from, most)
             .await
             .map_err(failed)?;
+
         let visited = entries.into_iter().map(|(entry, mut fields)| {
             // A dead letter begins with its failure and the id that its entry had.
             let first = fields.drain(..if is_dead { fields.len().min(4) } else { 0 });
@@ -54,6 +56,7 @@ impl RedisQueue<'_> {
             let message = message_of(texts.get(3).unwrap_or(&entry), fields);
             (entry, texts.get(1).cloned().unwrap_or_default(), message)
         });
+
         Ok((next, visited.collect()))
     }
 
@@ -100,6 +103,7 @@ impl RedisQueue<'_> {
             let entries;
             (from, entries) = self.entries(false, &at, READ_MAX.min(left)).await?;
             left -= entries.len();
+
             let chosen: Vec<_> = entries
                 .into_iter()
                 .filter(|(.., it)| id.is_none_or(|id| id == it.message_id()))
@@ -108,6 +112,7 @@ impl RedisQueue<'_> {
             self.delete(false, &chosen).await?;
             count.add(chosen.len() as u64);
         }
+
         Ok(())
     }
 
@@ -126,23 +131,27 @@ impl RedisQueue<'_> {
             count.add(total);
             left = left.min(LISTED_MAX);
         }
+
         while left > 0
             && let Some(at) = from
         {
             let entries;
             (from, entries) = self.entries(true, &at, READ_MAX.min(left)).await?;
             left -= entries.len();
+
             let DeadLetterCommand::Take { id, replays } = order else {
                 listed.extend(entries.into_iter().map(|(_, failure, it)| {
                     describe_dead(&it.into_dead_letter(failure, self.world.wall_time()))
                 }));
                 continue;
             };
+
             let chosen: Vec<_> = entries
                 .iter()
                 .filter(|(.., it)| id.is_none_or(|id| id == it.message_id()))
                 .map(|(entry, ..)| entry)
                 .collect();
+
             let Streams { mut link, keys } = self.streams()?;
             count.add(
                 SCRIPTS[2]
@@ -154,6 +163,7 @@ impl RedisQueue<'_> {
                     .map_err(failed)?,
             );
         }
+
         Ok(listed)
     }
 }

@@ -98,6 +98,7 @@ fn with_document(allow: &str) -> GatewayConfig {
         name: "orders".into(),
         content: Arc::new(content),
     };
+
     Assembler::default()
         .assemble(Path::new("shoal.toml"), &own, &[document])
         .gateway
@@ -115,6 +116,7 @@ async fn attempts(gateway: GatewayConfig, address: &str) -> [bool; 3] {
     };
     let service = &gateway.services[0];
     let breaker = Arc::new(Breaker::new(&service.breaker, None));
+
     let (found, other) = (
         Some(SocketAddr::new(world.address, 9901)),
         Some(([192, 0, 2, 1], 9901).into()),
@@ -127,6 +129,7 @@ async fn attempts(gateway: GatewayConfig, address: &str) -> [bool; 3] {
         };
         upstreams.find_or_create(service, &located, None, &breaker, world.now())
     });
+
     // Upstreams are made before their revision serves.
     upstreams.name_servers.guard.follow(&gateway);
     let mut attempts = [false; 3];
@@ -140,10 +143,12 @@ async fn attempts(gateway: GatewayConfig, address: &str) -> [bool; 3] {
                 Duration::from_secs(5),
             )
             .await;
+
         *attempt = std::mem::take(&mut *world.asked.lock().expect("no test panics with it"))
             .iter()
             .any(|asked| Some(*asked) == found);
     }
+
     attempts
 }
 
@@ -188,6 +193,7 @@ fn redis_and_parts_that_are_gone_are_restricted_and_the_node_is_not() {
     servers.guard.follow(&Arc::new(with_document(
         "addresses = \"127.0.0.1\"\ndocuments = \"orders\"",
     )));
+
     let passes = |servers: &NameServers| servers.guard.check_host("localhost", 9901).is_ok();
     assert!(!passes(&servers.for_part(ConnectingPart::Redis)));
     assert!(!passes(&servers.for_part(ConnectingPart::Provider(

@@ -93,11 +93,13 @@ impl BodyDecoder {
                 if *left == 0 {
                     *self = Self::Done;
                 }
+
                 let data = if count == bytes.len() {
                     std::mem::take(bytes)
                 } else {
                     bytes.split_to(count)
                 };
+
                 Ok(Some(Frame::data(data)))
             }
             Self::Chunked(chunked) => {
@@ -164,6 +166,7 @@ impl ChunkedDecoder {
                 if bytes.is_empty() {
                     return Ok(None);
                 }
+
                 let count = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
                 let data = bytes.split_to(count);
                 self.state = if count as u64 == left {
@@ -173,17 +176,21 @@ impl ChunkedDecoder {
                         left: left - count as u64,
                     }
                 };
+
                 self.read_last_chunk(bytes)?;
                 return Ok(Some(Frame::data(data)));
             }
+
             if self.state == ChunkedState::Done {
                 return self
                     .parse_trailers()
                     .map(|fields| fields.map(Frame::trailers));
             }
+
             let Some(byte) = bytes.first().copied() else {
                 return Ok(None);
             };
+
             bytes.advance(1);
             self.state = self.next(byte)?;
         }
@@ -221,6 +228,7 @@ impl ChunkedDecoder {
                         "too much white space after a chunk's size",
                     ));
                 }
+
                 ChunkedState::Space { value }
             }
             (ChunkedState::Space { .. }, _) => {
@@ -233,6 +241,7 @@ impl ChunkedDecoder {
                 if digits == 16 {
                     return Err(BodyError::Chunk("a chunk's size is too long"));
                 }
+
                 ChunkedState::Size {
                     value: value << 4 | u64::from(digit),
                     digits: digits + 1,
@@ -243,11 +252,13 @@ impl ChunkedDecoder {
                 if self.extensions > EXTENSIONS_MAX {
                     return Err(BodyError::Chunk("the chunk extensions are too long"));
                 }
+
                 if byte.is_ascii_control() && byte != b'\t' {
                     return Err(BodyError::Chunk(
                         "a chunk extension with a control character",
                     ));
                 }
+
                 ChunkedState::Extension { value }
             }
             (ChunkedState::SizeEnd { value: 0 }, b'\n') => ChunkedState::Trailers,
@@ -265,6 +276,7 @@ impl ChunkedDecoder {
                 if self.trailers.len() > TRAILERS_MAX {
                     return Err(BodyError::Chunk("the trailers are too long"));
                 }
+
                 if self.trailers == b"\r\n" || self.trailers.ends_with(b"\r\n\r\n") {
                     ChunkedState::Done
                 } else {
@@ -293,6 +305,7 @@ impl ChunkedDecoder {
             httparse::Status::Complete(read) => read,
             httparse::Status::Partial => return Err(BodyError::Chunk("bad trailers")),
         };
+
         let mut trailers = HeaderMap::new();
         for field in fields {
             let name = HeaderName::from_bytes(field.name.as_bytes())
@@ -303,6 +316,7 @@ impl ChunkedDecoder {
                 trailers.append(name, value);
             }
         }
+
         Ok((!trailers.is_empty()).then_some(trailers))
     }
 }

@@ -93,9 +93,11 @@ impl RequestHead<'_> {
         } else {
             self.write_raw_target(out);
         }
+
         out.extend_from_slice(b" HTTP/1.1\r\nhost: ");
         out.extend_from_slice(self.host.as_bytes());
         out.extend_from_slice(b"\r\n");
+
         let mut signs_in = false;
         for (name, value) in self.headers {
             signs_in |= *name == header::AUTHORIZATION && has_connection_scheme(value);
@@ -110,9 +112,11 @@ impl RequestHead<'_> {
                 write_field(name, value, out);
             }
         }
+
         if let Some(added) = &self.added {
             added.write_lines(out);
         }
+
         out.extend_from_slice(self.identity_fields);
         match framing {
             Framing::None => {}
@@ -123,6 +127,7 @@ impl RequestHead<'_> {
             }
             Framing::Chunked => out.extend_from_slice(b"transfer-encoding: chunked\r\n"),
         }
+
         out.extend_from_slice(b"\r\n");
         signs_in
     }
@@ -261,6 +266,7 @@ fn read_length(value: &[u8]) -> Option<u64> {
     if value.is_empty() {
         return None;
     }
+
     let append = |length: u64, byte: &u8| {
         length
             .checked_mul(10)?
@@ -313,6 +319,7 @@ pub(super) fn parse(
     if matches!(bytes.first(), Some(b'\r' | b'\n')) {
         return Err(ResponseHeadError::Malformed(httparse::Error::NewLine));
     }
+
     let mut fields = [const { MaybeUninit::uninit() }; USUAL_FIELDS];
     let mut more_fields;
     let mut read = httparse::Response::new(&mut []);
@@ -322,12 +329,14 @@ pub(super) fn parse(
         more_fields = Box::new_uninit_slice(RESPONSE_FIELDS_MAX);
         status = parser.parse_response_with_uninit_headers(&mut read, bytes, &mut more_fields);
     }
+
     let length = match status {
         Ok(httparse::Status::Partial) => return Ok(ParsedHead::Partial),
         Ok(httparse::Status::Complete(length)) => length,
         Err(httparse::Error::TooManyHeaders) => return Err(ResponseHeadError::TooLarge),
         Err(error) => return Err(ResponseHeadError::Malformed(error)),
     };
+
     let malformed = || ResponseHeadError::Malformed(httparse::Error::Status);
     let status = read
         .code
@@ -336,6 +345,7 @@ pub(super) fn parse(
     if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(ParsedHead::Interim(length));
     }
+
     let switches = status == StatusCode::SWITCHING_PROTOCOLS;
     if switches && !expectation.upgrade {
         return Err(ResponseHeadError::Upgrade);
@@ -349,18 +359,22 @@ pub(super) fn parse(
         if !length_fields.read(&name, field.value)? {
             continue;
         }
+
         let value = repeated_values::value(&name, field.value)
             .or_else(|| HeaderValue::from_maybe_shared(bytes.slice_ref(field.value)).ok())
             .ok_or(ResponseHeadError::Malformed(httparse::Error::HeaderValue))?;
         headers.append(name, value);
     }
+
     if switches && !head_checks::may_switch(&headers) {
         return Err(ResponseHeadError::Upgrade);
     }
+
     let is_http10 = read.version == Some(0);
     if length_fields.chunked && (is_http10 || length_fields.length.is_some()) {
         return Err(ResponseHeadError::Encoding);
     }
+
     let has_no_body = expectation.head_only
         || switches
         || status == StatusCode::NO_CONTENT
@@ -371,6 +385,7 @@ pub(super) fn parse(
         Some(length) => BodyDecoder::length(length),
         None => BodyDecoder::UntilClose,
     };
+
     // The endpoint may send the body that it announced although a 204 has none. It would be taken
     // for the next response.
     let may_have_extra_body = status == StatusCode::NO_CONTENT
@@ -390,6 +405,7 @@ pub(super) fn parse(
     } else {
         Version::HTTP_11
     };
+
     head.headers = headers;
     if let Some(reason) = read
         .reason
@@ -398,6 +414,7 @@ pub(super) fn parse(
     {
         head.extensions.insert(reason);
     }
+
     Ok(ParsedHead::Final(ResponseHead {
         head,
         length,
@@ -413,6 +430,7 @@ pub(super) fn read_interim(bytes: &Bytes) -> Option<Response<()>> {
     let mut fields = [httparse::EMPTY_HEADER; USUAL_FIELDS];
     let mut read = httparse::Response::new(&mut fields);
     read.parse(bytes).ok()?;
+
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::from_u16(read.code?).ok()?;
     for field in &*read.headers {
@@ -421,6 +439,7 @@ pub(super) fn read_interim(bytes: &Bytes) -> Option<Response<()>> {
             HeaderValue::from_bytes(field.value).ok()?,
         );
     }
+
     Some(response)
 }
 

@@ -20,6 +20,7 @@ pub(super) fn idle_max(value: &[u8]) -> Option<Duration> {
         let (Some(name), Some(number)) = (halves.next(), halves.next().and_then(number)) else {
             continue;
         };
+
         let name = name.trim_ascii();
         let idle = if name.eq_ignore_ascii_case(b"timeout") {
             let timeout = Duration::from_secs(number);
@@ -30,8 +31,10 @@ pub(super) fn idle_max(value: &[u8]) -> Option<Duration> {
         } else {
             continue;
         };
+
         shortest = Some(shortest.map_or(idle, |shortest: Duration| shortest.min(idle)));
     }
+
     shortest
 }
 
@@ -66,6 +69,7 @@ mod tests {
                 "{value:?}"
             );
         };
+
         check("timeout=5", Some(4.0));
         check("timeout=5, max=100", Some(4.0));
         check("max=100, Timeout = 5 ", Some(4.0));
@@ -73,6 +77,7 @@ mod tests {
         check("timeout=5;max=3", Some(4.0));
         check("timeout=5, max=0", Some(0.0));
         check("max=0", Some(0.0));
+
         // The margin is at most half of the timeout.
         check("timeout=2", Some(1.0));
         check("timeout=1", Some(0.5));
@@ -82,6 +87,7 @@ mod tests {
             "timeout=99999999999999999999999",
             Some(u64::MAX as f64 - 1.0),
         );
+
         for nonsense in [
             "",
             "5",

@@ -34,6 +34,7 @@ pub(super) fn poll_read(stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io
         if buffer.capacity() < READ_MAX / 2 {
             buffer.reserve(READ_MAX);
         }
+
         let read = ready!(pin!(stream.read_buf(buffer)).poll(cx))?;
         Poll::Ready(Ok(if read > COPIED_MAX {
             buffer.split().freeze()

@@ -23,9 +23,11 @@ pub(super) fn value(name: &HeaderName, bytes: &[u8]) -> Option<HeaderValue> {
     ]
     .into_iter()
     .position(|is_it| is_it)?;
+
     if bytes.len() > LENGTH_MAX {
         return None;
     }
+
     LAST.with_borrow_mut(|values| {
         let last = &mut values[place];
         if last.as_ref().is_none_or(|last| last.as_bytes() != bytes) {
@@ -57,6 +59,7 @@ mod tests {
                 );
             }
         }
+
         assert_eq!(value(&header::CONTENT_TYPE, b"text/\0"), None);
     }
 

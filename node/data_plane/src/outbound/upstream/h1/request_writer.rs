@@ -68,11 +68,13 @@ impl RequestWriter {
         } else {
             Vec::new()
         };
+
         self.framing = Some(framing);
         self.upload = Some(upload);
         self.written = 0;
         self.has_written = false;
         self.step = WriteStep::Head;
+
         signs_in
     }
 
@@ -173,12 +175,14 @@ impl RequestWriter {
         if matches!(framing, Framing::None | Framing::Length(0)) {
             return Ok(Poll::Ready(false));
         }
+
         let frame = match Pin::new(upload).poll_frame(cx) {
             Poll::Pending => return Ok(Poll::Pending),
             Poll::Ready(None) => None,
             Poll::Ready(Some(Err(error))) => return Err(io::Error::other(error)),
             Poll::Ready(Some(Ok(frame))) => Some(frame),
         };
+
         let trailers = match frame.map(http_body::Frame::into_data) {
             Some(Ok(data)) => {
                 match framing {
@@ -193,23 +197,27 @@ impl RequestWriter {
                         self.tail = b"\r\n";
                     }
                 }
+
                 self.piece = data;
                 return Ok(Poll::Ready(!matches!(framing, Framing::Length(0))));
             }
             Some(Err(frame)) => frame.into_trailers().ok(),
             None => None,
         };
+
         if let Framing::Length(_) = framing {
             return Err(io::Error::other(
                 "the body is shorter than its declared length",
             ));
         }
+
         self.front.extend_from_slice(b"0\r\n");
         for (name, value) in trailers.iter().flatten() {
             if self.trailers.contains(name) {
                 write_field(name, value, &mut self.front);
             }
         }
+
         self.front.extend_from_slice(b"\r\n");
         Ok(Poll::Ready(false))
     }
@@ -231,14 +239,18 @@ impl RequestWriter {
                 let from = usize::from(front.is_empty());
                 ready!(stream.poll_write_vectored(cx, &slices[from..]))?
             };
+
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+
             self.has_written = true;
             self.advance(written);
         }
+
         self.front.clear();
         self.written = 0;
+
         Poll::Ready(Ok(()))
     }
 

@@ -58,6 +58,7 @@ impl SilenceWatch {
                 asks = Poll::Ready(());
             }
         }
+
         let has_read = reads != self.reads;
         let is_over = self
             .timer
@@ -65,6 +66,7 @@ impl SilenceWatch {
             .map_or(has_read && self.stage == Silence::Confirmed, |timer| {
                 timer.as_mut().poll(cx).is_ready()
             });
+
         if is_over {
             self.enter(self.stage.next(has_read), state, cx);
             match self.stage {
@@ -78,9 +80,11 @@ impl SilenceWatch {
                 Silence::None | Silence::AfterRequest | Silence::Confirmed => {}
             }
         }
+
         if self.stage == Silence::None && state.reads_at_request.load(Relaxed) == reads {
             self.enter(Silence::AfterRequest, state, cx);
         }
+
         asks
     }
 
@@ -91,10 +95,12 @@ impl SilenceWatch {
         if stage == Silence::Suspected {
             self.successes = self.endpoint.request_counts().successes;
         }
+
         self.stage = stage;
         self.reads = state.reads.load(Relaxed);
         self.timer =
             (!matches!(stage, Silence::None | Silence::Confirmed)).then(|| Box::pin(sleep(STAGE)));
+
         // The next poll registers the timer.
         cx.waker().wake_by_ref();
     }

@@ -18,6 +18,7 @@ impl Fixture {
             Arc::<PoolState>::default(),
             Arc::<SuspectEndpoints>::default(),
         );
+
         let world: Arc<dyn World> = Arc::new(RealWorld::new());
         let reporter = suspects.reporter("shop".into(), "a:1".into());
         let silence = SilenceWatch::new(
@@ -25,6 +26,7 @@ impl Fixture {
             Arc::new(actors::service::EndpointState::new(world.now())),
             world.clone(),
         );
+
         let connection = UpstreamH2::open(
             Box::new(near),
             counts.acquire(1).expect("room"),
@@ -34,6 +36,7 @@ impl Fixture {
             silence,
         )
         .await;
+
         let mut fixture = Self {
             connection: connection.expect("a handshake"),
             endpoint: h2::server::handshake(far).await.expect("a handshake"),
@@ -64,6 +67,7 @@ impl Fixture {
         else {
             panic!("it is not sent")
         };
+
         (stream, response)
     }
 
@@ -80,6 +84,7 @@ async fn a_silent_endpoint_gets_no_requests_from_three_seconds_on_until_it_respo
     assert!(fixture.takes_requests_after_silence(2_900).await);
     assert_eq!(fixture.suspects.take().len(), 1);
     assert!(!fixture.takes_requests_after_silence(200).await);
+
     fixture.run_endpoint(10).await;
     assert!(fixture.takes_requests_after_silence(0).await);
 }
@@ -102,6 +107,7 @@ async fn the_report_of_another_member_ends_only_a_connection_that_is_silent_here
     fixture.connection.suspect();
     fixture.run_endpoint(10).await;
     assert!(fixture.takes_requests_after_silence(10_000).await);
+
     fixture.connection.suspect();
     assert!(!fixture.takes_requests_after_silence(1_100).await && !fixture.connection.is_open());
     assert!(fixture.suspects.take().is_empty());

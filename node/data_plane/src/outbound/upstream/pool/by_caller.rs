@@ -38,6 +38,7 @@ impl Upstream {
                 return Some(PooledConnection::H2(stream));
             }
         }
+
         drop(connections);
         let mut cx = Context::from_waker(Waker::noop());
         while let Some(mut connection) = self.remove_idle(caller) {
@@ -49,6 +50,7 @@ impl Upstream {
                 return Some(PooledConnection::H1(connection));
             }
         }
+
         None
     }
 
@@ -66,6 +68,7 @@ impl Upstream {
         if self.pool_counts().idle >= self.bounds.idle.load(Relaxed) {
             self.close_unused();
         }
+
         let permit = match self.permit() {
             Some(permit) => permit,
             None => {
@@ -79,29 +82,35 @@ impl Upstream {
                     .map_err(|_elapsed| ConnectError::PoolFull)?
             }
         };
+
         let dialed = self
             .target
             .dial_for(caller, &**world, self.tls().as_deref(), purpose, within)
             .await;
         self.outage.record(&dialed, &**world);
+
         let DialedConnection { stream, is_h2 } = dialed?;
         if is_h2 {
             return self.add_h2(stream, permit, caller, world).await;
         }
+
         let mut connection = UpstreamH1::open(stream, permit, self.tick.load(Relaxed));
         connection.caller = caller;
+
         Ok(PooledConnection::H1(connection))
     }
 
     async fn make_room(&self) -> UpstreamPermit {
         self.counts.add_waiter();
         let _waiting = WaiterGuard(&self.counts.waiting);
+
         loop {
             let mut freed = pin!(self.counts.freed.notified());
             freed.as_mut().enable();
             if let Some(permit) = self.permit() {
                 return permit;
             }
+
             // Its permit is freed at once, or by its task.
             self.close_unused();
             freed.await;
@@ -127,6 +136,7 @@ impl Upstream {
                 list,
             ))
         };
+
         if let Some((_, list)) = self
             .idle_lists
             .all()
@@ -135,6 +145,7 @@ impl Upstream {
         {
             let mut list = lock(list);
             let closed = (!list.is_empty()).then(|| list.remove(0));
+
             // Closing takes a system call.
             drop(list);
             if closed.is_some() {
@@ -142,6 +153,7 @@ impl Upstream {
                 return;
             }
         }
+
         let mut connections = lock(&self.h2_connections);
         let unused = connections
             .iter()

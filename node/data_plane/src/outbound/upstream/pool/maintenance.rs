@@ -47,6 +47,7 @@ impl Upstream {
             since,
             within: before,
         } = *retired.get_or_insert(Retirement { since: now, within });
+
         // An endpoint may be retired twice: first its address disappears, then its service. The
         // shorter time applies.
         let within = before.min(now.saturating_duration_since(since) + within);
@@ -72,6 +73,7 @@ impl Upstream {
             .filter(|pooled| pooled.connection.streams() == 0)
             .count();
         drop(connections);
+
         PoolObservation {
             open: self.open_connections(),
             idle: self.idle.load(Relaxed) + unused,
@@ -106,8 +108,10 @@ impl Upstream {
                     index += 1;
                 }
             }
+
             drop(list);
         }
+
         // An HTTP/2 connection that is removed here gets no new streams, and closes after its last
         // one.
         lock(&self.h2_connections).retain_mut(
@@ -136,18 +140,21 @@ impl Upstream {
         let Some(permit) = self.permit() else {
             return false;
         };
+
         let Ok(DialedConnection { stream, is_h2 }) = self
             .dial(&**world, ConnectionPurpose::Requests, within)
             .await
         else {
             return false;
         };
+
         self.speaks_h2.store(is_h2, Relaxed);
         if is_h2 {
             return tokio::time::timeout(within, self.add_h2(stream, permit, None, world))
                 .await
                 .is_ok_and(|added| added.is_ok());
         }
+
         self.give_back(UpstreamH1::open(stream, permit, self.tick.load(Relaxed)));
         true
     }

@@ -16,6 +16,7 @@ pub(super) fn health_request(service: &str) -> Request<Full<Bytes>> {
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/grpc"),
     );
+
     request
         .headers_mut()
         .insert(header::TE, HeaderValue::from_static("trailers"));
@@ -31,6 +32,7 @@ fn encode_request(service: &str) -> Vec<u8> {
         encode_varint(service.len() as u64, &mut message);
         message.extend_from_slice(service.as_bytes());
     }
+
     let prefix = GrpcPrefix::plain(message.len())
         .encode()
         .expect("a configuration is bounded");
@@ -47,6 +49,7 @@ pub(super) fn read(response: &HttpResponse) -> Result<ProbeReply<'static>, Probe
     if status != 0 {
         return Ok(ProbeReply::Grpc { status, serving: 0 });
     }
+
     let serving = decode_response(&response.body).ok_or_else(|| {
         ProbeError::Broken("the message is not a grpc.health.v1 response".to_string())
     })?;
@@ -61,6 +64,7 @@ fn decode_response(body: &[u8]) -> Option<u32> {
     if prefix.flags != 0 {
         return None;
     }
+
     let mut serving = 0;
     while !rest.is_empty() {
         let tag = varint(&mut rest)?;
@@ -76,6 +80,7 @@ fn decode_response(body: &[u8]) -> Option<u32> {
             _ => return None,
         }
     }
+
     Some(serving)
 }
 
@@ -87,6 +92,7 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
         .take(digits.len())
         .position(|byte| byte & 0x80 == 0)?
         + 1;
+
     digits[..length].copy_from_slice(bytes.split_off(..length)?);
     digits[9] &= 1;
     decode_varint(&mut &digits[..]).ok()
@@ -101,6 +107,7 @@ mod tests {
     fn the_request_is_a_message_with_one_string() {
         assert_eq!(encode_request(""), [0, 0, 0, 0, 0]);
         assert_eq!(encode_request("ab"), [0, 0, 0, 0, 4, 10, 2, b'a', b'b']);
+
         let long = encode_request(&"x".repeat(300));
         assert_eq!(
             (&long[..8], long.len()),
@@ -142,6 +149,7 @@ mod tests {
             None,
         );
         check(&[11], None);
+
         for body in [
             &[][..],
             &[0, 0, 0, 0],
@@ -162,6 +170,7 @@ mod tests {
                     HeaderValue::from_static(status),
                 )])
             };
+
             let body = vec![0, 0, 0, 0, 2, 8, 1];
             HttpResponse {
                 status: StatusCode::from_u16(status).expect("a status"),
@@ -170,9 +179,11 @@ mod tests {
                 trailers: tail.map(fields),
             }
         };
+
         let check = |response: HttpResponse, expected: Result<ProbeReply<'static>, ProbeError>| {
             assert_eq!(read(&response), expected)
         };
+
         check(
             response(200, None, Some("0")),
             Ok(ProbeReply::Grpc {
@@ -187,6 +198,7 @@ mod tests {
                 serving: 0,
             }),
         );
+
         check(
             response(200, None, Some("5")),
             Ok(ProbeReply::Grpc {

@@ -46,16 +46,19 @@ fn error(status: &GrpcStatus) -> Value {
         "code": if status.is_ok() { "unknown" } else { code_name(status.code) },
         "message": status.message,
     });
+
     let detail = |(url, value): (&str, &[u8])| {
         json!({
             "type": url.rsplit('/').next(),
             "value": BASE64_STANDARD_NO_PAD.encode(value),
         })
     };
+
     let details: Vec<_> = status.details().into_iter().map(detail).collect();
     if !details.is_empty() {
         error["details"] = details.into();
     }
+
     error
 }
 
@@ -70,6 +73,7 @@ pub(crate) fn end_of_stream(status: &GrpcStatus, metadata: &HeaderMap) -> Bytes 
     if !status.is_ok() {
         end["error"] = error(status);
     }
+
     for name in metadata.keys() {
         end["metadata"][name.as_str()] = metadata
             .get_all(name)
@@ -77,11 +81,13 @@ pub(crate) fn end_of_stream(status: &GrpcStatus, metadata: &HeaderMap) -> Bytes 
             .map(|value| String::from_utf8_lossy(value.as_bytes()))
             .collect();
     }
+
     let mut envelope = Vec::new();
     let begin = framing::begin(&mut envelope);
     envelope.extend_from_slice(end.to_string().as_bytes());
     framing::end(begin, usize::MAX, &mut envelope);
     envelope[0] = END_OF_STREAM;
+
     envelope.into()
 }
 
@@ -110,6 +116,7 @@ impl ConnectCall {
             }
             None => to.extend_from_slice(message),
         }
+
         Ok(())
     }
 
@@ -149,6 +156,7 @@ impl ConnectStream {
                 }
             }
         }
+
         envelopes.into()
     }
 
@@ -161,6 +169,7 @@ impl ConnectStream {
         let Some(message) = self.messages.next()? else {
             return Ok(None);
         };
+
         let begin = framing::begin(to);
         self.call.append_answer(&message, to)?;
         if framing::end(begin, usize::MAX, to) {
@@ -180,6 +189,7 @@ impl ConnectStream {
             Some(status) => status,
             None => BadAnswer::NoStatus.status(),
         };
+
         end_of_stream(&status, metadata)
     }
 }

@@ -32,6 +32,7 @@ fn field(name: &str, at: u64, label: u64, kind: &str, features: &[u8]) -> Vec<u8
         ".Size" => [number(5, 14), part(6, kind)].concat(),
         _ => [number(5, 11), part(6, kind)].concat(),
     };
+
     part(
         2,
         [
@@ -68,6 +69,7 @@ fn edition(edition: u64, features: &[u8]) -> Vec<u8> {
         ];
         part(3, entry.concat())
     };
+
     let message = [
         part(1, "A"),
         field("count", 1, SINGLE, "int32", &[]),
@@ -89,6 +91,7 @@ fn edition(edition: u64, features: &[u8]) -> Vec<u8> {
         map("PartsEntry", ".A"),
         map("BoxesEntry", ".Size"),
     ];
+
     let value = |name: &str, at: u64| part(2, [part(1, name), number(2, at)].concat());
     let size = [part(1, "Size"), value("NONE", 0), value("SMALL", 1)];
     let syntax = [
@@ -96,6 +99,7 @@ fn edition(edition: u64, features: &[u8]) -> Vec<u8> {
         number(14, edition),
         part(8, part(50, features)),
     ];
+
     part(
         1,
         [
@@ -165,6 +169,7 @@ fn the_features_of_an_edition_decide_how_messages_are_encoded() {
             assert_eq!(json_of(&call, encoded), json);
         }
     }
+
     let implicit = method(&edition(1000, &second(PRESENCE)));
     assert_eq!(
         implicit.encode(br#"{"count":0}"#, "", None).as_deref(),
@@ -181,6 +186,7 @@ fn a_closed_enum_has_only_its_own_values() {
         closed.encode(br#"{"size":7}"#, "", None),
         Err(CallRefusal::Content(why.to_string()))
     );
+
     for (encoded, json) in [
         (&b"\x20\x07"[..], "{}"),
         (b"\x20\x01\x20\x07", r#"{"size":"SMALL"}"#),
@@ -213,6 +219,7 @@ fn a_source_with_an_edition_is_told_how_to_be_compiled() {
         error.place.map(|place| place.to_string()).as_deref(),
         Some("/shop/new.proto:2:1")
     );
+
     assert!(
         error
             .message
@@ -227,6 +234,7 @@ fn definitions_that_are_wrong_are_an_error_and_never_a_panic() {
     let importing = |name: &str, import: &str| {
         part(1, [part(1, name), part(3, import), number(10, 0)].concat())
     };
+
     let unknown = "`a.proto` is not written in proto2, proto3, or the edition 2023 or 2024";
     for (set, why) in [
         (edition(9999, &[]), unknown),
@@ -245,6 +253,7 @@ fn definitions_that_are_wrong_are_an_error_and_never_a_panic() {
             .expect("the set is wrong");
         assert!(error.message.starts_with(why), "{}", error.message);
     }
+
     let error = without_panic(|| std::panic::resume_unwind(Box::new("no such index")))
         .err()
         .expect("it has panicked");
@@ -266,6 +275,7 @@ fn reflection_publishes_the_services_that_are_served_or_those_of_them_that_are_l
         ]
         .concat()
     };
+
     let file = [
         part(1, "a.proto"),
         part(4, part(1, "A")),
@@ -274,6 +284,7 @@ fn reflection_publishes_the_services_that_are_served_or_those_of_them_that_are_l
         service("Unserved"),
     ]
     .concat();
+
     let published = |listed: &[&str]| {
         let mut dialogue =
             ReflectionDialogue::new(&listed.iter().map(ToString::to_string).collect::<Vec<_>>());
@@ -286,10 +297,12 @@ fn reflection_publishes_the_services_that_are_served_or_those_of_them_that_are_l
             )),
             None,
         )?;
+
         assert_eq!(
             dialogue.answered(&framed(part(4, part(1, &file))), None),
             Ok(None)
         );
+
         let transcoder =
             Transcoder::from_descriptor_set(&settings(), &dialogue.into_descriptor_set())
                 .map_err(|error| error.message)?;
@@ -302,6 +315,7 @@ fn reflection_publishes_the_services_that_are_served_or_those_of_them_that_are_l
                 .join(" "),
         )
     };
+
     assert_eq!(published(&[]).as_deref(), Ok("Orders.M Stock.M"));
     assert_eq!(published(&["Stock"]).as_deref(), Ok("Stock.M"));
     assert_eq!(

@@ -43,6 +43,7 @@ fn library() -> Transcoder {
 fn paths_beyond_the_grammar_of_google_api_http_lead_to_their_methods() {
     let library = library();
     assert!(library.unmapped_paths().is_empty());
+
     for (request, method, message) in [
         (
             "GET /v1/files/a/b/versions",
@@ -106,6 +107,7 @@ fn a_binding_for_head_is_called_also_beside_one_for_get() {
             "{request}"
         );
     }
+
     assert_eq!(
         call(&library, "GET /v1/ping", ""),
         Err(CallRefusal::Method(vec![Method::HEAD]))
@@ -182,6 +184,7 @@ fn mask(
     let mask = wire::parts(&framed[5..], 2)
         .expect("the message is whole")
         .concat();
+
     Ok(String::from_utf8(
         wire::parts(&mask, 1)
             .expect("the mask is whole")
@@ -241,10 +244,12 @@ fn a_patch_gets_the_mask_that_its_caller_names_or_else_one_of_its_body() {
             "{query} {body}"
         );
     }
+
     assert_eq!(
         mask(&library, &Method::PUT, "", r#"{"name":"a"}"#).as_deref(),
         Ok("")
     );
+
     // Each path repeats the long name.
     let members: Vec<_> = (0..100).map(|number| format!("\"{number}\":1")).collect();
     let body = format!(
@@ -286,6 +291,7 @@ fn a_path_that_cannot_be_mapped_costs_only_itself() {
              service S {{\n  rpc M(A) returns (A) {{ option (google.api.http) = {{ {rule} \
              additional_bindings {{ get: \"/v2\" }} }}; }}\n}}\n"
         );
+
         let service = load(&settings(), &[("/shop/shop.proto", &text)])
             .unwrap_or_else(|error| panic!("{error:?}"));
         let [
@@ -297,6 +303,7 @@ fn a_path_that_cannot_be_mapped_costs_only_itself() {
         else {
             panic!("{rule}")
         };
+
         assert_eq!(
             ((place.line, place.column), message),
             (
@@ -337,6 +344,7 @@ fn services_of_imports_are_published_only_if_they_are_listed() {
             Err(error) => error.message,
         }
     };
+
     let own = service("Orders") + &service("Stock");
     assert_eq!(published(&own, &[]), "p.Orders.Get p.Stock.Get");
     assert_eq!(

@@ -11,12 +11,14 @@ fn answer(shop: &Transcoder, request: &str, message: &Json) -> (StatusCode, Stri
         &method.parse().expect("the method is one"),
         &PathAndQuery::try_from(path).expect("the path is one"),
     );
+
     let WholeAnswer {
         status,
         content_type,
         body,
     } = single_answer(&call.expect("the method is known"), &framed(shop, message))
         .expect("the answer is good");
+
     (
         status,
         content_type.to_str().expect("the type is text").into(),
@@ -34,11 +36,13 @@ fn a_response_is_the_message_or_a_field_of_it() {
             body.to_string(),
         )
     };
+
     let order = json!({ "id": "7", "tags": ["a"], "customer": { "number": 3 }, "total": "5" });
     assert_eq!(
         answer(&shop, "GET /v1/orders/7", &json!({ "id": "7" })),
         json(r#"{"id":"7"}"#)
     );
+
     for (request, full, empty) in [
         ("GET /v1/orders/latest", r#"{"number":3}"#, "{}"),
         ("GET /v1/tags", r#"["a"]"#, "[]"),
@@ -47,6 +51,7 @@ fn a_response_is_the_message_or_a_field_of_it() {
         assert_eq!(answer(&shop, request, &order), json(full));
         assert_eq!(answer(&shop, request, &json!({})), json(empty));
     }
+
     // An order has an id and a name where an HttpBody has its type and its data.
     let file = (StatusCode::OK, "text/csv".to_string(), "a;b".to_string());
     assert_eq!(
@@ -70,6 +75,7 @@ fn responses_have_default_values_and_original_names_by_choice() {
         files: vec!["/shop/a.proto".into()],
         include: Vec::new(),
     };
+
     for (print_defaults, proto_names, expected) in [
         (false, false, "{}"),
         (true, false, r#"{"orderId":"0","parts":[]}"#),
@@ -97,12 +103,14 @@ fn responses_have_default_values_and_original_names_by_choice() {
 /// Trailers with a status, and with details where there are any.
 fn trailers(code: u32, message: &str, details: Option<&[u8]>) -> HeaderMap {
     use base64::Engine;
+
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from(code));
     trailers.insert(
         "grpc-message",
         HeaderValue::from_str(message).expect("the message is escaped"),
     );
+
     if let Some(details) = details {
         let details = base64::prelude::BASE64_STANDARD_NO_PAD.encode(details);
         trailers.insert(
@@ -110,6 +118,7 @@ fn trailers(code: u32, message: &str, details: Option<&[u8]>) -> HeaderMap {
             HeaderValue::from_str(&details).expect("base64 is text"),
         );
     }
+
     trailers
 }
 
@@ -119,6 +128,7 @@ fn each_code_of_grpc_has_its_status_of_http() {
     let call = shop
         .find(&Method::GET, &PathAndQuery::from_static("/v1/orders/7"))
         .expect("the method is known");
+
     let statuses = [
         200, 499, 500, 400, 504, 404, 409, 403, 429, 400, 409, 400, 501, 500, 503, 500, 401, 500,
     ];
@@ -148,6 +158,7 @@ fn details_of_errors_are_decoded_where_their_types_are_known() {
             &message.encode_to_vec(),
         )
     };
+
     let details = [
         detail(
             "google.rpc.BadRequest",
@@ -166,6 +177,7 @@ fn details_of_errors_are_decoded_where_their_types_are_known() {
             status.extend(detail);
             status
         });
+
     let found =
         GrpcStatus::take(&mut trailers(3, "wrong", Some(&status))).expect("there is a status");
     let body: Json = serde_json::from_slice(&call.failure(&found).body).expect("the body is JSON");
@@ -187,6 +199,7 @@ fn prost_any(kind: &str, value: &[u8]) -> Vec<u8> {
         prost::encoding::encode_varint(length as u64, &mut bytes);
         bytes
     };
+
     [
         &[0x0a],
         &*length(kind.len()),
@@ -231,9 +244,11 @@ fn a_stream_of_answers_has_the_form_that_the_caller_accepts() {
             .stream_form(&headers)
             .expect("the method sends several messages");
         assert_eq!(form.content_type(), content_type);
+
         let mut answers = call.answer_stream(form, None);
         let first = framed(&shop, &json!({ "id": "1" }));
         let second = framed(&shop, &json!({ "id": "2" }));
+
         // A message is sent when its last byte has come, and not before.
         assert_eq!(answers.push(&first[..7]), Ok(Bytes::new()));
         assert_eq!(
@@ -295,6 +310,7 @@ fn a_stream_with_a_message_over_the_bound_has_those_before_it_and_says_why_it_en
         answers.push(&data),
         Err(BadAnswer::Frame(FrameError::TooLarge))
     );
+
     let error =
         r#"{"code":8,"message":"the answer is larger than `message_max` allows","details":[]}"#;
     assert_eq!(
@@ -313,6 +329,7 @@ fn a_stream_of_raw_bytes_has_its_own_type_and_no_error_among_them() {
         .stream_form(&HeaderMap::new())
         .expect("the method sends several messages");
     let mut answers = call.answer_stream(form, None);
+
     // An order has an id and a name where an HttpBody has its type and its data.
     let parts = [
         json!({ "id": "text/csv", "name": "a;b\n" }),
@@ -326,6 +343,7 @@ fn a_stream_of_raw_bytes_has_its_own_type_and_no_error_among_them() {
                 .expect("the part is good")
         })
         .collect();
+
     assert_eq!(
         (sent.concat(), answers.content_type()),
         (b"a;b\nc;d\n".to_vec(), HeaderValue::from_static("text/csv"))
@@ -346,6 +364,7 @@ fn answers_that_do_not_fit_are_refused() {
     let call = shop
         .find(&Method::GET, &PathAndQuery::from_static("/v1/orders/7"))
         .expect("the method is known");
+
     let finish = |data: &[u8]| single_answer(&call, data).map(|_| ());
     assert_eq!(
         finish(&[0, 0, 1, 0, 1]),
@@ -362,6 +381,7 @@ fn answers_that_do_not_fit_are_refused() {
     assert_eq!(finish(&[0, 0, 0, 0, 2, 0x0a]), Err(BadAnswer::Count));
     assert_eq!(finish(&[0; 10]), Err(BadAnswer::Count));
     assert_eq!(finish(&[]), Err(BadAnswer::Count));
+
     // Each `Any` is decoded anew while it is written, so that only a count of ours bounds the
     // stack.
     let nested = (0..200).fold(Vec::new(), |inner, _| {
@@ -370,6 +390,7 @@ fn answers_that_do_not_fit_are_refused() {
     let mut order = vec![0x8a, 0x01];
     prost::encoding::encode_varint(nested.len() as u64, &mut order);
     order.extend(nested);
+
     let length = u32::try_from(order.len())
         .expect("the order is short")
         .to_be_bytes();

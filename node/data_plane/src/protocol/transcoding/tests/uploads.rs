@@ -40,6 +40,7 @@ fn stream(uploads: &Transcoder, request: &str) -> (GrpcCall, RequestStream) {
         target.query().unwrap_or_default(),
         Some(&HeaderValue::from_static("image/png")),
     );
+
     (call, stream.expect("the query fits"))
 }
 
@@ -50,6 +51,7 @@ fn sent(stream: &mut RequestStream, data: Option<&[u8]>) -> Result<Vec<u8>, Call
         Some(data) => stream.push(Bytes::copy_from_slice(data)),
         None => stream.end(),
     }
+
     std::iter::from_fn(|| stream.next().transpose())
         .collect::<Result<Vec<_>, _>>()
         .map(|batches| batches.concat())
@@ -64,6 +66,7 @@ fn upload(uploads: &Transcoder, request: &str, body: &str) -> Result<Json, CallR
         .map(Some)
         .chain([None])
         .map(|piece| sent(&mut stream, piece));
+
     let found = pieces
         .collect::<Result<Vec<_>, _>>()
         .map(|framed| messages(&method, &framed.concat()));
@@ -72,6 +75,7 @@ fn upload(uploads: &Transcoder, request: &str, body: &str) -> Result<Json, CallR
         found,
         "{body}"
     );
+
     found.map(Json::from)
 }
 
@@ -150,6 +154,7 @@ fn a_stream_that_is_wrong_is_told_which_message_is() {
             "{body}"
         );
     }
+
     assert_eq!(
         upload(
             &uploads,
@@ -167,6 +172,7 @@ fn a_message_of_a_stream_is_sent_on_when_it_is_complete() {
         sent(&mut stream, Some(br#"[{"track":"}\"","near":{"#)),
         Ok(Vec::new())
     );
+
     let framed = sent(&mut stream, Some(b"}}, ")).expect("the message is right");
     assert_eq!(
         messages(&call, &framed),
@@ -182,10 +188,12 @@ fn a_file_is_sent_in_messages_within_the_bound() {
         &call,
         &sent(&mut file, Some(&[7; 200_000])).expect("no message is too large"),
     );
+
     let data = |part: &Json| {
         field_path::decode_base64(part["content"]["data"].as_str().expect("there is data"))
             .expect("it is base64")
     };
+
     assert_eq!(
         (parts.len(), parts.iter().flat_map(data).collect::<Vec<_>>()),
         (4, vec![7; 200_000])
@@ -224,6 +232,7 @@ fn messages_of_grpc_pass_unchanged_up_to_their_bound() {
         b"\x01\0\0\0\x03\0\0\x09",
     ]
     .concat();
+
     for size in 1..=within.len() {
         let mut stream = RequestStream::unchanged(3);
         let passed: Result<Vec<_>, _> = within

@@ -74,6 +74,7 @@ fn only_what_differs_is_written() {
             .extend(members.as_object().expect("an object").clone());
         json!([key])
     };
+
     let expires = 1_900_000_000_000_u64;
     for (members, expected) in [
         (json!({}), ("created", 2)),
@@ -95,6 +96,7 @@ fn only_what_differs_is_written() {
         let (outcome, changed) = node.import(key(members.clone()));
         assert_eq!((&*outcome, changed), expected, "{members}");
     }
+
     assert_eq!(node.client_of("abc"), Some("bolt".into()));
 }
 
@@ -103,6 +105,7 @@ fn a_new_name_at_the_source_does_not_bring_back_the_key_of_a_disabled_or_revoked
     for (end, expected) in [(false, "blocked"), (true, "revoked")] {
         let node = Fixture::new();
         node.import(json!([{ "sha256": ABC, "client": "acme" }]));
+
         let profile = ClientProfile {
             name: "acme".into(),
             disabled: !end,
@@ -117,6 +120,7 @@ fn a_new_name_at_the_source_does_not_bring_back_the_key_of_a_disabled_or_revoked
             end,
         };
         node.records.write(vec![edit]).expect("there is room");
+
         let renamed = json!([{ "sha256": ABC, "client": "bolt", "disabled": false }]);
         assert_eq!(node.import(renamed.clone()).0, expected);
         node.import(renamed);
@@ -158,6 +162,7 @@ fn an_import_prepares_for_the_removal_of_an_old_pepper() {
     let keys = json!([{ "sha256": ABC, "client": "acme" }, { "sha256": EMPTY, "client": "bolt" }]);
     node.import(keys.clone());
     node.revoke("");
+
     let old = node.keyring.active_key_id(KeyPurpose::Pepper);
     let new = node
         .keyring
@@ -168,10 +173,12 @@ fn an_import_prepares_for_the_removal_of_an_old_pepper() {
         .expect("it is held");
     node.records.keys.set_peppers(&node.keyring);
     assert_eq!(node.client_of("abc"), Some("acme".into()));
+
     // The new record of the key, the end of the old one, and a record that the other key was
     // revoked.
     assert_eq!(node.import(keys.clone()), ("renewed revoked".into(), 3));
     assert_eq!(node.import(keys.clone()), ("unchanged revoked".into(), 0));
+
     node.keyring
         .remove(KeyPurpose::Pepper, old)
         .expect("it is not used");

@@ -90,9 +90,11 @@ impl<'a> ShownRequest<'a> {
             Err(IdentityRefusal::NoCredential) => None,
             Err(why) => return Err(why),
         };
+
         if let Some(token) = in_header {
             return Ok(Cow::Borrowed(token));
         }
+
         let value = self.outside_header(provider)?;
         match strip_bearer(&value) {
             Some(token) => Ok(Cow::Owned(token.to_vec())),
@@ -114,6 +116,7 @@ impl<'a> ShownRequest<'a> {
             }
             _ => return None,
         };
+
         str::from_utf8(&token).ok().map(Secret::new)
     }
 
@@ -152,6 +155,7 @@ impl<'a> ShownRequest<'a> {
         if !is_basic(value) {
             return Err(IdentityRefusal::NoCredential);
         }
+
         LoginAttempt::parse(
             value,
             provider.provider.name.as_str(),
@@ -170,6 +174,7 @@ impl<'a> ShownRequest<'a> {
         {
             return Err(several(provider));
         }
+
         Ok(first.as_bytes())
     }
 
@@ -185,6 +190,7 @@ impl<'a> ShownRequest<'a> {
                 (Some(_), Some(_)) => return Err(several(provider)),
             }
         }
+
         // Of several, browsers send that of the longest path first.
         let name = provider
             .provider
@@ -195,6 +201,7 @@ impl<'a> ShownRequest<'a> {
             .map(decoded_cookie)
             .find(|value| !value.is_empty());
         let value = value.ok_or(IdentityRefusal::NoCredential)?;
+
         if self.cookies_count() {
             Ok(value)
         } else {
@@ -215,6 +222,7 @@ impl<'a> ShownRequest<'a> {
         if methods.both().all(Method::is_safe) && checked.head.upgrade.is_none() {
             return true;
         }
+
         // A link or a picture on another site causes a GET without `Origin`.
         let is_linked = methods.sent.is_safe()
             && !parts.headers.contains_key(header::ORIGIN)
@@ -236,6 +244,7 @@ impl<'a> ShownRequest<'a> {
             cookie,
             ..
         } = &*provider.provider;
+
         if !provider.provider.forwards_credential()
             || provider.provider.login().is_some()
             || (query.is_none()
@@ -244,24 +253,28 @@ impl<'a> ShownRequest<'a> {
         {
             return None;
         }
+
         let token = if provider.provider.forwards_key {
             self.api_key(provider)
         } else {
             self.token(provider)
         }
         .ok()?;
+
         let sent = self
             .parts
             .headers
             .get(header)
             .filter(|value| value.as_bytes().ends_with(&token))
             .cloned();
+
         let scheme: &[u8] = if *header == header::AUTHORIZATION {
             b"Bearer "
         } else {
             b""
         };
         let value = sent.or_else(|| HeaderValue::from_bytes(&[scheme, &token].concat()).ok())?;
+
         // What an external service puts there takes precedence.
         Some(if live.places.service_headers.contains(header) {
             HeaderEdit::AddIfAbsent
@@ -283,6 +296,7 @@ pub(in crate::request) fn check_served_method(
     let (Some(identity), Some(_)) = (identity, &live.route.request.method) else {
         return Ok(());
     };
+
     let request = ShownRequest::new(Some(&live.route), parts, checked);
     for provider in live
         .providers
@@ -294,6 +308,7 @@ pub(in crate::request) fn check_served_method(
         } else {
             request.token(provider)
         };
+
         let is_foreign_cookie = matches!(
             shown,
             Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin))
@@ -301,6 +316,7 @@ pub(in crate::request) fn check_served_method(
         if is_foreign_cookie || identity.session.is_some() && !request.cookies_count() {
             return Err(Rejection::Forbidden(AccessDenial::Method));
         }
+
         if let (LiveAuthMethod::ApiKey, Ok(shown), Some(keys)) =
             (&provider.method, shown, hooks.keys())
             && let Ok(key) = keys.peek(&shown, hooks.wall_time())
@@ -310,6 +326,7 @@ pub(in crate::request) fn check_served_method(
             request.check_key(&key).map_err(Rejection::Forbidden)?;
         }
     }
+
     Ok(())
 }
 
@@ -324,6 +341,7 @@ pub(in crate::request) fn is_of_trusted_page(
     let names = |origin: &str| {
         cors.is_some_and(|cors| !cors.origins.contains(&CorsOrigin::Any) && cors.allows(origin))
     };
+
     // Under `Referrer-Policy: no-referrer`, browsers hide the origin of a form. No page can set
     // `Sec-Fetch-Site`.
     let is_hidden_own = |origin: &str| {
@@ -333,9 +351,11 @@ pub(in crate::request) fn is_of_trusted_page(
                 .get("sec-fetch-site")
                 .is_some_and(|site| site == "same-origin")
     };
+
     let is_trusted = |origin: &str| {
         is_own_origin(origin, checked.origin.scheme, host) || names(origin) || is_hidden_own(origin)
     };
+
     parts
         .headers
         .get_all(header::ORIGIN)
@@ -351,6 +371,7 @@ fn is_linked_from_elsewhere(parts: &Parts, checked: &CheckedRequest<'_>) -> bool
             public_host(checked),
         )
     };
+
     match parts.headers.get("sec-fetch-site") {
         Some(site) => !matches!(site.as_bytes(), b"same-origin" | b"none"),
         None => parts
@@ -398,12 +419,14 @@ fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
         Some(("http", authority)) if scheme == Scheme::Http => (authority, ":80"),
         _ => return false,
     };
+
     let plain = |authority: &'_ str| {
         authority
             .strip_suffix(usual_port)
             .unwrap_or(authority)
             .to_ascii_lowercase()
     };
+
     plain(authority) == plain(host)
 }
 
@@ -420,6 +443,7 @@ pub(super) fn apply_edits(
         &checked.head,
         &live.places.service_headers,
     );
+
     if !edits.is_empty() {
         edit_headers(&mut parts.headers, edits);
     }
@@ -444,6 +468,7 @@ pub(crate) fn remove_credentials(
         let forwards = accepting.forwards_credential() || accepting.is_webhook() || is_observed;
         accepting.header == name && if is_service { !needs_all } else { forwards }
     };
+
     for provider in live
         .providers
         .iter()
@@ -455,12 +480,14 @@ pub(crate) fn remove_credentials(
             .providers
             .iter()
             .filter(|live| accepted_by == Some(live.index) || needs_all);
+
         // What an external service has put there is for the endpoint.
         if accepting.any(|live| passes_on(&live.provider, name))
             || live.places.service_headers.contains(name)
         {
             continue;
         }
+
         if *name != header::AUTHORIZATION
             || headers
                 .get_all(name)
@@ -472,14 +499,17 @@ pub(crate) fn remove_credentials(
             }
         }
     }
+
     if !live.places.credential_cookies.is_empty() {
         remove_cookies(headers, &live.places.credential_cookies);
     }
+
     // An API key for another route must not reach this endpoint. Other values of that header may be
     // the endpoint's own.
     let is_key = |value: &HeaderValue| {
         api_keys::contains_api_key(value.as_bytes()) || keys.contains_imported_key(value.as_bytes())
     };
+
     let forwards_key_in = |name| {
         let mut accepting = live
             .providers
@@ -487,6 +517,7 @@ pub(crate) fn remove_credentials(
             .filter(|live| accepted_by == Some(live.index) || needs_all);
         accepting.any(|live| live.provider.forwards_key && live.provider.header == name)
     };
+
     for name in &live.places.other_key_headers {
         if headers.get_all(name).iter().any(is_key) && !forwards_key_in(name) {
             headers.remove(name);
@@ -523,6 +554,7 @@ pub(crate) fn query_without_credentials(
     let own = own
         .filter_map(|provider| provider.provider.query.as_ref())
         .filter(|name| request_target::query_values(query, name).next().is_some());
+
     // Other values of such a parameter may be the endpoint's own.
     let others = live
         .places

@@ -40,6 +40,7 @@ pub(in crate::request) fn answers_of_all_providers(
         }
         answer => answer,
     };
+
     context
         .snapshot
         .route_providers()
@@ -57,6 +58,7 @@ fn ask(
     if context.lacks_records() && request.needs_records(provider, wall) {
         return Ok(ProviderAnswer::Unknown);
     }
+
     Ok(match &provider.method {
         LiveAuthMethod::ApiKey => match context
             .connection
@@ -155,6 +157,7 @@ pub(super) fn replay(
             .into_iter()
             .flat_map(|(login, route)| login.claims_for(route))
     };
+
     Attempt::Decided(match answer {
         // The session would be refreshed, and get claims that it lacks now.
         ProviderAnswer::Accepted(identity) if !identity.knows_claims(needed()) => {

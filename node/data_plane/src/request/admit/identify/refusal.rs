@@ -124,6 +124,7 @@ impl IdentityRefusal {
             &provider.provider.method,
             AuthMethod::Token(policy) if policy.issuer != TokenIssuer::Any
         );
+
         match self {
             Self::NoCredential => 0,
             // These are sent without being asked for.
@@ -188,6 +189,7 @@ impl IdentityRefusal {
                         "Bearer realm=\"shoal\", error=\"invalid_token\", error_description=\"{}\"",
                         refusal.caller_text()
                     );
+
                     let own = challenges
                         .iter()
                         .position(|challenge| *challenge == provider.challenge);
@@ -195,6 +197,7 @@ impl IdentityRefusal {
                         challenges[own] = challenge;
                     }
                 }
+
                 Rejection::Unidentified(AuthenticationRejection {
                     why: Some(why),
                     challenges,
@@ -224,6 +227,7 @@ pub(super) fn forbidden(why: AccessDenial, is_token: bool, access: &AccessRules)
     {
         return Rejection::Forbidden(why);
     }
+
     let mut text = String::from("Bearer realm=\"shoal\", error=\"insufficient_scope\"");
     let scopes = &access.scopes.values;
     let is_quotable = |scope: &Arc<str>| {
@@ -231,9 +235,11 @@ pub(super) fn forbidden(why: AccessDenial, is_token: bool, access: &AccessRules)
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte))
     };
+
     if why == AccessDenial::Scope && scopes.iter().all(is_quotable) {
         text += &format!(", scope=\"{}\"", scopes.join(" "));
     }
+
     Rejection::TokenForbidden(
         why,
         HeaderValue::try_from(text).expect("visible characters are a value"),
@@ -251,5 +257,6 @@ fn challenges(providers: &[Arc<LiveProvider>]) -> Vec<HeaderValue> {
             challenges.push(provider.challenge.clone());
         }
     }
+
     challenges
 }

@@ -37,6 +37,7 @@ pub(super) fn read_head(
             "a signature does not cover the messages of a WebSocket",
         )));
     }
+
     Ok(head)
 }
 
@@ -60,6 +61,7 @@ pub(super) async fn verify(
     if body.len() <= QUICK_MAX {
         return verifier.verify(&head, &body).map_err(signature_refusal);
     }
+
     let verifier = verifier.clone();
     bodies::run_apart(move || verifier.verify(&head, &body), context)
         .await

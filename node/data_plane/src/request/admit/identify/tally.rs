@@ -97,6 +97,7 @@ impl Tally {
                 .iter()
                 .all(|provider| provider.provider.mode == LimitMode::Shadow)
         };
+
         match (self.rule, self.accepted, self.refused) {
             (AuthRule::Any | AuthRule::Optional, Some((identity, _)), _) => Ok(Some(identity)),
             (AuthRule::All, Some((identity, _)), None) => match identity.check_access(access) {

@@ -43,9 +43,11 @@ impl RateLimitFields {
             headers.append(&RATELIMIT_POLICY, policy);
             headers.append(&RATELIMIT, state);
         }
+
         for (name, value) in self.kong {
             headers.insert(name, value.into());
         }
+
         if let Some(LegacyFields {
             epoch,
             limit,
@@ -84,28 +86,33 @@ impl LimitResult<'_> {
         } else {
             verdict.retry_after().unwrap_or(verdict.reset())
         };
+
         let standard = if families.contains(&LimitHeaderFormat::Standard) {
             Some(self.standard(tightest, verdict, wait)?)
         } else {
             None
         };
+
         let legacy = families.iter().find(|family| {
             matches!(
                 family,
                 LimitHeaderFormat::Seconds | LimitHeaderFormat::Epoch
             )
         });
+
         let legacy = legacy.map(|family| LegacyFields {
             epoch: *family == LimitHeaderFormat::Epoch,
             limit: verdict.burst(),
             remaining: verdict.remaining(),
             wait,
         });
+
         let kong = if families.contains(&LimitHeaderFormat::Kong) {
             self.kong(verdict, wait)
         } else {
             Vec::new()
         };
+
         Some(RateLimitFields {
             standard,
             legacy,
@@ -125,6 +132,7 @@ impl LimitResult<'_> {
         let mut fields: Vec<_> = all
             .map(|(word, value)| (format!("ratelimit-{word}"), value))
             .into();
+
         let mut verdicts: Vec<_> = self
             .decision
             .iter()
@@ -132,11 +140,13 @@ impl LimitResult<'_> {
             .filter(|(_, it)| !it.is_shadow())
             .collect();
         verdicts.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.remaining()));
+
         for (take, verdict) in verdicts {
             let span = format!("{:?}", config::EnvoyRate::of(&self.limit(take).limit).unit);
             fields.push((format!("x-ratelimit-limit-{span}"), verdict.burst()));
             fields.push((format!("x-ratelimit-remaining-{span}"), verdict.remaining()));
         }
+
         fields
             .into_iter()
             .filter_map(|(name, value)| Some((name.parse().ok()?, value)))
@@ -166,11 +176,13 @@ impl LimitResult<'_> {
             }
             _ => self.live.limit_policies.as_deref()?.clone(),
         };
+
         let left = &mut [0; 20];
         let seconds = &mut [0; 20];
         let left = decimal(verdict.remaining(), left);
         let seconds = decimal(seconds_rounded_up(wait), seconds);
         let name = self.limit(tightest).quoted_name.as_bytes();
+
         // A value that takes over a `Vec` with room to spare needs a second allocation.
         let mut text = Vec::with_capacity(name.len() + left.len() + seconds.len() + ";r=;t=".len());
         text.extend_from_slice(name);
@@ -178,6 +190,7 @@ impl LimitResult<'_> {
         text.extend_from_slice(left);
         text.extend_from_slice(b";t=");
         text.extend_from_slice(seconds);
+
         Some((policy, HeaderValue::try_from(text).ok()?))
     }
 }

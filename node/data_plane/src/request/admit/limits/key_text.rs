@@ -30,10 +30,12 @@ pub fn key_part_value(
     if matches!(part, KeyPart::ClientIp) {
         return Some(client_network(keys.client_ip));
     }
+
     let mut found = None;
     keys.read_part(part, &mut |value| {
         found = Some(String::from_utf8_lossy(value).into_owned())
     });
+
     if is_secret_key_part(part, redact) {
         found.map(|_| "••••".to_string())
     } else {

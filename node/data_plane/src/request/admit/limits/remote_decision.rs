@@ -32,6 +32,7 @@ impl<'a> LimitDeciders<'a> {
             world,
             ..
         } = environment;
+
         Self {
             limiter,
             cluster_node: cluster_node.as_deref(),
@@ -65,9 +66,11 @@ impl LimitResult<'_> {
                 cost: cost(check),
             })
             .collect();
+
         let select = |which: fn(&LimitCheck<'_>) -> bool| {
             checks.iter().copied().filter(which).collect::<Vec<_>>()
         };
+
         let mut verdicts: Vec<Option<LimitVerdict>> = vec![None; checks.len()];
         let mut record = |decided: &[LimitCheck<'_>], decision: &Decision| {
             for (check, verdict) in decided.iter().zip(decision.verdicts()) {
@@ -76,6 +79,7 @@ impl LimitResult<'_> {
                     verdicts[at] = Some(*verdict);
                 }
             }
+
             decision.is_granted()
         };
 
@@ -90,6 +94,7 @@ impl LimitResult<'_> {
                 granted = record(&[*check], &decision);
             }
         }
+
         if granted {
             let stored = select(|check| check.policy.is_store_backed());
             let asked = deciders.world.now();
@@ -98,15 +103,18 @@ impl LimitResult<'_> {
             } else {
                 deciders.redis_store.take(&stored).await
             };
+
             let decision = match answers {
                 Some(answers) => apply_remote_decision(deciders.limiter, &stored, &answers, asked),
                 None => deciders.limiter.admit(&stored, deciders.world.now()),
             };
             granted = record(&stored, &decision);
         }
+
         if !granted {
             held.cancel(deciders.world.now());
         }
+
         let (checked_limits, verdicts): (Vec<usize>, Vec<LimitVerdict>) = verdicts
             .into_iter()
             .enumerate()
@@ -114,6 +122,7 @@ impl LimitResult<'_> {
             .unzip();
         self.checked_limits = Some(checked_limits);
         self.decision = Some(Box::new(Decision::from_verdicts(verdicts.into_iter())));
+
         if granted {
             Ok(())
         } else {
@@ -134,6 +143,7 @@ async fn decide_by_owner(
         Some(cluster) => cluster.request_decision(check, strict).await,
         None => RemoteDecisionResult::OwnedHere,
     };
+
     let now = deciders.world.now();
     match reply {
         RemoteDecisionResult::Decided(answer) => {
@@ -170,6 +180,7 @@ fn apply_remote_decision(
         answered()
             .map(|(check, answer)| LimitVerdict::from_remote(check.policy, check.cost, *answer)),
     );
+
     for (check, answer) in answered() {
         limiter.apply_remote_verdict(
             check,
@@ -179,9 +190,11 @@ fn apply_remote_decision(
             },
             asked,
         );
+
         if !answer.granted || decision.is_granted() {
             check.policy.count_decision(check.key, answer.granted);
         }
     }
+
     decision
 }

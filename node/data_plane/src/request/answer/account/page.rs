@@ -41,6 +41,7 @@ pub(super) fn content(
         }
         (None, Ok(_)) => String::new(),
     };
+
     let start = format!(
         "{STYLE}\n<p>You are signed in as <b>{}</b>.</p>\n{notice}\n",
         escaped(owner)
@@ -64,6 +65,7 @@ pub(super) fn content(
     } else {
         "<p>You have as many keys as you may have. Rotate or revoke one to get another.</p>".into()
     };
+
     let plan = account["plan"].as_str().map_or(String::new(), |plan| {
         format!(", with the plan <b>{}</b>", escaped(plan))
     });
@@ -72,6 +74,7 @@ pub(super) fn content(
         &account["limits"],
         &[("Limit", "name"), ("Allows", "allows"), ("Left", "left")],
     );
+
     let usage = table(
         "Usage this month",
         &account["usage"]["days"],
@@ -81,11 +84,13 @@ pub(super) fn content(
             ("Refused", "refused"),
         ],
     );
+
     let gap = if account["usage"]["complete"] == false {
         "<p>A part of the usage is not available at the moment.</p>"
     } else {
         ""
     };
+
     format!(
         "{start}{keys}{new}\n\
          {limits}{usage}{gap}<p><small>Usage can be a minute old. Your account is \
@@ -102,6 +107,7 @@ fn key_entry(key: &Value, address: &str) -> String {
             .and_then(|it| it.get(..16))
             .map_or("never".into(), |it| it.replace('T', " ") + " UTC")
     };
+
     let action = |verb: &str, label: &str, effect: &str| {
         let form = format!(
             "<form method=\"post\" action=\"{address}/{id}/{verb}\"><p>{effect}</p><button>{label} \
@@ -109,6 +115,7 @@ fn key_entry(key: &Value, address: &str) -> String {
         );
         format!("<details><summary>{label}</summary>{form}</details>")
     };
+
     let mut entry = format!("<article><p><b>{name}</b> <code>{id}</code> is {state}.</p>");
     if !matches!(state.as_str(), "revoked" | "expired") {
         entry += &format!(
@@ -116,6 +123,7 @@ fn key_entry(key: &Value, address: &str) -> String {
             minute("expires"),
             minute("last_used")
         );
+
         if state == "active" {
             entry += &action(
                 "rotate",
@@ -123,12 +131,14 @@ fn key_entry(key: &Value, address: &str) -> String {
                 "You get a new key, and this one works for one more day at most.",
             );
         }
+
         entry += &action(
             "revoke",
             "Revoke",
             "The key stops working at once. This cannot be undone.",
         );
     }
+
     entry + "</article>\n"
 }
 
@@ -143,12 +153,14 @@ fn table(title: &str, rows: &Value, columns: &[(&str, &str)]) -> String {
                 .join("<td>")
         )
     };
+
     let rows: String = items(rows).map(row).collect();
     let heading = columns
         .iter()
         .map(|(heading, _)| *heading)
         .collect::<Vec<_>>()
         .join("<th>");
+
     if rows.is_empty() {
         rows
     } else {

@@ -43,9 +43,11 @@ pub(super) fn of(
         (None, Some(path)) => key = json_field::text(body, path)?.into_bytes(),
         (None, None) => key = headers.get("idempotency-key")?.as_bytes().to_vec(),
     }
+
     let accepted = &context.accepted_callers;
     let mut by_credential = KeyWriter::without_secret();
     let mut by_client = KeyWriter::without_secret();
+
     let is_known = cache::write_caller(
         admitted,
         accepted,
@@ -55,12 +57,14 @@ pub(super) fn of(
     if key.is_empty() || !is_known && enqueue.id.is_none() && enqueue.id_in_body.is_none() {
         return None;
     }
+
     cache::write_caller(
         admitted,
         accepted,
         &CacheSharing::Client,
         by_client.add(route.id.as_str()),
     );
+
     for (_, own) in accepted {
         let is_replaceable = matches!(
             own.credential,
@@ -71,8 +75,10 @@ pub(super) fn of(
         } else {
             own.credential.id()
         });
+
         by_client.add_optional(own.claims.text("sub").as_deref());
     }
+
     // One caller may write for several tenants.
     for value in route.choosing_values() {
         let text = admitted
@@ -82,12 +88,14 @@ pub(super) fn of(
         by_credential.add_optional(text.as_deref());
         by_client.add_optional(text.as_deref());
     }
+
     let [former_id, id] = [by_credential.finish(), by_client.finish()].map(|caller| {
         let hash = digest::digest(&digest::SHA256, &[&caller.to_le_bytes()[..], &key].concat());
         MessageId(u128::from_le_bytes(std::array::from_fn(|at| {
             hash.as_ref()[at]
         })))
     });
+
     // Services and brokers recognise a webhook by its id, and its sender has no credential that
     // changes.
     let id = if accepted
@@ -105,12 +113,14 @@ pub(super) fn of(
         forward.sent_query(checked),
     ]
     .map(str::as_bytes);
+
     let former = checksum(
         target
             .into_iter()
             .chain(route.request.body.is_empty().then_some(body)),
         false,
     );
+
     let host = if matches!(
         route.matcher.host,
         HostPattern::Wildcard(_) | HostPattern::Leading(_)
@@ -119,6 +129,7 @@ pub(super) fn of(
     } else {
         ""
     };
+
     // An id in the body names an event, whose other fields its sender may change between two
     // attempts.
     let fingerprint = checksum(
@@ -128,6 +139,7 @@ pub(super) fn of(
             .chain(enqueue.id_in_body.is_none().then_some(body)),
         true,
     );
+
     Some(MessageKey {
         id,
         fingerprint,
@@ -146,5 +158,6 @@ fn checksum<'a>(parts: impl Iterator<Item = &'a [u8]>, has_lengths: bool) -> Non
         }
         checksum.update(part);
     }
+
     NonZeroU32::MIN | checksum.finalize()
 }

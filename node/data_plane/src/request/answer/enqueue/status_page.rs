@@ -51,13 +51,16 @@ fn key_of(ticket: &str, admitted: &AdmittedRequest<'_>, context: &RequestContext
         &CacheSharing::Client,
         &mut caller,
     );
+
     for (_, own) in context.accepted_callers.iter() {
         caller.add_optional(own.claims.text("sub").as_deref());
     }
+
     let hash = digest::digest(
         &digest::SHA256,
         &[&caller.finish().to_le_bytes(), ticket.as_bytes()].concat(),
     );
+
     hash.as_ref()
         .first_chunk()
         .copied()
@@ -80,6 +83,7 @@ pub(super) async fn respond(
     if ticket.len() != 72 || !ticket.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Err(Rejection::Queue(QueueRefusal::UnknownTicket));
     }
+
     let id = &ticket[..32];
     let action = QueueAction::State(format!("{:032x}", key_of(ticket, admitted, context)));
     let order = QueueCommand {
@@ -94,11 +98,13 @@ pub(super) async fn respond(
     )
     .await
     .map_err(Rejection::Queue)?;
+
     let (word, status) = match state {
         RequestState::Waiting => ("waiting", None),
         RequestState::Failed(status) => ("failed", status),
         RequestState::Done(status) => ("done", Some(status)),
     };
+
     let body = format!("{}\n", json!({ "id": id, "state": word, "status": status }));
     let response = Response::builder()
         .header(header::CONTENT_TYPE, "application/json")
@@ -109,6 +115,7 @@ pub(super) async fn respond(
     } else {
         response
     };
+
     Ok(response
         .body(ResponseBody::whole(if method == Method::HEAD {
             Bytes::new()
@@ -125,12 +132,14 @@ async fn find_state(
     context: &RequestContext,
 ) -> Result<RequestState, QueueRefusal> {
     let environment = &context.connection.environment;
+
     // Just after a start, nothing else may have named the queue yet.
     environment.queues.get_or_add(&order.queue.as_str().into());
     let mut pages = vec![environment.queues.carry_out(order.clone()).await];
     let is_taker = |name: &str| node_hash(name) == taker;
     let mut is_taker_away =
         is_taker(&context.snapshot.gateway.node.name) && pages[0]["error"].is_string();
+
     // A message in a broker may have been delivered by any node.
     let is_final =
         merge(&pages).is_some_and(|state| !is_in_broker || matches!(state, RequestState::Done(_)));
@@ -142,6 +151,7 @@ async fn find_state(
             .questions
             .try_acquire()
             .map_err(|_| QueueRefusal::StateUnavailable)?;
+
         let answers = cluster.command_queue(&order).await;
         let has_answered = answers.iter().any(|it| {
             is_taker(&it.member) && it.page.as_ref().is_ok_and(|page| page["error"].is_null())
@@ -149,6 +159,7 @@ async fn find_state(
         is_taker_away |= !has_answered && cluster.knows_other(is_taker);
         pages.extend(answers.into_iter().filter_map(|answer| answer.page.ok()));
     }
+
     merge(&pages).ok_or(if is_taker_away {
         QueueRefusal::StateUnavailable
     } else {

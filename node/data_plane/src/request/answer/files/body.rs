@@ -55,6 +55,7 @@ impl FileReader {
             .acquire_owned()
             .await
             .expect("the semaphore is never closed");
+
         // The turn lasts as long as the work, also if the request ends before.
         offload(&*self.world, move || (work(), drop(turn)).0).await
     }
@@ -98,6 +99,7 @@ impl FileBody {
         if self.is_end_stream() {
             return Poll::Ready(None);
         }
+
         let part = self.left.start..self.left.end.min(self.left.start + PIECE_MAX);
         let budget = ready!(coop::poll_proceed(cx));
         let cached = if self.is_reading() {
@@ -107,12 +109,15 @@ impl FileBody {
                 .local()
                 .and_then(|file| page_cache::read(file, part.clone()))
         };
+
         let piece = match cached {
             Some(piece) => piece,
             None => ready!(self.poll_read(cx, part))?,
         };
+
         budget.made_progress();
         self.advance(piece.len());
+
         Poll::Ready(Some(Ok(Frame::data(piece.into()))))
     }
 
@@ -135,6 +140,7 @@ impl FileBody {
         let covers = |(read, at): (Range<u64>, Instant)| {
             read.start <= part.start && part.end <= read.end && now < at + CACHED_FOR
         };
+
         if self.is_reading() || !self.reader.files.read_parts.get(&key).is_some_and(covers) {
             ready!(self.poll_read(cx, part.clone()))?;
             self.reader
@@ -142,6 +148,7 @@ impl FileBody {
                 .read_parts
                 .insert(key, (part.clone(), now));
         }
+
         Poll::Ready(Ok(part))
     }
 
@@ -165,6 +172,7 @@ impl FileBody {
             .reading
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner);
+
         let read = reading.get_or_insert_with(|| {
             let file = Arc::clone(&self.file);
             Box::pin(self.reader.clone().run(move || {
@@ -178,6 +186,7 @@ impl FileBody {
         });
         let piece = ready!(read.as_mut().poll(cx));
         *reading = None;
+
         Poll::Ready(
             piece.map_err(|error| {
                 ResponseError::Broken(format!("the file cannot be read: {error}"))

@@ -106,9 +106,11 @@ impl FileSearch {
                 {
                     needs_disk.set(true);
                 }
+
                 ErrorKind::NotFound.into()
             })
         });
+
         (!needs_disk.get()).then_some(found)
     }
 
@@ -127,15 +129,18 @@ impl FileSearch {
                 )
             })
         };
+
         let with_ending = |ending: &str| {
             open(&format!("{name}{ending}")).map(|file| Found::File(file, ending.into()))
         };
+
         let is_there = |found: &io::Result<Found>| {
             found
                 .as_ref()
                 .err()
                 .is_none_or(|error| error.kind() == ErrorKind::PermissionDenied)
         };
+
         let with_endings = |error: io::Error| match error.kind() {
             ErrorKind::PermissionDenied => Err(error),
             _ => directory
@@ -145,17 +150,20 @@ impl FileSearch {
                 .find(is_there)
                 .unwrap_or(Err(error)),
         };
+
         let found = match (!self.path.ends_with('/')).then(|| with_ending("").or_else(with_endings))
         {
             Some(Err(error)) if error.kind() == ErrorKind::IsADirectory => index(),
             None => index(),
             Some(found) => found,
         };
+
         // A script that gets a page in place of 404 fails in ways that are hard to read.
         let is_page = || {
             directory.fallback_for_all
                 || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"))
         };
+
         match (found.map_err(refusal), &directory.fallback) {
             (Err(FileRefusal::Missing), Some(fallback)) if is_page() => open(fallback)
                 .map(|file| Found::File(file, String::new()))
@@ -194,6 +202,7 @@ impl FileSearch {
             .recent
             .get(&self.key(directory, name))
             .filter(|checked| self.now < checked.checked_at + CHECKED_FOR)?;
+
         let real = |path: &Path| self.disk.cached_real_path(path).ok();
         if checked.has_link
             && (real(&directory.join(name))? != checked.real
@@ -201,6 +210,7 @@ impl FileSearch {
         {
             return None;
         }
+
         let (file, stamp) = self.disk.open_cached(&checked.real).ok()?;
         (stamp == checked.stamp).then(|| OpenFile {
             file,
@@ -215,18 +225,21 @@ impl FileSearch {
             .disk
             .real_path(&root.join(name))
             .map_err(|_| ErrorKind::NotFound)?;
+
         // The folder of a document may have become a link since the document was checked.
         let is_allowed = |document| {
             self.allowances
                 .check_path(document, &real, &|path| self.disk.real_path(path))
                 .is_ok()
         };
+
         if !real.starts_with(root)
             || self.files.is_private(&real, root, &*self.disk)
             || !self.route.place.document().is_none_or(is_allowed)
         {
             return Err(ErrorKind::NotFound.into());
         }
+
         let (file, stamp) = self.disk.open_to_serve(&real)?;
         if !is_as_stored(
             root,
@@ -236,10 +249,12 @@ impl FileSearch {
         ) {
             return Err(ErrorKind::NotFound.into());
         }
+
         let mut content = (stamp.length <= PIECE_MAX).then(|| vec![0; stamp.length as usize]);
         content
             .iter_mut()
             .try_for_each(|content| file.read_at(0, content))?;
+
         let content_type = content_type_of(name).unwrap_or("application/octet-stream");
         let version = version(&real, &stamp);
         let digest = match &content {
@@ -249,11 +264,13 @@ impl FileSearch {
                 .digests
                 .get_or_insert_with(&version, || digest(&*file, &stamp))?,
         };
+
         let date = || {
             httpdate::fmt_http_date(UNIX_EPOCH + stamp.modified.min(self.wall))
                 .try_into()
                 .expect("a date is a value")
         };
+
         let checked = Arc::new(CheckedFile {
             has_link: !std::path::absolute(directory.join(name)).is_ok_and(|named| named == real),
             real,
@@ -267,11 +284,13 @@ impl FileSearch {
             content: content.map(Bytes::from),
             checked_at: self.now,
         });
+
         if file.local().is_some() && stamp.changed + SETTLED_AFTER < self.wall {
             self.files
                 .recent
                 .insert(self.key(directory, name), checked.clone());
         }
+
         Ok(OpenFile {
             file,
             checked,
@@ -302,16 +321,19 @@ fn digest(file: &dyn DiskFile, stamp: &FileStamp) -> io::Result<u64> {
     if step > PIECE_MAX {
         writer.add(stamp.modified.as_secs().to_le_bytes());
     }
+
     for offset in (0..stamp.length).step_by(step as usize) {
         let piece = &mut piece[..PIECE_MAX.min(stamp.length - offset) as usize];
         file.read_at(offset, piece)?;
         writer.add(piece);
     }
+
     Ok(writer.finish() as u64)
 }
 
 fn refusal(error: io::Error) -> FileRefusal {
     use ErrorKind::{InvalidFilename, IsADirectory, NotADirectory, NotFound};
+
     match error.kind() {
         NotFound | IsADirectory | NotADirectory | InvalidFilename => FileRefusal::Missing,
         _ => FileRefusal::Unreadable,

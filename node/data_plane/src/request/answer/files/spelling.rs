@@ -31,6 +31,7 @@ pub(super) fn is_as_stored(
         }
         directory = named;
     }
+
     true
 }
 
@@ -77,6 +78,7 @@ mod tests {
                 .iter()
                 .any(|stored| stored.to_lowercase() == path.to_string_lossy().to_lowercase())
         };
+
         let check = |name: &str, expected: bool| {
             assert_eq!(
                 is_as_stored(Path::new("/www"), name, exists, list),
@@ -84,9 +86,11 @@ mod tests {
                 "{name}"
             )
         };
+
         for name in ["private/a.txt", "README", "2024/Ab", "ключ", "private", ""] {
             check(name, true);
         }
+
         for name in [
             "PRIVATE/a.txt",
             "Private/a.txt",

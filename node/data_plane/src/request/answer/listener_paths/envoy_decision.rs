@@ -60,6 +60,7 @@ impl<'a> EnvoyDecision<'a> {
             .iter()
             .map(|descriptor| MatchedDescriptor::find(call, descriptor, limits))
             .collect();
+
         // A limit on trial must not turn off one that is enforced.
         let enforced = descriptors
             .iter()
@@ -75,11 +76,13 @@ impl<'a> EnvoyDecision<'a> {
             .iter_mut()
             .flatten()
             .partition(|it| it.is_taken_with_others());
+
         let mut is_refused = false;
         for matched in alone {
             matched.decide_alone(limiter, now);
             is_refused |= matched.refuses();
         }
+
         let checks: Vec<_> = together
             .iter()
             .map(|matched| matched.check(matched.hits))
@@ -89,9 +92,11 @@ impl<'a> EnvoyDecision<'a> {
         } else {
             limiter.admit(&checks, now)
         };
+
         for (matched, verdict) in together.iter_mut().zip(decision.verdicts()) {
             (matched.verdict, matched.is_over) = (Some(*verdict), !verdict.granted());
         }
+
         Self { descriptors }
     }
 
@@ -108,12 +113,14 @@ impl<'a> EnvoyDecision<'a> {
             code: Code::Ok.into(),
             ..DescriptorStatus::default()
         };
+
         // There is no time to name if waiting does not help against one of them.
         let waits: Option<Vec<_>> = self
             .refusing()
             .map(MatchedDescriptor::retry_after)
             .collect();
         let retry_after = waits.into_iter().flatten().max();
+
         RateLimitResponse {
             overall_code: code(self.refusing().next().is_some()),
             statuses: self
@@ -150,18 +157,22 @@ impl<'a> MatchedDescriptor<'a> {
                 unit,
             })
         });
+
         let entries = descriptor
             .entries
             .iter()
             .map(|entry| (&entry.key[..], &entry.value[..]));
+
         // Tokens are not given back, and must not be taken instead.
         if descriptor.is_negative_hits {
             return None;
         }
+
         let limit = &limits.limits[limits.table.find(&call.domain, entries, wanted)?];
         let hits = descriptor
             .hits_addend
             .map_or(call.hits_addend.max(1).into(), |hits| hits.value);
+
         Some(Self {
             limit,
             descriptor,
@@ -187,6 +198,7 @@ impl<'a> MatchedDescriptor<'a> {
 
     fn check(&self, hits: u64) -> LimitCheck<'a> {
         let policy = &*self.limit.live.policy;
+
         // All that exceeds the burst is refused alike, and a huge number would pass for demand in
         // the cluster.
         LimitCheck {
@@ -202,6 +214,7 @@ impl<'a> MatchedDescriptor<'a> {
             self.is_over = fixed == FixedVerdict::Deny;
             return policy.count_decision(self.key, !self.is_over);
         }
+
         let mut decision = limiter.peek(&[self.check(1)], now);
         if self.hits == 0 {
             policy.count_decision(self.key, decision.verdicts().all(LimitVerdict::granted));
@@ -212,6 +225,7 @@ impl<'a> MatchedDescriptor<'a> {
                 .next()
                 .map_or(0, LimitVerdict::remaining);
             self.is_over = self.hits > left;
+
             let asked = self.hits.min(left.max(1));
             decision = limiter.admit(&[self.check(asked)], now);
             let taken = if decision.verdicts().all(LimitVerdict::granted) {
@@ -219,6 +233,7 @@ impl<'a> MatchedDescriptor<'a> {
             } else {
                 0
             };
+
             if self.hits > taken {
                 limiter.charge(
                     &LimitCheck {
@@ -230,6 +245,7 @@ impl<'a> MatchedDescriptor<'a> {
                 decision = limiter.peek(&[self.check(1)], now);
             }
         }
+
         self.verdict = decision.verdicts().next().copied();
         self.is_over |= !decision.verdicts().all(LimitVerdict::granted);
     }
@@ -259,19 +275,23 @@ impl<'a> MatchedDescriptor<'a> {
         if live.policy.is_shadow() || envoy.verdict == Some(FixedVerdict::Allow) {
             return None;
         }
+
         let unit = UNITS
             .into_iter()
             .find(|(unit, _)| *unit == rate.unit)
             .map_or(Unit::Unknown, |(_, sent)| sent);
+
         let requests_per_unit = self.verdict.map_or(0, |_| rate.count);
         let left = if self.is_over {
             0
         } else {
             self.verdict.map_or(0, |verdict| verdict.remaining())
         };
+
         let reset = self
             .verdict
             .map(|verdict| seconds_rounded_up(verdict.reset()));
+
         Some(DescriptorStatus {
             code: code(self.is_over),
             current_limit: Some(RateLimit {

@@ -41,6 +41,7 @@ pub(super) async fn respond(
             "this is a gRPC call: POST over HTTP/2, with the type application/grpc",
         )));
     }
+
     let Some(body) = read_whole(
         body,
         CALL_MAX,
@@ -60,6 +61,7 @@ pub(super) async fn respond(
             ..RateLimitResponse::default()
         }));
     };
+
     context.has_unread_body = false;
     let call =
         read_call(body).map_err(|why| Rejection::Call(CallRefusal::Content(why.to_string())))?;
@@ -67,8 +69,10 @@ pub(super) async fn respond(
     let now = environment.world.now();
     let decision = EnvoyDecision::new(&call, &snapshot.envoy, &environment.limiter, now);
     record(environment, &decision, started, now);
+
     // Usage has the descriptors, and does not count the call once more.
     context.report.unrouted = Unrouted::Monitoring;
+
     if let Some(matched) = decision.refusing().next() {
         // The log and `shoal requests` have it like a call that the limit of a route has refused.
         let policy = matched.limit.live.limit.name.clone();
@@ -82,6 +86,7 @@ pub(super) async fn respond(
             .report
             .set_rejection(&refusal, &context.connection.settings.listener);
     }
+
     Ok(response(&decision.response()))
 }
 
@@ -130,12 +135,14 @@ fn record(
             now,
         );
     }
+
     for matched in decision.matched() {
         let cost = if outcome == UsageOutcome::Served || matched.limit.envoy.reported {
             matched.hits.min(HITS_MAX)
         } else {
             0
         };
+
         let used = UsedRequest {
             outcome,
             bytes_in: 0,
@@ -143,6 +150,7 @@ fn record(
             cost,
             latency: now.saturating_duration_since(started),
         };
+
         match client(matched) {
             Some(client) => telemetry
                 .usage

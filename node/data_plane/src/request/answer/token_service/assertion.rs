@@ -43,11 +43,13 @@ impl UsedAssertions {
         if used.len() >= USED_MAX {
             used.retain(|_, expires| *expires > now);
         }
+
         if used.len() >= USED_MAX {
             return Err(OAuthError::unavailable(
                 "too many assertions are valid at once; make them for a minute only",
             ));
         }
+
         Ok(used.insert(id, expires).is_none())
     }
 }
@@ -65,6 +67,7 @@ pub(super) fn authenticate(
     if text(&parsed.claims, "iss") != Some(name) || client_id.is_some_and(|id| id != name) {
         return Err(wrong());
     }
+
     let (record, client) = service
         .records
         .keys
@@ -75,6 +78,7 @@ pub(super) fn authenticate(
     let is_allowed = ALGORITHMS
         .iter()
         .any(|(_, allowed)| *allowed == parsed.algorithm);
+
     let mut keys = known
         .keys
         .candidates(parsed.key_id.as_deref(), parsed.algorithm);
@@ -82,10 +86,12 @@ pub(super) fn authenticate(
     {
         return Err(wrong());
     }
+
     // From here on the client is proven, so it may learn what is wrong.
     let now = unix_seconds(service.world.wall_time());
     let expires = check_times(&parsed.claims, now)?;
     let issuer = issuer(config, &request.address);
+
     // Libraries name the issuer, the address of the tokens, or the one that they call.
     let pages = [
         String::new(),
@@ -99,16 +105,19 @@ pub(super) fn authenticate(
             .strip_prefix(issuer)
             .is_some_and(|path| pages.iter().any(|page| page == path))
     };
+
     let is_meant = match parsed.claims.get("aud") {
         Some(Value::String(audience)) => is_here(audience),
         Some(Value::Array(audiences)) => audiences.iter().filter_map(Value::as_str).any(is_here),
         _ => false,
     };
+
     if !is_meant {
         return Err(OAuthError::invalid_client(format!(
             "`aud` of the assertion is not `{issuer}`"
         )));
     }
+
     let id = service
         .records
         .keys
@@ -119,7 +128,9 @@ pub(super) fn authenticate(
             "this assertion was used before: sign a new one for each request",
         ));
     }
+
     request.identified(&client, Credential::Token(client.name.clone()));
+
     Ok(AuthenticatedClient {
         client,
         record,
@@ -138,14 +149,17 @@ fn check_times(claims: &Claims, now: u64) -> Result<u64, OAuthError> {
     if expires + LEEWAY <= now {
         return Err(OAuthError::invalid_client("the assertion has expired"));
     }
+
     if expires > now + LIFETIME_MAX + LEEWAY {
         return Err(OAuthError::invalid_client(
             "the assertion is valid for more than an hour",
         ));
     }
+
     if seconds("nbf").is_some_and(|begin| begin > now + LEEWAY) {
         return Err(OAuthError::invalid_client("the assertion is not valid yet"));
     }
+
     Ok(expires)
 }
 

@@ -43,15 +43,18 @@ pub(super) fn authenticate(
             "a client may use only one authentication method",
         ));
     }
+
     if let Some(assertion) = assertion {
         if form.get("client_assertion_type") != Some(ASSERTION_TYPE) {
             return Err(OAuthError::invalid_request(format!(
                 "`client_assertion_type` is `{ASSERTION_TYPE}`"
             )));
         }
+
         return assertion::authenticate(service, config, request, form.get("client_id"), assertion)
             .map(Some);
     }
+
     let (name, secret) = match (&basic, secret) {
         // Some libraries send the name of a client that has no secret.
         (Some((_, secret)), _) if secret.is_empty() => return Ok(None),
@@ -59,11 +62,13 @@ pub(super) fn authenticate(
         (None, Some(secret)) => (form.require("client_id")?, secret),
         (None, None) => return Ok(None),
     };
+
     if form.get("client_id").is_some_and(|other| other != name) {
         return Err(OAuthError::invalid_request(
             "`client_id` is not the client of `Authorization`",
         ));
     }
+
     authenticate_by_secret(service, request, name, secret).map(Some)
 }
 
@@ -78,6 +83,7 @@ fn authenticate_by_secret(
         service.world.wall_time(),
         request.client_ip,
     );
+
     let guessed = format!("client:{name}");
     let registry = &service.records.keys;
     let named = registry.client_named(name);
@@ -87,16 +93,19 @@ fn authenticate_by_secret(
         }
         why
     };
+
     service
         .logins
         .throttle
         .check(&guessed, from, now)
         .map_err(|wait| refused(OAuthError::throttled(wait)))?;
+
     let is_theirs = |key: &ApiKey| {
         named
             .as_ref()
             .is_some_and(|(_, client)| Arc::ptr_eq(client, &key.client))
     };
+
     let key = match registry.authenticate_client_secret(secret.as_bytes(), wall) {
         Ok(key) if is_theirs(&key) => key,
         // A secret that was replaced is no guess: the program that still has it must not lock out
@@ -109,10 +118,12 @@ fn authenticate_by_secret(
             return Err(refused(OAuthError::wrong_client(request.headers)));
         }
     };
+
     service.logins.throttle.record_success(&guessed, from, now);
     if key.check_access(from, &Method::POST).is_err() {
         return Err(refused(OAuthError::wrong_client(request.headers)));
     }
+
     let (record, client) = named.expect("the secret is its own");
     request.identified(&client, Credential::ApiKey(key.id));
     let terms = &key.terms;
@@ -132,6 +143,7 @@ fn basic_credentials(headers: &HeaderMap) -> Result<Option<(String, String)>, OA
     let Some(value) = values.next() else {
         return Ok(None);
     };
+
     let wrong = || {
         OAuthError::invalid_request("`Authorization` is `Basic` with the client's name and secret")
     };
@@ -139,6 +151,7 @@ fn basic_credentials(headers: &HeaderMap) -> Result<Option<(String, String)>, OA
     if values.next().is_some() || !scheme.eq_ignore_ascii_case(b"basic ") {
         return Err(wrong());
     }
+
     let plain = STANDARD
         .decode(encoded.trim_ascii())
         .ok()

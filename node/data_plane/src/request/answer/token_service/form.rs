@@ -24,6 +24,7 @@ impl Form {
                 "the body is a form, with the content type `application/x-www-form-urlencoded`",
             ));
         }
+
         let body = body.ok_or_else(|| {
             OAuthError::invalid_request(format!("the body is longer than {} KiB", BODY_MAX / 1024))
         })?;
@@ -36,6 +37,7 @@ impl Form {
                 String::from_utf8(unescape(part))
                     .map_err(|_| OAuthError::invalid_request("a parameter is not UTF-8"))
             };
+
             let (name, value) = (text(name)?, text(value)?);
             if parameters.iter().any(|(known, _)| *known == name) {
                 let name: String = name
@@ -47,13 +49,16 @@ impl Form {
                     "the parameter `{name}` occurs more than once"
                 )));
             }
+
             if parameters.len() == PARAMETERS_MAX {
                 return Err(OAuthError::invalid_request(
                     "the form has too many parameters",
                 ));
             }
+
             parameters.push((name, value));
         }
+
         Ok(Self(parameters))
     }
 

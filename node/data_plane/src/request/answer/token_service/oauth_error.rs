@@ -129,15 +129,18 @@ impl OAuthError {
         if let OAuthErrorKind::Method(allowed) = self.kind {
             headers.insert(header::ALLOW, HeaderValue::from_static(allowed));
         }
+
         if self.has_challenge {
             headers.insert(
                 header::WWW_AUTHENTICATE,
                 HeaderValue::from_static("Basic realm=\"shoal\""),
             );
         }
+
         if let Some(wait) = self.retry_after {
             headers.insert(header::RETRY_AFTER, seconds_rounded_up(wait).into());
         }
+
         response
     }
 }

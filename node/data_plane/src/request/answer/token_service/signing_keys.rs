@@ -27,9 +27,11 @@ pub(super) async fn ensure(service: &Arc<TokenService>) -> Result<(), OAuthError
             .is_none_or(|cluster| cluster.is_chosen_for("signing key")),
         KeyDemand::Now => true,
     };
+
     if !is_wanted {
         return Ok(());
     }
+
     let made = offload(&*service.world, {
         let service = service.clone();
         move || make_key(&service, demand)
@@ -37,11 +39,13 @@ pub(super) async fn ensure(service: &Arc<TokenService>) -> Result<(), OAuthError
     let Some(made) = made.await? else {
         return Ok(());
     };
+
     if let Some(cluster) = &service.cluster_node {
         cluster
             .wait_for_replication(made.id, made.stamp(), false, REPLICATION_WAIT)
             .await;
     }
+
     Ok(())
 }
 
@@ -52,9 +56,11 @@ fn make_key(service: &TokenService, demand: KeyDemand) -> Result<Option<Record>,
     if records.keys.signing_key_demand(records.wall()) != demand {
         return Ok(None);
     }
+
     let failed = |why: String| {
         OAuthError::unavailable(format!("this node has no key to sign tokens with: {why}"))
     };
+
     let content = generate_signing_key(&records.keys, records.wall())
         .ok_or_else(|| failed("it has not joined its cluster yet".into()))?;
     let content = serde_json::to_vec(&content).map_err(|error| failed(error.to_string()))?;
@@ -65,6 +71,7 @@ fn make_key(service: &TokenService, demand: KeyDemand) -> Result<Option<Record>,
         groups: vec![(SIGNING_KEY_GROUP, content.into())],
         end: false,
     };
+
     write_and_send(service, edit)
         .map(Some)
         .map_err(|why| failed(why.to_string()))

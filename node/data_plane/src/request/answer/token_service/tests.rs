@@ -35,6 +35,7 @@ fn a_form_that_can_be_read_in_two_ways_is_refused() {
             .map(|_| ())
             .map_err(|error| error.kind)
     };
+
     let refused = Err(OAuthErrorKind::InvalidRequest);
     assert_eq!(kind(FORM, b"scope=a&scope=b"), refused);
     assert_eq!(kind(FORM, b"scope=a&%73cope="), refused, "in any spelling");
@@ -56,6 +57,7 @@ fn a_client_gets_the_scopes_that_it_asks_for_or_all_of_its_own() {
             .map(|scopes| scopes.join(" "))
             .map_err(|error| error.kind)
     };
+
     assert_eq!(granted(None), Ok("read write".into()));
     assert_eq!(granted(Some("write  write")), Ok("write".into()));
     assert_eq!(
@@ -85,6 +87,7 @@ fn errors_have_the_characters_that_the_standard_allows() {
         );
         assert!(response.status().is_client_error() || response.status().is_server_error());
     }
+
     let throttled = OAuthError::throttled(std::time::Duration::from_millis(1_200)).response();
     assert_eq!(
         (

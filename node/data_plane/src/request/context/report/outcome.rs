@@ -34,6 +34,7 @@ impl RequestReport {
         let is_fixed = self
             .route_config()
             .is_some_and(|route| matches!(route.action, RouteAction::Respond(_)));
+
         match (self.error_code, self.rejected_with, attempts.grpc_error()) {
             (Some(code), ..) if self.has_asked_for(code, attempts) => Outcome::Refused,
             (_, Some(own), _) if Outcome::of_status(own.as_u16()) == Outcome::Failed => {
@@ -83,6 +84,7 @@ impl RequestReport {
         else {
             return;
         };
+
         let origin = [
             self.scheme.as_str().as_bytes(),
             b"://",
@@ -125,20 +127,24 @@ impl RequestReport {
             (None, Unrouted::Unmatched) => None,
             (None, Unrouted::Monitoring) => return,
         };
+
         let listener = at
             .metrics
             .outcomes
             .get(subjects, SubjectKind::Listener, || at.name.as_str());
+
         let service = if ended.attempts.is_of_cache {
             None
         } else {
             ended.attempts.service.as_ref()
         };
         let service = service.map(|it| it.counter(subjects));
+
         // A listener has done its part once a request has a route.
         if route.is_some() || outcome == Outcome::Served {
             listener.count_success(|| self.path());
         }
+
         if outcome != Outcome::Served {
             return self.count_unserved(
                 [route.or(Some(listener)), service],
@@ -147,6 +153,7 @@ impl RequestReport {
                 outcome,
             );
         }
+
         // Preflights succeed also while every request after them fails.
         if self.method == Method::OPTIONS
             && self
@@ -155,6 +162,7 @@ impl RequestReport {
         {
             return;
         }
+
         if let Some(route) = route {
             route.count_success(|| self.path());
         }
@@ -178,11 +186,13 @@ impl RequestReport {
             .outcomes
             .is_configuration_new
             .load(Relaxed);
+
         let mut limits = self
             .route
             .iter()
             .flat_map(|live| live.all_limits())
             .filter(|it| Some(&it.limit.name) == self.limit.as_ref());
+
         let is_over_own_limit = !is_new
             && limits.any(|it| {
                 it.limit
@@ -198,6 +208,7 @@ impl RequestReport {
             waited: ended.duration,
             is_over_own_limit,
         };
+
         for counter in counters
             .into_iter()
             .flatten()
@@ -220,6 +231,7 @@ impl RequestReport {
             .as_ref()
             .and_then(|attempt| attempt.upstream.target.short_name())
             .unwrap_or("it");
+
         let status = self.rejected_with.unwrap_or(status).as_u16();
         if let (Some(code), Some(_)) = (self.error_code, self.rejected_with) {
             let of_provider = self
@@ -232,6 +244,7 @@ impl RequestReport {
                 of_provider.or_else(of_limit).unwrap_or_default()
             );
         }
+
         match (
             self.error_code,
             attempts.grpc_error().map(GrpcStatus::name),

@@ -21,6 +21,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
             .requests
             .count(symptom, subject, ended.now, cause)
     };
+
     let route = report.route.as_ref().map(|live| live.route.id.as_str());
     let rules = report.rules.as_deref();
     let endpoint = ended
@@ -28,6 +29,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
         .last
         .as_ref()
         .and_then(|attempt| attempt.upstream.target.short_name());
+
     let status = report
         .rejected_with
         .map_or(outcome.status, |status| status.as_u16());
@@ -40,6 +42,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
             .metrics
             .counter(&SETTING_REFUSALS, &[setting])
             .add(1);
+
         if let Some(text) = hint.text_for_status() {
             count(Symptom::Refusal, setting, &|| {
                 format!(
@@ -51,11 +54,13 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
             });
         }
     }
+
     if let Some(limit) = &report.limit {
         count(Symptom::Limited, limit.as_str(), &|| {
             "over the limit".into()
         });
     }
+
     if let Some(processor) = rules.and_then(|rules| rules.failed_processor()) {
         count(Symptom::ProcessorFailure, processor, &|| {
             rules
@@ -63,6 +68,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
                 .unwrap_or_default()
         });
     }
+
     if let Some(code @ (ErrorCode::LoginUnavailable | ErrorCode::InvalidLoginRequest)) =
         report.error_code
     {
@@ -71,6 +77,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
             .as_ref()
             .and_then(|host| host.to_str().ok())
             .unwrap_or_default();
+
         // Anybody can write an error into the address of the callback, so its text is left to
         // `shoal requests`.
         if rules.is_some_and(|rules| rules.is_login_error_relayed) {
@@ -83,6 +90,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
             } else {
                 Symptom::LoginFailure
             };
+
             count(symptom, host, &|| {
                 rules
                     .and_then(|rules| rules.login.clone())
@@ -99,7 +107,9 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
                 format_duration(Duration::from_millis(time.as_millis() as u64))
             )
         };
+
         count(Symptom::SlowRoute, route, &|| took(outcome.waited));
+
         // The endpoint is not to blame for a caller that uploads slowly.
         let of_endpoint = ended
             .attempts
@@ -107,6 +117,7 @@ pub(super) fn count(report: &RequestReport, ended: &EndedRequest<'_>, outcome: &
             .as_ref()
             .and_then(|attempt| attempt.time_to_head)
             .filter(|time| *time >= ended.settings.requests.slow);
+
         if let (Some(endpoint), Some(service), Some(time), None) = (
             endpoint,
             &ended.attempts.service,

@@ -68,15 +68,18 @@ pub fn prospect(
         own_response::render(template, admitted, parts, request_id)
             .map_err(own_response::rejection)?;
     }
+
     let Some(incoming) = IncomingRequest::of(admitted, parts, request_id) else {
         return Ok(BodyProspect::default());
     };
+
     let shadow = incoming.check_head(&|_| true)?;
     let rules = incoming.rules();
     let content_type = parts.headers.get(header::CONTENT_TYPE).cloned();
     let Some(body) = body else {
         return Ok(BodyProspect { sent: None, shadow });
     };
+
     let (sent, fault) = match if body.is_empty() {
         BodyReading::Whole
     } else {
@@ -97,6 +100,7 @@ pub fn prospect(
             )
         }
     };
+
     Ok(BodyProspect {
         sent: Some(sent),
         shadow: shadow.or(fault.map(|fault| fault.operator_text())),
@@ -135,6 +139,7 @@ pub fn foresee_checks(
         .operation
         .iter()
         .filter(|operation| operation.document.used.mode == LimitMode::Enforce);
+
     for it in operation
         .flat_map(|it| &it.described().parameters)
         .filter(|it| !is_known(it) && !incoming.is_handled_by_route(it))
@@ -152,6 +157,7 @@ pub fn foresee_checks(
             format!("{rule:?}"),
         ));
     }
+
     let of_body = match rules.reading() {
         _ if !has_body => incoming
             .work(rules, Bytes::new(), &MemoryBudget::default(), true)
@@ -171,10 +177,12 @@ pub fn foresee_checks(
             None
         }
     };
+
     foreseen.rejection = incoming
         .check_head(is_known)
         .err()
         .or(of_body.map(Rejection::from));
+
     Some(foreseen)
 }
 
@@ -196,6 +204,7 @@ impl<'a> IncomingRequest<'a> {
         else {
             return None;
         };
+
         Some(Self {
             live,
             template: TemplateContext {
@@ -279,6 +288,7 @@ impl<'a> IncomingRequest<'a> {
             if self.template.checked.head.upgrade.is_some() {
                 return Err(Rejection::UpgradeNotAllowed);
             }
+
             let has_message_in_query =
                 || self.is_protobuf && !route.request.body.is_empty() && self.is_connect_get();
             if transcoding::is_grpc_content(self.headers) || has_message_in_query() {
@@ -288,6 +298,7 @@ impl<'a> IncomingRequest<'a> {
                 .into());
             }
         }
+
         if route
             .operations
             .as_ref()
@@ -296,6 +307,7 @@ impl<'a> IncomingRequest<'a> {
         {
             return Ok(Some(NO_OPERATION.into()));
         }
+
         let is_preflight = self.method == Method::OPTIONS
             && self
                 .headers
@@ -312,9 +324,11 @@ impl<'a> IncomingRequest<'a> {
             }
             Err(allowed) => return Err(Rejection::NoOperation(allowed)),
         };
+
         let Some(operation) = of_service.as_ref().or(route.operation.as_deref()) else {
             return Ok(None);
         };
+
         match (
             self.check_parameters(operation, is_checked),
             operation.document.used.mode,
@@ -346,6 +360,7 @@ impl<'a> IncomingRequest<'a> {
         } else {
             &checked.path.text
         };
+
         let path = operation.document.below_base(path).unwrap_or_default();
         let query = QueryPairs::of(self.query);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -374,9 +389,12 @@ impl<'a> IncomingRequest<'a> {
                         .collect(),
                 ),
             };
+
             parameters::check(parameter, &sent, &mut violations);
         }
+
         violations.truncate(VIOLATIONS_MAX);
+
         if violations.is_empty() {
             Ok(())
         } else {
@@ -391,6 +409,7 @@ impl<'a> IncomingRequest<'a> {
         let request = &self.live.route.request;
         let name = &*parameter.name;
         let mut providers = live.providers.iter().map(|live| &live.provider);
+
         match parameter.place {
             ParameterPlace::Path => false,
             ParameterPlace::Cookie => live
@@ -431,6 +450,7 @@ impl<'a> IncomingRequest<'a> {
         if !self.is_protobuf {
             return None;
         }
+
         let query = self.target.query()?;
         let rules = EditRules {
             is_protobuf: true,
@@ -446,11 +466,13 @@ impl<'a> IncomingRequest<'a> {
                 .iter()
                 .map(|(name, _)| name)
                 .chain(request.query_templates.iter().map(|(name, _)| name));
+
             let names: Vec<_> = name
                 .split(['.', '[', ']'])
                 .filter(|part| !part.is_empty())
                 .map(|part| JsonStep::Name(part.into()))
                 .collect();
+
             // The body may be one field of the message, and a parameter then has that field's name
             // in front.
             let hides = |edits| {
@@ -458,17 +480,20 @@ impl<'a> IncomingRequest<'a> {
                     json_edit::hides(edits, &names[start..], start > 0 && self.has_body(), rules)
                 })
             };
+
             !own.any(|own| **own == name)
                 && request
                     .body
                     .iter()
                     .any(|step| matches!(step, BodyStep::Json(edits) if hides(edits)))
         };
+
         let kept = query
             .split('&')
             .filter(|pair| !is_hidden(pair))
             .collect::<Vec<_>>()
             .join("&");
+
         (kept != query).then(|| {
             PathAndQuery::try_from(format!("{}?{kept}", self.target.path()))
                 .expect("parts of a target are one")
@@ -493,6 +518,7 @@ impl<'a> IncomingRequest<'a> {
         if sets.clone().next().is_none() {
             return Ok(None);
         }
+
         let values = RequestValues {
             template: self.template,
             method: self.method,
@@ -506,6 +532,7 @@ impl<'a> IncomingRequest<'a> {
                 matches!(step, JsonStep::Name(own) if plain(own) == plain(name))
                     || *step == JsonStep::AnyName
             };
+
             let covers = |path: &[JsonStep]| {
                 path.len() <= names.len()
                     && path
@@ -513,6 +540,7 @@ impl<'a> IncomingRequest<'a> {
                         .zip(names)
                         .all(|(step, name)| leads_to(step, name))
             };
+
             let (path, value) = sets.clone().rfind(|(path, _)| covers(&path.0))?;
             let whole: Option<Value> = values
                 .json(value)
@@ -524,6 +552,7 @@ impl<'a> IncomingRequest<'a> {
                     .find(|(own, _)| plain(own) == plain(name))
                     .map(|(_, it)| it.clone())
             };
+
             Some(
                 whole
                     .and_then(|whole| names[path.0.len()..].iter().try_fold(whole, member))
@@ -534,6 +563,7 @@ impl<'a> IncomingRequest<'a> {
                     }),
             )
         };
+
         transcoder.with_fields(self.method, target.unwrap_or(self.target), wanted)
     }
 }

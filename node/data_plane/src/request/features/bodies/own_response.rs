@@ -29,6 +29,7 @@ pub(in crate::request) fn own_response(
             Some(BodyFault::Template(failure.clone()).operator_text().into());
         rejection(failure)
     })?;
+
     let mut response = transform::fixed_response(
         &DirectResponse {
             body: body.into(),
@@ -36,11 +37,13 @@ pub(in crate::request) fn own_response(
         },
         &parts.method,
     );
+
     // Values are escaped only for the declared type.
     response.headers_mut().insert(
         header::X_CONTENT_TYPE_OPTIONS,
         HeaderValue::from_static("nosniff"),
     );
+
     Ok(response)
 }
 
@@ -56,6 +59,7 @@ pub(super) fn render(
         identity,
         ..
     } = admitted;
+
     // Scripts of a page can read the response, so it gets no credential, not even one that an
     // endpoint would get.
     let mut headers = parts.headers.clone();
@@ -66,6 +70,7 @@ pub(super) fn render(
     {
         headers.remove(name);
     }
+
     let usual = [
         header::AUTHORIZATION,
         header::PROXY_AUTHORIZATION,
@@ -78,6 +83,7 @@ pub(super) fn render(
     {
         headers.remove(name);
     }
+
     let context = TemplateContext {
         route: &live.route,
         checked,
@@ -91,6 +97,7 @@ pub(super) fn render(
         status: None,
         masks_secrets: false,
     };
+
     work::render_quickly(
         template,
         Value::from_pairs(

@@ -41,6 +41,7 @@ pub(in crate::request) fn tag_suffix<'a>(
     if !bodies.is_response_personal {
         return Some(suffix.into());
     }
+
     let template = template_context(admitted, context);
     let headers = &HeaderMap::new();
     let values = RequestValues {
@@ -50,6 +51,7 @@ pub(in crate::request) fn tag_suffix<'a>(
         status: None,
         masks_secrets: false,
     };
+
     Some(
         entity_tags::suffix_of(&format!(
             "{suffix}{}",
@@ -67,6 +69,7 @@ pub(in crate::request) async fn change_response(
     let Some(bodies) = &admitted.live_route.bodies else {
         return Ok(());
     };
+
     if let Err(why) = change_body(response, admitted, context).await {
         let (text, rejection) = match why {
             Unchanged::Fault(BodyFault::NoMemory) => {
@@ -78,10 +81,12 @@ pub(in crate::request) async fn change_response(
                 (error.to_string(), error.into())
             }
         };
+
         // The answer to a preflight is its head. Some frameworks put a word into the body.
         let is_preflight = context.method() == Method::OPTIONS;
         let has_failed = response.status().as_u16() >= 300;
         let keeps_status = has_failed || is_preflight;
+
         if !is_preflight {
             report(
                 bodies,
@@ -94,14 +99,17 @@ pub(in crate::request) async fn change_response(
                 context,
             );
         }
+
         if !keeps_status {
             return Err(rejection);
         }
+
         content_head::describe(response.headers_mut(), Some(0), None);
         for name in [header::CONTENT_TYPE, header::ETAG] {
             response.headers_mut().remove(name);
         }
     }
+
     Ok(())
 }
 
@@ -122,9 +130,11 @@ async fn change_body(
         head: ContentHead::of(response.headers()),
         is_checked: false,
     };
+
     if whole_response::is_partial(response) {
         return Err(Unchanged::Fault(BodyFault::Partial));
     }
+
     if original.is_end_stream() {
         if context.method() == Method::HEAD || status == 304 {
             let written = rules.steps().iter().rev().find_map(|step| {
@@ -140,12 +150,15 @@ async fn change_body(
                 if status == 304 { None } else { written },
             );
         }
+
         return Ok(());
     }
+
     let (size_max, refusal) = match rules.reading() {
         BodyReading::Refuse(fault) => (if status >= 300 { DISCARDED_MAX } else { 0 }, Some(fault)),
         BodyReading::Whole | BodyReading::Stream(_) => (rules.size_max(), None),
     };
+
     let memory = &context.connection.environment.bodies.memory;
     let read = match original.as_whole() {
         Some(whole) if whole.len() <= size_max => Ok(whole.clone()),
@@ -153,6 +166,7 @@ async fn change_body(
             .await
             .map(|whole| whole.bytes),
     };
+
     let body = match (read, refusal) {
         (Ok(body), _) if body.is_empty() => return Ok(()),
         (Err(ReadError::Broken(error)), _) => return Err(Unchanged::Broken(error)),
@@ -161,10 +175,12 @@ async fn change_body(
         (Err(ReadError::NoMemory), None) => return Err(Unchanged::Fault(BodyFault::NoMemory)),
         (Ok(body), None) => body,
     };
+
     let is_protobuf = matches!(
         &admitted.action,
         ResolvedAction::Forward(target) if target.to.service.methods.is_some()
     );
+
     let template = template_context(admitted, context);
     let headers = response.headers();
     let values = RequestValues {
@@ -174,6 +190,7 @@ async fn change_body(
         status: Some(status),
         masks_secrets: false,
     };
+
     let work = values.work(rules, body.clone(), is_protobuf, memory);
     let worked = run(work, context).await.map_err(Unchanged::Fault)?;
     let body = worked.body.unwrap_or(body);
@@ -183,5 +200,6 @@ async fn change_body(
         worked.content_type,
     );
     *response.body_mut() = ResponseBody::whole(body);
+
     Ok(())
 }

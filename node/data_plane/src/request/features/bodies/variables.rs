@@ -48,6 +48,7 @@ impl RequestValues<'_> {
                 ),
             }
         }
+
         BodyWork {
             rules,
             body,
@@ -83,6 +84,7 @@ impl RequestValues<'_> {
                 })))
             }
         };
+
         steps.iter().map(|step| of_step(step).to_string()).collect()
     }
 
@@ -139,6 +141,7 @@ impl RequestValues<'_> {
             identity,
             ..
         } = self.template;
+
         match name {
             "path" => Some(Value::from_pairs(
                 route

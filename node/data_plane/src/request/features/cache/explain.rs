@@ -60,9 +60,11 @@ pub fn prospect(
             .filter_map(|tag| template.render(tag))
             .collect();
     }
+
     let (Some(route), ResolvedAction::Forward(target)) = (&live.cache, &admitted.action) else {
         return prospect;
     };
+
     prospect.result = Some(CacheResult::Bypass);
     if !super::takes(live, &parts.method) {
         return CacheProspect {
@@ -70,12 +72,14 @@ pub fn prospect(
             ..prospect
         };
     }
+
     prospect.tags = route
         .policy
         .tags
         .iter()
         .filter_map(|tag| template.render(tag))
         .collect();
+
     let mut headers = parts.headers.clone();
     let service = &*target.to.service;
     head_checks::strip_request(&mut headers, &admitted.checked.head);
@@ -85,13 +89,16 @@ pub fn prospect(
         accepted.last().map(|(index, _)| *index),
         keys,
     );
+
     crate::request::transform::keep_listed_headers(&mut headers, live, None);
     for (name, value) in admitted.identity.iter().flat_map(|it| it.header_fields()) {
         headers.append(name, value.clone());
     }
+
     if let Some(credentials) = &service.credentials {
         credentials.replace(&mut headers);
     }
+
     template.edit_headers(&mut headers, &live.route.request.headers);
     let keyed = KeyedRequest {
         admitted,
@@ -106,6 +113,7 @@ pub fn prospect(
         gateway: &arrival.snapshot.gateway,
         request_id: &request_id,
     };
+
     let key = match keyed.key(
         route,
         cache.map_or_else(KeyWriter::without_secret, |cache| {
@@ -121,6 +129,7 @@ pub fn prospect(
             };
         }
     };
+
     (prospect.result, prospect.needs_public) = (Some(CacheResult::Miss), key.needs_public);
     let Some(cache) = cache else { return prospect };
     let found =
@@ -131,6 +140,7 @@ pub fn prospect(
     if let Some(FetchFailure::Unstorable(why)) = cache.fetches.last_failure(found.key, now) {
         prospect.not_stored = why;
     }
+
     if let Some(age) = found.usable.map(|usable| ResponseAge::of(&usable, now)) {
         prospect.ttl = Some(age.ttl());
         prospect.result = Some(match age.reuse(&RequestDirectives::of(&headers)) {
@@ -139,5 +149,6 @@ pub fn prospect(
             Reuse::Validate => CacheResult::Miss,
         });
     }
+
     prospect
 }

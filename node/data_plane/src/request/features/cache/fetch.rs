@@ -155,8 +155,10 @@ impl Fetch {
                 return attempts.end(self.now(), false, None);
             }
         };
+
         attempts.is_of_cache = true;
         self.count_for_service(answer.as_ref().map(Response::status));
+
         let mut caller = WaitingCaller {
             reply: Some(reply),
             attempts,
@@ -165,6 +167,7 @@ impl Fetch {
             Ok(response) => response.into_parts(),
             Err(rejection) => return self.fail(rejection, &mut caller),
         };
+
         let received = self.now();
         let timing = Timing { began, received };
         self.prepare_head(&mut head.headers);
@@ -174,6 +177,7 @@ impl Fetch {
         {
             return self.refresh(&stale, &head.headers, timing, &mut caller);
         }
+
         let mut memory = self.environment.cache.store.reserve();
         let judged = self
             .judge(head.status, &head.headers, timing)
@@ -188,6 +192,7 @@ impl Fetch {
                         .map(|()| storable)
                 }
             });
+
         match judged {
             Ok(storable) => {
                 self.read_body(head, body, storable, timing, memory, &mut caller)
@@ -212,6 +217,7 @@ impl Fetch {
         if !self.keeps_conditions {
             Conditions::remove_from(&mut headers);
         }
+
         for (validator, condition) in [
             (header::ETAG, header::IF_NONE_MATCH),
             (header::LAST_MODIFIED, header::IF_MODIFIED_SINCE),
@@ -224,6 +230,7 @@ impl Fetch {
                 headers.insert(condition, value.clone());
             }
         }
+
         let (path, raw_query) = (self.path.clone(), self.raw_query.clone());
         let request = OwnRequest {
             method: Method::GET,
@@ -238,6 +245,7 @@ impl Fetch {
             destination: &self.to,
             affinity: self.affinity,
         };
+
         let trace = self.trace.as_ref();
         let interims = self.interims.as_ref();
         let context = ForwardContext {
@@ -256,6 +264,7 @@ impl Fetch {
             .to
             .service
             .counter(&self.environment.telemetry.outcomes);
+
         let status = answer.unwrap_or_else(Rejection::status).as_u16();
         let text = || {
             answer.map_or_else(
@@ -263,6 +272,7 @@ impl Fetch {
                 |_| format!("it answers the cache with {status}"),
             )
         };
+
         match Outcome::of_status(status) {
             Outcome::Served => counter.count_success(|| self.path.path()),
             other => counter.count(Reason {
@@ -284,6 +294,7 @@ impl Fetch {
         {
             headers.remove(header::SET_COOKIE);
         }
+
         let date = || {
             HeaderValue::try_from(httpdate::fmt_http_date(self.environment.world.wall_time()))
                 .expect("a date is a value")
@@ -303,6 +314,7 @@ impl Fetch {
         if self.keeps_stale && is_error(status) {
             return Err(NotStored::Status);
         }
+
         // Some endpoints answer a range with 200.
         if self.keeps_conditions
             && headers.contains_key(header::CONTENT_RANGE)
@@ -310,6 +322,7 @@ impl Fetch {
         {
             return Err(NotStored::Partial);
         }
+
         let delay = timing.received - timing.began;
         let wall = self.environment.world.wall_time();
         let terms = StoringTerms {
@@ -319,6 +332,7 @@ impl Fetch {
             wall,
         };
         let freshness = storing::judge(status, headers, &terms)?;
+
         if headers
             .iter()
             .map(|(name, value)| name.as_str().len() + value.len())
@@ -327,6 +341,7 @@ impl Fetch {
         {
             return Err(NotStored::TooLarge);
         }
+
         Ok(Storable {
             freshness,
             vary: vary::names(headers).ok_or(NotStored::Vary)?,
@@ -367,6 +382,7 @@ impl Fetch {
             Err(why) => {
                 self.stale = Some(stale.clone());
                 self.end_unstored(why, stale.status);
+
                 let for_caller = Storable {
                     freshness: Freshness::default(),
                     vary: Vec::new(),
@@ -384,6 +400,7 @@ impl Fetch {
                 )
             }
         };
+
         caller.end_attempt(self.now(), false);
         caller.send(Ok(Fetched::Whole {
             response,
@@ -417,6 +434,7 @@ impl Fetch {
                     let begun = cache.store.lent.lend(&whole);
                     coming.push(&begun);
                     relay = Some(caller.begin_relay(&head, begun, length, None));
+
                     let response = self.new_response(
                         head.status,
                         &head.headers,
@@ -435,16 +453,19 @@ impl Fetch {
                     continue;
                 }
             };
+
             match frame.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(data))) => {
                     if let Err(why) = self.make_room(&mut memory, (whole.len() + data.len()) as u64)
                     {
                         break (why, Frame::data(data));
                     }
+
                     whole.extend_from_slice(&data);
                     let (Some(relay), Some(offer)) = (&relay, &offer) else {
                         continue;
                     };
+
                     // Copied, because a slice would keep the buffer of the connection alive.
                     let data = cache.store.lent.lend(&data);
                     coming.push(&data);
@@ -461,6 +482,7 @@ impl Fetch {
                     let Some(relay) = relay else {
                         return self.fail(error.into(), caller);
                     };
+
                     caller.end_attempt(self.now(), true);
                     self.end(Err(FetchFailure::Error));
                     return relay.end(RelayedFrame::Error(error));
@@ -479,15 +501,18 @@ impl Fetch {
                         storable,
                         timing,
                     ));
+
                     caller.end_attempt(self.now(), head.status.is_server_error());
                     caller.send(Ok(Fetched::Whole {
                         response,
                         is_revalidated: false,
                         not_stored,
                     }));
+
                     for reader in coming.take_readers().iter() {
                         let _ = reader.send(BodyPiece::End);
                     }
+
                     if let Some(relay) = &relay {
                         let _ = relay.send(BodyPiece::End);
                     }
@@ -495,6 +520,7 @@ impl Fetch {
                 }
             }
         };
+
         let mut readers = coming.take_readers();
         self.end_unstored(why, head.status);
         let relay = relay.unwrap_or_else(|| {
@@ -503,6 +529,7 @@ impl Fetch {
         if readers.is_empty() {
             return relay.end(RelayedFrame::Rest(last, body));
         }
+
         drop((whole, memory));
         readers.push(Box::new(relay));
         relay::pass_on(last, body, readers).await;
@@ -521,6 +548,7 @@ impl Fetch {
             vary,
             tags,
         } = storable;
+
         Arc::new(StoredResponse {
             key: self.url_key,
             variant: vary::variant(
@@ -549,21 +577,25 @@ impl Fetch {
                 coming: None,
             });
         }
+
         if !is_stored {
             self.count(NotStored::Purged);
             (self.lead, self.lease) = (None, None);
             return (response, Some(NotStored::Purged));
         }
+
         self.end(if response.freshness.is_never_fresh() {
             Err(FetchFailure::Unstorable(None))
         } else {
             Ok(response.clone())
         });
+
         (response, None)
     }
 
     fn end_unstored(&mut self, why: NotStored, status: StatusCode) {
         self.count(why);
+
         match why {
             // These say nothing of the next response.
             NotStored::Partial | NotStored::RequestNoStore => {
@@ -593,6 +625,7 @@ impl Fetch {
             Rejection::FirstByteTimeout => self.end(Err(FetchFailure::TimedOut)),
             _ => self.end(Err(FetchFailure::Error)),
         }
+
         caller.end_attempt(self.now(), true);
         caller.send(Err(rejection));
     }
@@ -605,6 +638,7 @@ impl Fetch {
             result.as_ref().err().copied(),
             self.environment.world.now(),
         );
+
         if let Some(lease) = self.lease.take() {
             tokio::spawn(lease.end(result));
         }
@@ -654,6 +688,7 @@ impl WaitingCaller {
         if !begun.is_empty() {
             relay.send(BodyPiece::Data(begun));
         }
+
         self.send(Ok(Fetched::Streamed(
             Response::from_parts(head.clone(), body),
             not_stored,

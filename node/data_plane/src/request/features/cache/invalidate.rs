@@ -52,6 +52,7 @@ impl Write {
         let checked = &admitted.checked;
         let template = template_context(admitted, context.request_id());
         let route = &admitted.live_route.route;
+
         // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it
         // writes.
         let is_forwarded =
@@ -80,12 +81,14 @@ impl Write {
         if !is_write(context.method(), route) {
             return route.read_only_post.then(|| HeaderValue::from_static("-"));
         }
+
         let write = (route.request.path.is_some() || !route.purge.is_empty())
             .then(|| Self::of_request(admitted, context))?;
         let mut text = write.path?;
         for tag in write.named.iter() {
             let _ = write!(text, " {:x}", tag.0);
         }
+
         text.try_into().ok()
     }
 
@@ -104,11 +107,13 @@ impl Write {
                 .filter(|path| path.starts_with('/') && is_write(&message.method, route))?,
         )
         .ok()?;
+
         let host = message
             .headers
             .get(header::HOST)
             .and_then(tags::host_of)
             .unwrap_or_default();
+
         Some(Self {
             route: route.clone(),
             public_host: message
@@ -141,6 +146,7 @@ impl Write {
             .iter()
             .flat_map(|tag| documents.iter().map(|document| tag.within(None, *document)))
             .collect();
+
         let mut paths = Vec::from_iter(self.path.clone());
         if let (Some(own), Some((headers, links))) = (&self.path, headers) {
             paths.extend(
@@ -154,6 +160,7 @@ impl Write {
                         })
                     }),
             );
+
             let within = |tag: Tag| {
                 documents
                     .iter()
@@ -161,6 +168,7 @@ impl Write {
             };
             purged.extend(tags::invalidated_by(headers).flat_map(within));
         }
+
         // Most writes concern no route with a cache, and no other node has to hear of them.
         let table = snapshot.routing_table();
         let is_unknown = cache.is_elsewhere_too(snapshot.cached_routes);
@@ -172,11 +180,13 @@ impl Write {
                 || table.any_for_path(&self.host, path, |it| {
                     it.has_cache() && it.matcher.ignores_case
                 });
+
             for host in [&self.host, &self.public_host] {
                 purged.push(Tag::path(host, path));
                 purged.extend(ignores_case.then(|| Tag::path(host, &lower_case(path))));
             }
         }
+
         purged.sort_unstable();
         purged.dedup();
         if !purged.is_empty() {
@@ -204,6 +214,7 @@ fn located_path(reference: &str, host: &str, own: &str) -> Option<String> {
             .then(|| path.to_string())?,
         None => format!("{}/{reference}", own.rsplit_once('/')?.0),
     };
+
     Some(
         request_target::normalise(&path)
             .ok()?

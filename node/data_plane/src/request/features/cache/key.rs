@@ -100,6 +100,7 @@ impl KeyedRequest<'_> {
         {
             return Err(NotStored::Request);
         }
+
         if self
             .gateway
             .cache
@@ -108,12 +109,14 @@ impl KeyedRequest<'_> {
         {
             return Err(NotStored::CutOff);
         }
+
         writer
             .add(route.settings_for(self.service).to_le_bytes())
             .add(checked.origin.scheme.as_str());
         writer
             .add_optional(checked.head.authority.as_ref())
             .add_optional(checked.origin.host.as_ref());
+
         // A transparent route sends the host as the caller has spelled it.
         if self.admitted.live_route.route.transparent {
             writer.add_optional(
@@ -122,14 +125,17 @@ impl KeyedRequest<'_> {
                     .filter(|host| Some(*host) != checked.head.authority.as_ref()),
             );
         }
+
         // The caller's path as well, because purges name it.
         writer
             .add_optional(Some(&*checked.path.text).filter(|own| *own != self.path.path()))
             .add(self.path.as_str())
             .add_optional(self.raw_query);
+
         if !write_caller(self.admitted, self.accepted, &route.policy.per, &mut writer) {
             return Err(NotStored::UnknownCaller);
         }
+
         self.write_additions(&mut writer);
         let needs_public = self.write_headers(&route.policy, &mut writer)?;
         Ok(FetchKey {
@@ -161,12 +167,14 @@ impl KeyedRequest<'_> {
                 }
             }
         }
+
         // The identity is among the headers only if the route edits them.
         let varies = |name: &HeaderName| {
             live.cache
                 .as_ref()
                 .is_some_and(|cache| cache.policy.vary.contains(name))
         };
+
         for (name, value) in self
             .admitted
             .identity
@@ -176,6 +184,7 @@ impl KeyedRequest<'_> {
         {
             writer.add(name).add(value);
         }
+
         for name in self.service_headers.iter().flat_map(|names| &names.0) {
             writer.add(name).add_list(self.headers.get_all(name));
         }
@@ -191,6 +200,7 @@ impl KeyedRequest<'_> {
         for name in policy.vary.iter() {
             writer.add_list(self.headers.get_all(name));
         }
+
         let mut needs_public = false;
         for (name, value) in self.headers {
             match role(name, &self.gateway.telemetry.access_log.redact) {
@@ -211,6 +221,7 @@ impl KeyedRequest<'_> {
                 },
             }
         }
+
         Ok(needs_public)
     }
 
@@ -250,16 +261,19 @@ pub(in crate::request) fn write_caller(
     let (live, Some(identity)) = (admitted.live_route, admitted.identity.as_deref()) else {
         return false;
     };
+
     let provider_of = |index: &u32| {
         live.providers
             .iter()
             .find(|provider| provider.index == *index)
     };
+
     let accepted = || {
         accepted
             .iter()
             .filter_map(|(index, identity)| Some((&**provider_of(index)?, &**identity)))
     };
+
     // The same name may be another caller at another provider, or in another tenant of an issuer.
     for (provider, own) in accepted() {
         writer.add(provider.provider.name.as_str());
@@ -267,6 +281,7 @@ pub(in crate::request) fn write_caller(
             writer.add_optional(own.claims.text(claim).as_deref());
         }
     }
+
     match per {
         CacheSharing::Caller => {
             for (_, own) in accepted() {
@@ -275,13 +290,16 @@ pub(in crate::request) fn write_caller(
                     .add(own.credential.id())
                     .add_optional(own.claims.text("sub").as_deref());
             }
+
             for words in [&identity.scopes, &identity.roles].iter() {
                 writer.add_list(words.iter().map(|word| &**word));
             }
+
             let is_enforced = live
                 .providers
                 .iter()
                 .all(|provider| provider.provider.mode == LimitMode::Enforce);
+
             // A service that only decides need not name the caller. What it tells the endpoint is
             // in the key.
             let named = |(provider, own)| names_caller(provider, own);
@@ -301,6 +319,7 @@ pub(in crate::request) fn write_caller(
                 return false;
             };
             writer.add(&*text);
+
             // The text does not show whether a comma is within an entry of a list or between two.
             if text.contains(',') {
                 writer.add_optional(identity.claims.get(name).map(ToString::to_string));
@@ -339,9 +358,11 @@ pub(super) fn request_tags(
         .iter()
         .filter_map(|tag| template.render(tag))
         .map(Tag::named);
+
     let host = public_host(checked);
     let path = checked.path.match_text();
     let named = named.flat_map(|tag| tag.forms(&host, admitted.live_route.route.place.document()));
+
     // A purge of the path in lower case then reaches all spellings.
     let lower = admitted
         .live_route
@@ -350,6 +371,7 @@ pub(super) fn request_tags(
         .ignores_case
         .then(|| config::lower_case(path))
         .filter(|lower| lower != path);
+
     // A purge names a path with single slashes.
     let merged = path
         .contains("//")
@@ -363,6 +385,7 @@ pub(super) fn request_tags(
         .chain(lower.as_deref())
         .chain(merged.as_deref())
         .flat_map(|path| Tag::of_request(hosts.into_iter().flatten(), path, query));
+
     route
         .tags
         .iter()
@@ -392,6 +415,7 @@ fn is_keyed(part: &ValueTemplatePart) -> bool {
         Cache, Client, ClientIp, ClientRef, Host, Key, Path, Plan, Port, RequestId, RequestUri,
         Route, Scheme,
     };
+
     match part {
         ValueTemplatePart::Capture(_)
         | ValueTemplatePart::Claim(_)
@@ -491,6 +515,7 @@ fn forwarded_targets(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
                 .is_some_and(|it| it.eq_ignore_ascii_case(name))
         })
     };
+
     value
         .as_bytes()
         .split(|byte| matches!(byte, b',' | b';'))
@@ -522,6 +547,7 @@ mod tests {
                 &[HeaderName::from_static("x-pass")],
             )
         };
+
         for name in [
             "authorization",
             "cookie",
@@ -536,9 +562,11 @@ mod tests {
         ] {
             assert_eq!(role_of(name), HeaderRole::Credential, "{name}");
         }
+
         for name in ["accept-language", "traceparent", "x-request-id", "referer"] {
             assert_eq!(role_of(name), HeaderRole::Ordinary, "{name}");
         }
+
         // Browsers send it with every navigation.
         assert_eq!(role_of("sec-fetch-user"), HeaderRole::Ordinary);
     }

@@ -56,6 +56,7 @@ impl<'a> Lookup<'a> {
                 store.peek(key.key)
             }
         };
+
         let mut item = get(key);
         if let Some(Item::Varies(names)) = &item {
             let headers = if names.iter().any(is_added) {
@@ -66,6 +67,7 @@ impl<'a> Lookup<'a> {
             key.key = vary::variant(self.cache.secret.load().writer(), key.key, names, &headers);
             item = get(key);
         }
+
         let usable = match item {
             Some(Item::Response(response))
                 if response.began >= self.route.since
@@ -75,6 +77,7 @@ impl<'a> Lookup<'a> {
             }
             _ => None,
         };
+
         Found { key, usable }
     }
 }

@@ -108,6 +108,7 @@ impl<'a> Miss<'a> {
         let mut source = CacheResult::Hit;
         let mut awaited = None;
         let mut round = 0;
+
         loop {
             let found = self.find();
             let now = self.now();
@@ -115,6 +116,7 @@ impl<'a> Miss<'a> {
             if let Some(answer) = self.without_waiting(&found, source, failure) {
                 return answer;
             }
+
             round += 1;
             if round > ROUNDS_MAX
                 || now >= until
@@ -123,6 +125,7 @@ impl<'a> Miss<'a> {
             {
                 return self.fetch(found, None, None).await;
             }
+
             // A request waits for one fetch. That of a URL may only have told it which variant it
             // needs.
             let newer_than = self.newer_than(&found);
@@ -138,6 +141,7 @@ impl<'a> Miss<'a> {
                     }
                 }
             };
+
             // Another fetch may have ended between the lookup and the join.
             if self.has_changed(&found) {
                 continue;
@@ -145,11 +149,13 @@ impl<'a> Miss<'a> {
             if has_waited {
                 return self.fetch(found, Some(lead), None).await;
             }
+
             let question = self.question(found.key, newer_than, until - now);
             let answer = timeout(REGION_AWAITED_FOR, self.environment.ask_region(question))
                 .await
                 .unwrap_or(TierAnswer::Nothing);
             lead.begin_fetch(self.now());
+
             match answer {
                 TierAnswer::Found(item) => {
                     if matches!(item, SharedItem::Response(_)) {
@@ -207,8 +213,10 @@ impl<'a> Miss<'a> {
                         fetch.run(Arc::clone(&self.context.snapshot), oneshot::channel().0),
                     );
                 }
+
                 continue;
             };
+
             if let Some(offer) = progress
                 .offer
                 .filter(|offer| self.is_own_variant(offer, found.key))
@@ -219,6 +227,7 @@ impl<'a> Miss<'a> {
                     None => {}
                 }
             }
+
             match progress.failure {
                 _ if !progress.is_ended => {}
                 // A second wait as long as the first would be of no use to any caller.
@@ -228,6 +237,7 @@ impl<'a> Miss<'a> {
                 _ => return None,
             }
         }
+
         None
     }
 
@@ -246,6 +256,7 @@ impl<'a> Miss<'a> {
             response: response.clone(),
             softly_purged: None,
         };
+
         let others: Vec<Tag> = response
             .tags
             .iter()
@@ -257,15 +268,18 @@ impl<'a> Miss<'a> {
         {
             return None;
         }
+
         let Some(coming) = coming else {
             return Some(self.respond(&usable, CacheResult::Collapsed, None));
         };
+
         let age = ResponseAge::of(&usable, self.now());
         let response = respond::from_coming(response, age.age, coming)?;
         self.context.report.cache = Some(CacheOutcome {
             ttl: Some(age.ttl()),
             ..CacheOutcome::of(CacheResult::Collapsed)
         });
+
         Some(Ok(Some(respond::from_streamed(
             response,
             Some(&self.conditions),
@@ -294,6 +308,7 @@ impl<'a> Miss<'a> {
                 }
             }
         }
+
         self.asked
             .only_if_cached
             .then_some(Err(Rejection::NotCached))
@@ -305,6 +320,7 @@ impl<'a> Miss<'a> {
         let wants_own = self.asked.no_cache
             || self.asked.no_store
             || self.asked.max_age.is_some_and(|max| max.is_zero());
+
         // The whole of an unknown response may be far larger than the part.
         let wants_part = self.conditions.has_range() && found.usable.is_none();
         let is_never_fresh = found
@@ -326,11 +342,13 @@ impl<'a> Miss<'a> {
             forward: reason,
             ..CacheOutcome::of(CacheResult::Miss)
         });
+
         if let Err(refusal) =
             overload::check_before_fetch(self.forward, self.admitted, self.context)
         {
             return self.stale_or(stale, refusal);
         }
+
         if self.forward.request.method == Method::HEAD && stale.is_none() {
             self.note_not_stored(Some(NotStored::Method));
             self.route
@@ -338,6 +356,7 @@ impl<'a> Miss<'a> {
                 .count_not_stored(NotStored::Method as usize, NotStored::Method.as_str());
             return Ok(None);
         }
+
         let is_unstorable = matches!(
             self.environment
                 .cache
@@ -345,6 +364,7 @@ impl<'a> Miss<'a> {
                 .last_failure(found.key, self.now()),
             Some(FetchFailure::Unstorable(_))
         );
+
         let keeps_conditions = stale.is_none()
             && (is_unstorable || self.asked.no_store || self.conditions.has_range());
         let mut fetch = self.new_fetch(&found, keeps_conditions);
@@ -354,6 +374,7 @@ impl<'a> Miss<'a> {
             self.context.started(),
             self.context.interims.clone(),
         );
+
         let (reply, replied) = oneshot::channel();
         tokio::spawn(fetch.run(Arc::clone(&self.context.snapshot), reply));
         let FetchReply {
@@ -362,6 +383,7 @@ impl<'a> Miss<'a> {
         } = replied.await.map_err(|_| Rejection::BadGateway)?;
         attempts.slots = std::mem::take(&mut self.context.attempts.slots);
         self.context.attempts = attempts;
+
         match fetched {
             Ok(Fetched::Whole {
                 response,
@@ -373,6 +395,7 @@ impl<'a> Miss<'a> {
                 } else {
                     CacheResult::Miss
                 };
+
                 let answer = self.respond(
                     &Usable {
                         response,
@@ -381,6 +404,7 @@ impl<'a> Miss<'a> {
                     result,
                     reason,
                 );
+
                 self.note_not_stored(not_stored);
                 answer
             }
@@ -396,6 +420,7 @@ impl<'a> Miss<'a> {
                 if !is_unstorable && self.is_part_of_storable(&response) {
                     self.fetch_in_background(&found);
                 }
+
                 Ok(Some(respond::from_streamed(
                     response,
                     (!keeps_conditions).then_some(&self.conditions),
@@ -420,15 +445,18 @@ impl<'a> Miss<'a> {
         else {
             return;
         };
+
         if self.asked.no_store
             || self.has_changed(found)
             || overload::check_before_fetch(self.forward, self.admitted, self.context).is_err()
         {
             return;
         }
+
         let mut fetch = self.new_fetch(found, false);
         let question = self.question(found.key, newer_than, self.fetch_time());
         fetch.lead = Some(lead);
+
         let snapshot = Arc::clone(&self.context.snapshot);
         tokio::spawn(async move {
             match fetch.environment.ask_region(question).await {
@@ -441,6 +469,7 @@ impl<'a> Miss<'a> {
                 TierAnswer::Fetch(lease) => fetch.lease = Some(lease),
                 TierAnswer::Nothing | TierAnswer::Failed | TierAnswer::Unstorable => {}
             }
+
             fetch.started = fetch.environment.world.now();
             fetch.run(snapshot, oneshot::channel().0).await;
         });
@@ -450,6 +479,7 @@ impl<'a> Miss<'a> {
         let ResolvedAction::Forward(target) = &self.admitted.action else {
             unreachable!("a route with a cache forwards")
         };
+
         let stale = found.usable.as_ref();
         Fetch {
             environment: self.environment.clone(),
@@ -493,6 +523,7 @@ impl<'a> Miss<'a> {
             delay: Duration::ZERO,
             wall,
         };
+
         response.status() == StatusCode::PARTIAL_CONTENT
             && self.conditions.has_range()
             && conditions::whole_length(response.headers())
@@ -534,6 +565,7 @@ impl<'a> Miss<'a> {
             forward,
             ttl: Some(age.ttl()),
         });
+
         respond::from_stored(
             &usable.response,
             age.age,
@@ -576,6 +608,7 @@ impl<'a> Miss<'a> {
                 .as_ref()
                 .map(|usable| Arc::as_ptr(&usable.response))
         };
+
         now.key != before.key || response(&now) != response(before)
     }
 
@@ -638,6 +671,7 @@ pub(super) fn sent_headers(
             headers.insert(header::HOST, host.clone());
         }
     }
+
     for (name, value) in forward
         .request
         .identity
@@ -646,5 +680,6 @@ pub(super) fn sent_headers(
     {
         headers.append(name, value.clone());
     }
+
     headers
 }

@@ -70,6 +70,7 @@ pub(in crate::request) fn body_with_trailers(
     if !bytes.is_empty() {
         relay.send(BodyPiece::Data(bytes));
     }
+
     relay.end(RelayedFrame::Rest(
         Frame::trailers(trailers),
         ResponseBody::whole(Bytes::new()),
@@ -97,14 +98,17 @@ pub(super) async fn pass_on(
             Some(data) => BodyPiece::Data(data.clone()),
             None => BodyPiece::Trailers(frame.trailers_ref().cloned().unwrap_or_default()),
         };
+
         readers.retain(|reader| {
             let (mark, reached) = oneshot::channel();
             marks.push(reached);
             reader.send(BodyPiece::Mark(mark)) && reader.send(piece())
         });
+
         for reached in marks {
             let _ = reached.await;
         }
+
         frame = match body.frame().await {
             Some(Ok(next)) => next,
             Some(Err(_)) => return,
@@ -144,6 +148,7 @@ impl RelayedBody {
                 None => Some(Err(ResponseError::Broken("its fetch has ended".into()))),
             },
         };
+
         match &frame {
             Some(Ok(frame)) => {
                 self.left = self
@@ -153,6 +158,7 @@ impl RelayedBody {
             Some(Err(_)) => {}
             None => self.is_ended = true,
         }
+
         Poll::Ready(frame)
     }
 

@@ -36,6 +36,7 @@ pub(super) fn from_stored(
     let whole = &*stored.body.bytes;
     let is_head = *method == Method::HEAD;
     headers.append(header::AGE, age.as_secs().into());
+
     let (status, body) =
         match conditions.select(stored.status, &headers, (!is_head).then_some(whole.len())) {
             Selection::NotModified => return Ok(not_modified(headers)),
@@ -51,21 +52,25 @@ pub(super) fn from_stored(
                 (StatusCode::PARTIAL_CONTENT, whole.slice(part))
             }
         };
+
     if status != StatusCode::NO_CONTENT {
         headers.append(header::CONTENT_LENGTH, body.len().into());
     }
+
     let mut response = Response::new(ResponseBody::whole(if is_head {
         Bytes::new()
     } else {
         body
     }));
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
+
     if live.route.compress && status == stored.status {
         response.extensions_mut().insert(StoredBodyId {
             id: stored.body.id,
             route: stored.tags[0],
         });
     }
+
     Ok(response)
 }
 
@@ -87,6 +92,7 @@ pub(super) fn from_coming(
             .length
             .map(|length| (header::CONTENT_LENGTH, length.into())),
     );
+
     Some(response)
 }
 
@@ -103,6 +109,7 @@ pub(super) fn from_streamed(
     }) {
         return not_modified(response.into_parts().0.headers);
     }
+
     if *method == Method::HEAD {
         response.map(|_| ResponseBody::whole(Bytes::new()))
     } else {
@@ -118,6 +125,7 @@ pub(in crate::request) fn not_modified(mut headers: HeaderMap) -> Response<Respo
     ] {
         headers.remove(name);
     }
+
     let mut response = Response::new(ResponseBody::whole(Bytes::new()));
     (*response.status_mut(), *response.headers_mut()) = (StatusCode::NOT_MODIFIED, headers);
     response
@@ -138,6 +146,7 @@ fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
             text.extend_from_slice(part.as_bytes());
         }
     };
+
     match (outcome.result, outcome.forward) {
         (CacheResult::Bypass, _) => add(&["shoal; fwd=bypass"]),
         (CacheResult::Collapsed, _) => add(&["shoal; fwd=miss; collapsed"]),
@@ -147,19 +156,23 @@ fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
             reason.unwrap_or(ForwardReason::UriMiss).as_str(),
         ]),
     }
+
     if outcome.result == CacheResult::Revalidated {
         add(&["; fwd-status=304"]);
     }
+
     if matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated)
         && outcome.not_stored.is_none()
     {
         add(&["; stored"]);
     }
+
     if let Some(ttl) = outcome.ttl
         && outcome.not_stored.is_none()
     {
         add(&["; ttl=", itoa::Buffer::new().format(ttl)]);
     }
+
     match (outcome.not_stored, outcome.result) {
         (Some(why), _) => add(&["; detail=", why.as_str()]),
         (None, result @ (CacheResult::Region | CacheResult::Stale)) => {
@@ -167,5 +180,6 @@ fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
         }
         (None, _) => {}
     }
+
     HeaderValue::from_bytes(&text).expect("these words are a value")
 }

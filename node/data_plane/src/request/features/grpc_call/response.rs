@@ -45,6 +45,7 @@ pub(in crate::request) async fn finish(
     let PreparedAction::Forward(forward) = action else {
         return Ok(());
     };
+
     let answer = std::mem::replace(response, Response::new(ResponseBody::whole(Bytes::new())));
     *response = match forward.call.take() {
         Some(call) => cost::watch_translated(
@@ -53,6 +54,7 @@ pub(in crate::request) async fn finish(
         ),
         None => watch_upload(answer, CallContext::of(context)),
     };
+
     Ok(())
 }
 
@@ -68,6 +70,7 @@ impl PendingCall {
             // Something before the service has answered, and has not done so by gRPC.
             return Ok(response);
         }
+
         let upload = CallUpload::of(context);
         match self {
             Self::Json(call) => call.finish(Answer::new(response, upload)).await,
@@ -94,9 +97,11 @@ fn watch_upload(
         response.headers().contains_key(STATUS)
             || response.headers().contains_key(header::CONTENT_LENGTH)
     };
+
     if kind.is_none_or(|rest| rest.starts_with(b"-")) || has_fixed_end() {
         return response;
     }
+
     response.map(|body| {
         body.translated(TranslatedBody::new(
             Answers::Grpc,
@@ -115,10 +120,12 @@ fn finish_web(
         .headers_mut()
         .insert(header::CONTENT_TYPE, form.content_type());
     response.headers_mut().remove(header::CONTENT_LENGTH);
+
     // A call without any message has its status in the head, where pages can read it.
     if response.headers().contains_key(STATUS) {
         return response;
     }
+
     response.map(|body| {
         body.translated(TranslatedBody::new(
             Answers::Web(form),
@@ -147,6 +154,7 @@ impl Answer {
             .get("grpc-encoding")
             .and_then(|name| MessageCoding::named(name.as_bytes()));
         remove_all(&mut head.headers, is_about_encoding);
+
         Self {
             early_status: GrpcStatus::take(&mut head.headers),
             head,
@@ -171,6 +179,7 @@ impl Answer {
         if let Some(status) = self.early_status.take() {
             return Ok((status, HeaderMap::new()));
         }
+
         loop {
             match self
                 .next_frame()
@@ -269,19 +278,23 @@ impl JsonCall {
             answer.add_metadata(&metadata, "");
             return Ok(answer.into_whole(self.call.answer(message, &status)?, self.is_head));
         };
+
         let mut answers = self.call.clone().answer_stream(form, answer.coding);
         let (first, status) = match answer.early_status.take() {
             // The type of raw bytes comes with the first of them.
             None if form == StreamForm::Raw => answer.first_part(&mut answers).await?,
             status => (Bytes::new(), status),
         };
+
         if let Some(status) = status.as_ref().filter(|status| !status.is_ok()) {
             return Ok(answer.into_whole(self.call.failure(status), self.is_head));
         }
+
         answer
             .head
             .headers
             .insert(header::CONTENT_TYPE, answers.content_type());
+
         let body = match status {
             _ if self.is_head => ResponseBody::whole(Bytes::new()),
             Some(status) => ResponseBody::whole(answers.finish(Some(status))?),
@@ -291,6 +304,7 @@ impl JsonCall {
                 first,
             )),
         };
+
         Ok(Response::from_parts(answer.head, body))
     }
 }
@@ -302,6 +316,7 @@ async fn finish_connect(
     let mut message = call.single_message(answer.coding);
     let (status, metadata) = answer.collect(&mut message).await?;
     answer.add_metadata(&metadata, "trailer-");
+
     let (content_type, body) = if status.is_ok() {
         (call.form().content_type(), call.answer(message.finish()?)?)
     } else {
@@ -310,6 +325,7 @@ async fn finish_connect(
             error_json(&status),
         )
     };
+
     Ok(answer.into_whole(
         WholeAnswer {
             status: status.http_status(),
@@ -330,6 +346,7 @@ fn finish_connect_stream(call: ConnectCall, answer: Answer) -> Response<Response
     } = answer;
     head.headers
         .insert(header::CONTENT_TYPE, call.form().content_type());
+
     let Some(status) = early_status else {
         let translation = TranslatedBody::new(
             Answers::Connect(call.answer_stream(coding)),
@@ -338,6 +355,7 @@ fn finish_connect_stream(call: ConnectCall, answer: Answer) -> Response<Response
         );
         return Response::from_parts(head, body.translated(translation));
     };
+
     // The head of an answer without messages is its trailers.
     let metadata = head
         .headers
@@ -346,5 +364,6 @@ fn finish_connect_stream(call: ConnectCall, answer: Answer) -> Response<Response
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
     remove_all(&mut head.headers, is_metadata);
+
     Response::from_parts(head, ResponseBody::whole(end_of_stream(&status, &metadata)))
 }

@@ -94,6 +94,7 @@ impl TranslatedBody {
                     .and_then(|frame| frame.into_trailers().ok()),
             ),
         };
+
         translated.map_err(|why| ResponseError::Broken(why.as_str().to_string()))
     }
 
@@ -115,6 +116,7 @@ impl TranslatedBody {
         mut trailers: Option<HeaderMap>,
     ) -> Result<Option<Frame<Bytes>>, BadAnswer> {
         self.is_finished = true;
+
         Ok(data_frame(match &mut self.answers {
             Answers::Json(answers) => {
                 answers.finish(trailers.as_mut().and_then(GrpcStatus::take))?
@@ -138,6 +140,7 @@ impl TranslatedBody {
         if !self.first.is_empty() {
             return data_frame(std::mem::take(&mut self.first));
         }
+
         match self
             .translate(Some(Frame::data(Bytes::new())))
             .or_else(|error| self.break_off(error).map(Some))
@@ -168,9 +171,11 @@ impl TranslatedBody {
             ResponseError::SignedOut => "a logout has ended the session",
             ResponseError::CallerStalled => return Err(error),
         };
+
         if std::mem::replace(&mut self.is_caller_told, true) {
             return Err(error);
         }
+
         let status = match (self.upload.rejection(), &self.answers, &error) {
             (Some(rejection), ..) => Some(rejection.call_status(&self.upload.request_id)),
             (None, Answers::Connect(_) | Answers::Web(_), ResponseError::Deadline) => {
@@ -178,14 +183,17 @@ impl TranslatedBody {
             }
             _ => None,
         };
+
         if let Some(last) = status.and_then(|status| self.answers.last_frame(status)) {
             self.is_finished = true;
             return Ok(last);
         }
+
         let Some(told) = data_frame(self.answers.break_off(why)) else {
             return Err(error);
         };
         self.failed = Some(error);
+
         Ok(told)
     }
 }

@@ -70,6 +70,7 @@ impl LoginCookies {
         // One search costs less than splitting the cookies, and most requests have none of a login.
         static PREFIX: LazyLock<Finder<'static>> =
             LazyLock::new(|| Finder::new(LOGIN_COOKIE_PREFIX));
+
         if headers
             .get_all(header::COOKIE)
             .iter()
@@ -77,6 +78,7 @@ impl LoginCookies {
         {
             return false;
         }
+
         all_cookies(headers).any(|(name, value)| {
             is_own(name) && matches!(value, [b'1'..=b'9', b'.', sealed @ ..] if is_known(sealed))
         })
@@ -147,10 +149,12 @@ impl CookieJar<'_> {
         else {
             return Err(SessionFault::Damaged);
         };
+
         let mut sealed = first.to_vec();
         for number in 1..count - b'0' {
             sealed.extend(self.get(&number.to_string()).ok_or(SessionFault::Damaged)?);
         }
+
         self.login
             .seal("session", self.site.host())
             .open(&sealed)
@@ -178,6 +182,7 @@ impl CookieJar<'_> {
             return;
         };
         self.set_browser(&change(kept), context);
+
         for other in browsers
             .iter()
             .filter(|other| other.label() != kept.label())
@@ -204,6 +209,7 @@ impl CookieJar<'_> {
             let Err(why) = self.seal(&session, context) else {
                 return Ok(session);
             };
+
             if session.id_token.take().is_some() && self.seal(&session, context).is_ok() {
                 context.note_login(
                     "the ID token does not fit into the cookies, so the logout goes without \
@@ -212,8 +218,10 @@ impl CookieJar<'_> {
                 );
                 return Ok(session);
             }
+
             first_error.get_or_insert(why);
         }
+
         Err(first_error.expect("callers offer at least one session"))
     }
 
@@ -227,6 +235,7 @@ impl CookieJar<'_> {
             .seal("session", self.site.host())
             .close(session.id, session)
             .ok_or(SessionCookieError::NoKeyring)?;
+
         // The rest of a head needs room, too. Otherwise every request of this browser would
         // get 431.
         let max = (PARTS_MAX * PART_SIZE)
@@ -236,6 +245,7 @@ impl CookieJar<'_> {
             let largest = session.largest_part();
             return Err(SessionCookieError::TooLarge { size, max, largest });
         }
+
         Ok(sealed)
     }
 
@@ -257,6 +267,7 @@ impl CookieJar<'_> {
                 _ => self.set(&number.to_string(), part, lifetime, edits),
             }
         }
+
         self.remove_parts(count, edits);
         Ok(())
     }
@@ -286,6 +297,7 @@ impl CookieJar<'_> {
         let Ok(mut cookie) = HeaderValue::try_from(cookie) else {
             return;
         };
+
         cookie.set_sensitive(true);
         edits.extend([
             HeaderEdit::Add(header::SET_COOKIE, cookie),

@@ -50,6 +50,7 @@ pub(super) async fn by_user(visit: &LoginVisit, context: &mut RequestContext) ->
             )),
         };
     }
+
     let mut first = None;
     let mut result = Ok(());
     for used in &visit.logins {
@@ -60,15 +61,19 @@ pub(super) async fn by_user(visit: &LoginVisit, context: &mut RequestContext) ->
             Some(session) => end_session(&used.login, session, context).await,
             None => Ok(()),
         };
+
         // The cookie of a further session stays until `done`, which sends the browser to that
         // issuer, too.
         if session.is_none() || first.is_none() || ended.is_err() || !visit.is_navigation {
             jar.remove_session(&mut context.service_edits);
         }
+
         first = first.or(session.map(|session| (used, session)));
         result = result.and(ended);
     }
+
     result?;
+
     match first {
         _ if !visit.is_navigation => Ok(signed_out()),
         Some((used, session)) => to_issuer(visit, used, Some(session), context).await,
@@ -91,6 +96,7 @@ pub(super) async fn end_session(
             .map(|id| records.end_sessions(provider, SessionMark::Own(id), Some(&user), &user));
         Ok(ended.collect::<Result<Vec<_>, _>>()?.concat())
     };
+
     write(login, end, context).await
 }
 
@@ -115,6 +121,7 @@ async fn to_issuer(
             .ok()
             .and_then(|it| it.end_session.clone()),
     };
+
     let Some(url) = url else {
         return redirect_to(303, &done, &[]);
     };
@@ -127,11 +134,13 @@ async fn to_issuer(
         .iter()
         .map(|(name, value)| (&**name, value.replace(DONE_PLACEHOLDER, &done)))
         .collect();
+
     let query = url.split_once('?').map_or("", |(_, query)| query);
     let mut parameters = vec![
         ("client_id", &*policy.client.client_id),
         ("post_logout_redirect_uri", &done),
     ];
+
     parameters.extend(
         session
             .as_ref()
@@ -147,6 +156,7 @@ async fn to_issuer(
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| (*name, value.as_str())),
     );
+
     redirect_to(303, &url, &parameters)
 }
 
@@ -159,6 +169,7 @@ pub(super) async fn done(visit: &LoginVisit, context: &mut RequestContext) -> Pa
             return to_issuer(visit, used, Some(session), context).await;
         }
     }
+
     match visit
         .logins
         .iter()
@@ -189,11 +200,13 @@ pub(super) async fn by_issuer(
     .ok()
     .flatten();
     context.has_unread_body = form.is_none();
+
     let token = if context.method() == Method::POST {
         form
     } else {
         None
     };
+
     let token = token.and_then(|form| {
         query_values(str::from_utf8(&form).ok()?.trim_end(), "logout_token").next()
     });
@@ -201,6 +214,7 @@ pub(super) async fn by_issuer(
         .ok_or_else(|| invalid("the issuer sends a POST with a form that has `logout_token`"))?;
     let outbound = context.connection.environment.pages.outbound.clone();
     let mut result = None;
+
     for used in &visit.logins {
         let identity = match used.login.verify(&token, &outbound).await {
             Ok(identity) => identity,
@@ -210,6 +224,7 @@ pub(super) async fn by_issuer(
                 } else {
                     LoginRefusal::Invalid
                 };
+
                 result.get_or_insert(Err(Failure(
                     refusal,
                     format!("the logout token is not accepted: {why}"),
@@ -217,8 +232,10 @@ pub(super) async fn by_issuer(
                 continue;
             }
         };
+
         check_logout_token(&identity.claims, unix_seconds(context.wall_time()))
             .map_err(|why| invalid(format!("the logout token {why}")))?;
+
         let end = move |records: &ReplicatedRecords, provider: &str| {
             let session = identity.claims.text("sid");
             let user = identity.claims.text("sub");
@@ -228,9 +245,11 @@ pub(super) async fn by_issuer(
             );
             records.end_sessions(provider, mark, user.as_deref(), &provider.into())
         };
+
         write(&used.login, end, context).await?;
         result = Some(Ok(Response::new(ResponseBody::whole(Bytes::new()))));
     }
+
     result.expect("a visit has a login")
 }
 
@@ -282,12 +301,14 @@ async fn write(
         }
         Ok(())
     });
+
     written.await.map_err(|why: RecordWriteError| {
         Failure(
             LoginRefusal::NotSignedOut,
             format!("the logout cannot be recorded: {why}"),
         )
     })?;
+
     login.count("ended");
     Ok(())
 }

@@ -53,10 +53,12 @@ pub(in crate::request) async fn respond(
 ) -> Result<Response<ResponseBody>, Rejection> {
     context.report.unrouted = Unrouted::OwnPage;
     context.has_unread_body |= visit.needs_body();
+
     // A logout is needed under overload, too.
     if matches!(visit.page, LoginPath::Start | LoginPath::Callback) {
         pressure::admit(context, || Importance::Normal)?;
     }
+
     let result = match visit.page {
         LoginPath::Backchannel => logout::by_issuer(&visit, body, context).await,
         LoginPath::Logout => logout::by_user(&visit, context).await,
@@ -65,6 +67,7 @@ pub(in crate::request) async fn respond(
         LoginPath::Callback => callback(&visit, context).await,
         LoginPath::Done => logout::done(&visit, context).await,
     };
+
     let mut response = result.map_err(|Failure(refusal, why)| {
         visit.logins[0].login.count("failed");
         context.note_login(why);
@@ -78,6 +81,7 @@ pub(in crate::request) async fn respond(
     response
         .headers_mut()
         .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+
     Ok(finish::own_answer(response, context))
 }
 
@@ -116,6 +120,7 @@ pub(super) fn redirect_to(status: u16, address: &str, parameters: &[(&str, &str)
         (_, true) => "&",
         (_, false) => "?",
     };
+
     let location = HeaderValue::try_from(format!("{address}{separator}{}", form(parameters)));
     Ok(redirect::response(
         status,
@@ -138,11 +143,13 @@ async fn start(visit: &LoginVisit, context: &mut RequestContext) -> PageResult {
         };
         return begin(visit, &visit.logins[0], purpose, context).await;
     }
+
     let named = visit.parameter("provider");
     let used = visit
         .logins
         .iter()
         .find(|used| named.as_ref().is_none_or(|name| name == used.login.name()));
+
     let used = used.ok_or_else(|| invalid("`provider` names no login of this host and path"))?;
     let to = visit.parameter("to").unwrap_or_else(|| "/".into());
     let path = to.strip_prefix(&visit.site.address("")).unwrap_or(&to);
@@ -152,6 +159,7 @@ async fn start(visit: &LoginVisit, context: &mut RequestContext) -> PageResult {
     {
         return Err(invalid("`to` is not a path on this host"));
     }
+
     let is_for_other_account = visit
         .parameter("account")
         .is_some_and(|account| account == "other");
@@ -180,12 +188,14 @@ async fn begin(
     let policy = &login.policy;
     let outbound = context.connection.environment.pages.outbound.clone();
     offer_another_attempt(used, purpose.to, context);
+
     if !visit.has_callback {
         return Err(unavailable(format!(
             "a route of another document has {}/callback; give the provider a `path` of its own",
             policy.path
         )));
     }
+
     let browser = Browser::latest(&jar.browsers()).cloned();
     if !purpose.is_for_other_account
         && browser
@@ -203,6 +213,7 @@ async fn begin(
             "the browser has just signed in three times, and still: {why}"
         )));
     }
+
     let endpoints = login.endpoints(&outbound).await.map_err(unavailable)?;
     let seal = login.seal("state", visit.site.host());
     let random = || outbound.world.random_u64();
@@ -210,12 +221,15 @@ async fn begin(
         seal.secret([random(), random()])
             .ok_or_else(|| unavailable(NO_KEYRING))
     };
+
     let browser = match browser {
         Some(browser) => browser,
         None => Browser::new(&secret()?),
     };
+
     // Also one that the browser has, so that it lasts as long as this login may take.
     jar.set_browser(&browser, context);
+
     let mut pending = PendingLogin::new(
         purpose.to,
         secret()?,
@@ -224,6 +238,7 @@ async fn begin(
         now,
     );
     pending.document = purpose.document.map(String::from);
+
     let state = seal
         .close(random(), &pending)
         .ok_or_else(|| unavailable(NO_KEYRING))?;
@@ -241,16 +256,19 @@ async fn begin(
         ("code_challenge", &challenge),
         ("code_challenge_method", "S256"),
     ];
+
     parameters.extend(
         policy
             .parameters
             .iter()
             .map(|(name, value)| (&**name, &**value)),
     );
+
     if purpose.is_for_other_account {
         parameters.retain(|(name, _)| !matches!(*name, "prompt" | "login_hint"));
         parameters.push(("prompt", policy.prompt_for_other_account()));
     }
+
     login.count("begun");
     redirect_to(302, &endpoints.authorization, &parameters)
 }
@@ -262,6 +280,7 @@ async fn callback(visit: &LoginVisit, context: &mut RequestContext) -> PageResul
             .seal("state", visit.site.host())
             .open::<PendingLogin>(state.as_bytes())
     };
+
     let found = visit
         .logins
         .iter()
@@ -271,6 +290,7 @@ async fn callback(visit: &LoginVisit, context: &mut RequestContext) -> PageResul
     })?;
     let now = unix_seconds(context.wall_time());
     offer_another_attempt(used, &pending.to, context);
+
     let why = match pending.at_callback(
         &visit.jar(used).browsers(),
         visit.session_id(used, now),
@@ -280,6 +300,7 @@ async fn callback(visit: &LoginVisit, context: &mut RequestContext) -> PageResul
         CallbackStep::BeginAgain(why) => Some(why.to_string()),
         CallbackStep::Exchange => complete(visit, used, &pending, context).await?,
     };
+
     match why {
         None => redirect_to(302, &visit.site.address(&pending.to), &[]),
         Some(why) if pending.is_second => Err(invalid(why)),
@@ -307,6 +328,7 @@ async fn complete(
     let login = &used.login;
     let jar = visit.jar(used);
     let outbound = context.connection.environment.pages.outbound.clone();
+
     if let Some(error) = visit.parameter("error") {
         let description = visit.parameter("error_description").unwrap_or_default();
         let why = format!("the issuer answers `{error}`: {description}");
@@ -317,23 +339,27 @@ async fn complete(
             _ => Err(unavailable(why)),
         };
     }
+
     // RFC 9207: the answer of one issuer must not be taken to another.
     let names_issuer = login
         .endpoints(&outbound)
         .await
         .map_err(unavailable)?
         .names_issuer;
+
     let is_own = |issuer: String| match &login.policy.tokens.issuer {
         TokenIssuer::Entra(entra) => {
             config::entra_tenant(&issuer).is_some_and(|(cloud, _)| cloud == entra.cloud)
         }
         TokenIssuer::Any | TokenIssuer::Exact(_) => issuer == *login.policy.issuer,
     };
+
     if !visit.parameter("iss").map_or(!names_issuer, is_own) {
         return Err(invalid(
             "the answer does not name the provider's issuer in `iss`",
         ));
     }
+
     let code = visit
         .parameter("code")
         .ok_or_else(|| invalid("the answer has no `code`"))?;
@@ -351,15 +377,18 @@ async fn complete(
         Err(GrantError::Denied(why)) => return Err(Failure(LoginRefusal::Denied, why)),
         Err(GrantError::Failed(why)) => return Err(unavailable(why)),
     };
+
     let id = outbound.world.random_u64();
     let now = grant.issued;
     let earlier = jar.session().ok().map(|(session, _)| session);
+
     // A session without the claims of its page would only begin another login.
     let [for_host, for_page, _] = used.wanted_claims(
         visit.site.host(),
         pending.document.as_deref(),
         earlier.as_ref(),
     );
+
     let begin = |wanted: Vec<_>| {
         let mut session = Session::begin(
             id,
@@ -374,9 +403,11 @@ async fn complete(
             .map(|it| it.first_id.unwrap_or(it.id));
         session
     };
+
     let session = jar
         .first_that_fits([for_host, for_page].into_iter().map(begin), context)
         .map_err(unavailable)?;
+
     // No later logout would end the session of the account that this browser had before.
     if session.first_id.is_none()
         && let Some(of_other_account) = earlier.as_ref()
@@ -384,10 +415,12 @@ async fn complete(
     {
         context.note_login(why);
     }
+
     jar.set_session(&session, now, context)
         .map_err(unavailable)?;
     jar.keep_one_browser(|browser| browser.after_login(now), context);
     context.report.identity = Some(session.into_identity(login.name(), &login.policy).into());
     login.count("completed");
+
     Ok(None)
 }

@@ -87,11 +87,13 @@ impl RefusalPage {
             (None, Rejection::Banned(_)) => (logins.next()?, Case::Banned),
             _ => return None,
         };
+
         let has_own_page = |pages: &Arc<ErrorPages>| {
             pages
                 .for_own(rejection.status().as_u16(), rejection.code())
                 .is_some()
         };
+
         if !is_navigation(parts) || live.route.errors.as_ref().is_some_and(has_own_page) {
             return None;
         }
@@ -102,6 +104,7 @@ impl RefusalPage {
             policy,
             page_to_return_to(parts),
         );
+
         let other_account =
             format!("<p><a href=\"{start}&amp;account=other\">Use another account</a></p>");
         let (title, text, ways) = match case {
@@ -130,6 +133,7 @@ impl RefusalPage {
                 String::new(),
             ),
         };
+
         Some(Self {
             title,
             content: format!(

@@ -60,6 +60,7 @@ impl ShownSession {
                 .map(|value| HeaderEdit::Set(header::AUTHORIZATION, value)),
             _ => None,
         };
+
         (
             Arc::new(self.session.into_identity(login.name(), &login.policy)),
             edit,
@@ -99,6 +100,7 @@ pub(in crate::request) fn from_cookie(
         sent,
     }
     .session()?;
+
     match standing(&session, (provider, login), route, wall) {
         Standing::Over(why) => Err(why),
         standing => Ok(ShownSession {
@@ -125,6 +127,7 @@ pub(in crate::request) fn removal_of_cookie(
         }
         .remove_session(&mut edits);
     }
+
     edits
 }
 
@@ -167,6 +170,7 @@ pub(in crate::request) async fn renew(
             .as_deref()
             .ok_or(SessionFault::Missing)?,
     };
+
     let used = context
         .snapshot
         .logins
@@ -176,6 +180,7 @@ pub(in crate::request) async fn renew(
         .ok_or(None)?;
     let world = &environment.world;
     let first_round = shown.session.round;
+
     for _ in 0..ROUNDS_MAX {
         let session = &mut shown.session;
         let (Standing::Due | Standing::NeedsRefresh, Some(token)) =
@@ -183,6 +188,7 @@ pub(in crate::request) async fn renew(
         else {
             break;
         };
+
         let issuer = login.policy.issuer.to_string();
         let subject = session.subject().into();
         let order = RefreshRequest {
@@ -193,6 +199,7 @@ pub(in crate::request) async fn renew(
             subject,
             token,
         };
+
         let member = environment
             .cluster_node
             .clone()
@@ -204,6 +211,7 @@ pub(in crate::request) async fn renew(
             } else {
                 LONG_WAIT
             };
+
         let result = tokio::time::timeout(
             until.saturating_duration_since(world.now()),
             refresh.result(),
@@ -223,9 +231,11 @@ pub(in crate::request) async fn renew(
                 break;
             }
         };
+
         if let Some(remark) = grant.remark.clone() {
             context.note_login(remark);
         }
+
         let sizes = used
             .wanted_claims(site.host(), route.place.document(), Some(session))
             .into_iter()
@@ -238,6 +248,7 @@ pub(in crate::request) async fn renew(
             Ok(renewed) => renewed,
             Err(why) => return Err(give_up(why.to_string(), &jar, context)),
         };
+
         shown.standing = standing(session, (provider, login), Some(route), world.wall_time());
         if !session.knows(login.policy.claims_for(route)) {
             // A new login may bring the claims that this refresh has not.
@@ -248,15 +259,18 @@ pub(in crate::request) async fn renew(
                     "the claims that this route reads do not fit into the cookies".into(),
                 );
             }
+
             break;
         }
     }
+
     // Also for a request that is refused, because the old refresh token is spent.
     if (shown.session.round != first_round || !shown.has_current_seal)
         && let Err(why) = jar.set_session(&shown.session, unix_seconds(world.wall_time()), context)
     {
         return Err(give_up(why.to_string(), &jar, context));
     }
+
     match shown.standing {
         Standing::Good | Standing::Due => Ok(shown.signed_in(login)),
         Standing::NeedsRefresh | Standing::Unconfirmed => Err(None),

@@ -30,6 +30,7 @@ pub(in crate::request) fn metadata(
         .text
         .strip_prefix(METADATA_PATH)
         .filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
+
     let table = snapshot.routing_table();
     let asked = checked.routing_request(table, listener, &Method::POST, &parts.headers);
     let route = table.find(
@@ -39,28 +40,33 @@ pub(in crate::request) fn metadata(
         },
         &mut (),
     )?;
+
     let own = address(checked);
     let cluster = snapshot.gateway.tokens.issuer.as_deref().unwrap_or(&own);
     let issuers: Vec<_> = token_policies(route)
         .filter_map(|policy| issuer(policy, cluster))
         .collect();
     limits::check_network(&route.networks, checked.origin.client_ip).ok()?;
+
     if !route.is_mcp()
         || issuers.is_empty()
         || !matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
     {
         return None;
     }
+
     let mut metadata = json!({
         "resource": format!("{own}{path}"),
         "authorization_servers": issuers,
         "bearer_methods_supported": ["header"],
     });
+
     // Clients ask for all that are listed. Those of single tools come with the refusal of a call.
     let scopes = scopes_to_ask_for([route, route], &format!("{own}{path}"));
     if !scopes.is_empty() {
         metadata["scopes_supported"] = json!(scopes);
     }
+
     Some(metadata)
 }
 
@@ -77,16 +83,19 @@ pub(in crate::request) fn with_challenge(
     if !token_policies(route).any(|policy| issuer(policy, "").is_some()) {
         return why;
     }
+
     let path = if checked.path.text == "/" {
         ""
     } else {
         &checked.path.text
     };
+
     let quoted = |text: String| text.replace('"', "%22").replace('\\', "%5C");
     let mut parameters = format!(
         "resource_metadata=\"{}\"",
         quoted(format!("{}{METADATA_PATH}{path}", address(checked)))
     );
+
     let scopes = scopes_to_ask_for(
         routes.map(|live| &*live.route),
         &format!("{}{path}", address(checked)),
@@ -94,6 +103,7 @@ pub(in crate::request) fn with_challenge(
     if !scopes.is_empty() {
         parameters += &format!(", scope=\"{}\"", quoted(Vec::from_iter(scopes).join(" ")));
     }
+
     match &mut why {
         Rejection::Unidentified(refusal) => {
             let bearer = refusal
@@ -105,6 +115,7 @@ pub(in crate::request) fn with_challenge(
                 .as_ref()
                 .and_then(|it| it.to_str().ok()?.strip_prefix("Bearer "))
                 .map(|rest| format!(", {rest}"));
+
             // Clients read only the first challenge.
             let challenge = HeaderValue::try_from(format!(
                 "Bearer {parameters}{}",
@@ -122,6 +133,7 @@ pub(in crate::request) fn with_challenge(
         }
         _ => {}
     }
+
     why
 }
 
@@ -155,12 +167,14 @@ fn scopes_to_ask_for(routes: [&Route; 2], resource: &str) -> BTreeSet<String> {
         .flat_map(|route| &route.access.scopes.values)
         .map(ToString::to_string)
         .collect();
+
     let first = token_policies(routes[0]).find_map(|policy| Some((policy, issuer(policy, "")?)));
     let Some(application) =
         first.and_then(|(policy, issuer)| entra_application(policy, &issuer, resource))
     else {
         return scopes;
     };
+
     // Entra ID takes a scope without its application for one of Microsoft Graph, and refuses a
     // request without any.
     let scopes = if scopes.is_empty() {
@@ -168,6 +182,7 @@ fn scopes_to_ask_for(routes: [&Route; 2], resource: &str) -> BTreeSet<String> {
     } else {
         scopes
     };
+
     scopes
         .iter()
         .map(|scope| format!("{}/{scope}", application.trim_end_matches('/')))
@@ -184,10 +199,12 @@ fn entra_application(policy: &TokenPolicy, issuer: &str, resource: &str) -> Opti
     ]
     .iter()
     .find(|cloud| cloud.authority() == host)?;
+
     let best = policy
         .audiences
         .iter()
         .min_by_key(|audience| (***audience != *resource, !audience.contains("://")))?;
+
     Some(if best.contains("://") {
         best.to_string()
     } else {

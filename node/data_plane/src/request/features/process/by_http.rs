@@ -29,11 +29,13 @@ pub(super) async fn ask(
         .whole_body(processor, processor.config.request, context)
         .await?
         .filter(|body| !body.is_empty());
+
     let mut headers = asked.shown.headers.clone();
     match &body {
         Some(body) => headers.insert(header::CONTENT_LENGTH, body.len().into()),
         None => headers.remove(header::CONTENT_LENGTH),
     };
+
     let target = PathAndQuery::try_from(asked.shown.target.as_str())
         .map_err(|error| Stop::Failed(ProcessorError::LongTarget(error)))?;
     let body = body.map_or(AttemptBody::Empty, |body| {
@@ -41,15 +43,18 @@ pub(super) async fn ask(
     });
     let mut connection = Connection::new(processor, &asked.shown.headers, context);
     connection.begin_to_wait();
+
     let (head, body) = connection
         .send((asked.shown.method.clone(), target), headers, body)
         .await?
         .into_parts();
+
     // The status has decided, whatever becomes of the body.
     let body = connection.in_time(read(body)).await.ok();
     if head.status.is_success() {
         return Ok(());
     }
+
     if head.status.is_server_error()
         || head.status == StatusCode::NOT_MODIFIED
         || head.status.as_u16() > 599
@@ -58,10 +63,12 @@ pub(super) async fn ask(
             status: head.status,
         }));
     }
+
     let is_passed_on = |name| {
         name != header::SERVER
             && (body.is_some() || ![header::CONTENT_TYPE, header::CONTENT_ENCODING].contains(&name))
     };
+
     let edits = head
         .headers
         .iter()
@@ -69,6 +76,7 @@ pub(super) async fn ask(
         .map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone()));
     let mut headers = HeaderMap::new();
     auth::edit_headers(&mut headers, edits.collect());
+
     Err(Stop::Answered(auth::refusal(
         head.status,
         headers,

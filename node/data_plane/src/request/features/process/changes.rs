@@ -69,6 +69,7 @@ impl HeadChange {
         if set_headers.len() + remove_headers.len() > CHANGES_MAX {
             return Err(ProcessorError::ManyChanges { max: CHANGES_MAX });
         }
+
         // Envoy's protocol has these ignored, here and in `add`.
         for name in remove_headers
             .into_iter()
@@ -76,14 +77,17 @@ impl HeadChange {
         {
             change.edits.push(HeaderEdit::Remove(header_name(&name)?));
         }
+
         set_headers
             .into_iter()
             .try_for_each(|option| change.add(option))?;
+
         // Envoy needs a processor to correct the length. shoal does that itself.
         change.edits.retain(|edit| {
             edit.name() != header::CONTENT_LENGTH
                 && *edit != HeaderEdit::Remove(header::TRANSFER_ENCODING)
         });
+
         Ok(change)
     }
 
@@ -95,6 +99,7 @@ impl HeadChange {
         } else {
             &header.raw_value
         };
+
         if header.key.starts_with(':') {
             self.pseudo.push((
                 header.key.clone(),
@@ -102,6 +107,7 @@ impl HeadChange {
             ));
             return Ok(());
         }
+
         let name = header_name(&header.key)?;
         if name == header::HOST {
             self.pseudo.push((
@@ -109,15 +115,18 @@ impl HeadChange {
                 String::from_utf8_lossy(value).into_owned(),
             ));
         }
+
         if name == header::HOST || name.as_str().starts_with("x-envoy") {
             return Ok(());
         }
+
         let value = HeaderValue::from_bytes(value.trim_ascii()).map_err(|source| {
             ProcessorError::InvalidValue {
                 name: name.clone(),
                 source,
             }
         })?;
+
         self.edits.push(match action {
             _ if option.append.is_some_and(|append| append.value) => HeaderEdit::Add(name, value),
             // Envoy replaces a header unless `append` is true, and the first of these is what is
@@ -127,6 +136,7 @@ impl HeadChange {
             HeaderAppendAction::AddIfAbsent => HeaderEdit::AddIfAbsent(name, value),
             HeaderAppendAction::OverwriteIfExists => HeaderEdit::SetIfPresent(name, value),
         });
+
         Ok(())
     }
 
@@ -140,10 +150,12 @@ impl HeadChange {
                 true
             }
         };
+
         let is_shoals = |name: &HeaderName| {
             !head_checks::is_editable(name)
                 || config::is_identity_header(&name.as_str().replace('_', "-"))
         };
+
         if let Some(edit) = self
             .edits
             .iter()
@@ -154,8 +166,10 @@ impl HeadChange {
                 name: edit.name().clone(),
             });
         }
+
         let mut changed = headers.clone();
         auth::edit_headers(&mut changed, self.edits.clone());
+
         Ok(changed)
     }
 
@@ -177,6 +191,7 @@ impl HeadChange {
                 }
             }
         }
+
         Ok((status, self.applied_to(headers)?))
     }
 }
@@ -235,23 +250,27 @@ impl ShownRequest {
             .iter()
             .filter(|edit| !matches!(edit, HeaderEdit::Remove(_)))
             .map(HeaderEdit::name);
+
         if let Some(name) = set.into_iter().find(|name| {
             name.as_str().contains('_') && route.underscores_at(listener) != UnderscoreRule::Keep
         }) {
             return Err(ProcessorError::Underscore { name: name.clone() });
         }
+
         let size = |headers: &HeaderMap| {
             headers
                 .iter()
                 .map(|(name, value)| (name.as_str().len() + value.len()) as u64)
                 .sum::<u64>()
         };
+
         let bounds = route.bounds_at(listener);
         if headers.len() > bounds.head_count.max(self.headers.len())
             || size(&headers) > bounds.head_size.0.max(size(&self.headers))
         {
             return Err(ProcessorError::LargeHead);
         }
+
         let mut target = None;
         for (name, value) in &change.pseudo {
             let is_same = match &**name {
@@ -264,6 +283,7 @@ impl ShownRequest {
                     .is_some_and(|host| host == value),
                 _ => false,
             };
+
             match &**name {
                 _ if is_same => {}
                 ":path" => target = Some(read_target(value, admitted, listener)?),
@@ -277,6 +297,7 @@ impl ShownRequest {
                 }
             }
         }
+
         if let Some((path, query)) = target {
             self.target = format!(
                 "{}{}{query}",
@@ -285,6 +306,7 @@ impl ShownRequest {
             );
             self.new_target = Some((path, query));
         }
+
         self.headers = headers;
         for name in change
             .edits
@@ -294,6 +316,7 @@ impl ShownRequest {
         {
             self.note_change(name);
         }
+
         Ok(())
     }
 
@@ -326,6 +349,7 @@ impl ShownRequest {
         else {
             return Ok(());
         };
+
         if let Some((path, query)) = self.new_target {
             checked.query = query.into();
             checked.is_key_removed = true;
@@ -333,6 +357,7 @@ impl ShownRequest {
             target.path = path.for_endpoint(live, checked, identity.as_deref(), parts, context)?;
             parts.extensions.insert(path);
         }
+
         if !self.changed.is_empty() {
             // The response may depend on them, and a message in a queue needs them.
             let told = self.changed.iter().filter(|name| {
@@ -343,16 +368,19 @@ impl ShownRequest {
                 .get_or_insert_with(|| ServiceHeaders(Vec::new()))
                 .0
                 .extend(told.cloned());
+
             let values = |name: HeaderName| {
                 (
                     name.clone(),
                     self.headers.get_all(name).iter().cloned().collect(),
                 )
             };
+
             parts.extensions.insert(ProcessedHeaders(
                 self.changed.iter().cloned().map(values).collect(),
             ));
         }
+
         Ok(())
     }
 }
@@ -369,17 +397,20 @@ fn read_target(
         && text
             .bytes()
             .all(|byte| byte.is_ascii_graphic() && byte != b'#');
+
     let path = request_target::normalise(path).map_err(|error| ProcessedPathError::Invalid {
         source: Some(error),
     })?;
     if !is_target {
         return Err(ProcessedPathError::Invalid { source: None });
     }
+
     routing::check_spelling(&path, route)
         .map_err(|rejection| ProcessedPathError::Refused(Box::new(rejection)))?;
     if route.operation.is_some() && path.text != admitted.checked.path.text {
         return Err(ProcessedPathError::OtherOperation);
     }
+
     Ok((
         NormalPath {
             text: Cow::Owned(path.text.into_owned()),
@@ -400,6 +431,7 @@ impl ProcessedPath {
         context: &RequestContext,
     ) -> Result<PathAndQuery, Rejection> {
         checked.sent_path = None;
+
         // The cache and its purges go on knowing the request by the caller's path.
         let own = std::mem::replace(&mut checked.path, self.0.clone());
         let template = TemplateContext {
@@ -410,6 +442,7 @@ impl ProcessedPath {
         };
         let rewritten = transform::upstream_path(&template, &parts.uri);
         checked.path = own;
+
         rewritten
     }
 }

@@ -63,6 +63,7 @@ impl Connection {
             self.timeout = wished;
             self.due = (self.world.now() + wished).into();
         }
+
         is_granted
     }
 
@@ -89,6 +90,7 @@ impl Connection {
             made_for: None,
         });
         request.is_idempotent = true;
+
         let mut context = ForwardContext::own(&self.world, &mut self.attempts);
         match timeout_at(self.due, forward::forward(&to, &mut request, &mut context)).await {
             Ok(Ok(response)) => {

@@ -84,12 +84,14 @@ impl Stream {
         } else {
             stream.exchange_request(&mut asked, context).await
         };
+
         if shown.is_ok()
             && (stream.modes.response_head || stream.modes.response_body)
             && !matches!(stream.incoming, Incoming::Ended)
         {
             return Ok(Some(stream));
         }
+
         stream.close(&shown);
         shown.map(|()| None)
     }
@@ -116,6 +118,7 @@ impl Stream {
             .headers
             .get(header::HOST)
             .map_or(&[][..], HeaderValue::as_bytes);
+
         let scheme = asked.admitted.checked.origin.scheme.as_str();
         let pseudo = [
             (":authority", host),
@@ -127,6 +130,7 @@ impl Stream {
             &pseudo.map(|(name, value)| (name, Bytes::copy_from_slice(value))),
             &shown.headers,
         );
+
         let head = Shown::RequestHeaders(HttpHeaders {
             headers,
             end_of_stream: !asked.has_body(),
@@ -136,12 +140,14 @@ impl Stream {
             .await?;
         let is_last = change.is_last;
         self.change_request(change, asked, context).await?;
+
         let processor = self.processor().clone();
         let part = if self.modes.request_body && !is_last {
             ShownPart::Body
         } else {
             ShownPart::Head
         };
+
         let Some(body) = asked.whole_body(&processor, part, context).await? else {
             return Ok(());
         };
@@ -160,6 +166,7 @@ impl Stream {
         if self.processor().config.is_shadow() {
             return Ok(());
         }
+
         let max_body = asked
             .admitted
             .live_route
@@ -171,6 +178,7 @@ impl Stream {
         }) {
             return Err(Stop::Failed(ProcessorError::RefusedBody));
         }
+
         asked
             .shown
             .change(
@@ -179,6 +187,7 @@ impl Stream {
                 &context.connection.settings.listener,
             )
             .map_err(Stop::Failed)?;
+
         if let Some(body) = change.body {
             // The connection can carry another request only once the caller's own body has been
             // read.
@@ -192,6 +201,7 @@ impl Stream {
             asked.shown.set_length(body.len());
             *asked.body = IncomingBody::Whole(body);
         }
+
         Ok(())
     }
 
@@ -211,6 +221,7 @@ impl Stream {
                 headers: messages::fields(&status, response.headers()),
                 end_of_stream: response.body().is_end_stream(),
             };
+
             let change = self
                 .ask_about_fields(Part::ResponseHead, Shown::ResponseHeaders(head), context)
                 .await?;
@@ -220,13 +231,16 @@ impl Stream {
                 return Ok(());
             }
         }
+
         if !self.modes.response_body || response.body().is_end_stream() {
             return Ok(());
         }
+
         let size_max = admitted.live_route.route.response.body_max();
         if self.processor().config.is_shadow() && !whole_response::is_at_hand(response, size_max) {
             return Err(Stop::Failed(ProcessorError::ResponseNotShown));
         }
+
         let mut whole = whole_response::read(response, size_max, context)
             .await
             .map_err(Stop::Unread)?;
@@ -238,6 +252,7 @@ impl Stream {
                 context,
             )
             .await?;
+
         let is_last = change.is_last;
         self.change_response(change, Some(&mut whole), response, context)?;
         if is_last || !self.modes.response_trailers {
@@ -246,12 +261,14 @@ impl Stream {
         let Some(trailers) = whole.trailers else {
             return Ok(());
         };
+
         let shown = Shown::ResponseTrailers(HttpTrailers {
             trailers: messages::fields(&[], &trailers),
         });
         let change = self
             .ask_about_fields(Part::ResponseTrailers, shown, context)
             .await?;
+
         if !self.processor().config.is_shadow() {
             let trailers = Some(change.head.applied_to(&trailers).map_err(Stop::Failed)?);
             *response.body_mut() = WholeBody {
@@ -260,6 +277,7 @@ impl Stream {
             }
             .into();
         }
+
         Ok(())
     }
 
@@ -275,6 +293,7 @@ impl Stream {
         if self.processor().config.is_shadow() {
             return Ok(());
         }
+
         let (status, _) = change
             .head
             .of_response(response.status(), response.headers())
@@ -287,21 +306,25 @@ impl Stream {
                 .body
                 .filter(|new| shown.as_ref().is_none_or(|old| old.bytes != *new)),
         };
+
         let trailers = if has_no_body(status) {
             None
         } else {
             shown.as_ref().and_then(|old| old.trailers.clone())
         };
         let body = bytes.map(|bytes| WholeBody { bytes, trailers });
+
         // The processor's own headers, such as a `Content-Encoding`, describe its body.
         let mut headers = response.headers().clone();
         if let Some(body) = &body {
             whole_response::describe(&mut headers, body);
         }
+
         (*response.status_mut(), *response.headers_mut()) = change
             .head
             .of_response(response.status(), &headers)
             .map_err(Stop::Failed)?;
+
         if let Some(body) = body {
             if has_no_body(status) {
                 response.headers_mut().remove(header::CONTENT_LENGTH);
@@ -311,6 +334,7 @@ impl Stream {
             }
             whole_response::replace(response, body, context);
         }
+
         Ok(())
     }
 
@@ -361,21 +385,25 @@ impl Stream {
         for piece in message {
             let _ = self.to_processor.send(piece);
         }
+
         self.connection.begin_to_wait();
         self.incoming = match std::mem::replace(&mut self.incoming, Incoming::Ended) {
             Incoming::Unsent(unsent) => self.call(unsent, context).await?,
             open => open,
         };
+
         let Some(answer) = self.answer().await? else {
             return Ok(Change {
                 is_last: true,
                 ..Change::default()
             });
         };
+
         if let Some(Answer::ImmediateResponse(own)) = answer.response {
             return Err(messages::immediate_response(own, context.method())
                 .map_or_else(Stop::Failed, Stop::Answered));
         }
+
         let change = Change::read(answer.response, part).map_err(Stop::Failed)?;
         if matches!(part, Part::RequestHead | Part::ResponseHead)
             && let Some(mode) = answer.mode_override
@@ -384,6 +412,7 @@ impl Stream {
                 .overridden_by(&mode)
                 .map_err(Stop::Failed)?;
         }
+
         Ok(change)
     }
 
@@ -391,6 +420,7 @@ impl Stream {
     /// whatever else it has. One such request is granted for each answer.
     async fn answer(&mut self) -> Result<Option<ProcessingResponse>, Stop> {
         let mut is_granted = false;
+
         // The timeout ends this loop.
         loop {
             let answer = self
@@ -403,6 +433,7 @@ impl Stream {
             else {
                 return Ok(answer);
             };
+
             is_granted = is_granted
                 || messages::wished_time(wish).is_some_and(|time| self.connection.wait_for(time));
         }
@@ -414,6 +445,7 @@ impl Stream {
         context: &RequestContext,
     ) -> Result<Incoming, Stop> {
         const NEVER: Duration = Duration::from_secs(365 * 86_400);
+
         let limits = UploadLimits {
             size_max: u64::MAX,
             idle: NEVER,
@@ -425,6 +457,7 @@ impl Stream {
             Arc::default(),
             self.connection.world.clone(),
         );
+
         let mut headers = HeaderMap::new();
         headers.insert(
             header::CONTENT_TYPE,
@@ -435,6 +468,7 @@ impl Stream {
             &crate::telemetry::request_id::X_REQUEST_ID,
             context.request_id().header(),
         );
+
         let target = (Method::POST, PathAndQuery::from_static(PROCESS));
         let body = ReplayBuffer::new(Box::new(upload));
         let (head, body) = self
@@ -442,11 +476,13 @@ impl Stream {
             .send(target, headers, AttemptBody::Replayable(body))
             .await?
             .into_parts();
+
         if head.status != StatusCode::OK || !has_grpc_content(&head.headers) {
             return Err(Stop::Failed(ProcessorError::NotGrpc {
                 status: head.status,
             }));
         }
+
         if head.headers.contains_key(GRPC_STATUS) {
             check_status(&head.headers).map(|()| Incoming::Ended)
         } else {
@@ -466,6 +502,7 @@ impl Stream {
         else {
             return;
         };
+
         if !matches!(ended, Err(Stop::Failed(_))) {
             drop(to_processor);
             connection.begin_to_wait();

@@ -44,21 +44,25 @@ impl Body for StoredBody {
         let Some(file) = &this.file else {
             return Poll::Ready(None);
         };
+
         let reading = this
             .reading
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner);
+
         let length = this.left.min(MEMORY_MAX as u64);
         let read = reading.get_or_insert_with(|| {
             Box::pin(file.clone().read(file.length - this.left, length as usize))
         });
         let piece = ready!(read.as_mut().poll(cx));
         *reading = None;
+
         let piece = piece?;
         this.left -= length;
         if this.left == 0 {
             this.file = None;
         }
+
         Poll::Ready(Some(Ok(Frame::data(piece.into()))))
     }
 

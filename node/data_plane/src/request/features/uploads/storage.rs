@@ -76,6 +76,7 @@ impl StorageError {
         use io::ErrorKind::{
             NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem, Unsupported,
         };
+
         match self {
             Self::NotCreated(_, error) => {
                 matches!(
@@ -140,6 +141,7 @@ impl UploadFile {
         if node.upload_space.0 == 0 {
             return Err(StorageError::TurnedOff);
         }
+
         let (disk, directory) = (world.disk(), node.upload_dir.clone());
         let file = storage
             .in_time(&*world, move || disk.create_unnamed(&directory))
@@ -153,6 +155,7 @@ impl UploadFile {
             storage,
             world,
         };
+
         if created.storage.used().saturating_add(declared) > created.space.0 {
             Err(created.lack_of_space(declared))
         } else {
@@ -180,6 +183,7 @@ impl UploadFile {
         {
             return Err(self.lack_of_space(offset + more));
         }
+
         self.length += more;
         self.with_file(move |file| file.write_at(offset, &piece))
             .await

@@ -26,12 +26,14 @@ impl AcceptedCodings {
             .get_all(header::ACCEPT_ENCODING)
             .into_iter()
             .filter_map(|line| line.to_str().ok());
+
         for entry in lines.flat_map(|line| line.split(',')) {
             let mut parts = entry.split(';').map(str::trim);
             let name = parts.next().unwrap_or_default().to_ascii_lowercase();
             let weight = parts
                 .find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")))
                 .map_or(1000, weight);
+
             match &*name {
                 "identity" => original = Some(weight),
                 "*" => others = Some(weight),
@@ -47,11 +49,14 @@ impl AcceptedCodings {
                 }
             }
         }
+
         let mut weights = named.map(Option::unwrap_or_default);
+
         // A caller that names no codings is most likely to know the oldest.
         if let (None, Some(others)) = (named[ContentCoding::Gzip as usize], others) {
             weights[ContentCoding::Gzip as usize] = others;
         }
+
         Self {
             weights,
             original: original.or(others),
@@ -82,6 +87,7 @@ impl AcceptedCodings {
     /// one.
     pub(super) fn preferred(&self) -> Option<ContentCoding> {
         let weight = |coding: &ContentCoding| self.weights[*coding as usize];
+
         // Of equal ones, `max_by_key` returns the last.
         let best = ContentCoding::VARIANTS
             .iter()
@@ -139,6 +145,7 @@ mod tests {
             (&["gzip;level=9"], Some(Gzip)),
             (&["brotli, gzip;q=0.1"], Some(Gzip)),
         ];
+
         for (lines, expected) in cases {
             assert_eq!(accepted(lines).preferred(), *expected, "{lines:?}");
         }
@@ -164,10 +171,12 @@ mod tests {
                 http::HeaderValue::from_static(line),
             )
         });
+
         let mut headers = HeaderMap::new();
         for (name, line) in lines {
             headers.append(name, line);
         }
+
         AcceptedCodings::of(&headers)
     }
 }

@@ -91,9 +91,11 @@ impl Compressor {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
+
             if self.encoder.is_none() {
                 return Poll::Ready(self.last.take());
             }
+
             let output = if self.input.is_empty() {
                 match Pin::new(&mut *source).poll_frame(cx) {
                     Poll::Pending => {
@@ -119,6 +121,7 @@ impl Compressor {
             } else {
                 self.compress(source.is_end_stream())
             };
+
             let output =
                 output.unwrap_or_else(|error| self.fail(ResponseError::Broken(error.to_string())));
             if !output.is_empty() {
@@ -133,6 +136,7 @@ impl Compressor {
         let Some((encoder, _)) = &mut self.encoder else {
             return Ok(Bytes::new());
         };
+
         let slice = self.input.split_to(self.input.len().min(self.turn_left));
         self.turn_left -= slice.len();
         self.counters.bytes_in.add(slice.len() as u64);
@@ -141,6 +145,7 @@ impl Compressor {
         if is_last && self.input.is_empty() {
             return self.finish(None);
         }
+
         Ok(if encoder.output().len() >= OUTPUT_MIN {
             encoder.take_output()
         } else {
@@ -172,6 +177,7 @@ impl Compressor {
         } else {
             Bytes::new()
         };
+
         self.encoder = None;
         self.last = Some(Err(error));
         rest

@@ -24,6 +24,7 @@ fn fields(text: &str) -> HeaderMap {
             HeaderValue::try_from(value).expect("a value"),
         );
     }
+
     fields
 }
 
@@ -41,6 +42,7 @@ fn only_what_gains_from_it_is_compressed() {
     const YES: &str = "content-encoding: gzip, vary";
     const COULD_BE: &str = "vary";
     const NO: &str = "";
+
     let cases: &[(&str, u16, Option<u64>, &str, &str)] = &[
         // Media types.
         (GZIP, 200, Some(5000), JSON, YES),
@@ -113,6 +115,7 @@ fn only_what_gains_from_it_is_compressed() {
             COULD_BE,
         ),
     ];
+
     for (request, status, length, response, expected) in cases {
         let answer = answered(request, *status, *length, response);
         let seen = [
@@ -139,6 +142,7 @@ fn the_head_describes_the_compressed_body() {
     let expected = "content-encoding: zstd\ncontent-type: text/css\netag: \"v1~zstd\"\n\
                     last-modified: x\nvary: accept-encoding\nvary: origin";
     assert_eq!(answered(BROWSER, 200, 5000, original), expected);
+
     for (tag, expected) in [
         ("W/\"v1\"", "W/\"v1\""),
         ("\"\"", "\"~zstd\""),

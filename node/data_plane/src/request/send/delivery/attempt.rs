@@ -89,12 +89,14 @@ impl Delivery {
             Some(kept) => Ok(Some(kept)),
             None => queue.with_files(move |files| files.read_one(at)).await,
         };
+
         let Ok(read) = read else {
             return Outcome::Postponed(None);
         };
         let Some(message) = read.as_ref().and_then(Message::decode) else {
             return Outcome::Lost;
         };
+
         let attempt = u32::from(entry.failed_attempts) + 1;
         let (answer, ended, text) = match place {
             Some(_place) => self.send(&message, attempt).await,
@@ -104,6 +106,7 @@ impl Delivery {
                 format!("not delivered within {}", format_duration(settings.expires)),
             ),
         };
+
         let status = ended.as_ref().map(|ended| ended.status.as_u16());
         let has_page = message.headers.contains_key(X_SHOAL_HAS_PAGE);
         let show = |state| has_page.then(|| queue.set_state(entry.envelope.id.0, state));
@@ -120,11 +123,13 @@ impl Delivery {
                 } else {
                     text.clone()
                 };
+
                 show(RequestState::Failed(status));
                 let letter = Message {
                     failure,
                     ..message.clone()
                 };
+
                 if entry.is_of_broker {
                     queue.broker.settle(at, Some(letter.failure));
                     (Outcome::Gone, "dead")
@@ -136,10 +141,12 @@ impl Delivery {
                 }
             }
         };
+
         queue.count(result, 1);
         if let Some(ended) = &ended {
             self.log(&message, (attempt, result), ended);
         }
+
         if answer != Answer::Done {
             // The log gets nothing of the body.
             queue.report(format!(
@@ -148,6 +155,7 @@ impl Delivery {
                 text.split(": ").next().unwrap_or_default()
             ));
         }
+
         outcome
     }
 
@@ -171,11 +179,13 @@ impl Delivery {
             &mut headers,
             &self.environment,
         );
+
         let span_id = span.as_ref().map(|span| span.id);
         let answered = self.forward(message, headers, attempt, &mut attempts).await;
         if let (Some(span), Ok(response)) = (span, &answered) {
             span.end(response.status());
         }
+
         self.purge(message, answered.as_ref().ok(), &attempts);
         let (answer, status, text) = match answered {
             Ok(response) => {
@@ -190,6 +200,7 @@ impl Delivery {
                         length += data.len();
                     }
                 };
+
                 // The status has decided, whatever becomes of the body.
                 let _ = tokio::time::timeout(ANSWER_TIMEOUT, reading).await;
                 let excerpt = String::from_utf8_lossy(&start).replace(char::is_control, " ");
@@ -199,6 +210,7 @@ impl Delivery {
                     if excerpt.is_empty() { "" } else { ": " },
                     excerpt.trim()
                 );
+
                 (
                     Answer::of(
                         head.status.as_u16(),
@@ -217,6 +229,7 @@ impl Delivery {
                 } else {
                     Answer::of(status.as_u16(), None, None)
                 };
+
                 (
                     answer,
                     status,
@@ -224,7 +237,9 @@ impl Delivery {
                 )
             }
         };
+
         attempts.end(world.now(), answer != Answer::Done, None);
+
         // A trial judges these. It is no fault of a change that a service asks for patience, or
         // that an earlier delivery ends badly.
         if status.as_u16() != 429
@@ -235,6 +250,7 @@ impl Delivery {
         {
             self.queue.status().answers.add(status.as_u16(), 1);
         }
+
         // When all endpoints fail their probes they still get requests, and what they answer says
         // nothing about the message.
         let answer = if answer != Answer::Done && status.is_server_error() && self.fails_probes() {
@@ -242,6 +258,7 @@ impl Delivery {
         } else {
             answer
         };
+
         (
             answer,
             Some(EndedAttempt {
@@ -287,6 +304,7 @@ impl Delivery {
                 .into_iter()
                 .map(|it| it.verdict)
                 .collect();
+
             verdicts.iter().all(|verdict| {
                 matches!(
                     verdict,
@@ -312,17 +330,20 @@ impl Delivery {
         headers.remove(X_SHOAL_HAS_PAGE);
         headers.remove(X_SHOAL_PURGE);
         headers.insert("x-shoal-attempt", attempt.into());
+
         if !message.body.is_empty()
             || matches!(message.method, Method::POST | Method::PUT | Method::PATCH)
         {
             headers.insert(header::CONTENT_LENGTH, message.body.len().into());
         }
+
         let request_id = RequestId::of(
             &headers,
             true,
             world.wall_time(),
             [world.random_u64(), world.random_u64()],
         );
+
         let request = OwnRequest {
             method: message.method.clone(),
             path: message.target.clone(),
@@ -336,6 +357,7 @@ impl Delivery {
             destination: to,
             affinity: Affinity::preferring(message.envelope.affinity.map(NonZeroU64::get)),
         };
+
         to.send(
             request,
             (&self.snapshot, &request_id),

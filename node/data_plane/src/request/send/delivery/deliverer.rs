@@ -74,6 +74,7 @@ impl Deliverer {
             let wait = self.begin_deliveries(now);
             let is_settling = self.first_held.is_some() && self.tell_broker();
             disk = disk.or_else(|| self.disk_work());
+
             self.queue.status().delivery = DeliveryStatus {
                 in_flight: self.schedule.taken(),
                 is_recording: disk.is_some() || is_settling,
@@ -85,6 +86,7 @@ impl Deliverer {
                 },
                 oldest: self.schedule.oldest(),
             };
+
             tokio::select! {
                 biased;
                 Some(read) = OptionFuture::from(disk.as_mut()) => {
@@ -107,6 +109,7 @@ impl Deliverer {
                     } else {
                         outcome
                     };
+
                     let progress = self.schedule.settle(
                         entry,
                         outcome,
@@ -134,6 +137,7 @@ impl Deliverer {
             self.first_held = Some(first_held);
             self.schedule.forget_waiting();
         }
+
         let snapshot = self.environment.snapshot.load();
         if arrived.is_empty() {
             return;
@@ -141,6 +145,7 @@ impl Deliverer {
         let Some(config) = snapshot.queue(&self.queue.name).map(|live| &live.config) else {
             return;
         };
+
         for (at, message) in arrived {
             let (message, is_forged) = self.environment.read_of_broker(message, config);
             if is_forged {
@@ -150,6 +155,7 @@ impl Deliverer {
                      `secret` of the queue"
                 ));
             }
+
             self.schedule.add_of_broker(at, &message);
         }
     }
@@ -166,6 +172,7 @@ impl Deliverer {
         {
             link.settle(at, None);
         }
+
         let wanted = match snapshot
             .queue(&self.queue.name)
             .and_then(|live| live.config.deliver.as_ref())
@@ -175,11 +182,13 @@ impl Deliverer {
             }
             _ => 0,
         };
+
         let mut inbox = link.inbox();
         let wanted = wanted.saturating_sub(inbox.arrived.len());
         if std::mem::replace(&mut inbox.wanted, wanted) < wanted {
             link.changed.notify_one();
         }
+
         inbox.has_unsent()
     }
 
@@ -187,6 +196,7 @@ impl Deliverer {
         if self.first_held.is_some() || !self.queue.has_files() {
             return None;
         }
+
         let status = self.queue.status();
         let snapshot = self.environment.snapshot.load();
         let is_free = status.owner.is_none() || status.waiting + status.dead == 0;
@@ -194,6 +204,7 @@ impl Deliverer {
             Some(live) if is_free => status.claimant(&live.config).map(String::from),
             _ => None,
         };
+
         let has_unread = self
             .read_up_to
             .is_none_or(|position| position < status.end && status.waiting > 0);
@@ -204,12 +215,14 @@ impl Deliverer {
         if from.is_none() && self.unrecorded.is_empty() && claimant.is_none() && !has_withdrawn {
             return None;
         }
+
         let queue = self.queue.clone();
         let progress = std::mem::take(&mut self.unrecorded);
         Some(Box::pin(async move {
             let read = queue.with_files(move |files| {
                 files.record(&progress);
                 let claimed = claimant.map(|document| files.claim(&document)).transpose();
+
                 // On a full disk the name cannot be written, and delivery is what makes room.
                 let chunk =
                     from.map_or(claimed.map(|_| None), |from| files.read(from).map(Some))?;
@@ -229,10 +242,12 @@ impl Deliverer {
         if !self.queue.status().delivers() {
             return None;
         }
+
         let deliver = live.config.deliver.as_ref()?;
         if live.config.store.is_broker() != self.first_held.is_some() {
             return None;
         }
+
         let status = self.queue.status();
         if self.first_held.is_none()
             && (status.has_withdrawn
@@ -240,11 +255,13 @@ impl Deliverer {
         {
             return None;
         }
+
         drop(status);
         while (self.schedule.taken() as u64) < deliver.at_once {
             let Some(next) = self.schedule.peek(now) else {
                 return self.schedule.next_time(now).map(|time| time - now);
             };
+
             let is_expired =
                 next.envelope.age(self.environment.world.wall_time()) > deliver.expires;
             let share = self
@@ -253,6 +270,7 @@ impl Deliverer {
                 .delivered_bytes
                 .clone()
                 .try_acquire_many_owned(next.length.min(DELIVERED_BYTES_MAX) as u32);
+
             let Some(memory) = self
                 .environment
                 .bodies
@@ -262,6 +280,7 @@ impl Deliverer {
             else {
                 return Some(ASK_AGAIN);
             };
+
             let slot = match (!is_expired)
                 .then(|| admit(live, &self.environment, now))
                 .transpose()
@@ -269,6 +288,7 @@ impl Deliverer {
                 Ok(slot) => slot,
                 Err(wait) => return Some(wait),
             };
+
             let environment = self.environment.clone();
             let queue = self.queue.clone();
             let entry = self.schedule.take()?;
@@ -281,6 +301,7 @@ impl Deliverer {
             };
             self.deliveries.spawn(delivery.run(entry, slot));
         }
+
         None
     }
 }
@@ -301,12 +322,14 @@ fn admit(
             cost: 1,
         }
     }
+
     let slot = environment
         .limiter
         .take_slot(&check(&live.route.concurrent_limits[0]))
         .ok_or(ASK_AGAIN)?;
     let service = &live.service().service;
     let random = || environment.world.random_u64();
+
     // As another caller each time, so that a share of the deliveries passes, and not all or none.
     let verdict = service.load.admit(Importance::Background, random(), random);
     if verdict != Verdict::Pass
@@ -317,6 +340,7 @@ fn admit(
     {
         return Err(ASK_AGAIN);
     }
+
     match live
         .route
         .limits

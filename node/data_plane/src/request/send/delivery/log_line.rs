@@ -47,12 +47,14 @@ impl Delivery {
             ref attempts,
             span_id,
         } = ended;
+
         let [high, low, span] = environment.world.random_triple();
         let trace = Trace::of(&message.headers, span, [high, low]);
         let trace = Trace {
             span_id: span_id.unwrap_or(trace.span_id),
             ..trace
         };
+
         let has_error = !status.is_success();
         let outcome = RequestOutcome {
             status: status.as_u16(),
@@ -66,12 +68,14 @@ impl Delivery {
         if !is_logged && kind.is_none() {
             return;
         }
+
         let text = |name: &HeaderName| {
             message
                 .headers
                 .get(name)
                 .and_then(|value| value.to_str().ok())
         };
+
         let id = message.envelope.id.to_string();
         let last = attempts.last.as_ref();
         let listed = attempts.to_log(status);
@@ -118,9 +122,11 @@ impl Delivery {
                 result,
             }),
         };
+
         if is_logged {
             environment.telemetry.access_log.write(&settings.log, &line);
         }
+
         if let Some(kind) = kind {
             let record = RequestRecord {
                 kind: kind.name(),

@@ -56,6 +56,7 @@ impl QueueCommands for RequestEnvironment {
             let Some(from) = self.queues.get(&order.queue) else {
                 return Value::Null;
             };
+
             let to = to.clone();
             let source = from.clone();
             let result = from
@@ -90,6 +91,7 @@ impl RequestEnvironment {
             return Ok(());
         }
         from.with_files(|_| Ok(())).await?;
+
         let QueueStatus {
             waiting,
             dead,
@@ -99,6 +101,7 @@ impl RequestEnvironment {
         if waiting + dead == 0 {
             return Ok(());
         }
+
         let to = self.target(to)?;
         let is_on_disk = self
             .target(&from.name)
@@ -112,6 +115,7 @@ impl RequestEnvironment {
                 })
             };
         }
+
         for is_dead in [false, true] {
             let mut at = Position::default();
             let end = from.with_files(move |files| Ok(files.end(is_dead))).await?;
@@ -122,6 +126,7 @@ impl RequestEnvironment {
                 let (mut positions, messages): (Vec<_>, Vec<_>) = found.into_iter().unzip();
                 let (given, result) = self.give(messages, is_dead, &to).await;
                 positions.truncate(given);
+
                 from.with_files(move |files| files.hand_over(is_dead, &positions))
                     .await?;
                 count.add(given as u64);
@@ -130,6 +135,7 @@ impl RequestEnvironment {
                 at = if next > at { next } else { end };
             }
         }
+
         Ok(())
     }
 
@@ -147,6 +153,7 @@ impl RequestEnvironment {
             queue: from,
             world: &*self.world,
         };
+
         let of_redis = |why| MoveError::Redis { why };
         let (waiting, dead) = stream.counts().await.map_err(of_redis)?;
         for (is_dead, total) in [(false, waiting), (true, dead)] {
@@ -165,12 +172,15 @@ impl RequestEnvironment {
                             queue: to.name.clone(),
                         });
                     }
+
                     entries.push(entry);
                     messages.push(Message { failure, ..message });
                 }
+
                 if entries.is_empty() {
                     break;
                 }
+
                 let (given, result) = self.give(messages, is_dead, &to).await;
                 stream
                     .delete(is_dead, &entries[..given])
@@ -180,6 +190,7 @@ impl RequestEnvironment {
                 result?;
             }
         }
+
         Ok(())
     }
 
@@ -196,6 +207,7 @@ impl RequestEnvironment {
         if all == 0 {
             return (0, Ok(()));
         }
+
         if let QueueStore::Disk { size } = to.store {
             let taking = async {
                 let is_own = queue.claim(to).await?;
@@ -204,6 +216,7 @@ impl RequestEnvironment {
                     .ok_or_else(|| MoveError::OtherDocument {
                         queue: to.name.clone(),
                     })?;
+
                 let is_taken = queue
                     .with_files(move |files| files.take_over(is_dead, &messages, size.0))
                     .await;
@@ -211,13 +224,16 @@ impl RequestEnvironment {
                     queue: to.name.clone(),
                 })
             };
+
             let taken = taking.await;
             queue.changed.notify_one();
             return (if taken.is_ok() { all } else { 0 }, taken);
         }
+
         if is_dead {
             return (0, Err(MoveError::DeadLetters));
         }
+
         // One after the other, so that they keep their order.
         for (given, mut message) in messages.into_iter().enumerate() {
             let id = message.envelope.id;
@@ -226,6 +242,7 @@ impl RequestEnvironment {
                 .group
                 .map(|hash| format!("{hash:016x}").into_bytes());
             message.envelope.fingerprint = None;
+
             if let Err(refusal) =
                 enqueue::store_message((message, None), group.as_deref(), &queue, to, self).await
             {
@@ -239,6 +256,7 @@ impl RequestEnvironment {
                 );
             }
         }
+
         (all, Ok(()))
     }
 }

@@ -105,6 +105,7 @@ impl<'a> Attempt<'a> {
                 .get()?
                 .take(&endpoints.upstreams, *caller.client_ip)
         });
+
         let pick = |tried: TriedEndpoints| match &private {
             _ if affinity.is_bound() => {
                 bound_endpoint(&endpoints, *affinity, tried, random, started)
@@ -114,6 +115,7 @@ impl<'a> Attempt<'a> {
                 .balancer
                 .pick(random, started, affinity.key(), tried),
         };
+
         let (endpoint, in_flight) =
             pick_and_admit(tried, started, pick, |at| &endpoints.upstreams[at].load)?;
         let upstream = endpoints.upstreams[endpoint].clone();
@@ -122,6 +124,7 @@ impl<'a> Attempt<'a> {
             .map(|(_, connection)| connection);
         let is_trial = in_flight.is_trial();
         context.attempts.start(&upstream, in_flight, started);
+
         if let Some(trace) = context.trace
             && let number @ 1.. = context.attempts.earlier.len()
         {
@@ -134,6 +137,7 @@ impl<'a> Attempt<'a> {
                 );
             }
         }
+
         deadlines.write_grpc_timeout(&mut request.headers);
         let (connection, expected) = (AttemptConnection::New, ExpectedAnswer::Http);
         Ok(Self {
@@ -172,6 +176,7 @@ impl<'a> Attempt<'a> {
         } else {
             ConnectionPurpose::Requests
         };
+
         let needs_new = needs_new_connection || purpose == ConnectionPurpose::Upgrade;
         let open = match self.private.take() {
             Some(own) => Some(PooledConnection::H1(own)),
@@ -181,15 +186,18 @@ impl<'a> Attempt<'a> {
                 .lease_open()
                 .filter(|lease| matches!(lease, PooledConnection::H1(_)) || !self.needs_http1()),
         };
+
         let lease = match open {
             Some(lease) => lease,
             None => apart(|| self.connect(purpose, needs_new, context.caller.as_ref())).await?,
         };
+
         self.connection = match &lease {
             PooledConnection::H2(_) => AttemptConnection::Shared,
             PooledConnection::H1(_) if lease.is_reused() => AttemptConnection::Reused,
             PooledConnection::H1(_) => AttemptConnection::New,
         };
+
         match lease {
             PooledConnection::H1(connection) => self.exchange_h1(connection, context).await,
             PooledConnection::H2(_) if self.request.upgrade.is_some() => {
@@ -236,6 +244,7 @@ impl<'a> Attempt<'a> {
         } else {
             (purpose, needs_new)
         };
+
         let AttemptDeadlines { world, .. } = self.deadlines;
         let within = self.deadlines.connect_timeout();
         let lease = if self.upstream.target.proxy_protocol.is_some() {
@@ -257,6 +266,7 @@ impl<'a> Attempt<'a> {
         } else {
             self.upstream.lease(world, within).await
         };
+
         lease.map_err(|error| {
             let endpoint = !matches!(error, ConnectError::PoolFull | ConnectError::WaitingFull);
             if self.deadlines.is_over(world.now()) {
@@ -277,6 +287,7 @@ impl<'a> Attempt<'a> {
             .request
             .head(context.added, &self.upstream, &self.service.service.host);
         connection.start_request(&head, upload, context.interims());
+
         if connection.lacks_owner()
             && let Some(caller) = &context.caller
         {
@@ -286,11 +297,13 @@ impl<'a> Attempt<'a> {
                 *caller.client_ip,
             );
         }
+
         if self.expected != ExpectedAnswer::Http {
             context.attempts.fault = Some(EndpointFault::CallOverHttp1 {
                 is_tls: self.upstream.target.tls,
             });
         }
+
         let response = self
             .deadlines
             .wait_for_head(
@@ -302,9 +315,11 @@ impl<'a> Attempt<'a> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return apart(|| self.begin_tunnel(connection, response, context)).await;
         }
+
         context
             .attempts
             .response_received(response.status(), self.deadlines.world.now());
+
         let mut source = UpstreamBody::H1 {
             connection,
             upstream: self.upstream.clone(),
@@ -314,6 +329,7 @@ impl<'a> Attempt<'a> {
         {
             connection.begin_stream();
         }
+
         Ok(response.map(|()| self.response_body(source, context)))
     }
 
@@ -331,6 +347,7 @@ impl<'a> Attempt<'a> {
         .await;
         sent.map_err(|_elapsed| AttemptFailure::FirstByte)?
             .map_err(AttemptFailure::Exchange)?;
+
         let (caller_half, caller) = self
             .request
             .upgrade
@@ -340,6 +357,7 @@ impl<'a> Attempt<'a> {
         context
             .attempts
             .response_received(response.status(), self.deadlines.world.now());
+
         let caller = tunnel::TunnelCaller::new(caller.connection, caller.report);
         tunnel::spawn_tunnel(
             caller_half,
@@ -348,6 +366,7 @@ impl<'a> Attempt<'a> {
             caller,
             context.attempts.take_in_flight(),
         );
+
         Ok(response.map(|()| ResponseBody::whole(Bytes::new())))
     }
 
@@ -357,6 +376,7 @@ impl<'a> Attempt<'a> {
         context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         self.request.keep_body();
+
         // In gRPC both sides may send at any time, and many servers send no response head before
         // their first message.
         if let Some(upload) = &context.attempts.upload
@@ -366,6 +386,7 @@ impl<'a> Attempt<'a> {
         {
             upload.allow_pauses();
         }
+
         let upload = self.request.upload();
         let request = self
             .request
@@ -374,12 +395,14 @@ impl<'a> Attempt<'a> {
             .send(request, upload)
             .await
             .map_err(AttemptFailure::Exchange)?;
+
         let interims = context.interims();
         let forward_interim = |response| {
             if let Some(interims) = &interims {
                 interims.forward(&response);
             }
         };
+
         let poll_head = |cx: &mut std::task::Context<'_>| exchange.poll_head(cx, forward_interim);
         let response = match self
             .deadlines
@@ -395,20 +418,24 @@ impl<'a> Attempt<'a> {
                     AttemptFailure::Exchange(ExchangeError::Unprocessed) => stream.report_refused(),
                     _ => {}
                 }
+
                 // Another attempt may read the same body.
                 exchange.cancel().await;
                 return Err(failure);
             }
         };
+
         if !head_checks::has_unambiguous_length(&response) {
             return Err(AttemptFailure::Ambiguous);
         }
+
         let (head, body) = response.into_parts();
         let mut source = UpstreamBody::H2 {
             body,
             _upload: exchange.into_upload(),
             _stream: Box::new(stream),
         };
+
         // Any other response to a call comes from something in front of the service, and counts by
         // its status of HTTP.
         if self.expected != ExpectedAnswer::Http
@@ -426,6 +453,7 @@ impl<'a> Attempt<'a> {
                 .attempts
                 .response_received(head.status, self.deadlines.world.now());
         }
+
         Ok(Response::from_parts(
             head,
             self.response_body(source, context),
@@ -469,6 +497,7 @@ fn addresses(
     } else {
         0
     };
+
     CallerAddresses::new(
         SocketAddr::new(**client_ip, port),
         connection.listener.address,

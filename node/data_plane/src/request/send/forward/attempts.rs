@@ -102,6 +102,7 @@ impl EndpointAttempt {
             }
             _ => outcome,
         };
+
         AttemptRecord {
             upstream: self.upstream.target.endpoint_name(),
             outcome,
@@ -139,9 +140,11 @@ impl Attempts {
         {
             upload.forbid_pauses();
         }
+
         if let Some(service) = &self.service {
             service.metrics.cells().active_requests.add(1);
         }
+
         let retry = self.retries > 0;
         let attempt = EndpointAttempt {
             upstream: upstream.clone(),
@@ -163,6 +166,7 @@ impl Attempts {
         if let Some(upload) = &self.upload {
             upload.allow_pauses();
         }
+
         if let Some(attempt) = &mut self.last {
             attempt.time_to_head = Some(now.saturating_duration_since(attempt.started));
             attempt.outcome = Some(AttemptOutcome::Answered(status.as_u16()));
@@ -236,6 +240,7 @@ impl Attempts {
         };
         attempt.is_ended = true;
         attempt.duration = attempt.head_duration(now);
+
         match (attempt.in_flight.take(), failure) {
             (Some(in_flight), Some(failure)) => in_flight.record_failure(failure, now),
             (Some(in_flight), None)
@@ -249,6 +254,7 @@ impl Attempts {
             }
             _ => {}
         }
+
         let Some(service) = &self.service else { return };
         service.metrics.cells().active_requests.sub(1);
         service
@@ -256,6 +262,7 @@ impl Attempts {
             .cells()
             .request_duration
             .record(attempt.duration);
+
         if attempt.is_retry {
             service.metrics.count_retry(if failed {
                 RetryResult::Failure
@@ -271,24 +278,28 @@ impl Attempts {
         let Some(last) = &self.last else {
             return Vec::new();
         };
+
         let outcome = match last.outcome {
             Some(AttemptOutcome::Answered(status)) if self.broken_off.flatten().is_some() => {
                 AttemptOutcome::BrokenOff(status)
             }
             outcome => outcome.unwrap_or(AttemptOutcome::Cancelled),
         };
+
         let has_failed =
             status.is_server_error() || last.grpc_status().and_then(GrpcStatus::failure).is_some();
         if self.earlier.is_empty() && !has_failed && matches!(outcome, AttemptOutcome::Answered(_))
         {
             return Vec::new();
         }
+
         // An attempt without an outcome when the next began met a connection that the endpoint was
         // closing.
         let before = self
             .earlier
             .iter()
             .map(|attempt| attempt.to_log(attempt.outcome.unwrap_or(AttemptOutcome::Closed)));
+
         before.chain([last.to_log(outcome)]).collect()
     }
 
@@ -296,6 +307,7 @@ impl Attempts {
     /// on it.
     pub(crate) fn is_in_doubt(&self) -> bool {
         use AttemptOutcome::{Cancelled, Invalid, Reset, Timeout};
+
         let is_unanswered = |attempt: &EndpointAttempt| {
             matches!(attempt.outcome, Some(Reset | Invalid | Timeout | Cancelled))
         };
@@ -347,6 +359,7 @@ impl Attempts {
             .upload
             .as_ref()
             .is_some_and(|upload| upload.is_waiting_for_caller());
+
         self.broken_off = Some(match error {
             ResponseError::Broken(_) if !is_upload_failed => Some(EndpointFailure::Reset),
             ResponseError::Idle if !is_caller_waited_for => Some(EndpointFailure::Timeout),

@@ -79,6 +79,7 @@ impl CallBody {
             context.attempts.upload.clone(),
             context.caller.map(|caller| caller.connection.clone()),
         );
+
         let mut body = Box::new(Self {
             source,
             first: None,
@@ -91,11 +92,13 @@ impl CallBody {
             caller,
             world: context.world.clone(),
         });
+
         match GrpcStatus::of(&head.headers) {
             Some(status) => body.count(CallEvent::StatusInHead(status)),
             None if body.source.is_end_stream() => body.count(CallEvent::Broken),
             None => {}
         }
+
         body
     }
 
@@ -112,6 +115,7 @@ impl CallBody {
         {
             self.first = Some(frame);
         }
+
         if matches!(self.stage, CallStage::Head(_)) {
             Poll::Pending
         } else {
@@ -135,10 +139,12 @@ impl CallBody {
         if let Some(first) = self.first.take() {
             return Poll::Ready(first);
         }
+
         let Poll::Ready(frame) = Pin::new(&mut self.source).poll_frame(cx) else {
             self.poll_quiet(cx);
             return Poll::Pending;
         };
+
         match &frame {
             Some(Ok(frame)) => match frame.trailers_ref() {
                 Some(trailers) => self.count(
@@ -150,6 +156,7 @@ impl CallBody {
             },
             Some(Err(_)) | None => self.count(CallEvent::Broken),
         }
+
         Poll::Ready(frame)
     }
 
@@ -160,6 +167,7 @@ impl CallBody {
             .upload
             .as_ref()
             .is_some_and(|upload| upload.is_waiting_for_caller());
+
         match error {
             ResponseError::Broken(_) => self.count(CallEvent::Broken),
             ResponseError::Idle if !is_caller_waited_for => self.count(CallEvent::Idle),
@@ -171,6 +179,7 @@ impl CallBody {
         let CallStage::Head(timer) = &mut self.stage else {
             return;
         };
+
         let due = self.head_at + QUIET_STREAM_AFTER;
         let due = self.deadline.map_or(due, |deadline| deadline.at.min(due));
         let world = &self.world;
@@ -192,6 +201,7 @@ impl CallBody {
         if matches!(self.stage, CallStage::Ended) {
             return;
         }
+
         let before = std::mem::replace(
             &mut self.stage,
             if event == CallEvent::Running {
@@ -200,12 +210,14 @@ impl CallBody {
                 CallStage::Ended
             },
         );
+
         if let CallEvent::StatusInHead(status) | CallEvent::StatusInTrailers(status) = event {
             self.status.get_or_init(|| status);
         }
         let Some(in_flight) = &self.in_flight else {
             return;
         };
+
         let now = self.world.now();
         match judge(event, self.deadline, now) {
             CallVerdict::Success if matches!(before, CallStage::Head(_)) => {

@@ -51,6 +51,7 @@ impl CallDeadline {
 /// endpoint only before the response head, as for any request.
 pub(super) fn judge(event: CallEvent, deadline: Option<CallDeadline>, now: Instant) -> CallVerdict {
     use CallEvent::{Broken, Idle, Running, StatusInHead, StatusInTrailers};
+
     match (event, deadline.filter(|deadline| deadline.is_reached(now))) {
         (StatusInHead(GrpcStatus::OK) | StatusInTrailers(GrpcStatus::OK), _) => {
             CallVerdict::Success

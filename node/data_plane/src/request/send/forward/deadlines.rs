@@ -101,17 +101,20 @@ impl<'a> AttemptDeadlines<'a> {
     ) {
         let asked = request_started + timeout;
         let is_shoals = translates && self.total == Some(asked);
+
         // Servers send their head with their first message, so waiting for it is a pause like any
         // other within the call.
         if !is_shoals && !self.deadlines.is_first_byte_written {
             self.deadlines.first_byte = self.deadlines.first_byte.max(self.deadlines.idle);
         }
+
         let total = self.total;
         let within_total = |at: Instant| total.map_or(at, |total| total.min(at));
         self.call_deadline = Some(CallDeadline {
             at: within_total(asked),
             is_callers: total.is_none_or(|total| asked < total),
         });
+
         self.total = Some(within_total(if self.connection_timer.is_some() {
             asked + TRANSLATED_GRACE
         } else {
@@ -192,6 +195,7 @@ impl<'a> AttemptDeadlines<'a> {
             if let Poll::Ready(head) = poll_head(cx) {
                 return Poll::Ready(head.map_err(AttemptFailure::Exchange));
             }
+
             while timer.poll_late(cx) {
                 let now = self.world.now();
                 let caller_waited_for = upload.filter(|upload| upload.is_waiting_for_caller());
@@ -201,11 +205,13 @@ impl<'a> AttemptDeadlines<'a> {
                         endpoint: caller_waited_for.is_none(),
                     }));
                 }
+
                 let sent_now = upload.map_or(0, UploadStatus::bytes);
                 let has_moved = sent_now != sent;
                 if has_moved {
                     (sent, moved_at) = (sent_now, now);
                 }
+
                 let completed_at = upload
                     .and_then(UploadStatus::completed_at)
                     .map(|at| at.max(since));
@@ -225,6 +231,7 @@ impl<'a> AttemptDeadlines<'a> {
                     }
                     None => now,
                 };
+
                 timer = ResponseTimer::set(self, from);
                 if let ResponseTimer::Connection(_) = timer {
                     // The connection's timer wakes this task; one of its own has to be polled once
@@ -232,12 +239,15 @@ impl<'a> AttemptDeadlines<'a> {
                     break;
                 }
             }
+
             Poll::Pending
         })
         .await;
+
         if let Some(timer) = self.connection_timer {
             timer.stop_expecting_response();
         }
+
         head
     }
 
@@ -267,6 +277,7 @@ mod tests {
         let gateway = config::load_text(Path::new("test.toml"), &text, &OsSource::new([]))
             .gateway
             .expect("it is valid");
+
         let world: Arc<dyn World> = Arc::new(RealWorld::new());
         let route = gateway.routes.iter().next().expect("a route");
         let (written, now) = (route.deadlines_at(&gateway.services[0]), world.now());

@@ -19,6 +19,7 @@ pub(super) fn read(headers: &HeaderMap) -> Option<Duration> {
     {
         return None;
     }
+
     let number: u64 = digits.parse().ok()?;
     match unit {
         "H" => Some(Duration::from_secs(number * 3600)),
@@ -41,6 +42,7 @@ pub(super) fn write(headers: &mut HeaderMap, left: Duration) {
         millis if millis < most => format!("{millis}m"),
         millis => format!("{}S", (millis / 1000).min(most - 1)),
     };
+
     headers.insert(
         GRPC_TIMEOUT,
         HeaderValue::try_from(text).expect("digits and a letter are a value"),
@@ -73,11 +75,13 @@ mod tests {
             let mut headers =
                 HeaderMap::from_iter([(GRPC_TIMEOUT, HeaderValue::from_static(text))]);
             assert_eq!(read(&headers), expected, "{text}");
+
             if let Some(time) = expected {
                 write(&mut headers, time);
                 assert_eq!(headers[&GRPC_TIMEOUT], written, "{text}");
             }
         }
+
         assert_eq!(read(&HeaderMap::new()), None);
     }
 }

@@ -19,6 +19,7 @@ impl<'a> LoadSample<'a> {
     #[inline]
     pub(super) fn begin(to: &'a Outgoing<'a>, context: &ForwardContext<'a>) -> Self {
         to.service().load.begin();
+
         // Whether a failure comes of the service or of a slow upload cannot be told here.
         Self {
             to,
@@ -39,6 +40,7 @@ impl<'a> LoadSample<'a> {
         else {
             return;
         };
+
         if let Some(upload) = &attempts.upload {
             // The service cannot answer before it has the body. One that does streams in both
             // directions.
@@ -47,6 +49,7 @@ impl<'a> LoadSample<'a> {
             };
             latency = latency.saturating_sub(completed.saturating_duration_since(started));
         }
+
         if status >= 200 {
             self.to.destination.load.record(latency, status >= 400);
         }

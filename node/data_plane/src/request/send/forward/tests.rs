@@ -23,6 +23,7 @@ async fn endpoint(world: &dyn World, status: u16) -> SocketAddr {
         .await
         .expect("a free port");
     let address = listener.address();
+
     tokio::spawn(async move {
         let (mut stream, _) = poll_fn(|cx| listener.poll_accept(cx))
             .await
@@ -31,6 +32,7 @@ async fn endpoint(world: &dyn World, status: u16) -> SocketAddr {
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.expect("a whole head"));
         }
+
         let response = format!(
             "HTTP/1.1 {status} \r\ncontent-length: {}\r\n\r\n",
             head.len()
@@ -40,6 +42,7 @@ async fn endpoint(world: &dyn World, status: u16) -> SocketAddr {
             .await
             .expect("the gateway reads");
     });
+
     address
 }
 
@@ -58,6 +61,7 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
     let gateway = loaded
         .gateway
         .unwrap_or_else(|| panic!("{:?}", loaded.problems));
+
     let outbound = Outbound {
         world: world.clone(),
         upstreams: Upstreams::new(Arc::default()),
@@ -69,11 +73,13 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         system_roots: Default::default(),
         proxy: Default::default(),
     };
+
     let limiter = Limiter::new(LimiterOptions {
         capacity: 1,
         seed: [0; 16],
         epoch: world.now(),
     });
+
     let (metrics, keys) = (Arc::new(Metrics::new(100)), Arc::default());
     let shared = SharedState::new(&outbound, &limiter, &metrics, &keys);
     let snapshot = Snapshot::prepare(
@@ -90,6 +96,7 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         destination: &snapshot.routes[0].sides()[0],
         affinity: Affinity::None,
     };
+
     let mut request = UpstreamRequest {
         method: Method::GET,
         is_idempotent: false,
@@ -101,6 +108,7 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         body: AttemptBody::Empty,
         upgrade: None,
     };
+
     let mut attempts = Attempts::default();
     let context = &mut ForwardContext {
         world: &world,
@@ -112,10 +120,12 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
         caller_tokens: None,
         attempts: &mut attempts,
     };
+
     let response = forward(&to, &mut request, context)
         .await
         .expect("a response");
     assert_eq!((response.status().as_u16(), attempts.retries), (200, 1));
+
     let seen = response
         .into_body()
         .collect()
@@ -131,6 +141,7 @@ async fn a_request_without_a_caller_is_forwarded_and_tried_again() {
             .find(|line| line.contains("active_requests{shoal_service=\"a\""))
             .map(|line| line.ends_with(" 1"))
     };
+
     assert_eq!(active(), Some(true));
     drop(attempts);
     assert_eq!(active(), Some(false));

@@ -86,6 +86,7 @@ impl UpstreamRequest {
         if let Some((raw, base)) = self.raw_path.as_mut().zip(service.base_path.as_deref()) {
             *raw = [base.trim_end_matches('/').as_bytes(), raw].concat().into();
         }
+
         let whole =
             PathAndQuery::try_from(service.path_below_base(self.path.as_str()).into_owned());
         self.path = whole.map_err(|_| {
@@ -115,6 +116,7 @@ impl UpstreamRequest {
             | AttemptBody::Once(Some(UploadBody::Replayable { kept, .. })) => kept.show_to(watcher),
             AttemptBody::Empty | AttemptBody::Once(None | Some(UploadBody::Empty)) => return false,
         }
+
         true
     }
 
@@ -202,9 +204,11 @@ impl UpstreamRequest {
         {
             headers.append(name, value.clone());
         }
+
         if let Some(added) = added {
             added.insert_into(headers);
         }
+
         http2::keep_out_of_table(headers.get_mut(&X_REQUEST_ID));
         for (name, value) in self
             .identity
@@ -213,12 +217,14 @@ impl UpstreamRequest {
         {
             request.headers_mut().append(name, value.clone());
         }
+
         *request.version_mut() = Version::HTTP_2;
         *request.uri_mut() = absolute_uri(
             &self.path,
             self.host(added, upstream, host),
             upstream.target.tls,
         );
+
         request
     }
 }
@@ -230,11 +236,13 @@ fn absolute_uri(path: &PathAndQuery, authority: &HeaderValue, tls: bool) -> Uri 
     } else {
         http::uri::Scheme::HTTP
     };
+
     let mut parts = http::uri::Parts::default();
     (parts.scheme, parts.authority, parts.path_and_query) = (
         Some(scheme),
         authority.as_bytes().try_into().ok(),
         Some(path.clone()),
     );
+
     Uri::from_parts(parts).unwrap_or_else(|_| Uri::from(path.clone()))
 }

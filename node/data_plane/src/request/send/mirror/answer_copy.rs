@@ -39,6 +39,7 @@ impl AnswerCopy {
             call_status: Arc::default(),
         };
         copy.note_status(headers);
+
         let call_status = copy.call_status.clone();
         (
             copy,

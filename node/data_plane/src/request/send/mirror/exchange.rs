@@ -98,9 +98,11 @@ impl CopiedRequest {
                     return;
                 }
             };
+
             self.headers
                 .insert(header::CONTENT_LENGTH, self.body.len().into());
         }
+
         let answer = answer.map(|mut answer| {
             async move {
                 let body = received(&mut answer.body).await.ok();
@@ -108,6 +110,7 @@ impl CopiedRequest {
             }
             .shared()
         });
+
         let request = Arc::new(self);
         join_all(
             targets
@@ -127,17 +130,20 @@ impl CopiedRequest {
         let Some(answer) = self.ask(&target.to, affinity, "mirror").await else {
             return mirror.count(CopyResult::Failed);
         };
+
         if !mirror.config.compare {
             return mirror.count(CopyResult::Answered);
         }
         let Some(present) = present else {
             return mirror.count(CopyResult::Answered);
         };
+
         let present = present.await;
         let Some((differences, names)) = self.compare(&target, [present.clone(), answer]).await
         else {
             return mirror.count(CopyResult::Answered);
         };
+
         let operation = &self.operation();
         let is_repeatable = matches!(self.method, Method::GET | Method::HEAD);
         let compared = Compared {
@@ -149,6 +155,7 @@ impl CopiedRequest {
         };
         let is_check_due = mirror.tally().add(compared, self.environment.world.now());
         mirror.count(CopyResult::Compared);
+
         if is_check_due && let Some(own) = self.own_differences(&target, present).await {
             // An answer with another status says nothing about fields.
             let is_of_status = |it: &Difference| {
@@ -157,6 +164,7 @@ impl CopiedRequest {
                     DifferenceKind::Status(..) | DifferenceKind::CallStatus(..)
                 )
             };
+
             if differences.iter().any(is_of_status) || !own.iter().any(is_of_status) {
                 mirror.tally().add_check(operation, &differences, &own);
             }
@@ -188,6 +196,7 @@ impl CopiedRequest {
     ) -> Option<Answer> {
         let mut headers = self.headers.clone();
         headers.insert(X_SHOAL_COPY, HeaderValue::from_static(purpose));
+
         let span = LaterSpan::begin(
             CallPurpose::Mirror,
             destination.service.service.name.as_str(),
@@ -203,12 +212,14 @@ impl CopiedRequest {
             body: AttemptBody::whole(self.body.clone()),
             made_for: Some(&self.present.service),
         };
+
         let world = &self.environment.world;
         let to = Outgoing {
             route: &self.live,
             destination,
             affinity,
         };
+
         let mut attempts = Attempts::single();
         let context = ForwardContext {
             caller_tokens: self.caller_tokens.as_ref(),
@@ -226,9 +237,11 @@ impl CopiedRequest {
                 return None;
             }
         };
+
         if let Some(span) = span {
             span.end(head.status);
         }
+
         to.service().metrics.count_response(head.status);
         let (mut copy, mut answer) =
             AnswerCopy::of(head.status, &head.headers, &self.environment.copies.memory);
@@ -239,8 +252,10 @@ impl CopiedRequest {
             }
             answer.body.try_recv().ok()?.ok()
         };
+
         let body = timeout(PATIENCE, reading).await.ok().flatten();
         attempts.end(world.now(), head.status.is_server_error(), None);
+
         Some(answer.with_body(body))
     }
 
@@ -263,11 +278,13 @@ impl CopiedRequest {
                     None,
                 ));
             }
+
             let query = unescape(request.path.query().unwrap_or_default());
             let fields = request
                 .headers
                 .iter()
                 .flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+
             let sent = fields.chain([&*query, &*request.body]);
             let seen = SeenNames::of(
                 request.caller_and_path,
@@ -279,10 +296,12 @@ impl CopiedRequest {
                 Some(seen),
             ))
         };
+
         if is_quick {
             return work();
         }
         let _thread = self.environment.copies.thread.acquire().await;
+
         cluster::offload(&*self.environment.world, work).await
     }
 
@@ -310,6 +329,7 @@ impl CopiedRequest {
             .map_or(self.method.as_str(), |operation| {
                 &operation.described().name
             });
+
         self.live.version.as_ref().map_or_else(
             || name.into(),
             |version| format!("{} {name}", version.1).into(),

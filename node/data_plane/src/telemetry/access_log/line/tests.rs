@@ -71,6 +71,7 @@ impl<'de> Deserialize<'de> for ObjectKeys {
                 Ok(ObjectKeys(keys))
             }
         }
+
         deserializer.deserialize_map(Object)
     }
 }
@@ -82,6 +83,7 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
             .map(|name| name.parse().expect("a name"))
             .collect()
     };
+
     let log = config::AccessLogConfig {
         to: AccessLogTarget::Stdout,
         success: Ratio(0.25),
@@ -92,6 +94,7 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
         credential_parameters: Vec::new(),
         format: None,
     };
+
     let node = NodeConfig {
         name: "west-1".into(),
         region: "west\"europe".into(),
@@ -110,6 +113,7 @@ fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
         drain_wait: Duration::ZERO,
         drain_bound: Duration::ZERO,
     };
+
     AccessLogPolicy::new(&log, &node, &Revision("a1f3c9".into()), None)
 }
 
@@ -178,12 +182,14 @@ fn chosen_claims_are_logged() {
         "email": "ann@example.com",
     });
     let claims = Claims::new(claims.as_object().expect("an object").clone());
+
     let identity = Identity::new(
         Arc::new(Client::external("a".into())),
         Credential::Token("a".into()),
         Vec::new(),
         None,
     );
+
     let identity = identity.with_claims(Vec::new(), claims);
     let headers = HeaderMap::new();
     let text = encode(
@@ -208,15 +214,18 @@ fn a_full_line_has_every_field_in_its_order() {
         7,
         [7, 7],
     );
+
     let attempt = |outcome, millis| AttemptRecord {
         upstream: "10.2.0.7:9090".into(),
         outcome,
         duration: Duration::from_millis(millis),
     };
+
     let attempts = [
         attempt(AttemptOutcome::Refused, 1),
         attempt(AttemptOutcome::Answered(502), 11),
     ];
+
     let headers = [
         ("user-agent", "curl/8"),
         ("x-azure-ref", "1"),
@@ -229,6 +238,7 @@ fn a_full_line_has_every_field_in_its_order() {
             HeaderValue::from_static(value),
         )
     });
+
     let headers = HeaderMap::from_iter(headers);
     let full = AccessLogLine {
         trace: Some(&trace),
@@ -245,12 +255,14 @@ fn a_full_line_has_every_field_in_its_order() {
         tls: Some("TLSv1.3"),
         ..line(&headers)
     };
+
     let text = encode(
         &policy(&["x-azure-ref", "x-absent", "cookie"], &["cookie"]),
         &full,
     );
     let ObjectKeys(keys) = serde_json::from_str(&text).expect("JSON");
     assert_eq!(keys, ORDER[..33]);
+
     for part in [
         "\"level\":\"error\"",
         "\"trace_id\":\"4bf92f3577b34da6a3ce929d0e0e4736\",\"span_id\":\"0000000000000007\",\"parent_span_id\":\"00f067aa0ba902b7\"",
@@ -271,6 +283,7 @@ fn a_redacted_header_is_redacted_in_its_own_field_too() {
     let line = line(&headers);
     let mut record = Vec::new();
     encode_line(&policy, &line, &mut record);
+
     for text in [
         encode(&policy, &line),
         String::from_utf8_lossy(&record).into_owned(),
@@ -305,6 +318,7 @@ fn requests_are_sampled_at_the_configured_rates() {
             "{status} {chance}"
         );
     }
+
     assert_eq!(
         (SamplingRate::of(Ratio(0.0)), SamplingRate::of(Ratio(1.0))),
         (SamplingRate(0), SamplingRate(1 << 32))
@@ -326,6 +340,7 @@ fn timestamps_are_correct() {
         timestamp(&mut out, UNIX_EPOCH + Duration::from_secs(seconds));
         assert_eq!(String::from_utf8_lossy(&out), expected);
     }
+
     let mut out = Vec::new();
     timestamp(&mut out, UNIX_EPOCH - Duration::from_secs(5));
     assert_eq!(out, b"1970-01-01T00:00:00.000Z");
@@ -343,6 +358,7 @@ fn every_day_follows_the_one_before() {
             4 | 6 | 9 | 11 => 30,
             _ => 31,
         };
+
         expected = match (month, day) {
             (12, 31) => (year + 1, 1, 1),
             (_, day) if day == length => (year, month + 1, 1),
@@ -368,6 +384,7 @@ proptest! {
             headers.append("x-seen", agent.clone());
             headers.append("x-seen", agent);
         }
+
         let line = AccessLogLine {
             method: &method,
             host: host.as_deref(),
@@ -379,6 +396,7 @@ proptest! {
             duration: Duration::from_nanos(counts[2]),
             ..line(&headers)
         };
+
         let text = encode(&policy(&["x-seen"], &[]), &line);
         let one_line = text
             .strip_suffix("}\n")
@@ -398,6 +416,7 @@ proptest! {
         prop_assert_eq!(read["host"].as_str(), host.as_deref());
         prop_assert_eq!(&read["status"], status);
         prop_assert_eq!(&read["bytes_in"], counts[0]);
+
         let path = path.split('?').next().expect("a first part");
         if path.len() <= FIELD_MAX {
             prop_assert_eq!(&read["path"], path);

@@ -53,6 +53,7 @@ impl<'a> KongAccess<'a> {
             self.add_plugin(item, &Value::Null, PluginScope::AllCallers, false);
             return Some("plugins");
         }
+
         self.group_names
             .extend(item["id"].as_str().zip(item["name"].as_str()));
         None
@@ -64,27 +65,33 @@ impl<'a> KongAccess<'a> {
         if document["consumer_group"].is_object() {
             return self.add_group(&document["consumer_group"], document, document);
         }
+
         self.has_plugins = true;
         for consumer in list(document, "consumers") {
             for item in list(consumer, "plugins") {
                 self.add_plugin(item, document, PluginScope::Consumer(consumer), false);
             }
+
             self.members.extend(
                 list(consumer, "groups")
                     .chain(list(consumer, "consumer_groups"))
                     .map(|group| (consumer, group)),
             );
         }
+
         for group in list(document, "consumer_groups") {
             self.add_group(group, group, document);
         }
+
         self.members.extend(
             list(document, "consumer_group_consumers")
                 .map(|member| (&member["consumer"], &member["consumer_group"])),
         );
+
         for item in list(document, "plugins").chain(list(document, "consumer_group_plugins")) {
             self.add_plugin(item, document, PluginScope::AllCallers, false);
         }
+
         let routes = list(document, "services")
             .flat_map(|service| list(service, "routes"))
             .chain(list(document, "routes"));
@@ -126,6 +133,7 @@ impl<'a> KongAccess<'a> {
             }
             parent => parent,
         };
+
         self.plugins
             .extend(Plugin::of(item, document, is_nested).map(|plugin| (plugin, scope)));
     }
@@ -143,9 +151,11 @@ impl<'a> KongAccess<'a> {
             file.warnings.push(warning.into());
             return None;
         }
+
         let consumer = |reference: &'a Value| {
             ConsumerName::of(reference).or_else(|| ConsumerName::of(consumers.find(reference)?))
         };
+
         let mut access = ResolvedAccess::default();
         let mut warnings = BTreeSet::new();
         for (member, group) in self
@@ -155,6 +165,7 @@ impl<'a> KongAccess<'a> {
         {
             access.groups.entry(member).or_default().insert(group);
         }
+
         for (plugin, scope) in &self.plugins {
             let name = plugin.name;
             match (*scope, plugin.restrictions()) {
@@ -185,6 +196,7 @@ impl<'a> KongAccess<'a> {
                 }
             }
         }
+
         let listed = self
             .complete_groups
             .iter()
@@ -206,6 +218,7 @@ impl<'a> KongAccess<'a> {
                 }),
         );
         file.warnings.extend(warnings);
+
         Some(access)
     }
 
@@ -228,6 +241,7 @@ impl<'a> ResolvedAccess<'a> {
             name @ "request-termination" if is_restricting => (name, "`respond`"),
             _ => return None,
         };
+
         Some(format!(
             "the plugin `{name}` for all callers of a service, a route or Kong is not carried \
              over; write {key} in the routes"
@@ -245,6 +259,7 @@ impl<'a> ResolvedAccess<'a> {
             .get(&consumer)
             .cloned()
             .unwrap_or_default();
+
         // Kong runs each plugin once, with the consumer's own settings before those of a group.
         let has_own_networks = restrictions.networks.is_some();
         for of_group in self
@@ -260,12 +275,14 @@ impl<'a> ResolvedAccess<'a> {
                 networks,
             });
         }
+
         if let Some(group) = acl_groups.iter().find(|group| self.denied.contains(*group)) {
             restrictions.add(&Restrictions {
                 state: KeyState::Restricted(format!("an `acl` denies the group `{group}`")),
                 networks: None,
             });
         }
+
         restrictions
     }
 }

@@ -44,6 +44,7 @@ impl Restrictions {
         if other.state > self.state {
             self.state = other.state.clone();
         }
+
         if let Some(theirs) = &other.networks {
             let both = self.networks.as_ref().map_or_else(
                 || theirs.clone(),
@@ -66,6 +67,7 @@ impl Restrictions {
                 "`ip-restriction` cannot be written as up to {NETWORKS_MAX} allowed networks"
             )),
         };
+
         self.add(&Self {
             state,
             networks: None,
@@ -93,6 +95,7 @@ impl<'a> Plugin<'a> {
             || ["service", "route", "condition"]
                 .iter()
                 .any(|scope| !item[*scope].is_null());
+
         let shared = &document["_plugin_configs"][item["_config"].as_str().unwrap_or_default()];
         (item["enabled"] != false).then_some(Self {
             name: item["name"].as_str()?,
@@ -125,6 +128,7 @@ impl<'a> Plugin<'a> {
                 "Kong restricts them with `{name}`, which is not carried over"
             )),
         };
+
         Some(Restrictions {
             state,
             networks: None,
@@ -143,6 +147,7 @@ impl<'a> Plugin<'a> {
     fn networks(&self) -> Option<Vec<IpNet>> {
         let allow = networks::parse(self.list(["allow", "whitelist"]))?;
         let deny = networks::parse(self.list(["deny", "blacklist"]))?;
+
         // Kong requires one of them, so the settings are in a form that was not understood.
         if allow.is_empty() && deny.is_empty() {
             None
@@ -162,6 +167,7 @@ impl<'a> Plugin<'a> {
             Value::String(text) => text.split(',').collect(),
             _ => Vec::new(),
         };
+
         names.into_iter().flat_map(entries).collect()
     }
 

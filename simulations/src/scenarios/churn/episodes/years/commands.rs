@@ -23,6 +23,7 @@ impl Years<'_> {
             self.run.rng.millis(2_500..=12_000),
         );
         self.run.wait(delay)?;
+
         let node = *self.run.rng.pick(&[likely, &self.run.running].concat());
         if self.run.rng.one_in(2) {
             self.run.switch_off(node);
@@ -36,6 +37,7 @@ impl Years<'_> {
             };
             self.run.cut(&side, &self.run.running_except(&side));
         }
+
         self.run.wait(lasts)
     }
 
@@ -58,6 +60,7 @@ impl Years<'_> {
             .run
             .command(node, Method::POST, ROTATE, json!({ "secret": secret }))?["active"]
             .take();
+
         let body =
             json!({ "secret": secret, "confirm": true, "accept_missing": self.run.rng.one_in(2) });
         self.send(node, ROTATE, body.clone());
@@ -67,6 +70,7 @@ impl Years<'_> {
             self.send(other, ROTATE, body);
             self.run.wait(Duration::from_secs(3))?;
         }
+
         self.recover()?;
         self.finish_rotation(secret, &before, newest)
     }
@@ -78,24 +82,29 @@ impl Years<'_> {
             .run
             .command(node, Method::POST, ROTATE, json!({ "secret": secret }))?["active"]
             .take();
+
         let report = self.run.command(
             node,
             Method::POST,
             ROTATE,
             json!({ "secret": secret, "confirm": true, "accept_missing": true }),
         )?;
+
         if !listed(&report["missing"])?
             .iter()
             .any(|member| member["name"] == NODES[away])
         {
             return Err(format!("a rotation has not named {}: {report}", NODES[away]).into());
         }
+
         if self.run.rng.one_in(2) {
             self.retire(away)?;
             self.finish_rotation(secret, &before, newest)?;
         }
+
         self.killed = Some(away);
         self.recover()?;
+
         self.finish_rotation(secret, &before, newest)
     }
 
@@ -109,6 +118,7 @@ impl Years<'_> {
             if state["active"] != *before && listed(&state["old"])?.is_empty() {
                 return Ok(());
             }
+
             last = self
                 .run
                 .ask(
@@ -118,6 +128,7 @@ impl Years<'_> {
                     json!({ "secret": secret, "confirm": true }),
                 )?
                 .1;
+
             self.run.trace.line(
                 "operator",
                 format_args!(
@@ -125,6 +136,7 @@ impl Years<'_> {
                     NODES[node], last["steps"], last["detail"]
                 ),
             );
+
             for key in [self.idle.clone(), newest.into()] {
                 let balancer = Rc::clone(&self.run.balancer);
                 let answer = self.run.finish(async move {
@@ -135,10 +147,12 @@ impl Years<'_> {
                 })?;
                 self.run.ledger().answers.push(answer);
             }
+
             if last["old"] != json!([]) {
                 self.run.wait(PAUSE)?;
             }
         }
+
         Err(format!("the rotation of the {secret} does not end: {last}").into())
     }
 
@@ -152,6 +166,7 @@ impl Years<'_> {
         self.run.heal();
         self.killed.take().inspect(|node| self.run.switch_on(*node));
         self.run.wait(3 * PAUSE)?;
+
         let mut last = Value::Null;
         for _ in 0..REPEATS {
             let node = self.run.any_node();
@@ -164,8 +179,10 @@ impl Years<'_> {
                 }
                 return self.recover();
             }
+
             self.run.wait(PAUSE)?;
         }
+
         Err(format!(
             "the lock-out of {} is not confirmed: {} {}",
             NODES[target], last["missing"], last["detail"]
@@ -187,6 +204,7 @@ impl Years<'_> {
                 NODES[node], NODES[target], plan["regions"]
             ),
         );
+
         let mut authorities = Vec::new();
         for region in listed(&plan["regions"])?.iter().filter_map(Value::as_str) {
             let made = self
@@ -196,6 +214,7 @@ impl Years<'_> {
             authorities
                 .push(json!({ "region": region, "chain": made.chain, "key": made.key.reveal() }));
         }
+
         Ok(json!({ "name": NODES[target], "confirm": true, "authorities": authorities }))
     }
 }

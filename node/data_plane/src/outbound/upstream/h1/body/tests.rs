@@ -18,11 +18,14 @@ fn read(mut remaining: BodyDecoder, pieces: &[&[u8]]) -> Result<DecodedBody, Str
                 Err(frame) => trailers = frame.into_trailers().ok(),
             }
         }
+
         left_over.extend_from_slice(&bytes);
     }
+
     remaining
         .connection_closed()
         .map_err(|error| error.to_string())?;
+
     Ok((data, trailers, left_over))
 }
 
@@ -114,11 +117,13 @@ fn extensions_and_trailers_are_bounded() {
         read(BodyDecoder::chunked(), &[extensions.as_bytes()]),
         Err("bad chunked encoding: the chunk extensions are too long".to_owned())
     );
+
     let trailers = format!("0\r\n{}", "x: y\r\n".repeat(4000));
     assert_eq!(
         read(BodyDecoder::chunked(), &[trailers.as_bytes()]),
         Err("bad chunked encoding: the trailers are too long".to_owned())
     );
+
     let many = format!("0\r\n{}\r\n", "x: y\r\n".repeat(TRAILER_FIELDS_MAX + 1));
     assert_eq!(
         read(BodyDecoder::chunked(), &[many.as_bytes()]),
@@ -145,6 +150,7 @@ fn the_last_data_frame_is_marked_as_the_last() {
         .expect("it is whole")
         .expect("there is data");
     assert!(remaining.is_done());
+
     let mut remaining = BodyDecoder::length(5);
     remaining
         .decode(&mut Bytes::from_static(b"hello"))
@@ -162,6 +168,7 @@ fn bytes_after_a_body_are_left_over() {
         let (data, _, left_over) = read(remaining, &[body.as_bytes()]).expect("it is whole");
         assert_eq!((&*data, &*left_over), (&b"hello"[..], &b"HTTP/1.1"[..]));
     }
+
     assert_eq!(
         read(BodyDecoder::length(5), &[b"hell"]),
         Err("the connection ended before the body did".to_owned())
@@ -199,11 +206,13 @@ proptest! {
             body.extend_from_slice(chunk);
             body.extend_from_slice(b"\r\n");
         }
+
         body.extend_from_slice(if trailer {
             b"0\r\nx: y\r\n\r\n"
         } else {
             b"0\r\n\r\n"
         });
+
         let (data, trailers, left_over) =
             read(BodyDecoder::chunked(), &cut(&body, &cuts)).expect("it is whole");
         prop_assert_eq!(data, chunks.concat());

@@ -32,16 +32,19 @@ fn read(text: &str, expectation: ResponseExpectation) -> String {
                 text.find("\r\n\r\n").map_or(0, |end| end + 4),
                 "{text:?}"
             );
+
             let remaining = match remaining {
                 BodyDecoder::Done => "nothing".to_owned(),
                 BodyDecoder::Length(length) => length.to_string(),
                 BodyDecoder::Chunked(_) => "chunks".to_owned(),
                 BodyDecoder::UntilClose => "until close".to_owned(),
             };
+
             let idle = match idle_max {
                 Some(idle) if persistent => format!(", idle for {} s", idle.as_secs()),
                 _ => String::new(),
             };
+
             format!(
                 "{} {remaining}{}{idle}",
                 head.status.as_u16(),
@@ -169,6 +172,7 @@ fn a_head_is_parsed_once_it_is_complete() {
     for end in 0..head.len() {
         assert_eq!(read(&head[..end], GET), "partial", "{end}");
     }
+
     assert_eq!(
         read("\r\nHTTP/1.1 200 OK\r\n\r\n", GET),
         "Malformed(NewLine)"
@@ -190,6 +194,7 @@ fn a_response_keeps_its_reason_phrase() {
         let Ok(ParsedHead::Final(answered)) = parse(&bytes, GET) else {
             panic!("{line} is an answer")
         };
+
         let reason = answered
             .head
             .extensions
@@ -206,6 +211,7 @@ fn a_request_has_its_host_first_and_its_length_once() {
         for (name, value) in fields {
             headers.append(*name, HeaderValue::from_static(value));
         }
+
         let path = PathAndQuery::from_static("/a?b=c");
         let host = HeaderValue::from_static("shop.test");
         let head = RequestHead {
@@ -219,10 +225,12 @@ fn a_request_has_its_host_first_and_its_length_once() {
             identity_fields: &[],
             upgrade: false,
         };
+
         let mut out = Vec::new();
         head.write(head.framing(length), &mut out);
         String::from_utf8(out).expect("what was put in is text")
     };
+
     let lying = [
         ("x", "1"),
         ("host", "other.test"),

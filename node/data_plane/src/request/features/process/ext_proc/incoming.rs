@@ -65,6 +65,7 @@ impl Incoming {
         let Self::Open(body, rest) = self else {
             return Ok(None);
         };
+
         let no_memory = || Stop::Unread(crate::bodies::fault::BodyFault::NoMemory.into());
         let mut message = Vec::new();
         let mut length = GrpcPrefix::SIZE;
@@ -87,9 +88,11 @@ impl Incoming {
                     _ => return Err(Stop::Failed(ProcessorError::ShortStream)),
                 }
             }
+
             let taken = rest.len().min(length - message.len());
             message.extend_from_slice(&rest[..taken]);
             rest.advance(taken);
+
             if length == GrpcPrefix::SIZE
                 && let Some(prefix) = GrpcPrefix::decode(&message)
             {
@@ -99,6 +102,7 @@ impl Incoming {
                         max_mib: MESSAGE_MAX >> 20,
                     }));
                 }
+
                 reserved
                     .grow_to(length, length)
                     .then_some(())
@@ -106,6 +110,7 @@ impl Incoming {
                 message.reserve_exact(length - GrpcPrefix::SIZE);
             }
         }
+
         Ok(Some(reserved.hold(message)))
     }
 }

@@ -95,6 +95,7 @@ impl Modes {
             }
             Ok(BodySendMode::FullDuplexStreamed) | Err(_) => Err(ProcessorError::StreamedMode),
         };
+
         let fields = |mode, configured| {
             if mode == HeaderSendMode::Default {
                 configured
@@ -102,6 +103,7 @@ impl Modes {
                 mode == HeaderSendMode::Send
             }
         };
+
         Ok(Self {
             request_body: body(mode.request_body_mode)?,
             response_head: fields(mode.response_header_mode(), self.response_head),
@@ -119,6 +121,7 @@ impl Modes {
             }
             .into()
         };
+
         ProtocolConfiguration {
             request_body_mode: mode(self.request_body),
             response_body_mode: mode(self.response_body),
@@ -141,6 +144,7 @@ impl Change {
             },
             _ => return Err(ProcessorError::OtherMessage),
         };
+
         let is_replaced = common.status() == ResponseStatus::ContinueAndReplace;
         let takes_body = is_replaced || matches!(part, Part::RequestBody | Part::ResponseBody);
         let mutation = if takes_body {
@@ -148,6 +152,7 @@ impl Change {
         } else {
             None
         };
+
         let body = match mutation {
             Some(Mutation::Body(body)) => Some(body),
             Some(Mutation::ClearBody(true)) => Some(Bytes::new()),
@@ -156,6 +161,7 @@ impl Change {
             }
             Some(Mutation::ClearBody(false)) | None => None,
         };
+
         Ok(Self {
             head: HeadChange::read(common.header_mutation)?,
             body,
@@ -183,6 +189,7 @@ pub(super) fn fields(pseudo: &[(&str, Bytes)], headers: &HeaderMap) -> Option<me
             value: String::new(),
             raw_value,
         });
+
     Some(messages::HeaderMap {
         headers: all.collect(),
     })
@@ -204,28 +211,33 @@ pub(super) fn immediate_response(
     } else {
         own.body
     };
+
     if !body.is_empty() {
         headers
             .entry(header::CONTENT_TYPE)
             .or_insert(HeaderValue::from_static("text/plain"));
     }
+
     let lifetime: Vec<_> = headers
         .get_all(header::CACHE_CONTROL)
         .iter()
         .map(|value| (header::CACHE_CONTROL, value.clone()))
         .collect();
+
     let mut response =
         RefusedResponse::unwrap_or_clone(auth::refusal(status, headers, body, method));
     if !lifetime.is_empty() {
         response.headers_mut().remove(header::CACHE_CONTROL);
         response.headers_mut().extend(lifetime);
     }
+
     response.extensions_mut().insert(ImmediateStatus {
         grpc: own
             .grpc_status
             .map_or_else(|| grpc_status_of(status), |it| it.status),
         details: (!own.details.is_empty()).then(|| own.details.chars().take(DETAILS_MAX).collect()),
     });
+
     Ok(response.into())
 }
 

@@ -49,10 +49,12 @@ fn decoded(coding: ContentCoding, body: &[u8]) -> String {
         ContentCoding::Brotli => Box::new(brotli::Decompressor::new(body, 4096)),
         ContentCoding::Gzip => Box::new(flate2::read::GzDecoder::new(body)),
     };
+
     let (mut text, mut piece) = (Vec::new(), [0; 4096]);
     while let Ok(read @ 1..) = decoder.read(&mut piece) {
         text.extend_from_slice(&piece[..read]);
     }
+
     String::from_utf8(text).expect("text")
 }
 
@@ -71,6 +73,7 @@ fn a_pause_of_the_endpoint_sends_all_that_came_before() {
             ]
             .into(),
         );
+
         let (mut compressor, mut cx) = (compressor(coding), Context::from_waker(noop_waker_ref()));
         let mut sent = Vec::new();
         let mut seen = Vec::new();
@@ -84,6 +87,7 @@ fn a_pause_of_the_endpoint_sends_all_that_came_before() {
                 Poll::Pending => seen.push("-".into()),
             }
         }
+
         assert_eq!(
             seen,
             [
@@ -119,8 +123,10 @@ fn a_large_body_is_compressed_in_turns() {
                 ),
                 Poll::Pending => turns += 1,
             }
+
             assert!(compressor.counters.bytes_in.get() <= (turns + 1) * TURN as u64);
         }
+
         assert!(
             decoded(coding, &sent) == text && sent.len() < text.len() / 2,
             "{coding:?}: {} bytes",
@@ -143,6 +149,7 @@ fn trailers_and_errors_follow_the_data() {
             compressor(ContentCoding::Gzip),
             Context::from_waker(noop_waker_ref()),
         );
+
         let mut seen = Vec::new();
         while seen.last() != Some(&"end") {
             seen.push(match compressor.poll_frame(&mut source, &mut cx) {
@@ -153,6 +160,7 @@ fn trailers_and_errors_follow_the_data() {
                 Poll::Pending => "pause",
             });
         }
+
         assert_eq!(seen.join(" "), expected);
     }
 }

@@ -492,7 +492,7 @@ impl ServiceActor {
         self.state.record_probe(&endpoint, &outcome, now);
         match outcome {
             Err(ProbeError::Connect(_) | ProbeError::Timeout) => {
-                drop(self.unreachable.insert(Arc::clone(&endpoint), now))
+                self.unreachable.insert(Arc::clone(&endpoint), now);
             }
             Ok(()) | Err(_) => drop(self.unreachable.remove(&endpoint)),
         }

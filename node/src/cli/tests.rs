@@ -471,7 +471,7 @@ fn an_empty_variable_is_ignored() {
     let environment: HashMap<String, String> = [("SHOAL_ADMIN", ""), ("SHOAL_TOKEN", "x")]
         .map(|(name, value)| (name.into(), value.into()))
         .into();
-    let command = without_empty(help::grouped_command(), &environment);
+    let command = without_empty(grouped_command(), &environment);
     let verb = command.find_subcommand("reload").expect("it is a verb");
     let named: Vec<_> = verb
         .get_arguments()

@@ -119,7 +119,7 @@ impl SupervisorSimulation {
                 self.log.push(format!("~{}", name(&id)));
             }
             SupervisorEffect::StateChanged { id, state, until } => {
-                drop(self.shown.insert(id, (state, until)))
+                self.shown.insert(id, (state, until));
             }
             SupervisorEffect::Ended(SupervisorOutcome::Stopped { abandoned }) => {
                 let without = abandoned
@@ -554,7 +554,7 @@ proptest! {
                 SimulatedAction::Fail(_) | SimulatedAction::End(_) => {}
                 SimulatedAction::Stick(number) => drop(simulation.stuck.insert(child(number))),
                 SimulatedAction::Break(number) => {
-                    drop(simulation.failing_to_start.insert(child(number)))
+                    simulation.failing_to_start.insert(child(number));
                 }
                 SimulatedAction::Mend(number) => {
                     simulation.stuck.remove(&child(number));

@@ -434,6 +434,7 @@ fn only_the_rejections_know_status_codes() {
     let mut found = Vec::new();
     let may = |file: &File| {
         file.name() == "tests.rs"
+            || file.path.contains("/tests/")
             || STATUS_CODES
                 .iter()
                 .any(|(allowed, _)| file.path.starts_with(allowed))

@@ -258,7 +258,8 @@ const TABLE: &[(&str, &str)] = &[
         "A node with `[cluster]` has to authenticate to the others: with a certificate in its \
          `state_dir`, a join token, externally issued certificates, or, only on loopback, \
          --insecure-dev. The message says what is missing. `shoal cluster init` creates a cluster, \
-         and `shoal cluster token` a token with which a node joins one.",
+         on its first node only. `shoal cluster token` there prints a token with which the other \
+         nodes join.",
     ),
     (
         KEY_IMPORT,

@@ -9,12 +9,13 @@ use super::{
 use crate::protocol::tls::ReadFile;
 use ::cluster::{
     World,
-    join_token::{JoinToken, JoinTokenError},
+    join_token::{AuthorityHash, JoinToken, JoinTokenError},
     keyring::{Keyring, KeyringError, SecretKey},
     store::{Credentials, NodeStore},
 };
 use aws_lc_rs::digest;
 use config::{ClusterConfig, Secret};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{fmt, net::SocketAddr, path::PathBuf, sync::Arc};
 
 /// How a node joins its cluster, and authenticates peers.
@@ -60,6 +61,8 @@ pub enum JoinMethodError {
     /// There is a certificate and no keyring.
     NoKeyring,
     Token(JoinTokenError),
+    /// The node belongs to a cluster already, and the token is for another one.
+    OtherCluster,
     /// The token is for another region than `[node] region`.
     OtherRegion {
         token: Arc<str>,
@@ -180,6 +183,9 @@ impl JoinMethod {
         });
 
         match (stored, token) {
+            (Some(Ok(method)), Some(token)) if method.is_of_other_cluster_than(token) => {
+                Err(JoinMethodError::OtherCluster)
+            }
             (Some(Ok(method)), _) => Ok(method),
             (Some(Err(error)), None) => Err(error),
             (None, None) => Err(JoinMethodError::NoCredentials),
@@ -198,6 +204,21 @@ impl JoinMethod {
                 Ok(Self::Token(token))
             }
         }
+    }
+
+    /// Whether the token is for a cluster with another root CA than this node's. A token that
+    /// cannot be read is not, because the node does not need it.
+    fn is_of_other_cluster_than(&self, token: &Secret) -> bool {
+        let Self::Certificate { credentials, .. } = self else {
+            return false;
+        };
+        let Ok(token) = token.reveal().parse::<JoinToken>() else {
+            return false;
+        };
+
+        let wanted = token.unverified_grant().authority;
+        let mut roots = CertificateDer::pem_slice_iter(credentials.roots.as_bytes()).flatten();
+        !roots.any(|root| AuthorityHash::of(&root) == wanted)
     }
 }
 
@@ -340,6 +361,11 @@ impl fmt::Display for JoinMethodError {
                 "the node has a certificate and no keyring; it has to join again with a token",
             ),
             Self::Token(error) => write!(f, "{error}"),
+            Self::OtherCluster => f.write_str(
+                "the join token is for another cluster than the one in this node's `state_dir`; to \
+                 join the token's cluster, move `state_dir` away and start again without \
+                 `shoal cluster init`; to stay in this node's own cluster, start without the token",
+            ),
             Self::OtherRegion { token, configured } => {
                 write!(
                     f,

@@ -219,6 +219,21 @@ fn a_node_that_can_sign_replaces_its_expired_or_premature_certificate() {
 }
 
 #[test]
+fn a_token_for_another_cluster_stops_a_node_that_has_one() {
+    let world = TestWorld::new();
+    let own = TestCluster::new(&world);
+    let other = TestCluster::new(&world);
+
+    let case = JoinMethodCase {
+        cluster: LOCAL,
+        insecure_dev: false,
+        token: Some(token(&other, "west")),
+        store: &storing(&own, "west", "a"),
+    };
+    assert_eq!(case.decide(&own).err(), Some(JoinMethodError::OtherCluster));
+}
+
+#[test]
 fn an_invalid_token_is_refused_at_the_start() {
     let shop = TestCluster::new(&TestWorld::new());
     let with = |token| {

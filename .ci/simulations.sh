@@ -8,6 +8,7 @@ a_few_seeds() {
     few_mixed_seeds
     "$built/shoal-sim" sweep churn --seeds 1..2 --once
     "$built/shoal-sim" sweep years --seeds 1..1 --once
+    "$built/shoal-sim" sweep within-limit --seeds 1..5 --once
 }
 
 # It is played twice, in fresh processes: whatever goes around the World shows as a difference.
@@ -44,6 +45,7 @@ seeds() {
     "$built/shoal-sim" sweep upstreams --seeds 3..44 --once
     "$built/shoal-sim" sweep cuts --seeds 1..1
     "$built/shoal-sim" sweep cuts --seeds 2..6 --once
+    "$built/shoal-sim" sweep within-limit --seeds 6..300 --once
     "$built/shoal-sim" sweep concurrent --seeds 1..4
     "$built/shoal-sim" sweep documents --seeds 1..1
     "$built/shoal-sim" sweep documents --seeds 5..10 --once

@@ -25,6 +25,7 @@ mod charge;
 mod decision;
 mod key;
 mod lease;
+mod pauses;
 mod policy;
 mod quota;
 mod quota_rows;
@@ -58,6 +59,7 @@ pub use self::{
 };
 
 use self::{
+    pauses::PauseWatch,
     quota::QuotaCounters,
     recent_resets::RecentResets,
     registry::LimitRegistry,
@@ -105,6 +107,7 @@ pub struct Limiter {
     registry: Mutex<LimitRegistry>,
     report_queues: ReportQueues,
     recent_resets: RecentResets,
+    pauses: Mutex<PauseWatch>,
     /// The number of nodes that enforce cluster-wide limits together, including this one; 0 while
     /// this node is alone.
     counting_nodes: AtomicU32,
@@ -145,6 +148,7 @@ impl Limiter {
             registry: Mutex::default(),
             report_queues: ReportQueues::new(),
             recent_resets: RecentResets::default(),
+            pauses: Mutex::default(),
             counting_nodes: AtomicU32::new(0),
             shard_key_counts: Mutex::new([SharedKeyCounts::default(); SHARDS]),
         }

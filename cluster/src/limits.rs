@@ -9,9 +9,9 @@
 //! - While there are enough tokens, the grant carries the level of the region's bucket. A node
 //!   lowers its own bucket to it, and never raises it. All nodes then share one bucket, with a
 //!   short delay.
-//! - While there are not, the grant carries a lease: a rate that the node may admit by itself, or a
-//!   portion of the requests. All leases together equal what the region may admit, so that the
-//!   delay costs nothing.
+//! - Once the bucket has run empty, the grant carries a lease: a rate that the node may admit by
+//!   itself, or a portion of the requests. All leases together equal what the region may admit, so
+//!   that the delay costs nothing.
 //!
 //! Owners of the same key in different regions exchange what their regions admitted and how much
 //! was requested ([`RegionReport`]). Each takes the max-min fair share (`fair_share`) of its

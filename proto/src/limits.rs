@@ -113,6 +113,7 @@ pub struct UsageReport {
     /// last. A new owner may not know of anything admitted after it.
     pub confirmed: u32,
     /// Whether the node has refused a request for lack of tokens since the previous report.
+    /// Releases up to 0.5.0 set it in every urgent report.
     pub refused: bool,
 }
 
@@ -128,7 +129,7 @@ pub struct LeaseGrant {
     pub confirmed: u32,
     pub lease: Lease,
     /// Whether the lease (the node's share of the rate limit) is in force now. If not, it comes
-    /// into force once the node that coordinates the key has been silent for a while.
+    /// into force once the key's owner is silent and the node has had to refuse the key.
     pub is_binding: bool,
 }
 
@@ -154,7 +155,8 @@ pub struct RegionReport {
     pub admitted: f64,
     /// The rate limit tokens requested per second for the key in the region.
     pub demand: f32,
-    /// The number of tokens in the key's bucket, as far as the reporting node knows.
+    /// The number of tokens in the key's bucket, as far as the reporting node knows. It is negative
+    /// while the key is over its limit.
     pub level: f32,
     /// How many milliseconds ago the reporting node began to track this rate limit key for its
     /// region.

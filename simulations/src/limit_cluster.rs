@@ -6,16 +6,19 @@
 //! with those of a single bucket that sees all requests at once.
 
 mod admission_log;
+mod node_faults;
 mod requests;
+
+pub(crate) use admission_log::IdealBuckets;
 
 use crate::{rng::SeededRng, shim};
 use actors::limiter::{
     KeyHash, LimitPolicy, Limiter, LimiterOptions, RemoteDecisions, SHARDS, ShardSync,
 };
-use admission_log::{AdmissionLog, IdealBuckets};
+use admission_log::AdmissionLog;
 use cluster::{
     limits::{DecisionReply, KeyOwners, LimitItem, LimitMessage, placement},
-    member::{ClusterView, MemberLiveness},
+    member::{ClusterView, MemberLiveness, MemberState},
 };
 use config::{
     Limit, LimitBackend, LimitScope, PartitionPolicy, Quota, QuotaWindow, Rate, StrictMode,
@@ -141,6 +144,9 @@ pub(crate) struct LimitCluster {
 struct LimitNode {
     region: usize,
     up: bool,
+    state: MemberState,
+    /// The messages that wait for the node while it is stalled.
+    stalled_inbox: Option<Vec<InFlightMessage>>,
     incarnation: u32,
     limiter: Limiter,
     policy: Arc<LimitPolicy>,
@@ -261,6 +267,8 @@ impl LimitCluster {
         LimitNode {
             region: at % regions,
             up: true,
+            state: MemberState::Serving,
+            stalled_inbox: None,
             incarnation,
             limiter,
             policy,
@@ -325,9 +333,18 @@ impl LimitCluster {
                     .members
                     .get(&name(other))
                     .map(|member| member.liveness);
-                let Some(member) = view.members.get_mut(&name(other)).filter(|_| !alive) else {
+                let state = member.state;
+                let Some(member) = view.members.get_mut(&name(other)) else {
                     continue;
                 };
+                Arc::make_mut(&mut member.info).state = state;
+                if alive {
+                    continue;
+                }
+                if state == MemberState::Left {
+                    member.liveness = MemberLiveness::Left;
+                    continue;
+                }
 
                 let gone = MemberLiveness::Gone {
                     since: noticed_cuts.unwrap_or(self.start + self.now),
@@ -451,6 +468,14 @@ impl LimitCluster {
 
     /// Advances by one millisecond.
     pub(crate) fn tick(&mut self) {
+        let next = self.start + self.now + TICK;
+        for node in self
+            .nodes
+            .iter_mut()
+            .filter(|node| node.stalled_inbox.is_none())
+        {
+            node.sync.set_pause(node.limiter.recent_pause(next));
+        }
         self.go_to(self.now + TICK);
     }
 
@@ -535,9 +560,10 @@ impl LimitCluster {
         }
 
         let now = self.start + self.now;
+        let running: Vec<bool> = self.nodes.iter().map(|node| node.up).collect();
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
-            if !node.up {
+            if !node.up || node.stalled_inbox.is_some() {
                 continue;
             }
 
@@ -557,9 +583,10 @@ impl LimitCluster {
             }
 
             let rng = &mut self.rng;
+            let has_link = |member: &str| running[number(member)];
             let messages =
                 node.sync
-                    .collect_messages(&node.limiter, || fraction(rng.draw()), |_| true, now);
+                    .collect_messages(&node.limiter, || fraction(rng.draw()), has_link, now);
             for (to, message) in messages {
                 self.send(InFlightMessage {
                     from: at,
@@ -570,14 +597,16 @@ impl LimitCluster {
         }
     }
 
-    fn deliver(
-        &mut self,
-        InFlightMessage {
+    fn deliver(&mut self, sent: InFlightMessage) {
+        if let Some(inbox) = &mut self.nodes[sent.to].stalled_inbox {
+            return inbox.push(sent);
+        }
+
+        let InFlightMessage {
             from,
             to,
             mut message,
-        }: InFlightMessage,
-    ) {
+        } = sent;
         let now = self.start + self.now;
         let here = region(self.nodes[from].region);
         let node = &mut self.nodes[to];

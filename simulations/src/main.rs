@@ -99,6 +99,8 @@ enum SimCommand {
     Limits(LimitsArgs),
     /// Run limits for simulated weeks, and print promised and measured values
     Weeks(OneSeedArgs),
+    /// Run callers that are within their limit, and check that none is refused
+    WithinLimit(OneSeedArgs),
     #[command(flatten)]
     Trial(TrialCommand),
     /// Run many seeds, each twice in separate processes, and compare the traces byte by byte
@@ -360,6 +362,7 @@ fn main() -> ExitCode {
             scenarios::overload(seed, nodes.map(usize::from))
         }),
         SimCommand::Weeks(one) => run_and_print(&one, scenarios::weeks),
+        SimCommand::WithinLimit(one) => run_and_print(&one, scenarios::within_limit),
         SimCommand::Membership(MembershipArgs {
             one,
             nodes,

@@ -19,8 +19,9 @@ use std::io::{self, Write};
 const IS_PLANTED: bool = false;
 
 /// Scenarios that are tried for each mistake, the fastest first.
-const SCENARIOS: [&str; 16] = [
+const SCENARIOS: [&str; 17] = [
     "smoke",
+    "within-limit",
     "upstreams",
     "quotas",
     "documents",

@@ -79,6 +79,8 @@ pub(crate) enum Scenario {
     Limits,
     /// Limits for simulated weeks.
     Weeks,
+    /// Callers within their limit, during kills, stalls and rollouts.
+    WithinLimit,
     /// An operator's configuration with a scene of faults.
     Trial(&'static Scene),
 }
@@ -105,6 +107,7 @@ impl Scenario {
             Self::Overload,
             Self::Limits,
             Self::Weeks,
+            Self::WithinLimit,
         ];
 
         own.into_iter().chain(SCENES.iter().map(Self::Trial))
@@ -131,6 +134,7 @@ impl Scenario {
             Self::Overload => "overload",
             Self::Limits => "limits",
             Self::Weeks => "weeks",
+            Self::WithinLimit => "within-limit",
             Self::Trial(scene) => scene.name,
         }
     }
@@ -183,6 +187,7 @@ impl Scenario {
                 | Self::Overload
                 | Self::Limits
                 | Self::Weeks
+                | Self::WithinLimit
                 | Self::Trial(_) => {
                     unreachable!("it is played by itself")
                 }
@@ -377,6 +382,11 @@ pub(crate) fn limits(seed: u64, size: Option<ClusterSize>) -> RunResult {
 /// Runs limiters for simulated weeks.
 pub(crate) fn weeks(seed: u64) -> RunResult {
     run_table(|trace| limits::run_weeks(seed, trace))
+}
+
+/// Runs callers that are within their limit beside one ideal bucket.
+pub(crate) fn within_limit(seed: u64) -> RunResult {
+    run_table(|trace| limits::within_limit::run(seed, trace))
 }
 
 fn run_table(run: impl FnOnce(&Trace) -> Vec<Violation>) -> RunResult {

@@ -291,7 +291,7 @@ impl ShardActor {
                 .set_shared_key_counts(self.shard, shard_sync.shared_key_counts(now));
         }
 
-        self.sweeps_at = now + ROUND;
+        self.sweeps_at = next_sweep(self.sweeps_at, now);
     }
 
     fn sync(&mut self, context: &ActorContext<'_, ShardMessage>) {
@@ -304,6 +304,7 @@ impl ShardActor {
         };
 
         shard_sync.update_view(&self.limiter, &cluster.view(), context.now());
+        shard_sync.set_pause(self.limiter.recent_pause(context.now()));
         shard_sync.set_linked(cluster.is_linked());
         shard_sync.set_missed(cluster.missed_nodes());
 
@@ -317,6 +318,13 @@ impl ShardActor {
             cluster.send_message(&to, message);
         }
     }
+}
+
+/// Returns the time of the sweep after the one that was `due`. A shard keeps its turn after a
+/// stall, because a gap between the sweeps of all shards counts as a pause.
+fn next_sweep(due: Instant, now: Instant) -> Instant {
+    let late = now.saturating_duration_since(due).as_nanos() % ROUND.as_nanos();
+    now + ROUND - Duration::from_nanos(late as u64)
 }
 
 /// Converts random bits to a number from 0 to 1.
@@ -343,6 +351,7 @@ impl ActorLogic for ShardActor {
                 message,
             } => {
                 shard_sync.update_view(&self.limiter, &cluster.view(), context.now());
+                shard_sync.set_pause(self.limiter.recent_pause(context.now()));
                 shard_sync.receive(
                     &self.limiter,
                     &from,
@@ -408,6 +417,14 @@ impl ActorLogic for ShardActor {
 mod tests {
     use super::*;
     use crate::limiter::LimiterOptions;
+
+    #[test]
+    fn a_shard_keeps_its_turn_to_sweep_after_a_stall() {
+        let due = Instant::now();
+        assert_eq!(next_sweep(due, due), due + ROUND);
+        assert_eq!(next_sweep(due, due + STEP), due + ROUND);
+        assert_eq!(next_sweep(due, due + 2 * ROUND + STEP), due + 3 * ROUND);
+    }
 
     #[test]
     fn shards_are_swept_one_after_the_other_once_a_round() {

@@ -155,7 +155,7 @@ impl Limiter {
             *verdict = verdict_now;
             if !verdict_now.can_pass() {
                 for (check, receipt) in std::mem::take(taken).iter().rev() {
-                    receipt.give_back(check, now);
+                    receipt.give_back(check);
                 }
                 return false;
             }
@@ -262,10 +262,9 @@ impl TokenReservation<'_> {
     }
 
     /// Gives the tokens back, because something else has refused the request.
-    pub fn cancel(mut self, now: Instant) {
-        let now = self.limiter.clock.ticks(now);
+    pub fn cancel(mut self) {
         for (check, receipt) in std::mem::take(&mut self.taken).iter().rev() {
-            receipt.give_back(check, now);
+            receipt.give_back(check);
         }
     }
 }
@@ -304,14 +303,14 @@ impl Receipt<'_> {
         }
     }
 
-    fn give_back(&self, check: &LimitCheck<'_>, now: u64) {
+    fn give_back(&self, check: &LimitCheck<'_>) {
         if let Ok(state) = self.outcome
             && self
                 .cell
                 .give_back(check.policy.rule(), state.generation(), check.cost)
         {
             if check.policy.is_leased() && !self.overflowed {
-                self.cell.return_to_lease(now, check.cost);
+                self.cell.return_to_lease(check.cost);
             }
             check.stripe().returned.fetch_add(check.cost, Relaxed);
         }

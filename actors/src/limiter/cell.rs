@@ -135,7 +135,7 @@ impl BucketCell {
         cost: u64,
     ) -> Option<Result<BucketState, u64>> {
         let packed = self.packed_lease();
-        if !packed.is_binding(now) {
+        if !packed.is_binding() {
             return self.take(key, rule, now, cost);
         }
 
@@ -210,7 +210,7 @@ impl BucketCell {
     /// becomes negative.
     pub(crate) fn charge_lease(&self, now: u64, cost: u64) {
         let packed = self.packed_lease();
-        if packed.is_binding(now) {
+        if packed.is_binding() {
             let charged = |balance| {
                 Some(
                     LeaseBalance(balance)
@@ -229,7 +229,7 @@ impl BucketCell {
     /// tried to take any tokens.
     pub(crate) fn earn_portion(&self, now: u64, asked: u64) {
         let packed = self.packed_lease();
-        if packed.is_binding(now) && packed.lease().portion > 0.0 {
+        if packed.is_binding() && packed.lease().portion > 0.0 {
             self.earn(packed.lease(), now, asked);
         }
     }
@@ -254,8 +254,8 @@ impl BucketCell {
     }
 
     /// Returns tokens to the lease's balance after another limit refused the request.
-    pub(crate) fn return_to_lease(&self, now: u64, cost: u64) {
-        if self.packed_lease().is_binding(now) {
+    pub(crate) fn return_to_lease(&self, cost: u64) {
+        if self.packed_lease().is_binding() {
             let _ = self
                 .lease_balance
                 .fetch_update(Relaxed, Relaxed, |balance| {
@@ -276,7 +276,7 @@ impl BucketCell {
         let debt = self.debt(key, now)?;
         let packed = self.packed_lease();
         let granted = rule.grants(debt, cost);
-        if !granted || !packed.is_binding(now) {
+        if !granted || !packed.is_binding() {
             return Some((debt, granted));
         }
 
@@ -296,7 +296,7 @@ impl BucketCell {
     /// unspent tokens are kept; otherwise the balance starts at `initial`, a fraction of a token.
     pub(crate) fn set_lease(&self, packed: PackedLease, initial: f32, now: u64) {
         let previous = self.packed_lease();
-        let was_binding = previous.is_binding(now);
+        let was_binding = previous.is_binding();
         let _ = self
             .lease_balance
             .fetch_update(Relaxed, Relaxed, |balance| {
@@ -347,6 +347,16 @@ impl BucketCell {
         let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
             Some(watch & u64::from(u32::MAX) | u64::from(admitted) << 32)
         });
+    }
+
+    /// Counts the unreported tokens that the bucket has regained as confirmed, so that no owner
+    /// charges them.
+    pub(crate) fn confirm_regained(&self, rule: BucketRule, now: u64) {
+        let admitted = self.admitted() as u32;
+        let owed =
+            u32::try_from(self.bucket().debt(now).div_ceil(rule.interval)).unwrap_or(u32::MAX);
+        let unreported = admitted.wrapping_sub(self.confirmed());
+        self.confirm(admitted.wrapping_sub(unreported.min(owed)));
     }
 
     /// Takes `cost` from the tokens that this node may admit without reporting to the key's owner;
@@ -547,8 +557,12 @@ impl BucketCell {
         self.admitted.load(Relaxed)
     }
 
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
     pub(crate) fn offered(&self) -> u64 {
-        self.admitted() + self.refused.load(Relaxed)
+        self.admitted() + self.refused()
     }
 
     // The steps in the table at the top of this file, one method each.

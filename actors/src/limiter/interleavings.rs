@@ -175,7 +175,7 @@ fn an_earned_token_is_spent_once_while_the_lease_changes() {
             rate: 0.001,
             portion: 0.0,
         };
-        cell.set_lease(PackedLease::new(lease, 0), 1.0, 0);
+        cell.set_lease(PackedLease::binding(lease), 1.0, 0);
 
         let spend = || {
             let cell = Arc::clone(&cell);
@@ -186,13 +186,10 @@ fn an_earned_token_is_spent_once_while_the_lease_changes() {
 
         let requests = [spend(), spend()];
         cell.set_lease(
-            PackedLease::new(
-                Lease {
-                    rate: 0.002,
-                    portion: 0.0,
-                },
-                0,
-            ),
+            PackedLease::binding(Lease {
+                rate: 0.002,
+                portion: 0.0,
+            }),
             1.0,
             10,
         );

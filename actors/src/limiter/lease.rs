@@ -9,31 +9,27 @@ use super::bucket::TickClock;
 use cluster::limits::{LEASE_BURST_MIN, LEASE_BURST_SECONDS, Lease};
 
 /// A lease (this node's share of a rate limit) in 64 bits. From the top: its rate (`f32`), the
-/// fraction of requested tokens that it admits (the upper half of an `f32`), a bit that says that
-/// there is a lease, and the time at which it takes effect.
+/// fraction of requested tokens that it admits (the upper half of an `f32`), and two bits that say
+/// whether there is a lease, and whether it is in effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PackedLease(pub(crate) u64);
 
-/// The unit of a rate limit lease's start time in a [`PackedLease`], in clock ticks as a power of
-/// two: 17 ms. The time wraps around after nine minutes.
-const LEASE_TIME_UNIT: u32 = 22;
-/// The furthest in the future that a lease (a node's share of a rate limit) can start: 64 units,
-/// about a second. A start that seems to be further ahead has passed, and the lease is in effect.
-/// Because the time wraps around, the lease is wrongly ignored for about one second every nine
-/// minutes.
-const LEASE_AHEAD_MAX: u64 = 64;
-const LEASE_TIME: u64 = (1 << 15) - 1;
-const LEASE_SET: u64 = 1 << 15;
+const LEASE_SET: u64 = 1;
+const LEASE_BINDING: u64 = 2;
 
 impl PackedLease {
     pub(crate) const NONE: Self = Self(0);
 
-    /// Packs a lease (this node's share of a rate limit) that takes effect at the clock tick
-    /// `from`.
-    pub(crate) fn new(lease: Lease, from: u64) -> Self {
+    pub(crate) fn binding(lease: Lease) -> Self {
+        Self(Self::standby(lease).0 | LEASE_BINDING)
+    }
+
+    /// Packs a lease that is not in effect. It keeps the rate for a time when the key is over its
+    /// limit and its owner is silent.
+    pub(crate) fn standby(lease: Lease) -> Self {
         let rate = u64::from(lease.rate.max(0.0).to_bits());
         let portion = u64::from(lease.portion.clamp(0.0, 1.0).to_bits() >> 16);
-        Self(rate << 32 | portion << 16 | LEASE_SET | (from >> LEASE_TIME_UNIT) & LEASE_TIME)
+        Self(rate << 32 | portion << 16 | LEASE_SET)
     }
 
     pub(crate) fn lease(self) -> Lease {
@@ -45,9 +41,8 @@ impl PackedLease {
     }
 
     #[inline]
-    pub(crate) fn is_binding(self, now: u64) -> bool {
-        let ahead = self.0.wrapping_sub(now >> LEASE_TIME_UNIT) & LEASE_TIME;
-        self.0 & LEASE_SET != 0 && (ahead == 0 || ahead > LEASE_AHEAD_MAX)
+    pub(crate) fn is_binding(self) -> bool {
+        self.0 & LEASE_BINDING != 0
     }
 }
 
@@ -193,13 +188,10 @@ mod tests {
         let cell = BucketCell::default();
         cell.assign(key, 1, 0);
         cell.set_lease(
-            PackedLease::new(
-                Lease {
-                    rate: 0.001,
-                    portion: 0.0,
-                },
-                0,
-            ),
+            PackedLease::binding(Lease {
+                rate: 0.001,
+                portion: 0.0,
+            }),
             1.0,
             0,
         );
@@ -257,18 +249,12 @@ mod tests {
             rate: 123.5,
             portion: 0.0078125,
         };
-        let from = 7 * SECOND;
-        let packed = PackedLease::new(lease, from);
-        assert_eq!(packed.lease(), lease);
-
-        let is_binding = |now| packed.is_binding(now);
+        let [binding, standby] = [PackedLease::binding(lease), PackedLease::standby(lease)];
+        assert_eq!([binding.lease(), standby.lease()], [lease; 2]);
         assert_eq!(
-            [from - SECOND, from, from + SECOND, from + 200 * SECOND].map(is_binding),
-            [false, true, true, true]
+            [binding, standby, PackedLease::NONE].map(PackedLease::is_binding),
+            [true, false, false]
         );
-
-        // A lease keeps binding for long, because the owner that would renew it may be gone.
-        assert!((1..120).all(|minutes| is_binding(from + minutes * 60 * SECOND)));
-        assert!(!PackedLease::NONE.is_binding(from));
+        assert_ne!(PackedLease::standby(Lease::default()), PackedLease::NONE);
     }
 }

@@ -14,9 +14,9 @@ use super::{
 };
 use cluster::{
     limits::{
-        AccountLedger, AccountOutput, AccountStatus, ItemBody, ItemHeader, ItemStamp, KeyOwners,
-        KeyReset, Lease, LeaseGrant, LimitItem, LimitKey, LimitMessage, MissedNodes, RateTerms,
-        UsageReport, WindowStart, key_owners::LimitNode,
+        AccountContext, AccountLedger, AccountOutput, AccountStatus, ItemBody, ItemHeader,
+        ItemStamp, KeyOwners, KeyReset, Lease, LeaseGrant, LimitItem, LimitKey, LimitMessage,
+        MissedNodes, RateTerms, UsageReport, WindowStart, key_owners::LimitNode,
     },
     member::ClusterView,
 };
@@ -108,6 +108,8 @@ pub struct ShardSync {
     resets: Vec<(LimitNode, LimitKey, u64)>,
     /// Whether the last batch of messages had more than `REPORTS_MANY` rate limit usage reports.
     is_crowded: bool,
+    /// How long the messages that arrive now may have waited because this node was stalled.
+    pause: Duration,
 }
 
 impl Limiter {
@@ -155,6 +157,7 @@ impl ShardSync {
             replies: Vec::new(),
             resets: Vec::new(),
             is_crowded: false,
+            pause: Duration::ZERO,
         }
     }
 
@@ -175,6 +178,11 @@ impl ShardSync {
     /// Sets whether this node has a link to any other.
     pub fn set_linked(&mut self, is_linked: bool) {
         self.owners.set_linked(is_linked);
+    }
+
+    /// Sets what [`Limiter::recent_pause`] has returned.
+    pub fn set_pause(&mut self, pause: Duration) {
+        self.pause = pause;
     }
 
     pub fn set_missed(&mut self, missed: MissedNodes) {
@@ -276,13 +284,18 @@ impl ShardSync {
                 ItemBody::LeaseGrant(grant)
                     if in_own_region && self.may_grant(from, limit_key, now) =>
                 {
+                    let mut grant = *grant;
+                    if !grant.is_binding {
+                        grant.level += self.gained_in_pause(limiter, limit_key);
+                    }
                     self.reporter
-                        .apply_grant(limiter, limit_key, stamp, *grant, begin(), now);
+                        .apply_grant(limiter, limit_key, stamp, grant, begin(), now);
                 }
                 ItemBody::LevelHint(level)
                     if in_own_region && self.owners.owner_in_region(limit_key.key) == *from =>
                 {
-                    limiter.apply_level_hint(limit_key, f64::from(*level), now)
+                    let level = level + self.gained_in_pause(limiter, limit_key);
+                    limiter.apply_level_hint(limit_key, level.into(), now);
                 }
                 ItemBody::RegionReport(agreed, region_report) if !in_own_region => {
                     let region = self.owners.region_number(region);
@@ -332,6 +345,18 @@ impl ShardSync {
                 ItemBody::DecisionRequest(_) | ItemBody::DecisionReply(_) => {}
             }
         }
+    }
+
+    /// Returns the tokens that a key's bucket may have gained while a message with its level waited
+    /// for this node.
+    fn gained_in_pause(&self, limiter: &Limiter, key: LimitKey) -> f32 {
+        if self.pause.is_zero() {
+            return 0.0;
+        }
+        let rate = limiter
+            .configured_terms(key.limit)
+            .map_or(0.0, |terms| terms.rate);
+        (rate * self.pause.as_secs_f64()) as f32
     }
 
     fn may_grant(&mut self, member: &Arc<str>, key: LimitKey, now: Instant) -> bool {
@@ -404,12 +429,15 @@ impl ShardSync {
             .collect_reports(limiter, rates, alone_share, now);
         self.is_crowded = reports.len() > REPORTS_MANY;
 
-        for report in reports {
+        for mut report in reports {
             let mut owner = self.owners.owner_in_region(report.key.key);
             if owner != own_name && self.reporter.is_orphaned(report.key, now) && !has_link(&owner)
             {
                 owner = self.owners.successor_in_region(report.key.key);
             }
+
+            self.reporter
+                .address(limiter, &mut report, self.owners.node_number(&owner));
 
             let item = self.new_item(
                 report.key,
@@ -444,7 +472,10 @@ impl ShardSync {
             return messages;
         }
 
-        let context = self.owners.account_context(now);
+        let context = AccountContext {
+            pause: self.pause,
+            ..self.owners.account_context(now)
+        };
         for (limit_key, outcome) in self.ledger.step(&context, now) {
             let AccountOutput {
                 grants,

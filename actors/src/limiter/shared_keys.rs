@@ -68,7 +68,7 @@ impl Limiter {
             }
         }
 
-        let has_lease = cell.packed_lease().is_binding(now);
+        let has_lease = cell.packed_lease().is_binding();
         let is_urgent = match outcome {
             Ok(state) => !has_lease && (state.debt(now) > rule.tolerance / 4 || is_low),
             Err(_) => !has_lease,
@@ -108,12 +108,10 @@ impl Limiter {
 
     /// Returns this node's share (lease) of the cluster-wide rate limit for `key`, if one is in
     /// effect.
-    pub fn current_lease(&self, key: KeyHash, now: Instant) -> Option<Lease> {
+    pub fn current_lease(&self, key: KeyHash) -> Option<Lease> {
         let cell = self.table.find(key)?;
         let lease = cell.packed_lease();
-        lease
-            .is_binding(self.clock.ticks(now))
-            .then(|| lease.lease())
+        lease.is_binding().then(|| lease.lease())
     }
 
     /// The id under which other nodes know this key.
@@ -135,7 +133,12 @@ impl Limiter {
         self.table
             .with_assigned_cell(KeyHash::from_limit_key(limit_key), state, now, |assigned| {
                 match assigned {
-                    AssignedCell::Own(cell) if !cell.packed_lease().is_binding(now) => {
+                    AssignedCell::Own(cell) if !cell.packed_lease().is_binding() => {
+                        // Afterwards the bucket no longer tells this node's own tokens from those
+                        // of others.
+                        if !cell.is_watched() {
+                            cell.confirm_regained(rule, now);
+                        }
                         cell.raise_full_at(time);
                         cell.report_everything(rule, now);
                     }

@@ -95,6 +95,12 @@ struct WatchedKey {
     /// sequence number, and the bucket fill level in it.
     last_grant: Option<(Instant, ItemStamp, f32)>,
     is_orphaned: bool,
+    /// The node that got the last report, and the count of admitted tokens in it.
+    reported_to: Option<(u32, u32)>,
+    /// The key's count of refused tokens as of `checked_at`.
+    refused: u64,
+    /// When this node last saw that it had refused the key.
+    refused_at: Option<Instant>,
     due: Instant,
 }
 
@@ -220,7 +226,7 @@ impl UsageReporter {
         let ticks = limiter.clock.ticks(now);
 
         if grant.is_binding {
-            cell.set_lease(PackedLease::new(grant.lease, ticks), begin, ticks);
+            cell.set_lease(PackedLease::binding(grant.lease), begin, ticks);
             if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -(rule.burst as f64) {
                 // A portion does not limit a key whose requests come in bursts. Such a key waits
                 // until its debt is paid.
@@ -233,16 +239,42 @@ impl UsageReporter {
                 portion: 0.0,
                 ..grant.lease
             };
-            cell.set_lease(
-                PackedLease::new(fallback, limiter.clock.ticks(now + REPORT_TIMEOUT)),
-                0.0,
-                ticks,
-            );
+            // What a lease has refused is no evidence of an empty bucket.
+            if cell.packed_lease().is_binding() {
+                watch.refused = cell.refused();
+            }
+            cell.set_lease(PackedLease::standby(fallback), 0.0, ticks);
 
             let unseen = (cell.admitted() as u32).wrapping_sub(grant.confirmed);
             let unseen = if unseen < u32::MAX / 2 { unseen } else { 0 };
             let left = f64::from(grant.level) - f64::from(unseen);
             cell.raise_full_at(ticks.saturating_add(rule.debt_for(left, carries_debt)));
+        }
+    }
+
+    /// Notes the node to which a report goes. A new owner must not charge what the previous one has
+    /// got, because that one may have passed it on to other nodes.
+    pub(super) fn address(
+        &mut self,
+        limiter: &Limiter,
+        KeyReport { key, report, .. }: &mut KeyReport,
+        owner: u32,
+    ) {
+        let key = KeyHash::from_limit_key(*key);
+        let Some(watch) = self.keys.get_mut(&key) else {
+            return;
+        };
+        let Some((previous_owner, reported)) = watch.reported_to.replace((owner, report.admitted))
+        else {
+            return;
+        };
+
+        if previous_owner != owner
+            && report.lease_rate == 0.0
+            && let Some(cell) = limiter.table.find(key)
+        {
+            cell.confirm(reported);
+            report.confirmed = reported;
         }
     }
 
@@ -288,15 +320,18 @@ impl UsageReporter {
             return;
         }
 
+        let mut refused_before = 0;
         if let (Some(cell), Some(RegisteredLimit { rule, .. })) =
             (limiter.table.find(key), limiter.limit_by_number(limit))
         {
-            // Tokens admitted without a report that the bucket has regained since are not charged.
-            let admitted = cell.admitted() as u32;
-            let debt = cell.bucket().debt(limiter.clock.ticks(now));
-            let owed = u32::try_from(debt.div_ceil(rule.interval)).unwrap_or(u32::MAX);
-            let unknown = admitted.wrapping_sub(cell.confirmed());
-            cell.confirm(admitted.wrapping_sub(unknown.min(owed)));
+            let ticks = limiter.clock.ticks(now);
+            cell.confirm_regained(rule, ticks);
+
+            // The count may be of an earlier excess. It is evidence only beside a bucket that is
+            // still low.
+            if cell.bucket().debt(ticks) < rule.tolerance / 2 {
+                refused_before = cell.refused();
+            }
         }
 
         let offered = limiter.table.find(key).map(BucketCell::offered);
@@ -311,6 +346,9 @@ impl UsageReporter {
             watched_since: now,
             last_grant: None,
             is_orphaned: false,
+            reported_to: None,
+            refused: refused_before,
+            refused_at: None,
             due: now,
         };
         self.keys.insert(key, watch);
@@ -345,7 +383,7 @@ impl UsageReporter {
 
         let single = watch.single;
         let is_single =
-            || is_small && single == Some(cell.offered()) && !cell.packed_lease().is_binding(ticks);
+            || is_small && single == Some(cell.offered()) && !cell.packed_lease().is_binding();
         let has_used_nothing = || cell.admitted() as u32 == cell.confirmed();
         if watch.last_report.is_none()
             && is_single()
@@ -383,13 +421,23 @@ impl UsageReporter {
         let was_requested = cell.is_report_due();
         cell.clear_flags(REPORT_DUE);
 
+        let refused = cell.refused();
+        if refused != std::mem::replace(&mut watch.refused, refused)
+            && !cell.packed_lease().is_binding()
+        {
+            watch.refused_at = Some(now);
+        }
+
         watch.is_orphaned |= watch.has_lost_owner_early(now);
-        if watch.is_unanswered(now) {
+        // A silent owner is no evidence that the key is over its limit.
+        if watch.is_unanswered(now)
+            && (watch.has_refused_lately(now) || cell.packed_lease().is_binding())
+        {
             watch.limit_without_owner(cell, &limit, alone, ticks);
         }
 
         let lease = cell.packed_lease();
-        let held = if lease.is_binding(ticks) {
+        let held = if lease.is_binding() {
             lease.lease().rate.max(f32::MIN_POSITIVE)
         } else {
             0.0
@@ -402,7 +450,7 @@ impl UsageReporter {
             tokens_left: rule.tokens_left(cell.bucket().debt(ticks)) as f32,
             lease_rate: held,
             confirmed: cell.confirmed(),
-            refused: was_requested && held == 0.0,
+            refused: held == 0.0 && watch.has_refused_since_report(),
         };
 
         // The owner last reported a level above half of the burst.
@@ -507,6 +555,15 @@ impl WatchedKey {
         }
     }
 
+    fn has_refused_lately(&self, now: Instant) -> bool {
+        self.refused_at
+            .is_some_and(|at| now < at + 2 * REPORT_TIMEOUT)
+    }
+
+    fn has_refused_since_report(&self) -> bool {
+        self.refused_at > self.last_report.map(|(at, _)| at)
+    }
+
     fn is_unanswered(&self, now: Instant) -> bool {
         self.last_report.is_some()
             && now
@@ -537,12 +594,8 @@ impl WatchedKey {
             lease.lease().rate
         };
 
-        if lease == PackedLease::NONE || lease.lease().portion > 0.0 || !lease.is_binding(now) {
-            cell.set_lease(
-                PackedLease::new(Lease { rate, portion: 0.0 }, now),
-                0.0,
-                now,
-            );
+        if lease == PackedLease::NONE || lease.lease().portion > 0.0 || !lease.is_binding() {
+            cell.set_lease(PackedLease::binding(Lease { rate, portion: 0.0 }), 0.0, now);
         }
     }
 }

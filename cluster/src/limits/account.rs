@@ -7,10 +7,14 @@
 //! bucket holds only this region's share of the limit.
 
 mod admitted_totals;
+mod level;
 mod minimum_share;
 mod regions;
+mod shares;
 mod status;
 
+pub(super) use shares::share_left_after;
+pub use shares::{SHARE_HALF_LIFE, SHARE_HELD_FOR};
 pub use status::AccountStatus;
 
 use super::{
@@ -18,11 +22,12 @@ use super::{
     UsageReport, fair_share, small_map::SmallMap,
 };
 use admitted_totals::AdmittedTotals;
-use config::PartitionPolicy;
+use level::BucketLevel;
 use minimum_share::MinimumShare;
 use regions::{
     IDLE_REPORTS_MIN, NEW_ACCOUNT_AGE, REGION_REPORT_INTERVAL, RegionUsage, SentRegionReport,
 };
+use shares::Demands;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -79,8 +84,14 @@ const WITHHELD_MAX: f64 = 0.5;
 /// add some, too.
 const ADDED_MAX: f64 = 0.3;
 
-/// The assumed delay of a message in seconds, when the buckets of two nodes are compared.
-const MESSAGE_DELAY: f64 = 0.05;
+/// How long a message may take within a region, and between regions, where it may be forwarded.
+const TRANSIT: Duration = Duration::from_millis(50);
+const TRANSIT_BETWEEN_REGIONS: Duration = Duration::from_millis(250);
+/// Replaces `TRANSIT` for small limits, whose tokens are all reported at once.
+const TRANSIT_SMALL: Duration = Duration::from_millis(5);
+
+/// Rounding in messages can take this many tokens from a bucket that is exactly empty.
+const ROUNDING: f64 = 0.001;
 
 /// Below this demand, in tokens per second, a rate limit need not be divided among nodes by leases:
 /// requests rarely arrive before the previous one has been reported.
@@ -89,12 +100,6 @@ pub const LEASE_DEMAND_MIN: f64 = 3.3;
 /// A node's lease (its assigned part of a rate limit) exceeds its last reported demand by this
 /// factor, so that growing demand is not refused.
 const LEASE_MARGIN: f64 = 1.15;
-const SHARE_MARGIN: f64 = 1.06;
-
-/// An unreachable region keeps its share of a rate limit for this time. After that it loses half of
-/// the rest in each half-life, and the other regions get it.
-pub const SHARE_HELD_FOR: Duration = Duration::from_secs(60);
-pub const SHARE_HALF_LIFE: Duration = Duration::from_secs(30);
 
 /// What the accounting of a rate limit key needs to know about the cluster.
 #[derive(Clone, Debug)]
@@ -120,6 +125,8 @@ pub struct AccountContext {
     /// that stopped responding without announcing it, and those of this region that have just
     /// started.
     pub lost_nodes: usize,
+    /// How long the reports that arrive now may have waited because this node was stalled.
+    pub pause: Duration,
 }
 
 /// What one update of a rate limit key's account produces: the messages to send, and the time of
@@ -141,7 +148,8 @@ pub struct AccountOutput {
 #[derive(Debug)]
 pub struct Account {
     terms: RateTerms,
-    level: f64,
+    level: BucketLevel,
+    is_before_first_step: bool,
     at: Instant,
     opened_at: Instant,
     last_report_at: Instant,
@@ -163,6 +171,12 @@ pub struct Account {
     share: f64,
     /// The fraction of the limit's rate that this region keeps when other regions are unreachable.
     minimum_share: MinimumShare,
+    minimum_shares_of_others: SmallMap<u32, MinimumShare>,
+    /// The fraction of the limit that the bucket holds for all regions that count together. `None`
+    /// if it holds only this region's share.
+    pool: Option<f64>,
+    /// The number of unreachable regions, and since when it has been the same.
+    lost_regions: (usize, Instant),
     /// Rate limit tokens charged for this region's usage since the key's account was opened.
     admitted: f64,
     admitted_totals: AdmittedTotals,
@@ -170,6 +184,8 @@ pub struct Account {
     /// gets the usage reports.
     totals_since: Option<Instant>,
     last_region_report: Option<SentRegionReport>,
+    /// Since when this node works off the reports that have waited during a stall.
+    backlog_since: Option<Instant>,
     last_hint_at: Option<Instant>,
     /// Whether all nodes of the region report usage of the rate limit key, or have been told its
     /// bucket's level.
@@ -222,7 +238,8 @@ impl Account {
     pub fn new(terms: RateTerms, now: Instant) -> Self {
         Self {
             terms,
-            level: terms.burst,
+            level: BucketLevel::full(terms.burst, now),
+            is_before_first_step: true,
             at: now,
             opened_at: now,
             last_report_at: now,
@@ -234,10 +251,14 @@ impl Account {
             partitioned: false,
             share: 1.0,
             minimum_share: MinimumShare::new(now),
+            minimum_shares_of_others: SmallMap::new(),
+            pool: Some(1.0),
+            lost_regions: (0, now),
             admitted: 0.0,
             admitted_totals: AdmittedTotals::default(),
             totals_since: Some(now),
             last_region_report: None,
+            backlog_since: None,
             last_hint_at: None,
             all_informed: false,
             other_regions_informed: false,
@@ -260,46 +281,21 @@ impl Account {
         }
 
         let open = self.totals_age(now);
-        let known = self.nodes.get(&node);
         self.last_report_at = now;
-        self.level += known.map_or(0.0, |known| known.predicted);
 
-        let charged = match known {
-            // If the counter went down, it started again: the node reused the cell of the key, or
-            // was restarted.
-            Some(known) if known.stamp.incarnation == stamp.incarnation => {
-                let more = report.admitted.wrapping_sub(known.admitted);
-                let more = if more < u32::MAX / 2 {
-                    more
-                } else {
-                    report.admitted
-                };
-                more.min(report.admitted.wrapping_sub(report.confirmed))
-            }
-            // What a previous owner has charged is already missing from `tokens_left`.
-            _ => {
-                // Tokens that the node's own bucket has regained are not charged.
-                let owed = (self.terms.burst - f64::from(report.tokens_left))
-                    .max(0.0)
-                    .ceil() as u32;
-                let unknown = report.admitted.wrapping_sub(report.confirmed).min(owed);
-                let left = f64::from(report.tokens_left) + f64::from(unknown);
-
-                // Tokens gained while the message was on its way do not count as a difference.
-                if left < self.level - (MESSAGE_DELAY * self.terms.rate).min(0.1) {
-                    self.level = left;
-                }
-
-                unknown
-            }
-        };
-
-        let charged = f64::from(charged);
-        self.level -= charged;
+        let charged = self.charge_node(stamp, &report, now);
         self.admitted += charged;
         self.has_new_charges |= charged > 0.0;
         self.admitted_totals
             .add_report(stamp, &report, charged, open, self.terms);
+
+        // A node refuses only with an empty bucket. A new owner also believes the leases of the
+        // previous one.
+        if report.refused || report.lease_rate > 0.0 && self.is_new(now) {
+            self.level.mark_emptied(now);
+        }
+
+        let known = self.nodes.get(&node);
         let first = known.is_none_or(|known| known.sent.is_none());
         let sent = known.and_then(|known| known.sent);
 
@@ -325,6 +321,73 @@ impl Account {
         );
     }
 
+    /// Charges the bucket for the tokens of a node's report that no owner has charged yet, and
+    /// returns them.
+    fn charge_node(&mut self, stamp: ItemStamp, report: &UsageReport, now: Instant) -> f64 {
+        let known = self.nodes.get(&stamp.sender);
+        self.level.tokens += known.map_or(0.0, |known| known.predicted);
+
+        let unconfirmed = report.admitted.wrapping_sub(report.confirmed);
+        let tokens_left = f64::from(report.tokens_left);
+        let charged = match known.filter(|known| known.stamp.incarnation == stamp.incarnation) {
+            Some(known) => {
+                // If the counter went down, it started again: the node reused the cell of the key.
+                let more = report.admitted.wrapping_sub(known.admitted);
+                let more = if more < u32::MAX / 2 {
+                    more
+                } else {
+                    report.admitted
+                };
+                let more = f64::from(more.min(unconfirmed));
+
+                let is_late =
+                    now >= known.last_report_at + REPORT_TIMEOUT && !self.is_over_limit(now);
+                if is_late {
+                    self.not_regained(more, tokens_left)
+                } else {
+                    more
+                }
+            }
+            None => {
+                // What a previous owner has charged is already missing from `tokens_left`.
+                let unknown = self.not_regained(unconfirmed.into(), tokens_left);
+                self.charged_in_advance += self
+                    .level
+                    .lower_to(tokens_left + unknown, self.gained_in_delay(now));
+                unknown
+            }
+        };
+
+        self.level.tokens -= charged;
+        charged
+    }
+
+    /// Of tokens that were used at an unknown time, returns those that the sender's own bucket has
+    /// not regained.
+    fn not_regained(&self, tokens: f64, tokens_left: f64) -> f64 {
+        tokens.min((self.terms.burst - tokens_left).max(0.0).ceil())
+    }
+
+    /// The tokens that the bucket gains while a report can be late.
+    fn gained_in_delay(&self, now: Instant) -> f64 {
+        let delay = if self.is_over_limit(now) {
+            0.0
+        } else {
+            self.level.delay()
+        };
+        self.terms.rate * delay.max(TRANSIT_SMALL.as_secs_f64())
+    }
+
+    fn is_new(&self, now: Instant) -> bool {
+        now < self.opened_at + NEW_ACCOUNT_AGE
+    }
+
+    /// Whether there is evidence that the key is over its limit. Without it, nothing is leased or
+    /// predicted, and the silence of other nodes changes nothing.
+    fn is_over_limit(&self, now: Instant) -> bool {
+        self.saturated || self.level.was_emptied_lately(now)
+    }
+
     /// Applies a limit's changed rate or burst. The token bucket keeps its fill percentage, and a
     /// debt takes as long to recover as before.
     pub fn set_terms(&mut self, terms: RateTerms) {
@@ -340,15 +403,16 @@ impl Account {
                 .values_mut()
                 .map(|region| std::mem::take(&mut region.predicted))
                 .sum();
-            let level =
-                self.level + predicted_by_nodes + if self.partitioned { 0.0 } else { predicted };
-            self.level = level
-                * if level > 0.0 {
-                    terms.burst / self.terms.burst
-                } else {
-                    terms.rate / self.terms.rate
-                };
+            self.level.tokens += predicted_by_nodes;
+            if self.pool.is_some() {
+                self.level.tokens += predicted;
+            }
 
+            self.level.scale(if self.level.tokens > 0.0 {
+                terms.burst / self.terms.burst
+            } else {
+                terms.rate / self.terms.rate
+            });
             self.terms = terms;
         }
     }
@@ -377,7 +441,7 @@ impl Account {
         }
 
         self.at
-            + if self.far_from_limit && 2.0 * self.level > self.terms.burst {
+            + if self.far_from_limit && 2.0 * self.level() > self.terms.burst {
                 GRANT_INTERVAL_MAX
             } else {
                 TICK
@@ -404,26 +468,38 @@ impl Account {
         if self.partitioned && !is_partitioned {
             // The debt was that of this region's share. It is forgiven, as other regions forgive
             // theirs.
-            self.level = self.level.max(0.0);
+            self.level.tokens = self.level.tokens.max(0.0);
         }
 
         self.partitioned = is_partitioned;
+        if self.is_over_limit_elsewhere() {
+            self.level.mark_emptied(now);
+        }
+        self.update_delay(context, now);
         self.forget(context, now);
-        let (demand, others) = self.demands();
-        self.advance(demand, &others, context, now);
 
-        let saturated = self.saturates(demand, &others);
+        let demands = self.demands();
+        let (demand, total_demand) = (demands.own, demands.total());
+        let counted = self.update_shares(demands, context, now);
+        self.advance(&counted, context, now);
+
+        let saturated = self.saturates(&counted, now);
+        // One refusal leaves the margin, because the reports that it is for may still be on their
+        // way. Under a small limit, the time of each token matters more.
+        if saturated || self.is_over_limit(now) && self.is_small(context.live_nodes) {
+            self.level.remove_margin();
+        }
+
         let saturation_changed = saturated != self.saturated;
         self.saturated = saturated;
-        let total_demand = demand + others.values().sum::<f64>();
-        let has_low_demand = 2.0 * total_demand <= rate && 2.0 * self.level > burst;
+        let has_low_demand = 2.0 * total_demand <= rate && 2.0 * self.level() > burst;
         self.far_from_limit =
             has_low_demand && !saturated && !self.partitioned && !self.is_small(context.live_nodes);
 
         let mut output = AccountOutput::default();
         let leases = self.leases(demand, total_demand > demand || self.partitioned);
         let learning = now < self.opened_at + LEARNING_TIME;
-        let level = self.level;
+        let level = self.level.tokens;
         let small = self.is_small(context.live_nodes);
         for (id, node) in self.nodes.iter_mut() {
             // Until all nodes have reported, nodes that hold a lease keep it.
@@ -451,7 +527,7 @@ impl Account {
                     let differs = if saturated {
                         differ(&before.lease, lease, 0.05)
                     } else {
-                        (expected - level).abs() > (0.1 * burst).max(0.9)
+                        (expected - level.min(burst)).abs() > (0.1 * burst).max(0.9)
                     };
 
                     let is_urgent = saturated && differ(&before.lease, lease, 0.5)
@@ -477,7 +553,7 @@ impl Account {
         let hint_is_due = self
             .last_hint_at
             .is_none_or(|last_hint_at| now >= last_hint_at + HINT_INTERVAL);
-        let low = 2.0 * level < burst;
+        let low = 2.0 * self.level() < burst;
 
         // Without a message from the owner, nodes may use up to half of the limit unreported.
         let is_half_used = low || 2.0 * total_demand > rate;
@@ -498,7 +574,8 @@ impl Account {
                 .last_hint_at
                 .is_some_and(|last_hint_at| now < last_hint_at + 2 * HINT_INTERVAL);
         self.has_new_charges = false;
-        let full_in = Duration::try_from_secs_f64((burst - level) / rate).unwrap_or(Duration::MAX);
+        let full_in =
+            Duration::try_from_secs_f64((burst - self.level()) / rate).unwrap_or(Duration::MAX);
         let closes =
             (self.last_report_at + CLOSE_AFTER).max(now.checked_add(full_in).unwrap_or(now));
 
@@ -548,7 +625,7 @@ impl Account {
 
     /// Tokens in the rate limit key's bucket; negative if it is in debt.
     pub fn level(&self) -> f64 {
-        self.level
+        self.level.without_margin()
     }
 
     /// Whether the node reports requests for the rate limit key. It is then told what it may admit,
@@ -564,14 +641,6 @@ impl Account {
     /// Whether the demand for this key is far below its limit.
     pub fn is_far_from_limit(&self) -> bool {
         self.far_from_limit
-    }
-
-    fn share_beside_missed(&self, context: &AccountContext) -> Option<f64> {
-        if self.terms.partitioned == PartitionPolicy::Keep {
-            context.share_beside_missed
-        } else {
-            None
-        }
     }
 
     /// Whether this region is limited to its share of the rate limit because others are
@@ -594,7 +663,7 @@ impl Account {
                 .add_silent_node(std::mem::take(&mut node.demand), self.terms);
 
             // The node may have died without using its lease.
-            self.level += std::mem::take(&mut node.predicted);
+            self.level.tokens += std::mem::take(&mut node.predicted);
         }
 
         let keep = CLOSE_AFTER;
@@ -605,8 +674,8 @@ impl Account {
 
     /// Returns the requested tokens per second in this region, and in each other region as last
     /// reported.
-    fn demands(&self) -> (f64, BTreeMap<u32, f64>) {
-        let demand = self.nodes.values().map(|node| node.demand).sum();
+    fn demands(&self) -> Demands {
+        let own = self.nodes.values().map(|node| node.demand).sum();
         let mut others = BTreeMap::new();
         for ((id, _), region) in self
             .regions
@@ -616,132 +685,51 @@ impl Account {
             *others.entry(*id).or_insert(0.0) += region.demand;
         }
 
-        (demand, others)
+        Demands { own, others }
     }
 
-    /// Advances the token bucket's level to `now`, and computes this region's share of the limit's
-    /// rate.
-    fn advance(
-        &mut self,
-        demand: f64,
-        others: &BTreeMap<u32, f64>,
-        context: &AccountContext,
-        now: Instant,
-    ) {
+    /// Determines how long ago the tokens of the next reports may have been used.
+    fn update_delay(&mut self, context: &AccountContext, now: Instant) {
+        let is_small = self.is_small(context.live_nodes);
+        let transit = match (context.regions, is_small) {
+            (2.., _) => TRANSIT_BETWEEN_REGIONS,
+            (_, true) => TRANSIT_SMALL,
+            (_, false) => TRANSIT,
+        };
+
+        // A report covers the time since the one before it.
+        let mut silence = self.longest_region_silence(context, now);
+        if !is_small {
+            for node in self.nodes.values().filter(|node| node.demand > 0.0) {
+                silence = silence.max(now.saturating_duration_since(node.last_report_at));
+            }
+        }
+
+        self.level
+            .note_delay(transit + silence.max(context.pause), now);
+        if std::mem::take(&mut self.is_before_first_step) && !self.is_over_limit(now) {
+            self.level.add_margin(self.gained_in_delay(now));
+        }
+    }
+
+    /// The fraction of the limit that the bucket holds.
+    fn bucket_share(&self) -> f64 {
+        self.pool.unwrap_or(self.share)
+    }
+
+    /// Advances the token bucket's level to `now`. `counted` has the demands of the regions that
+    /// count together.
+    fn advance(&mut self, counted: &Demands, context: &AccountContext, now: Instant) {
         let RateTerms {
             rate,
             burst,
             carries_debt,
             ..
         } = self.terms;
+        let refill_rate = self.bucket_share() * rate;
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
-
-        // A report covers everything before it, so predictions start at the report or the last
-        // step, whichever is later.
-        let before = self.at;
-        let unreported_seconds = |heard: Instant| {
-            now.saturating_duration_since(before.max(heard))
-                .as_secs_f64()
-        };
+        let gained = refill_rate * passed - self.predict(counted, context, now);
         self.at = self.at.max(now);
-
-        let wanted = |demand: f64| SHARE_MARGIN * demand + 0.001 * rate;
-        let all: f64 = demand + others.values().sum::<f64>();
-        let share_level = fair_share::max_min_level(
-            rate,
-            std::iter::once(wanted(demand)).chain(others.values().map(|demand| wanted(*demand))),
-        );
-
-        let fair = if share_level.is_finite() {
-            wanted(demand).min(share_level) / rate
-        } else {
-            let wants = wanted(all);
-            (wanted(demand) + (rate - wants).max(0.0) * if all > 0.0 { demand / all } else { 1.0 })
-                / rate
-        };
-
-        // Reachable regions get the expired part of an unreachable region's share, in proportion to
-        // their own.
-        let given = |(id, since): (&u32, &Instant)| {
-            others
-                .get(id)
-                .map_or(0.0, |demand| wanted(*demand).min(share_level) / rate)
-                * (1.0 - self.share_left(*since, now))
-        };
-
-        let given: f64 = context.unreachable_regions.iter().map(given).sum();
-        let fair = if others.is_empty() {
-            1.0
-        } else {
-            (fair / (1.0 - given).max(fair)).min(1.0)
-        };
-
-        if !self.partitioned {
-            self.share = fair;
-            self.minimum_share
-                .record(if demand > 0.0 { fair } else { 0.0 }, now);
-        } else if self.terms.partitioned == PartitionPolicy::Local {
-            self.share = 1.0;
-        } else if context.unreachable_regions.is_empty() {
-            self.share = context.reachable_share * fair;
-        } else {
-            let since = context
-                .unreachable_regions
-                .values()
-                .max()
-                .copied()
-                .unwrap_or(now);
-
-            let floor = self
-                .minimum_share
-                .share()
-                .max(1.0 / context.regions.max(1) as f64);
-            let kept = 1.0 - (1.0 - floor) * self.share_left(since, now);
-            self.share = context.reachable_share * fair.min(kept);
-        }
-
-        self.share = self
-            .share_beside_missed(context)
-            .map_or(self.share, |part| self.share.min(part * fair));
-
-        let mut predicted_by_nodes = 0.0;
-
-        // For small limits, single tokens matter: the account waits for reports instead of
-        // predicting them.
-        let is_predictable = self.saturated && !self.is_small(context.live_nodes);
-        if is_predictable {
-            for node in self.nodes.values_mut() {
-                let more = node.admits() * unreported_seconds(node.last_report_at);
-                node.predicted += more;
-                predicted_by_nodes += more;
-            }
-        }
-
-        let gained = if !self.partitioned {
-            let mut predicted = 0.0;
-
-            // A few requests per second cannot be predicted: the account waits for the reports.
-            let is_predictable = |region: &&mut RegionUsage| {
-                region.demand > 0.0 && all > LEASE_DEMAND_MIN && !carries_debt
-            };
-
-            for region in self.regions.values_mut().filter(is_predictable) {
-                let more =
-                    region.demand.min(share_level) * unreported_seconds(region.last_report_at);
-                region.predicted += more;
-                predicted += more;
-            }
-
-            rate * passed - predicted
-        } else {
-            self.share * rate * passed
-        } - predicted_by_nodes;
-
-        let ceiling = if !self.partitioned {
-            burst
-        } else {
-            (self.share * burst).max(1.0)
-        };
 
         // Debt below the floor is dropped, so that minutes of excess are not followed by minutes of
         // refusals. The floor is deep enough for what all reporting nodes can admit in the same
@@ -754,55 +742,108 @@ impl Account {
             (burst * self.nodes.len() as f64).max(shallow)
         };
 
+        // Tokens from before a partition stay, even if the smaller bucket has no room for them.
+        let capacity = (self.bucket_share() * burst)
+            .max(1.0)
+            .max(self.level().min(burst));
+
         // Predictions alone never lower the level below `-shallow`, because the region may be gone.
-        let next = if gained < 0.0 {
-            (self.level + gained).max(self.level.min(-shallow))
-        } else {
-            self.level + gained
-        };
-        self.level = next.clamp(-floor, ceiling.max(self.level.min(burst)));
+        let before = self.level.tokens;
+        self.level.tokens = (before + gained).max(before.min(-shallow)).max(-floor);
+        // A bucket that is full again has repaid any excess.
+        if self.level.tokens >= capacity && !self.saturated && !self.is_new(now) {
+            self.level.forget_emptied();
+        }
+        self.level
+            .discard_beyond(capacity, refill_rate * self.level.delay());
+
+        if self.level.tokens < -ROUNDING {
+            self.level.mark_emptied(now);
+        }
     }
 
-    fn saturates(&self, demand: f64, others: &BTreeMap<u32, f64>) -> bool {
-        let RateTerms { rate, burst, .. } = self.terms;
-        let (total_demand, rate) = if !self.partitioned {
-            (demand + others.values().sum::<f64>(), rate)
-        } else {
-            (demand, self.share * rate)
+    /// Estimates the tokens that nodes and regions have admitted since the last step without
+    /// reporting them yet.
+    fn predict(&mut self, counted: &Demands, context: &AccountContext, now: Instant) -> f64 {
+        // A report covers everything before it, so predictions start at the report or the last
+        // step, whichever is later.
+        let last_step = self.at;
+        let unreported_seconds = |heard: Instant| {
+            now.saturating_duration_since(last_step.max(heard))
+                .as_secs_f64()
         };
+        let mut predicted = 0.0;
 
-        if total_demand <= LEASE_DEMAND_MIN || self.terms.carries_debt {
+        // For small limits, single tokens matter: the account waits for reports instead of
+        // predicting them.
+        if self.saturated && !self.is_small(context.live_nodes) {
+            for node in self.nodes.values_mut() {
+                let more = node.admits() * unreported_seconds(node.last_report_at);
+                node.predicted += more;
+                predicted += more;
+            }
+        }
+
+        // A few requests per second cannot be predicted: the account waits for the reports.
+        if self.saturated && counted.total() > LEASE_DEMAND_MIN && !self.terms.carries_debt {
+            let rate_max = counted.divide(self.bucket_share() * self.terms.rate).level;
+            for ((id, _), region) in self.regions.iter_mut() {
+                if counted.others.contains_key(id) {
+                    let more =
+                        region.demand.min(rate_max) * unreported_seconds(region.last_report_at);
+                    region.predicted += more;
+                    predicted += more;
+                }
+            }
+        }
+
+        predicted
+    }
+
+    fn saturates(&self, counted: &Demands, now: Instant) -> bool {
+        let rate = self.bucket_share() * self.terms.rate;
+        let total_demand = counted.total();
+        let level = self.level();
+        if total_demand <= LEASE_DEMAND_MIN || self.terms.carries_debt || !self.is_over_limit(now) {
             return false;
         }
 
         if self.saturated {
-            let enough =
-                total_demand < 0.9 * rate || total_demand < rate && self.level > 0.5 * burst;
+            let burst = self.pool.unwrap_or(1.0) * self.terms.burst;
+            let enough = total_demand < 0.9 * rate || total_demand < rate && level > 0.5 * burst;
             return !enough;
         }
 
+        // A batch looks like a high demand, so leases begin only while the bucket is empty.
+        let is_empty = level < 1.0 + rate * TRANSIT.as_secs_f64();
+        let has_leases = self.nodes.values().any(|node| node.lease_rate > 0.0);
+        if !(is_empty || has_leases && self.is_new(now)) {
+            return false;
+        }
+
         // If only one node gets requests, its own bucket is exact until it is empty.
-        let alone =
-            others.is_empty() && self.nodes.values().filter(|node| node.demand > 0.0).count() == 1;
-        total_demand > rate + self.level.max(0.0) / SURPLUS_TIME && !(alone && self.level >= 1.0)
+        let alone = self.regions.values().all(|region| region.demand == 0.0)
+            && self.nodes.values().filter(|node| node.demand > 0.0).count() == 1;
+        total_demand > rate + level.max(0.0) / SURPLUS_TIME && !(alone && level >= 1.0)
     }
 
     /// Computes each node's lease: the part of the rate limit that it may admit without asking.
     fn leases(&self, demand: f64, shared: bool) -> BTreeMap<u32, Lease> {
-        let rate = self.terms.rate;
+        let rate = self.pool.unwrap_or(1.0) * self.terms.rate;
+        let share = self.share / self.pool.unwrap_or(1.0);
+        let tokens = self.level.tokens;
         let heard = || self.nodes.iter().filter(|(_, node)| node.demand > 0.0);
         let active = heard().count().max(1) as f64;
-        let sparse = self.share * rate * SURPLUS_TIME < active;
-        let correction = if self.level >= 1.0 && self.level > BURST_SURPLUS * rate {
-            self.level / BURST_TIME
+        let sparse = share * rate * SURPLUS_TIME < active;
+        let correction = if tokens >= 1.0 && tokens > BURST_SURPLUS * rate {
+            tokens / BURST_TIME
         } else if sparse {
             // Otherwise the level would return to zero too slowly, from either side.
-            (self.level / SPARSE_TIME).clamp(-WITHHELD_MAX * rate, WITHHELD_MAX * rate)
-        } else if self.level < 0.0 {
-            (self.level / if shared { DEBT_TIME_SHARED } else { DEBT_TIME })
-                .max(-WITHHELD_MAX * rate)
+            (tokens / SPARSE_TIME).clamp(-WITHHELD_MAX * rate, WITHHELD_MAX * rate)
+        } else if tokens < 0.0 {
+            (tokens / if shared { DEBT_TIME_SHARED } else { DEBT_TIME }).max(-WITHHELD_MAX * rate)
         } else {
-            let surplus = self.level / SURPLUS_TIME;
+            let surplus = tokens / SURPLUS_TIME;
             if shared {
                 surplus.min(ADDED_MAX * rate)
             } else {
@@ -811,10 +852,10 @@ impl Account {
         };
 
         let correction = if self.saturated { correction } else { 0.0 };
-        let budget = if self.partitioned {
-            self.share * rate + correction
+        let budget = if self.pool.is_none() {
+            share * rate + correction
         } else {
-            self.share * (rate + correction)
+            share * (rate + correction)
         };
 
         let wants = |node: &NodeUsage| LEASE_MARGIN * node.demand;
@@ -850,16 +891,6 @@ impl Account {
             .collect()
     }
 
-    /// Returns the fraction, from 0 to 1, of a region's share of the rate limit that is still
-    /// reserved for it, if it has been unreachable `since` that time.
-    fn share_left(&self, since: Instant, now: Instant) -> f64 {
-        if self.terms.partitioned == PartitionPolicy::Keep {
-            1.0
-        } else {
-            share_left_after(now.saturating_duration_since(since))
-        }
-    }
-
     /// Whether the rate limit is so small that single tokens matter: every node that may get the
     /// next request has to know of each token. That also holds for a limit that one request may use
     /// up.
@@ -879,13 +910,6 @@ fn differ(one: &Lease, other: &Lease, part: f32) -> bool {
         (one.rate, other.rate)
     };
     by_request[0] != by_request[1] || (mine - others).abs() > part * mine
-}
-
-/// Returns the part, from 0 to 1, of a limit's share that is still reserved for nodes that have
-/// been `silent` for this long.
-pub(super) fn share_left_after(silent: Duration) -> f64 {
-    0.5_f64
-        .powf(silent.saturating_sub(SHARE_HELD_FOR).as_secs_f64() / SHARE_HALF_LIFE.as_secs_f64())
 }
 
 #[cfg(test)]

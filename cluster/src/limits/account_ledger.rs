@@ -221,6 +221,7 @@ mod tests {
             share_beside_missed: None,
             other_region_starts: 0,
             lost_nodes: 0,
+            pause: Duration::ZERO,
         }
     }
 

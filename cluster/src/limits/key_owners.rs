@@ -538,6 +538,7 @@ impl KeyOwners {
                 .filter(|share| *share < 1.0),
             other_region_starts: self.other_region_starts,
             lost_nodes: gone_nodes,
+            pause: Duration::ZERO,
         }
     }
 

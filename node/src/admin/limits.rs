@@ -418,7 +418,7 @@ fn usage(
         status.here.lease =
             Some(
                 node.limiter
-                    .current_lease(key, now)
+                    .current_lease(key)
                     .map(|lease| match lease.portion > 0.0 {
                         true => LimitLease {
                             rate: None,

@@ -5,7 +5,7 @@ use config::Rate;
 use std::time::Duration;
 
 /// One bucket for each caller, without any delay.
-pub(super) struct IdealBuckets {
+pub(crate) struct IdealBuckets {
     rate: f64,
     burst: f64,
     /// Tokens in each bucket, and the time for which this holds.
@@ -26,7 +26,7 @@ pub(crate) struct AdmissionLog {
 struct TokenTimes(Vec<u64>);
 
 impl IdealBuckets {
-    pub(super) fn new(rate: Rate, burst: u64, callers: usize) -> Self {
+    pub(crate) fn new(rate: Rate, burst: u64, callers: usize) -> Self {
         Self {
             rate: rate.per_second(),
             burst: burst as f64,
@@ -43,7 +43,7 @@ impl IdealBuckets {
 
     /// Takes a token if there is one. Returns whether it did, and how long the bucket takes to be
     /// full.
-    pub(super) fn take(&mut self, caller: usize, now: Duration) -> (bool, Duration) {
+    pub(crate) fn take(&mut self, caller: usize, now: Duration) -> (bool, Duration) {
         let (level, at) = &mut self.levels[caller];
         *level = (*level + (now - *at).as_secs_f64() * self.rate).min(self.burst);
         *at = now;

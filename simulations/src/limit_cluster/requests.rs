@@ -57,7 +57,8 @@ impl LimitCluster {
         self.ask_for(caller, at, self.setup.retries)
     }
 
-    fn ask_for(&mut self, caller: usize, at: usize, retries: u32) -> bool {
+    /// Like `ask`, for this caller, which retries a refused request this often.
+    pub(crate) fn ask_for(&mut self, caller: usize, at: usize, retries: u32) -> bool {
         let refused_elsewhere = self.setup.refused_elsewhere > 0
             && self.rng.draw() % 1_000 < self.setup.refused_elsewhere;
         if !refused_elsewhere && self.ideal.take(caller, self.now).0 {
@@ -115,7 +116,7 @@ impl LimitCluster {
 
             let held = node.limiter.reserve(&[take], now);
             let granted = held.decision().is_granted();
-            held.cancel(now);
+            held.cancel();
             return granted;
         };
 

@@ -6,6 +6,7 @@
 
 mod costs;
 mod weeks;
+pub(super) mod within_limit;
 
 use crate::{
     invariants::Violation,

@@ -8,6 +8,7 @@ use shoal_tests::{
     setups::cluster_limits::{STATUS, limited},
     wait::eventually,
 };
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Waits until all nodes know of so many requests.
@@ -94,6 +95,22 @@ async fn a_strict_limit_is_exact_for_callers_that_ask_all_nodes_at_once() {
         refused += usize::from(answer.await.expect("it is answered").status == 429);
     }
     assert_eq!((origin.count(), refused), (5, 55));
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_within_the_limit_pass_at_one_node_after_the_other() {
+    let (_cluster, _seats, nodes, origin) = limited("rate = \"100/s\"").await;
+    for node in nodes.iter().cycle().take(9) {
+        let batch: Vec<_> = (0..70)
+            .map(|_| tokio::spawn(get(node.main(), "/")))
+            .collect();
+        for answer in batch {
+            assert_eq!(answer.await.expect("it is answered").status, 200);
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+
+    assert_eq!(origin.count(), 9 * 70);
 }
 
 #[tokio::test(start_paused = true)]

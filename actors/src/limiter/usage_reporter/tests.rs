@@ -309,7 +309,7 @@ fn an_older_grant_is_ignored() {
 }
 
 #[test]
-fn a_node_whose_owner_stops_answering_keeps_to_its_last_lease() {
+fn a_node_whose_owner_stops_answering_keeps_to_its_last_lease_once_the_key_is_over_its_limit() {
     let mut scene = Scene::new();
     let play = |scene: &mut Scene| -> u32 {
         (0..200)
@@ -323,13 +323,19 @@ fn a_node_whose_owner_stops_answering_keeps_to_its_last_lease() {
     scene.send_requests(1);
     scene.run_for(0);
     scene.receive_grant(level(49.0, 1));
-    scene.run_for(1_100);
+
+    // Batches at four fifths of the limit lose nothing while the owner is silent.
+    for _ in 0..6 {
+        assert_eq!(scene.send_requests(40), 40);
+        scene.run_for(500);
+    }
+    assert_eq!(scene.send_requests(60), 50);
 
     // The last grant contained a lease of 20 a second.
     let granted = play(&mut scene);
     assert!((38..=43).contains(&granted), "{granted} in two seconds");
 
-    scene.receive_grant(lease(10.0, 0.5, 1 + granted));
+    scene.receive_grant(lease(10.0, 0.5, 1 + 6 * 40 + 50 + granted));
     assert_eq!(scene.send_requests(20), 10, "by request");
 
     scene.run_for(1_100);
@@ -338,6 +344,20 @@ fn a_node_whose_owner_stops_answering_keeps_to_its_last_lease() {
         (18..=23).contains(&granted),
         "{granted} in two seconds, by time"
     );
+}
+
+#[test]
+fn a_report_says_refused_only_after_a_refusal() {
+    let mut scene = Scene::new();
+    let refusals = |reports: Vec<UsageReport>| -> Vec<bool> {
+        reports.iter().map(|report| report.refused).collect()
+    };
+
+    assert_eq!(scene.send_requests(50), 50);
+    assert_eq!(refusals(scene.run_for(0)), [false]);
+
+    assert_eq!(scene.send_requests(1), 0);
+    assert_eq!(refusals(scene.run_for(20)), [true]);
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! The usage reports that the owner nodes of one rate limit key in different regions exchange, and
 //! what an owner assumes about silent regions.
 
-use super::{Account, AccountContext, ItemStamp, RegionReport, SHARE_HELD_FOR};
+use super::{
+    Account, AccountContext, ItemStamp, ROUNDING, RegionReport, SHARE_HELD_FOR,
+    TRANSIT_BETWEEN_REGIONS,
+};
 use crate::limits::REPORT_TIMEOUT;
 use config::PartitionPolicy;
 use std::{
@@ -27,6 +30,9 @@ pub(super) const REGION_TIMEOUT: Duration = Duration::from_millis(1_300);
 /// requests for the key: a partition would have been noticed by now.
 const REGION_IDLE: Duration = Duration::from_secs(12);
 
+/// How long a report to other regions waits for the backlog of a stall.
+const BACKLOG_WAIT: Duration = Duration::from_millis(100);
+
 /// How many times in a row a region reports that it has no requests, because messages may be lost.
 pub(super) const IDLE_REPORTS_MIN: u8 = 3;
 
@@ -47,6 +53,8 @@ pub(super) struct RegionUsage {
     /// The age of the other region's account for this rate limit key, as last reported.
     pub(super) age: Duration,
     pub(super) demand: f64,
+    /// Whether the last report said that the key is over its limit.
+    is_over_limit: bool,
     /// The rate limit tokens that were charged in advance, as an estimate of what the region has
     /// admitted since its last report.
     pub(super) predicted: f64,
@@ -84,53 +92,17 @@ impl Account {
             return;
         }
 
-        let known = known.filter(|known| known.stamp.incarnation == stamp.incarnation);
         let age = Duration::from_millis(report.age.into());
-        let young = now < self.opened_at + NEW_ACCOUNT_AGE;
-        let (predicted, charged) = match known {
-            // The difference may be negative, because the owner corrects its predictions.
-            Some(RegionUsage {
-                admitted: Some(before),
-                predicted,
-                age: known,
-                ..
-            }) if *known <= age => (*predicted, (report.admitted - before).max(-self.terms.rate)),
-            // The owner has closed its account and opened a new one.
-            Some(RegionUsage {
-                admitted: Some(_),
-                predicted,
-                ..
-            }) => (*predicted, report.admitted),
-            // What the region admitted while it was unreachable is forgiven.
-            Some(RegionUsage { admitted: None, .. }) => (0.0, 0.0),
-            // The account is old, but its owner is new here. Its level says more than its sum,
-            // which may have been charged under another owner.
-            None if age >= NEW_ACCOUNT_AGE => (
-                0.0,
-                (self.level - f64::from(report.level)).clamp(0.0, report.admitted),
-            ),
-            // The account is younger than this one, so nothing of it has been charged, except in
-            // advance through the report of a third region.
-            None if age < now.saturating_duration_since(self.opened_at) => {
-                let heard = if young {
-                    self.charged_in_advance.min(report.admitted)
-                } else {
-                    0.0
-                };
-                self.charged_in_advance -= heard;
-                (0.0, report.admitted - heard)
+        let known = known.filter(|known| known.stamp.incarnation == stamp.incarnation);
+        if self.pool.is_some() {
+            let before = self.level.tokens;
+            match known {
+                Some(known) => {
+                    self.level.tokens += known.predicted - self.unknown_usage(known, &report, now)
+                }
+                None => self.charge_new_region(&report, now),
             }
-            // This account is younger, so the other owner does not know what was admitted here.
-            None => {
-                let charged = (self.level - (f64::from(report.level) - self.admitted)).max(0.0);
-                self.charged_in_advance += (charged - report.admitted).max(0.0);
-                (0.0, charged)
-            }
-        };
-
-        if !self.partitioned {
-            self.level += predicted - charged;
-            self.has_new_charges |= charged > 0.0;
+            self.has_new_charges |= self.level.tokens < before;
         }
 
         self.unreachable_regions.remove(&region);
@@ -153,6 +125,7 @@ impl Account {
                 admitted,
                 age,
                 demand,
+                is_over_limit: f64::from(report.level) < -ROUNDING / 2.0,
                 predicted: 0.0,
                 last_report_at: now,
                 silent_since: now,
@@ -161,10 +134,84 @@ impl Account {
         );
     }
 
+    /// Returns the tokens that a region has admitted since its previous report.
+    fn unknown_usage(&self, known: &RegionUsage, report: &RegionReport, now: Instant) -> f64 {
+        let more = match known.admitted {
+            // The difference may be negative, because the owner corrects its predictions.
+            Some(before) if known.age <= Duration::from_millis(report.age.into()) => {
+                (report.admitted - before).max(-self.terms.rate)
+            }
+            // The owner has closed its account and opened a new one.
+            Some(_) => report.admitted,
+            // What the region admitted while it was unreachable is forgiven.
+            None => 0.0,
+        };
+
+        // An idle region sends no reports, so a stall of its owner has not shown as silence.
+        if known.demand == 0.0 && !self.is_over_limit(now) {
+            self.not_regained(more, report.level.into())
+        } else {
+            more
+        }
+    }
+
+    /// Charges the bucket for the first report of an owner in another region.
+    fn charge_new_region(&mut self, report: &RegionReport, now: Instant) {
+        let age = Duration::from_millis(report.age.into());
+        let own_age = now.saturating_duration_since(self.opened_at);
+        let level = f64::from(report.level);
+
+        // An old account's level says more than its sum, which may have been charged under another
+        // owner.
+        if age >= NEW_ACCOUNT_AGE {
+            let lowest = self.level.tokens - report.admitted;
+            self.level
+                .lower_to(level.max(lowest), self.gained_in_delay(now));
+            return;
+        }
+
+        // The tokens may be as old as the account, and its level may include those of this region.
+        let regained_max = self.terms.rate * (age.as_secs_f64() - self.level.delay()).max(0.0);
+        let admitted = self.not_regained((report.admitted - regained_max).max(0.0), level);
+        let charged_already = if self.is_new(now) {
+            self.charged_in_advance.min(admitted)
+        } else {
+            0.0
+        };
+        self.charged_in_advance -= charged_already;
+        self.level.tokens -= admitted - charged_already;
+
+        // An older account may know of regions that have not reported here yet.
+        if age >= own_age {
+            self.charged_in_advance += self.level.lower_to(level, self.gained_in_delay(now));
+        }
+    }
+
+    pub(super) fn is_over_limit_elsewhere(&self) -> bool {
+        self.regions
+            .values()
+            .any(|region| region.is_over_limit && region.demand > 0.0 && !region.was_unreachable)
+    }
+
+    /// Returns the longest time since the last report of a reachable region that has requests.
+    pub(super) fn longest_region_silence(
+        &self,
+        context: &AccountContext,
+        now: Instant,
+    ) -> Duration {
+        let mut silence = Duration::ZERO;
+        for ((id, _), region) in self.regions.iter() {
+            if region.demand > 0.0 && !context.unreachable_regions.contains_key(id) {
+                silence = silence.max(now.saturating_duration_since(region.last_report_at));
+            }
+        }
+        silence
+    }
+
     /// Returns the cluster state in `context` with its unreachable regions adjusted for this rate
     /// limit key. A region that becomes reachable again counts as unreachable until it has reported
-    /// the key or has had time to. A region that falls silent counts as unreachable before the rest
-    /// of the cluster has noticed.
+    /// the key or has had time to. For a key that is over its limit, a region that falls silent
+    /// counts as unreachable before the rest of the cluster has noticed.
     pub(super) fn context_for_key(
         &mut self,
         context: &AccountContext,
@@ -199,7 +246,10 @@ impl Account {
             let has_demand = self.regions.iter().any(|((id, _), known)| {
                 *id == region && known.demand > 0.0 && !known.was_unreachable
             });
-            if has_demand && (REGION_TIMEOUT..REGION_IDLE).contains(&quiet) {
+            if has_demand
+                && (REGION_TIMEOUT..REGION_IDLE).contains(&quiet)
+                && self.is_over_limit(now)
+            {
                 unreachable.entry(region).or_insert(heard);
             }
         }
@@ -239,6 +289,16 @@ impl Account {
             })
     }
 
+    /// Whether the next report waits, because this node was stalled. One report then covers the
+    /// whole backlog, and its level shows what has been regained.
+    fn awaits_backlog(&mut self, context: &AccountContext, now: Instant) -> bool {
+        if context.pause <= TRANSIT_BETWEEN_REGIONS || self.is_over_limit(now) {
+            self.backlog_since = None;
+            return false;
+        }
+        now < *self.backlog_since.get_or_insert(now) + BACKLOG_WAIT
+    }
+
     /// Returns this region's report on the usage and demand of a rate limit key, if one is due to
     /// be sent to other regions.
     pub(super) fn next_region_report(
@@ -247,7 +307,7 @@ impl Account {
         context: &AccountContext,
         now: Instant,
     ) -> Option<RegionReport> {
-        if context.regions < 2 {
+        if context.regions < 2 || self.awaits_backlog(context, now) {
             return None;
         }
 
@@ -296,7 +356,12 @@ impl Account {
         Some(RegionReport {
             admitted,
             demand: demand as f32,
-            level: self.level as f32,
+            // A negative level tells the other regions that the key is over its limit.
+            level: if self.saturated {
+                self.level().min(-ROUNDING)
+            } else {
+                self.level()
+            } as f32,
             age,
         })
     }

@@ -39,7 +39,7 @@ impl Account {
     pub fn status(&self, now: Instant) -> AccountStatus {
         let passed = |since: Instant| now.saturating_duration_since(since).as_secs_f64();
         let rate = self.terms.rate;
-        let (demand, _) = self.demands();
+        let demand = self.demands().own;
         let mut unreported_max: f64 = self
             .nodes
             .values()
@@ -100,7 +100,7 @@ impl Account {
             unreported_max,
             admitted_in_region: self.admitted_totals.own_region,
             demand,
-            level: self.level,
+            level: self.level(),
             share: self.share,
             saturated: self.saturated,
             partitioned: self.partitioned,

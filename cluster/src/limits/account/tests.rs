@@ -1,6 +1,7 @@
 #![expect(clippy::disallowed_methods, reason = "an instant to count from")]
 
 use super::*;
+use config::PartitionPolicy;
 use std::collections::{BTreeSet, HashSet, VecDeque};
 
 const TERMS: RateTerms = RateTerms::new(100.0, 50.0);
@@ -11,7 +12,7 @@ struct Scene {
     account: Account,
     context: AccountContext,
     number: u32,
-    /// The last reported `admitted` of each node.
+    /// The last reported `admitted` of each node, and of each region from 100 on.
     reported: BTreeMap<u32, u32>,
     /// The newest grant of each node.
     held: BTreeMap<u32, LeaseGrant>,
@@ -31,6 +32,7 @@ impl Scene {
             share_beside_missed: None,
             other_region_starts: 0,
             lost_nodes: 0,
+            pause: Duration::ZERO,
         };
         let reported = BTreeMap::new();
         let held = BTreeMap::new();
@@ -73,7 +75,8 @@ impl Scene {
                 tokens_left: left,
                 lease_rate: held,
                 confirmed: 0,
-                refused: false,
+                // A node that is asked for more than the whole rate runs out of tokens.
+                refused: held == 0.0 && f64::from(demand) > self.account.terms().rate,
             },
             self.now,
         );
@@ -87,7 +90,11 @@ impl Scene {
             number: self.number,
         };
 
-        let level = self.account.level() as f32;
+        let before = self
+            .reported
+            .insert(100 + region, admitted as u32)
+            .unwrap_or_default();
+        let level = (self.account.level() - (admitted - f64::from(before))) as f32;
         self.account.apply_region_report(
             region,
             stamp,
@@ -290,10 +297,14 @@ fn while_there_are_enough_tokens_all_nodes_share_one_bucket_without_leases() {
     scene.report_node(2, 4, 20.0);
     scene.step(0);
     let level = |scene: &Scene, node| (scene.held[&node].is_binding, scene.held[&node].level);
-    assert_eq!([level(&scene, 1), level(&scene, 2)], [(false, 36.0); 2]);
+    // The margin is what the bucket gains in the 50 ms that a report may be on its way.
+    assert_eq!(
+        [level(&scene, 1), level(&scene, 2)],
+        [(false, 36.0 + 5.0); 2]
+    );
 
-    // If the owner falls silent, each node continues with its lease. All leases together stay
-    // within the rate.
+    // If the owner falls silent and the key exceeds its limit, each node continues with its lease.
+    // All leases together stay within the rate.
     let kept: f32 = scene.held.values().map(|grant| grant.lease.rate).sum();
     assert!((40.0..=100.1).contains(&kept), "{kept}");
 }
@@ -301,7 +312,7 @@ fn while_there_are_enough_tokens_all_nodes_share_one_bucket_without_leases() {
 #[test]
 fn when_tokens_are_short_fair_leases_add_up_to_the_rate() {
     let mut scene = Scene::new(TERMS, 1);
-    let mut admitted = 0;
+    let mut admitted = 25;
     for _ in 0..200 {
         admitted += 1;
         scene.report_node(1, admitted, 1_000.0);
@@ -326,6 +337,61 @@ fn when_tokens_are_short_fair_leases_add_up_to_the_rate() {
         "{} with {level} left",
         scene.total_lease_rate()
     );
+}
+
+#[test]
+fn high_demand_alone_brings_no_leases() {
+    let mut scene = Scene::new(TERMS, 1);
+    for node in 1..=4 {
+        scene.report_node(node, 10, 100.0);
+    }
+    scene.step(20);
+    assert!(!scene.account.is_saturated(), "ten tokens are left");
+
+    for node in 1..=4 {
+        scene.report_node(node, 17, 100.0);
+    }
+    scene.step(20);
+    assert!(scene.account.is_saturated());
+}
+
+#[test]
+fn reports_that_have_waited_for_a_stalled_owner_do_not_empty_the_bucket() {
+    let mut scene = Scene::new(TERMS, 1);
+    scene.report_node(1, 9, 90.0);
+    scene.step(0);
+
+    scene.now += Duration::from_millis(2_500);
+    scene.context.pause = Duration::from_millis(2_500);
+    for report in 2..=26 {
+        scene.report_node(1, 9 * report, 90.0);
+        scene.step(0);
+    }
+
+    let grant = scene.held[&1];
+    assert!(!grant.is_binding && grant.level >= 50.0, "{grant:?}");
+}
+
+#[test]
+fn regions_that_reach_each_other_pool_their_shares_unless_the_limit_keeps_them() {
+    for (partitioned, share) in [
+        (PartitionPolicy::Share, 67.0),
+        (PartitionPolicy::Keep, 33.0),
+    ] {
+        let mut scene = Scene::new(
+            RateTerms {
+                partitioned,
+                ..TERMS
+            },
+            3,
+        );
+        scene.context.unreachable_regions.insert(2, scene.now);
+        for _ in 0..50 {
+            scene.report_node(1, 0, 1_000.0);
+            scene.step(100);
+        }
+        assert_eq!((scene.account.share() * 100.0).round(), share);
+    }
 }
 
 #[test]
@@ -487,13 +553,13 @@ fn demand_just_before_a_partition_does_not_raise_a_regions_share() {
 #[test]
 fn a_node_that_is_silent_for_a_second_has_no_demand() {
     let mut scene = Scene::new(TERMS, 1);
-    scene.report_node(1, 0, 1_000.0);
-    scene.report_node(2, 0, 1_000.0);
+    scene.report_node(1, 25, 1_000.0);
+    scene.report_node(2, 25, 1_000.0);
     scene.step(20);
     assert!(scene.held[&1].lease.rate < 0.6 * scene.total_lease_rate());
 
     scene.now += REPORT_TIMEOUT;
-    scene.report_node(1, 0, 1_000.0);
+    scene.report_node(1, 25, 1_000.0);
     scene.step(20);
     assert!(scene.held[&1].lease.rate >= 100.0);
 }
@@ -801,6 +867,7 @@ fn the_bound_of_unreported_usage_covers_unreachable_nodes() {
 
     scene.context = AccountContext {
         lost_nodes: 0,
+        pause: Duration::ZERO,
         other_region_starts: 1,
         ..scene.context
     };

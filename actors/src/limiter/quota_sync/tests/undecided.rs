@@ -22,7 +22,7 @@ fn requests_that_something_else_refuses_use_no_quota() {
         );
 
         scene.run_for(40, nothing);
-        reservation.cancel(scene.now);
+        reservation.cancel();
         scene.run_for(10, nothing);
     }
 
@@ -51,7 +51,7 @@ fn a_count_that_comes_back_from_a_peer_during_a_request_is_not_counted_again() {
                         }],
                         now,
                     )
-                    .cancel(now);
+                    .cancel();
             }
         });
 

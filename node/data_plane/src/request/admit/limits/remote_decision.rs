@@ -112,7 +112,7 @@ impl LimitResult<'_> {
         }
 
         if !granted {
-            held.cancel(deciders.world.now());
+            held.cancel();
         }
 
         let (checked_limits, verdicts): (Vec<usize>, Vec<LimitVerdict>) = verdicts

@@ -18,6 +18,8 @@ use std::io::{self, Write};
 /// `planting` sets this in the copy.
 const IS_PLANTED: bool = false;
 
+const NO_MISTAKE: &str = "none";
+
 /// Scenarios that are tried for each mistake, the fastest first.
 const SCENARIOS: [&str; 17] = [
     "smoke",
@@ -95,14 +97,14 @@ pub(crate) fn mistakes(names: &[String]) -> Result<(), SimError> {
             seed,
             line,
         }),
-    ) = find("none", &SCENARIOS, 1)?
+    ) = find(NO_MISTAKE, &SCENARIOS, 1)?
     {
         // The same scenarios must pass without a mistake.
         writeln!(
             out,
             "none, and yet after {runs} runs: {scenario} {seed}: {line}"
         )?;
-        wrong.push("none");
+        wrong.push(NO_MISTAKE);
     }
 
     for Mistake {
@@ -154,7 +156,12 @@ fn find(
     for seed in 1..=seeds {
         for scenario in scenarios {
             runs += 1;
-            if let Some(found) = run_with_mistake(scenario, seed, mistake)? {
+            let Some(found) = run_with_mistake(scenario, seed, mistake)? else {
+                continue;
+            };
+
+            // A run that also fails without the mistake has not found it.
+            if mistake == NO_MISTAKE || run_with_mistake(scenario, seed, NO_MISTAKE)?.is_none() {
                 return Ok((runs, Some(found)));
             }
         }

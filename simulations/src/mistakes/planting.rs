@@ -14,6 +14,7 @@ use std::{collections::BTreeSet, fs, io, path::Path, process::Command};
 
 /// Is appended to each file that has a mistake.
 const SWITCH: &str = r#"
+#[allow(unused_qualifications)]
 fn planted(mistake: &str) -> bool {
     static CHOSEN: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
     CHOSEN.get_or_init(|| std::env::var("SHOAL_PLANTED").ok()).as_deref() == Some(mistake)

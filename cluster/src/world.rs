@@ -37,6 +37,14 @@ pub trait Listener: Send + Sync + 'static {
     /// already being established are still accepted.
     fn stop_listening(&self) {}
 
+    /// Lets the listener accept connections even if callers have taken all the file descriptors
+    /// that they may. It is for peers and operators.
+    fn use_reserved_descriptors(&mut self) {}
+
+    /// The same for health probes, but only with half of the reserve, because callers may reach such
+    /// a listener too.
+    fn use_half_of_reserved_descriptors(&mut self) {}
+
     /// The bound address, with the actual port if port 0 was requested.
     fn address(&self) -> SocketAddr;
 }
@@ -84,6 +92,11 @@ pub trait World: Send + Sync + 'static {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>>;
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>>;
+
+    /// Connects to another node, even if callers have taken all the file descriptors that they may.
+    fn connect_peer(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
+        self.connect(address)
+    }
 
     /// Connects to a Unix socket.
     fn connect_socket<'a>(&'a self, _path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {

@@ -96,6 +96,47 @@ fn a_shortage_of_file_descriptors_is_logged_once_with_advice() {
 }
 
 #[test]
+fn callers_that_take_all_their_descriptors_keep_neither_peers_nor_operators_out() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let start = |name, limit, more: &str| {
+        let mut command = Command::new("sh");
+        let script = format!("ulimit -n {limit}; exec \"$0\" \"$@\" --insecure-dev");
+        command.args(["-c", &script, SHOAL]);
+
+        let text = format!(
+            "[listen.main]\nbind = '127.0.0.1:0'\n[admin]\nbind = '127.0.0.1:0'\n\
+             token = {{ env = 'TOKEN' }}\n[[route]]\nmatch = '/'\nrespond = {{ status = 204 }}\n\
+             [cluster]\nname = 'shop'\nbind = '127.0.0.1:0'\n{more}"
+        );
+        Node::start(command, &folder, name, &text)
+    };
+
+    let mut full = start("full", 128, "");
+    let main = full.address_after("http://");
+    let _callers: Vec<TcpStream> = (0..200)
+        .map(|_| TcpStream::connect(main).expect("the kernel lets callers in"))
+        .collect();
+    full.wait_for("LimitNOFILE");
+
+    let join = format!("join = ['{}']", full.address_after("other nodes at "));
+    let _peer = start("newcomer", 1_024, &join);
+    let line = full.wait_for("newcomer");
+    assert!(line.contains("sees") || line.contains("joined"), "{line}");
+
+    let status = Command::new(SHOAL)
+        .args([
+            "status",
+            "--admin",
+            &full.address_after("admin    http://").to_string(),
+        ])
+        .env("SHOAL_TOKEN", TOKEN)
+        .output()
+        .expect("the program has been built for this test");
+    let said = String::from_utf8_lossy(&status.stdout);
+    assert!(said.contains("file descriptors"), "{status:?}");
+}
+
+#[test]
 fn a_node_whose_files_cannot_be_prepared_starts_with_the_last_good_ones() {
     let folder = tempfile::tempdir().expect("a folder");
     let good = "[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\nenabled = false\n[[route]]\n\

@@ -504,7 +504,8 @@ async fn open(
     authenticator: &dyn PeerAuthenticator,
     address: SocketAddr,
 ) -> io::Result<OpenConnection> {
-    let (stream, identity) = authenticator.connect(world.connect(address).await?).await?;
+    let stream = world.connect_peer(address).await?;
+    let (stream, identity) = authenticator.connect(stream).await?;
     let (closable, handle) = ClosableStream::new(stream);
     let endpoint = Endpoint::from_static("http://peer")
         .initial_stream_window_size(STREAM_WINDOW)

@@ -8,6 +8,7 @@
 
 pub mod address_guard;
 mod blocking;
+mod descriptors;
 mod directory_owner;
 mod inherited;
 #[cfg_attr(not(target_os = "linux"), path = "world/no_page_cache.rs")]
@@ -25,9 +26,10 @@ pub(crate) use stream::{FILE_PART_MAX, FileSocket};
 
 use self::{
     blocking::{BlockingJob, BlockingThreads},
+    descriptors::outside_reserve,
     directory_owner::DirectoryOwner,
     stream::RealStream,
-    tcp::{RealListener, connect_tcp},
+    tcp::{RealListener, connect_tcp, new_socket},
 };
 use cluster::{
     BoxFuture, BoxStream, Disk, DiskFile, FileStamp, Listener, WorkQueue, World,
@@ -140,15 +142,22 @@ impl World for RealWorld {
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
         Box::pin(async move {
-            Ok(Box::new(RealStream::connected(connect_tcp(address).await?)) as BoxStream)
+            let socket = outside_reserve(new_socket(address)?)?;
+            Ok(Box::new(RealStream::connected(connect_tcp(socket, address).await?)) as BoxStream)
+        })
+    }
+
+    fn connect_peer(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
+        Box::pin(async move {
+            let socket = new_socket(address)?;
+            Ok(Box::new(RealStream::connected(connect_tcp(socket, address).await?)) as BoxStream)
         })
     }
 
     fn connect_socket<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
         Box::pin(async move {
-            Ok(Box::new(RealStream::connected(
-                tokio::net::UnixStream::connect(path).await?,
-            )) as BoxStream)
+            let stream = outside_reserve(tokio::net::UnixStream::connect(path).await?)?;
+            Ok(Box::new(RealStream::connected(stream)) as BoxStream)
         })
     }
 
@@ -437,7 +446,7 @@ impl Disk for RealDisk {
             .into());
         }
 
-        let file = std::fs::File::open(path)?;
+        let file = outside_reserve(std::fs::File::open(path)?)?;
 
         // Linux tells where an open file is. Elsewhere the path is resolved once more.
         let opened = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
@@ -468,7 +477,7 @@ impl Disk for RealDisk {
     }
 
     fn open_cached(&self, path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
-        let file = page_cache::open(path)?;
+        let file = outside_reserve(page_cache::open(path)?)?;
         let stamp = stamp_of(&file.metadata()?)?;
         Ok((
             Box::new(RealFile {
@@ -482,7 +491,7 @@ impl Disk for RealDisk {
 
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn DiskFile>> {
         Ok(Box::new(RealFile {
-            file: unnamed_file(directory)?,
+            file: outside_reserve(unnamed_file(directory)?)?,
             path: PathBuf::new(),
             is_local: false,
         }))

@@ -82,6 +82,7 @@ pub(crate) async fn accept(
         connections: AdminConnections::default(),
     });
 
+    socket.use_reserved_descriptors();
     let mut over = pin!(node.status.drain.wait_for(DrainStage::Aborted));
     loop {
         let accepted = poll_fn(|cx| match socket.poll_accept(cx) {

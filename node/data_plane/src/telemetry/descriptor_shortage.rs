@@ -67,7 +67,8 @@ impl fmt::Display for ShortageScope {
 
         write!(
             f,
-            "connections: {what} are in use, and new connections wait until others end; {help}"
+            "connections: {what} are in use or reserved for peers and operators, and new \
+             connections wait until others end; {help}"
         )
     }
 }

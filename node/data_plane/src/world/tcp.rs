@@ -2,7 +2,7 @@
 //!
 //! TCP keepalive and, on Linux, `TCP_USER_TIMEOUT` end connections whose other side has vanished.
 
-use super::{InheritedSockets, stream::RealStream};
+use super::{InheritedSockets, descriptors, stream::RealStream};
 use cluster::{BoxStream, Listener};
 use std::{
     io,
@@ -10,7 +10,7 @@ use std::{
     task::{Context, Poll},
     time::Duration,
 };
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// How many connections the kernel keeps until they are accepted.
 const BACKLOG: i32 = 4096;
@@ -33,9 +33,16 @@ pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 /// reader would then appear stalled for minutes.
 pub(super) const UNSENT_MAX: u32 = 32 * 1024;
 
+pub(super) fn new_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }
+}
+
 /// Opens a TCP connection with socket options that soon detect a dead peer.
-pub(super) async fn connect_tcp(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
+pub(super) async fn connect_tcp(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpStream> {
+    let stream = socket.connect(address).await?;
     stream.set_nodelay(true)?;
 
     // A firewall in between may drop an idle connection. Keep-alive detects that.
@@ -83,6 +90,19 @@ pub(super) struct RealListener {
     address: SocketAddr,
     /// Whether the socket outlives the process.
     is_inherited: bool,
+    reserve: ReserveAccess,
+}
+
+/// How a listener treats the reserved file descriptors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ReserveAccess {
+    /// The listener may use the lower half of the reserve.
+    Half,
+    Allowed,
+    /// The listener has never come near them, and saves the system calls of a check.
+    Unchecked,
+    /// The listener checks before it accepts, so that connections wait instead of being closed.
+    Checked,
 }
 
 impl RealListener {
@@ -99,6 +119,7 @@ impl RealListener {
             address: listener.local_addr()?,
             listener,
             is_inherited,
+            reserve: ReserveAccess::Unchecked,
         })
     }
 }
@@ -127,13 +148,35 @@ fn bind(address: SocketAddr) -> io::Result<socket2::Socket> {
 
 impl Listener for RealListener {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(BoxStream, SocketAddr)>> {
-        let (stream, peer) = std::task::ready!(self.listener.poll_accept(cx))?;
+        match self.reserve {
+            ReserveAccess::Checked => descriptors::require_unreserved(&self.listener)?,
+            ReserveAccess::Half => descriptors::require_half_of_reserve(&self.listener)?,
+            ReserveAccess::Unchecked | ReserveAccess::Allowed => {}
+        }
+
+        let (mut stream, peer) = std::task::ready!(self.listener.poll_accept(cx))?;
+        match self.reserve {
+            // Another thread may have taken the last descriptor since the check.
+            ReserveAccess::Checked => stream = descriptors::outside_reserve(stream)?,
+            ReserveAccess::Unchecked if descriptors::is_beyond_half(&stream) => {
+                self.reserve = ReserveAccess::Checked;
+            }
+            ReserveAccess::Unchecked | ReserveAccess::Half | ReserveAccess::Allowed => {}
+        }
 
         // On Linux, it has the option from `bind`.
         if self.is_inherited || !cfg!(target_os = "linux") {
             stream.set_nodelay(true)?;
         }
         Poll::Ready(Ok((Box::new(RealStream::accepted(stream)), peer)))
+    }
+
+    fn use_reserved_descriptors(&mut self) {
+        self.reserve = ReserveAccess::Allowed;
+    }
+
+    fn use_half_of_reserved_descriptors(&mut self) {
+        self.reserve = ReserveAccess::Half;
     }
 
     /// Makes Linux drop the SYN of new connections. The caller sends it again after a second, and
@@ -159,6 +202,12 @@ mod tests {
     use super::{super::RealWorld, *};
     use cluster::World as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    async fn connect_to(listener: &TcpListener) -> TcpStream {
+        let address = listener.local_addr().expect("an address");
+        let socket = new_socket(address).expect("a descriptor");
+        connect_tcp(socket, address).await.expect("a listener")
+    }
 
     #[tokio::test]
     async fn a_listener_that_stops_accepts_open_connections_and_no_new_ones() {
@@ -186,9 +235,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_has_a_time_limit_for_unacknowledged_data() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let stream = connect_tcp(listener.local_addr().expect("an address"))
-            .await
-            .expect("a listener");
+        let stream = connect_to(&listener).await;
         let socket = socket2::SockRef::from(&stream);
         assert_eq!(
             socket.tcp_user_timeout().expect("an option that Linux has"),
@@ -200,9 +247,7 @@ mod tests {
     #[tokio::test]
     async fn that_limit_does_not_hold_while_a_large_upload_waits_for_its_answer() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let stream = connect_tcp(listener.local_addr().expect("an address"))
-            .await
-            .expect("a listener");
+        let stream = connect_to(&listener).await;
         let same = socket2::SockRef::from(&stream)
             .try_clone()
             .expect("a descriptor");

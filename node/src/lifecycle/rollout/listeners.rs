@@ -144,12 +144,20 @@ pub(super) fn replace_listeners(
 ) {
     rename_listeners(node, settings, drain_bound);
     update_or_close_listeners(node, settings, drain_bound);
+
+    // A listener with metrics is internal, so probes are safest from callers there.
+    let has_internal = settings.iter().any(|it| it.listener.serve_metrics);
     for NewSocket {
         settings,
         configured,
-        socket,
+        mut socket,
     } in sockets
     {
+        // Probes that fail would have a busy node restarted.
+        if settings.listener.serve_metrics || settings.listener.serve_health && !has_internal {
+            socket.use_half_of_reserved_descriptors();
+        }
+
         let name = settings.listener.name.clone();
         let (sender, current) = watch::channel(live_listener(node, settings, socket.address()));
         node.listeners.lock().insert((name, configured), sender);

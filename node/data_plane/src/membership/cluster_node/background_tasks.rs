@@ -151,7 +151,7 @@ impl BackgroundTask for ClusterBackgroundTask {
 impl ClusterNode {
     async fn accept_peers(&self) -> String {
         let held = lock(&self.listener).take();
-        let listener = match held {
+        let mut listener = match held {
             Some(listener) => listener,
             // An earlier run of this task used the listener from the start.
             None => loop {
@@ -170,6 +170,7 @@ impl ClusterNode {
             },
         };
 
+        listener.use_reserved_descriptors();
         self.peers.serve(listener).await;
         "the listener for peers has ended".into()
     }

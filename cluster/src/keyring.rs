@@ -30,6 +30,10 @@ use strum::{EnumString, IntoStaticStr, VariantArray};
 /// The maximum number of keys for one purpose: the old key, the active one, and the next one.
 pub const KEYS_MAX: usize = 3;
 
+/// The maximum number of peppers. Those beyond [`KEYS_MAX`] come from merges: each side of a
+/// partition may have rotated the pepper, and API keys need them all.
+const PEPPERS_MAX: usize = 64;
+
 /// The maximum length of a keyring in bytes. One with all of its keys has about six hundred, and
 /// lock-outs add to that.
 const LENGTH_MAX: usize = 128 << 10;
@@ -72,7 +76,7 @@ pub struct KeyId(u32);
 pub struct KeyringFingerprint([u8; 32]);
 
 /// The cluster's secret keys for one purpose, such as signing join tokens, oldest first. There is
-/// at least one and at most [`KEYS_MAX`], there are no duplicates, and `used` is one of them.
+/// at least one, there are no duplicates, and `used` is one of them.
 #[derive(Clone, PartialEq, Eq)]
 struct KeySet {
     keys: Vec<SecretKey>,
@@ -160,24 +164,33 @@ impl Keyring {
 
     /// Adds a key without activating it: the first step of a rotation.
     pub fn add(&mut self, purpose: KeyPurpose, key: SecretKey) -> Result<KeyId, KeyringError> {
+        self.push(purpose, key, KEYS_MAX)
+    }
+
+    /// Adds a key that is older than all others.
+    pub fn add_old(&mut self, purpose: KeyPurpose, key: SecretKey) -> Result<(), KeyringError> {
+        self.push(purpose, key, purpose.held_max())?;
+        self.key_set_mut(purpose).keys.rotate_right(1);
+        Ok(())
+    }
+
+    fn push(
+        &mut self,
+        purpose: KeyPurpose,
+        key: SecretKey,
+        keys_max: usize,
+    ) -> Result<KeyId, KeyringError> {
         let id = key.id();
         let key_set = self.key_set_mut(purpose);
         if key_set.get(id).is_some() {
             return Err(KeyringError::Held(id));
         }
-        if key_set.keys.len() == KEYS_MAX {
+        if key_set.keys.len() >= keys_max {
             return Err(KeyringError::Full(purpose));
         }
 
         key_set.keys.push(key);
         Ok(id)
-    }
-
-    /// Adds a key that is older than all others.
-    pub fn add_old(&mut self, purpose: KeyPurpose, key: SecretKey) -> Result<(), KeyringError> {
-        self.add(purpose, key)?;
-        self.key_set_mut(purpose).keys.rotate_right(1);
-        Ok(())
     }
 
     /// Makes a key the active one: the second step of a rotation. Every node has to hold the key
@@ -214,7 +227,7 @@ impl Keyring {
 
     /// Returns the fingerprint of each combination of this keyring's secrets, one for each purpose,
     /// whether active or not. A node with one of these fingerprints is at most one step of a key
-    /// rotation away. There are at most 27.
+    /// rotation away.
     pub fn fingerprints(&self) -> impl Iterator<Item = KeyringFingerprint> {
         let all = self.hash.keys.iter().flat_map(|hash| {
             let rest = self
@@ -304,9 +317,9 @@ impl FromStr for Keyring {
         }
 
         Ok(Self {
-            hash: KeySet::read(written.hash)?,
-            pepper: KeySet::read(written.pepper)?,
-            token: KeySet::read(written.token)?,
+            hash: KeySet::read(written.hash, KeyPurpose::Hash)?,
+            pepper: KeySet::read(written.pepper, KeyPurpose::Pepper)?,
+            token: KeySet::read(written.token, KeyPurpose::Token)?,
             history: written.history,
         })
     }
@@ -369,11 +382,9 @@ impl KeySet {
         }
     }
 
-    fn read(written: KeySetJson) -> Result<Self, KeyringError> {
-        if !(1..=KEYS_MAX).contains(&written.keys.len()) {
-            return Err(KeyringError::Malformed(
-                "there are one to three keys for each purpose",
-            ));
+    fn read(written: KeySetJson, purpose: KeyPurpose) -> Result<Self, KeyringError> {
+        if !(1..=purpose.held_max()).contains(&written.keys.len()) {
+            return Err(KeyringError::Malformed("a purpose has no key, or too many"));
         }
 
         let keys = written
@@ -458,6 +469,13 @@ impl KeyId {
 impl KeyPurpose {
     pub fn as_str(self) -> &'static str {
         self.into()
+    }
+
+    fn held_max(self) -> usize {
+        match self {
+            Self::Pepper => PEPPERS_MAX,
+            Self::Hash | Self::Token => KEYS_MAX,
+        }
     }
 }
 

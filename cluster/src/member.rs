@@ -228,6 +228,13 @@ impl ClusterView {
             .filter_map(Member::gone_since)
     }
 
+    /// Whether there is another member that has not left, reachable or not.
+    pub fn has_other_members(&self) -> bool {
+        self.members
+            .values()
+            .any(|member| member.name != self.me && member.liveness != MemberLiveness::Left)
+    }
+
     /// The members by the configuration that they serve. More than one configuration is worth a
     /// warning if it lasts.
     pub fn configurations(&self) -> BTreeMap<&str, Vec<&Arc<str>>> {

@@ -4,7 +4,7 @@
 //! The keys of each purpose have a version, and the higher one wins. `shoal keyring` changes one
 //! node and leaves the version alone, so its changes neither spread nor are undone by a peer.
 
-use super::{KEYS_MAX, KeyId, KeyPurpose, KeySet, Keyring, KeyringError, LockOuts, SecretKey};
+use super::{KeyId, KeyPurpose, KeySet, Keyring, KeyringError, LockOuts, SecretKey};
 use crate::stable_hash;
 use config::unix_time;
 use serde::{Deserialize, Serialize};
@@ -126,11 +126,9 @@ impl Keyring {
             .rev()
             .skip_while(|key| key.id() != loser.pepper.used)
         {
-            if self.pepper.get(key.id()).is_none()
-                && !self.history.removed_peppers.contains(&key.id())
-                && self.pepper.keys.len() < KEYS_MAX
+            if !self.history.removed_peppers.contains(&key.id())
+                && self.add_old(KeyPurpose::Pepper, key.clone()).is_ok()
             {
-                self.pepper.keys.insert(0, key.clone());
                 self.raise_version(KeyPurpose::Pepper, 1, UNIX_EPOCH);
             }
         }
@@ -235,6 +233,16 @@ mod tests {
             ],
             [&merged; 3]
         );
+    }
+
+    #[test]
+    fn a_merge_keeps_more_peppers_than_a_rotation_may_add() {
+        let earlier = rotated(&first(), Pepper, 4);
+        let sides = [5, 6, 7].map(|seed| rotated(&earlier, Pepper, seed));
+        let mut merged = sides[0].merged(&sides[1]).merged(&sides[2]);
+        assert!(sides.iter().all(|side| merged.includes(side)));
+        assert_eq!(merged.reveal().reveal().parse(), Ok(merged.clone()));
+        assert_eq!(merged.add(Pepper, key(8)), Err(KeyringError::Full(Pepper)));
     }
 
     #[test]

@@ -91,6 +91,15 @@ impl LockOuts {
     pub(super) fn merge(&mut self, other: &Self) {
         self.names.extend(other.names.iter().cloned());
         for (region, theirs) in &other.regions {
+            if let Some(ours) = self.regions.get(region)
+                && ours.number == theirs.number
+                && ours.locked_out != theirs.locked_out
+            {
+                // Both sides of a partition have replaced the CA, and the replacement that wins
+                // lists the node that the other one has locked out.
+                self.names.insert(ours.min(theirs).locked_out.clone());
+            }
+
             if self.regions.get(region) < Some(theirs) {
                 self.regions.insert(region.clone(), theirs.clone());
             }
@@ -148,5 +157,42 @@ mod tests {
             };
             assert_eq!(lock_outs.admits(&peer), expected, "{peer:?}");
         }
+    }
+
+    #[test]
+    fn replacements_on_both_sides_of_a_partition_lock_both_nodes_out() {
+        let id = |name: &str| CertificateId::of(name.as_bytes());
+        let side = |locked_out: &str, other: &str| {
+            let replaced = ReplacedAuthority {
+                number: 1,
+                until: 5,
+                successor: id(&format!("after {locked_out}")),
+                locked_out: locked_out.into(),
+                members: [id("a")].into(),
+                signers: [id(other)].into(),
+            };
+            LockOuts {
+                names: [].into(),
+                regions: [("eu".into(), replaced)].into(),
+            }
+        };
+
+        let (mut left, mut right) = (side("x", "y"), side("y", "x"));
+        left.merge(&side("y", "x"));
+        right.merge(&side("x", "y"));
+        assert_eq!(left, right);
+
+        let admitted = ["a", "x", "y"].map(|node| {
+            left.admits(&PeerCertificate {
+                node: node.into(),
+                region: Some("eu".into()),
+                id: id(node),
+                authorities: vec![AuthorityId {
+                    certificate: id("old"),
+                    made: 5,
+                }],
+            })
+        });
+        assert_eq!(admitted, [true, false, false]);
     }
 }

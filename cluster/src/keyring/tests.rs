@@ -109,7 +109,7 @@ fn malformed_keyrings_are_refused_without_quoting_them() {
         ),
         (
             ring(&format!(r#"{{"use":"{id}","keys":[]}}"#)),
-            "there are one to three keys for each purpose",
+            "a purpose has no key, or too many",
         ),
         (
             ring(&format!(r#"{{"use":"{id}","keys":["{a}","{a}"]}}"#)),

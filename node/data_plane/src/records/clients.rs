@@ -385,6 +385,15 @@ fn client_for(
     }
 }
 
+/// Puts a profile into the edit from [`client_for`]. A disabled client is created first and then
+/// changed, because only a change wins over a later creation on the other side of a partition.
+fn set_first_profile(edit: &mut RecordEdit, profile: &ClientProfile) {
+    if !profile.disabled {
+        edit.groups.clear();
+    }
+    edit.groups.push((CLIENT_PROFILE_GROUP, to_json(profile)));
+}
+
 enum ClientNameStatus {
     Taken(Record),
     /// No client has the name. Holds the record id that a new client of that name would get.
@@ -579,7 +588,7 @@ pub fn create_client(
             ..ClientProfile::default()
         },
     )?;
-    edit.groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile))];
+    set_first_profile(&mut edit, &profile);
     let id = edit.id;
     apply_edits(records, vec![edit], id, changed_client)
 }

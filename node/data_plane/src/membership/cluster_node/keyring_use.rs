@@ -264,16 +264,14 @@ impl ClusterNode {
     }
 
     /// Forgets a removed pepper once no record needs it. If the peers have the same records, they
-    /// need it too, and get it back.
+    /// need it too, and get it back. So does the keyring of a node without other members.
     async fn settle_removed_peppers(&self) {
         let mut was_in_sync = false;
         loop {
             let removed = self.store.removed_peppers();
             sleep(REMOVED_CHECK_INTERVAL).await;
 
-            let is_in_sync = !removed.is_empty()
-                && !self.peers.links().is_empty()
-                && self.has_records_of_all_peers();
+            let is_in_sync = !removed.is_empty() && self.has_records_of_all_members();
             for key in removed {
                 let id = key.id();
                 if self
@@ -294,6 +292,13 @@ impl ClusterNode {
 
             was_in_sync = is_in_sync;
         }
+    }
+
+    fn has_records_of_all_members(&self) -> bool {
+        if !self.peers.links().is_empty() {
+            return self.has_records_of_all_peers();
+        }
+        !self.first_sync.is_pending() && !self.operator_view().has_other_members()
     }
 
     fn forget_removed_pepper(&self, id: KeyId) {

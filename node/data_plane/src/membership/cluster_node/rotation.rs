@@ -79,9 +79,10 @@ impl Rotation<'_> {
         }
 
         if first == RotationStep::Add || self.request.new {
-            if self.survey.keyring.ids(purpose).count() == KEYS_MAX {
+            let held = self.survey.keyring.ids(purpose).count();
+            if held >= KEYS_MAX {
                 let why = format!(
-                    "there are {KEYS_MAX} {purpose} keys already; without --new, \
+                    "there are {held} {purpose} keys already; without --new, \
                      the command says what needs the old ones"
                 );
                 return Err(KeyringRefusal::Unfit(why));

@@ -5,7 +5,7 @@ use super::{
     AppliedChange, ChangeContext, ChangeError, ClientNameStatus, apply_edits, client_for,
     client_name_status, client_record_of, list, name,
     reports::{user_password, user_report},
-    revoke_client, scope, sessions,
+    revoke_client, scope, sessions, set_first_profile,
     tokens::check_operator_name,
 };
 use crate::records::{ReplicatedRecords, passwords::hash_password};
@@ -68,11 +68,9 @@ pub fn create(
         ..ClientProfile::default()
     };
     let terms = changed_user_terms(change, UserTerms::default(), context)?;
-    edit.groups = vec![
-        (CLIENT_PROFILE_GROUP, to_json(&profile)),
-        password.group(),
-        (USER_TERMS_GROUP, to_json(&terms)),
-    ];
+    set_first_profile(&mut edit, &profile);
+    edit.groups
+        .extend([password.group(), (USER_TERMS_GROUP, to_json(&terms))]);
 
     apply_edits(records, vec![edit], id, changed_user)
 }

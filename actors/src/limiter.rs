@@ -30,6 +30,8 @@ mod policy;
 mod quota;
 mod quota_rows;
 mod quota_sync;
+mod quota_windows;
+mod rate_rows;
 mod recent_resets;
 mod registry;
 mod remote_decisions;
@@ -51,6 +53,7 @@ pub use self::{
     key::{KeyHash, KeyHasher},
     policy::{LimitCounts, LimitPolicy},
     quota::NotAQuota,
+    rate_rows::RateReceiver,
     remote_decisions::{DecidedBy, RemoteDecisions},
     shard_sync::{HOPS_MAX, OutgoingMessages, REPLY_WANTED, ShardSync, SharedKeyCounts},
     slot_sync::{SLOT_ROUND_INTERVAL, SlotSync},

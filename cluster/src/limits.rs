@@ -41,7 +41,8 @@ pub use account_ledger::AccountLedger;
 pub use key_owners::{KeyOwners, MissedNodes};
 pub use proto::limits::{
     DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyReset, Lease, LeaseGrant, LimitItem,
-    LimitMessage, QUOTA_USED_MAX, QuotaRow, QuotaTotal, QuotaUsed, RegionReport, UsageReport,
+    LimitMessage, QUOTA_USED_MAX, QuotaRow, QuotaTotal, QuotaUsed, RateRow, RegionReport,
+    UsageReport,
 };
 pub use quota_ledger::{QuotaAccount, QuotaLedger, WindowStart};
 

@@ -193,7 +193,7 @@ pub struct QuotaUsed {
     /// Identifies the quota's window: its start in seconds since 1970, times 2³¹, plus a number
     /// that encodes when the key was last reset within the window.
     pub window_start: u64,
-    /// A hash of the member's name.
+    /// A hash of the member's name, combined with a number for its run.
     pub member: u64,
     pub used: u64,
 }
@@ -222,17 +222,18 @@ pub struct QuotaRow {
     pub used: QuotaUsed,
 }
 
-/// The length of one [`QuotaRow`] on disk.
+/// The length of an encoded [`QuotaRow`] or [`RateRow`].
 const ROW: usize = 24 + 24;
 
 impl QuotaRow {
     /// The value of [`member`](QuotaUsed::member) in the stored quota rows that have this node's
-    /// own usage.
+    /// own usage, unless it counts that for each of its runs.
     pub const THIS_NODE: u64 = 0;
 
     /// Set in the [window start](QuotaUsed::window_start) of a stored quota row that has the usage
     /// of all other nodes together. A node that does not track each node's usage of a key knows
-    /// only this sum. Version 0.1.0 takes such a row for one of another window and ignores it.
+    /// only this sum. It includes the node's own usage if there is no row of [`Self::THIS_NODE`].
+    /// Version 0.1.0 takes such a row for one of another window and ignores it.
     pub const OTHER_NODES_FLAG: u64 = 1 << 63;
 
     /// Converts stored rows of quota usage for another node's disk. What this node stored about
@@ -255,24 +256,62 @@ impl QuotaRow {
     }
 
     pub fn write_all(rows: &[Self]) -> Vec<u8> {
-        let mut bytes = BytesMut::with_capacity(rows.len() * ROW);
-
-        // Writing numbers of a fixed width to memory cannot fail.
-        for row in rows.iter() {
-            let _ = put(row, &mut bytes);
-        }
-        bytes.to_vec()
+        write_rows(rows)
     }
 
     /// Decodes stored quota rows. Returns `None` for bytes that [`QuotaRow::write_all`] did not
     /// write.
     pub fn read_all(bytes: &[u8]) -> Option<Vec<Self>> {
-        let (rows, rest) = bytes.as_chunks::<ROW>();
-        if rest.is_empty() {
-            rows.iter().map(|row| get(&mut &row[..]).ok()).collect()
-        } else {
-            None
-        }
+        read_rows(bytes)
+    }
+}
+
+/// What a node knows of one key of a rate limit, for a node that takes over from it. Amounts are
+/// fractions of the burst, because the other node may have another one.
+#[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
+pub struct RateRow {
+    /// Its `number` is for how many more seconds the reset is remembered.
+    pub header: ItemHeader,
+    /// What is missing from the bucket, without `unreported`. Other nodes may know of it too.
+    pub settled: f64,
+    /// What the node has admitted without telling any other.
+    pub unreported: f64,
+    /// The stamp of the key's last reset; 0 for none.
+    pub reset: u64,
+}
+
+impl RateRow {
+    pub fn write_all(rows: &[Self]) -> Vec<u8> {
+        write_rows(rows)
+    }
+
+    /// Returns `None` for bytes that [`RateRow::write_all`] did not write, and for amounts that are
+    /// no fractions.
+    pub fn read_all(bytes: &[u8]) -> Option<Vec<Self>> {
+        let is_fraction = |amount: f64| (0.0..=1.0).contains(&amount);
+        let rows: Vec<Self> = read_rows(bytes)?;
+        rows.iter()
+            .all(|row| is_fraction(row.settled) && is_fraction(row.unreported))
+            .then_some(rows)
+    }
+}
+
+fn write_rows(rows: &[impl Encode]) -> Vec<u8> {
+    let mut bytes = BytesMut::with_capacity(rows.len() * ROW);
+
+    // Writing numbers of a fixed width to memory cannot fail.
+    for row in rows {
+        let _ = put(row, &mut bytes);
+    }
+    bytes.to_vec()
+}
+
+fn read_rows<T: Decode<()>>(bytes: &[u8]) -> Option<Vec<T>> {
+    let (rows, rest) = bytes.as_chunks::<ROW>();
+    if rest.is_empty() {
+        rows.iter().map(|row| get(&mut &row[..]).ok()).collect()
+    } else {
+        None
     }
 }
 

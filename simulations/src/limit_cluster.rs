@@ -407,11 +407,8 @@ impl LimitCluster {
         self.restart(node);
 
         let now = self.start + self.now;
-        rows.iter().for_each(|(_, rows)| {
-            self.nodes[node]
-                .limiter
-                .restore_quotas(&name(node), rows, now)
-        });
+        rows.iter()
+            .for_each(|(_, rows)| self.nodes[node].limiter.restore_quotas(rows, now));
     }
 
     pub(crate) fn cut(&mut self, one: usize, other: usize) {

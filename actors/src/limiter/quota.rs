@@ -17,11 +17,12 @@ use super::{
     cell::{BucketCell, REPORT_DUE, WATCHED},
     lease::PackedLease,
     policy::{LimitPolicy, LimitState},
+    quota_windows::ShelvedWindows,
     table::{AssignedCell, CellTable, SHARD_BITS},
 };
 use arc_swap::ArcSwap;
 use cluster::{
-    limits::{LimitKey, QuotaAccount, QuotaLedger, WindowStart},
+    limits::{LimitKey, QuotaAccount, QuotaLedger, WindowStart, placement},
     lock,
 };
 use config::{Limit, LimitName, unix_millis, unix_seconds, unix_time};
@@ -29,7 +30,7 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant, SystemTime},
@@ -38,16 +39,15 @@ use std::{
 /// The least number of ticks by which a quota's clock jumps when a window of a day or more ends,
 /// which refills its token buckets. A token costs one tick, and no key can use this many tokens in
 /// one window.
-const WINDOW_DISTANCE: u64 = 1 << 40;
+pub(super) const WINDOW_DISTANCE: u64 = 1 << 40;
 
 /// The largest backward step of the wall clock that does not reopen a quota's previous window; at
 /// most the window's length applies. The clock that a window's buckets see is ahead of the window's
 /// end by as much.
 const CORRECTION_MAX: Duration = Duration::from_secs(3_600);
 
-/// The longest wait before the next check whether a new quota window has begun. It also applies if
-/// there is no quota.
-const RECHECK_AFTER: Duration = Duration::from_secs(3_600);
+/// A window that ends this much earlier than it was due has ended by a jump of the wall clock.
+const JUMP_MIN: Duration = Duration::from_secs(2);
 
 /// The time window, such as a calendar hour or day, in which a quota is currently counted.
 #[derive(Debug, Default)]
@@ -60,6 +60,8 @@ pub(crate) struct WindowClock {
     pub(crate) frozen_tick: u64,
     /// The clock tick at which the quota window ends.
     ends: u64,
+    /// The latest tick that `ends` has had. A jump of the wall clock may have lowered it since.
+    ends_latest: u64,
     /// The start and end of the window, in seconds since 1970.
     begins: u64,
     until: u64,
@@ -77,6 +79,25 @@ pub(crate) struct QuotaCounters {
     pub(super) save_lock: Mutex<()>,
     /// Whether the node has yet to learn how much of the cluster-wide quotas other nodes have used.
     pub(super) awaits_peers: AtomicBool,
+    /// Unset on a node without a cluster.
+    pub(super) member: OnceLock<QuotaMember>,
+    /// For each shard, what this node has used under [`QuotaMember::by_name`]. After a downgrade, that
+    /// is its own usage again, so it is saved apart from that of other nodes.
+    pub(super) used_by_name: Box<[Mutex<UsedByName>]>,
+    /// Locked while windows change, and before any other lock of the limiter but `save_lock`.
+    pub(super) shelved: Mutex<ShelvedWindows>,
+    /// Whether a jump of the wall clock has changed a window, and no task has taken note of that.
+    pub(super) has_jumped: AtomicBool,
+}
+
+pub(super) type UsedByName = BTreeMap<LimitKey, (WindowStart, u64)>;
+
+/// The ids under which other nodes know this node's usage of quotas.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct QuotaMember {
+    pub(super) this_run: u64,
+    /// Releases up to 0.5.0 count all runs under this one.
+    pub(super) by_name: u64,
 }
 
 /// A quota's id, size and current window, as needed to count it together with other nodes.
@@ -128,8 +149,15 @@ impl CurrentWindow {
         **self.0.load()
     }
 
-    fn advance(&self, window: &Range<SystemTime>, wall: SystemTime, now: u64) -> WindowClock {
-        let current = self.load();
+    pub(super) fn store(&self, window: WindowClock) {
+        self.0.store(Arc::new(window));
+    }
+}
+
+impl WindowClock {
+    /// Returns the clock for the time `wall`, which lies in `window`.
+    pub(super) fn next(self, window: &Range<SystemTime>, wall: SystemTime, now: u64) -> Self {
+        let current = self;
         let mut begins = unix_seconds(window.start);
         let mut until = unix_seconds(window.end);
         let correction_max = CORRECTION_MAX.min(Duration::from_secs(until.saturating_sub(begins)));
@@ -141,8 +169,12 @@ impl CurrentWindow {
         let ends = now.saturating_add(ticks(left));
 
         // A cell is reclaimed once its clock has passed, so the window has to end before that.
-        let next = if begins == current.begins && ends <= current.frozen_tick {
-            WindowClock { ends, ..current }
+        if begins == current.begins && ends <= current.frozen_tick {
+            WindowClock {
+                ends,
+                ends_latest: ends.max(current.ends_latest),
+                ..current
+            }
         } else {
             let distance = WindowClock {
                 begins,
@@ -158,20 +190,23 @@ impl CurrentWindow {
             WindowClock {
                 frozen_tick: time,
                 ends,
+                ends_latest: ends,
                 begins,
                 until,
             }
-        };
-
-        if next != current {
-            self.0.store(Arc::new(next));
         }
-
-        next
     }
-}
 
-impl WindowClock {
+    /// Returns the tick up to which only a jump of the wall clock can end this window.
+    pub(super) fn lasts_until(&self) -> u64 {
+        self.ends_latest.saturating_sub(ticks(JUMP_MIN))
+    }
+
+    /// The start of the window, in seconds since 1970.
+    pub(super) fn begins(&self) -> u64 {
+        self.begins
+    }
+
     /// Returns the clock ticks from `now` until the quota's time window ends.
     pub(crate) fn ticks_left(&self, now: u64) -> u64 {
         self.ends.saturating_sub(now)
@@ -280,6 +315,10 @@ impl QuotaCounters {
             unsaved_shards: AtomicU64::new(0),
             save_lock: Mutex::default(),
             awaits_peers: AtomicBool::new(false),
+            member: OnceLock::new(),
+            used_by_name: (0..SHARDS).map(|_| Mutex::default()).collect(),
+            shelved: Mutex::default(),
+            has_jumped: AtomicBool::new(false),
         }
     }
 
@@ -299,44 +338,14 @@ impl QuotaCounters {
 }
 
 impl Limiter {
-    /// Starts a new time window for each quota whose window has ended. Returns when to call it
-    /// again: when the next window begins, and at least once an hour in case the wall clock is
-    /// corrected. Also call it when a configuration with new limits is prepared.
-    pub fn open_quota_windows(&self, wall: SystemTime, now: Instant) -> Duration {
-        let now = self.clock.ticks(now);
-        let mut registry = self.registry();
-        registry.quota_states.retain(|_, state| {
-            Arc::strong_count(state) > 1
-                || state
-                    .current_window
-                    .load()
-                    .frozen_tick
-                    .saturating_add(WINDOW_DISTANCE)
-                    > now
+    /// Makes this node count its usage of cluster-wide quotas apart from that of its earlier runs,
+    /// whose `run` was another number. Only the first call has an effect. Returns the id in use.
+    pub fn count_quotas_as(&self, name: &str, run: u32) -> u64 {
+        let member = self.quotas.member.get_or_init(|| QuotaMember {
+            this_run: placement::member_id_in_run(name, run),
+            by_name: placement::member_id(name),
         });
-
-        let quotas = registry
-            .limits
-            .values()
-            .filter_map(|registered| Some((registered.limit.quota?, &registered.limit)));
-        let opened = quotas.filter_map(|(quota, limit)| {
-            let state = registry.states.get(&state_name(limit))?.upgrade()?;
-
-            // Two references are held by the registry and by this closure. Without a third the
-            // limit was removed, and no further window begins.
-            let used = Arc::strong_count(&state) > 2;
-            used.then(|| {
-                state
-                    .current_window
-                    .advance(&quota.window.range_at(&limit.time_zone, wall), wall, now)
-                    .ticks_left(now)
-            })
-        });
-
-        opened
-            .min()
-            .map_or(RECHECK_AFTER, super::bucket::duration)
-            .min(RECHECK_AFTER)
+        member.this_run
     }
 
     pub(super) fn has_quotas(&self) -> bool {
@@ -372,12 +381,8 @@ impl Limiter {
             })
         };
 
-        if (!cell.is_watched() || is_urgent())
-            && cell.set_flags(WATCHED | REPORT_DUE)
-            && !self.report_queues.push(check.report_request(), true)
-        {
-            // The queue is full: clear the flags, so that the next request tries again.
-            cell.clear_flags(WATCHED | REPORT_DUE);
+        if !cell.is_watched() || is_urgent() {
+            self.queue_report(cell, check.report_request(), WATCHED | REPORT_DUE);
         }
     }
 
@@ -501,10 +506,33 @@ impl Limiter {
         }
     }
 
-    /// What this node has used of a quota.
+    /// Returns what this node has used of a quota key in this run since `window_start`.
+    pub(super) fn own_quota_usage(
+        &self,
+        quota: &ActiveQuota,
+        key: KeyHash,
+        window_start: WindowStart,
+    ) -> u64 {
+        let cell = self.quotas.table.find(key);
+        cell.and_then(|cell| quota.window.counts_of(cell))
+            .filter(|counts| counts.window_start == window_start)
+            .map_or(0, |counts| counts.own)
+    }
+
+    /// What this node has used of a quota. Earlier runs count if it holds the key's account.
     pub(super) fn quota_usage(&self, policy: &LimitPolicy, key: KeyHash) -> Option<KeyUsage> {
         let cell = self.quotas.table.find(key)?;
-        let admitted = policy.state().current_window.load().counts_of(cell)?.own;
+        let counts = policy.state().current_window.load().counts_of(cell)?;
+        let mut admitted = counts.own;
+
+        let limit_key = self.limit_key(policy, key);
+        let ledger = self.quotas.ledger(key.upper_bits(SHARD_BITS));
+        if let (Some(member), Some(account)) = (self.quotas.member.get(), ledger.get(&limit_key))
+            && account.window_start() == counts.window_start
+        {
+            admitted += account.used_by_other_runs(member.this_run);
+        }
+
         Some(KeyUsage {
             admitted,
             offered: admitted,

@@ -7,13 +7,13 @@
 
 use super::{
     KeyHash, Limiter, SHARDS,
-    quota::{ActiveQuota, QuotaCounts},
+    quota::{ActiveQuota, QuotaCounts, QuotaMember},
     table::SHARD_BITS,
 };
 use cluster::{
     limits::{
         ItemHeader, KeyOwners, LimitKey, QUOTA_USED_MAX, QuotaAccount, QuotaRow, QuotaUsed,
-        WindowStart, placement, quota_ledger::MemberUsage,
+        WindowStart, quota_ledger::MemberUsage,
     },
     lock,
 };
@@ -34,6 +34,45 @@ fn row(limit_key: &LimitKey, window_start: u64, member: u64, used: u64) -> Quota
             member,
             used,
         },
+    }
+}
+
+pub(super) fn window_of(row: &QuotaRow) -> WindowStart {
+    WindowStart(row.used.window_start & !QuotaRow::OTHER_NODES_FLAG)
+}
+
+fn shard_of(limit_key: LimitKey) -> usize {
+    KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS)
+}
+
+fn limit_key_of(header: &ItemHeader) -> LimitKey {
+    LimitKey {
+        key: header.key,
+        check: header.check,
+        limit: header.limit,
+    }
+}
+
+/// The two members of [`KeyRows::sum`].
+const OWN_IN_SUM: u64 = 0;
+const OTHERS_IN_SUM: u64 = 1;
+
+/// What the rows of a disk or a peer say of one key.
+struct KeyRows {
+    quota: ActiveQuota,
+    account: QuotaAccount,
+    /// The rows that together have the key's total as the saving node knew it, which may be more
+    /// than that of `account`: its own usage, and that of the other nodes.
+    sum: QuotaAccount,
+}
+
+impl KeyRows {
+    fn new(quota: ActiveQuota) -> Self {
+        Self {
+            quota,
+            account: QuotaAccount::default(),
+            sum: QuotaAccount::default(),
+        }
     }
 }
 
@@ -61,152 +100,167 @@ impl Limiter {
         for shard in (1..=SHARDS).map(|step| (after + step) % SHARDS) {
             let bit = 1 << shard;
             if rows < most && self.quotas.unsaved_shards.fetch_and(!bit, Relaxed) & bit != 0 {
-                written.push((shard, self.rows(shard)));
-                rows += written.last().map_or(0, |(_, rows)| rows.len());
+                // Under the lock, so that the counts of a window are not on their way in or out.
+                let shelved = lock(&self.quotas.shelved);
+                let mut of_shard = self.rows_to_save(shard);
+                of_shard.extend(shelved.rows(shard));
+                rows += of_shard.len();
+                written.push((shard, of_shard));
             }
         }
 
         written
     }
 
-    fn rows(&self, shard: usize) -> Vec<QuotaRow> {
-        let (mut rows, totals) = self.rows_of_accounts(shard);
-        self.for_each_quota_key(
-            shard,
-            |key,
-             quota,
-             QuotaCounts {
-                 window_start,
-                 own,
-                 others,
-             }| {
-                let limit_key = key.limit_key(quota.id);
-                if own > 0 {
-                    rows.push(row(&limit_key, window_start.0, QuotaRow::THIS_NODE, own));
-                }
+    /// Returns this node's ids if it counts a quota together with other nodes.
+    fn member_for(&self, quota: &ActiveQuota) -> Option<QuotaMember> {
+        if quota.cluster_wide {
+            self.quotas.member.get().copied()
+        } else {
+            None
+        }
+    }
 
-                // The account of a node that is no holder any more falls behind.
-                if others > 0
-                    && totals
-                        .get(&limit_key)
-                        .is_none_or(|total| own + others > *total)
-                {
-                    rows.push(row(
-                        &limit_key,
-                        window_start.0 | QuotaRow::OTHER_NODES_FLAG,
-                        QuotaRow::THIS_NODE,
-                        others,
-                    ));
-                }
-            },
-        );
+    pub(super) fn rows_to_save(&self, shard: usize) -> Vec<QuotaRow> {
+        let (mut rows, others_in_accounts) = self.rows_of_accounts(shard);
+        let mut used_by_name = lock(&self.quotas.used_by_name[shard]);
+        let of_any_window = std::mem::take(&mut *used_by_name);
+
+        self.for_each_quota_key(shard, |key, quota, counts| {
+            let limit_key = key.limit_key(quota.id);
+            let WindowStart(window_start) = counts.window_start;
+
+            // For the next run, the usage of this one is that of another member.
+            let (member, sum) = match self.member_for(quota) {
+                Some(member) => (member.this_run, counts.own + counts.others),
+                None => (QuotaRow::THIS_NODE, counts.others),
+            };
+            if counts.own > 0 {
+                rows.push(row(&limit_key, window_start, member, counts.own));
+            }
+
+            let mut by_name = 0;
+            if let Some(&(window, used)) = of_any_window.get(&limit_key)
+                && window == counts.window_start
+            {
+                by_name = used.min(sum);
+                used_by_name.insert(limit_key, (window, used));
+                rows.push(row(&limit_key, window_start, QuotaRow::THIS_NODE, used));
+            }
+
+            // The account of a node that is no holder any more falls behind.
+            let is_in_account = others_in_accounts
+                .get(&limit_key)
+                .is_some_and(|others| (counts.window_start, counts.others) <= *others);
+            if sum > by_name && !is_in_account {
+                let flagged = window_start | QuotaRow::OTHER_NODES_FLAG;
+                rows.push(row(&limit_key, flagged, QuotaRow::THIS_NODE, sum - by_name));
+            }
+        });
 
         rows
     }
 
     /// Returns the quota usage to send to a node that has just started: what each member has used
-    /// of the keys of one of the [`SHARDS`]. `me` is the name of this node.
-    pub fn quota_rows_for_peer(&self, me: &str, shard: usize) -> Vec<QuotaRow> {
-        let me = placement::member_id(me);
+    /// of the keys of one of the [`SHARDS`].
+    pub fn quota_rows_for_peer(&self, shard: usize) -> Vec<QuotaRow> {
         let (mut rows, _) = self.rows_of_accounts(shard);
-        self.for_each_quota_key(
-            shard,
-            |key,
-             quota,
-             QuotaCounts {
-                 window_start, own, ..
-             }| {
-                if quota.cluster_wide && own > 0 {
-                    rows.push(row(&key.limit_key(quota.id), window_start.0, me, own));
-                }
-            },
-        );
+        self.for_each_quota_key(shard, |key, quota, counts| {
+            if let Some(member) = self.member_for(quota)
+                && counts.own > 0
+            {
+                let limit_key = key.limit_key(quota.id);
+                let WindowStart(window_start) = counts.window_start;
+                rows.push(row(&limit_key, window_start, member.this_run, counts.own));
+            }
+        });
 
         rows
     }
 
     /// Returns the cluster-wide quota usage that this node stores for a shard: one row per key and
-    /// member, and the total of each key.
-    fn rows_of_accounts(&self, shard: usize) -> (Vec<QuotaRow>, BTreeMap<LimitKey, u64>) {
-        let accounts = self.quotas.ledger(shard);
-        let rows = |(limit_key, account): (&LimitKey, &QuotaAccount)| {
-            let limit_key = *limit_key;
-            let window_start = account.window_start().0;
-            account
-                .usage_by_member()
-                .map(move |MemberUsage { member, used }| {
-                    row(&limit_key, window_start, member, used)
-                })
-                .collect::<Vec<_>>()
-        };
+    /// member, and for each key what all members but this run of the node have used.
+    fn rows_of_accounts(
+        &self,
+        shard: usize,
+    ) -> (Vec<QuotaRow>, BTreeMap<LimitKey, (WindowStart, u64)>) {
+        let member = self.quotas.member.get();
+        let own_id = member.map_or(QuotaRow::THIS_NODE, |member| member.this_run);
+        let mut rows = Vec::new();
+        let mut others = BTreeMap::new();
+        for (limit_key, account) in self.quotas.ledger(shard).iter() {
+            let window_start = account.window_start();
+            for MemberUsage { member, used } in account.usage_by_member() {
+                rows.push(row(limit_key, window_start.0, member, used));
+            }
+            others.insert(*limit_key, (window_start, account.used_by_others(own_id)));
+        }
 
-        (
-            accounts.iter().flat_map(rows).collect(),
-            accounts
-                .iter()
-                .map(|(limit_key, account)| (*limit_key, account.total()))
-                .collect(),
-        )
+        (rows, others)
     }
 
-    /// Restores the quota usage that this node, named `me`, has saved to disk. Rows of removed
-    /// limits and past windows are ignored.
-    pub fn restore_quotas(&self, me: &str, rows: &[QuotaRow], now: Instant) {
-        let mut changed_accounts = BTreeMap::new();
-        for QuotaRow {
-            header,
-            used:
-                QuotaUsed {
-                    window_start,
-                    member,
-                    used,
-                },
-        } in rows
-        {
-            let of_others = window_start & QuotaRow::OTHER_NODES_FLAG != 0;
-            let window_start = WindowStart(window_start & !QuotaRow::OTHER_NODES_FLAG);
-            let Some((limit_key, quota)) = self.open_quota(header, window_start) else {
-                continue;
-            };
-
-            if *member == QuotaRow::THIS_NODE {
-                let (own, others) = if of_others { (0, *used) } else { (*used, 0) };
-                self.merge_quota_counts(
-                    &quota,
-                    KeyHash::from_limit_key(limit_key),
-                    QuotaCounts {
-                        window_start,
-                        own,
-                        others,
-                    },
-                    true,
-                    now,
-                );
-            } else if let Some(account) = self
-                .quotas
-                .ledger(KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS))
-                .get_or_open(limit_key)
-            {
-                account.record(
-                    window_start,
-                    MemberUsage {
-                        member: *member,
-                        used: *used,
-                    },
-                );
-                changed_accounts.insert(limit_key, quota);
+    /// Restores the quota usage that this node has saved to disk. Rows of removed limits are
+    /// ignored. Those of other windows are kept for a while, because the clock may be wrong.
+    pub fn restore_quotas(&self, rows: &[QuotaRow], now: Instant) {
+        let mut shelved = lock(&self.quotas.shelved);
+        for row in rows {
+            let quota = self.quota_by_id(row.header.limit);
+            if quota.is_some_and(|quota| !quota.window.contains(window_of(row))) {
+                let shard = shard_of(limit_key_of(&row.header));
+                shelved.add_saved(shard, *row, self.clock.ticks(now));
             }
         }
 
-        for (limit_key, quota) in changed_accounts {
-            let account = self
-                .quotas
-                .ledger(KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS))
-                .get(&limit_key)
-                .cloned();
-            if let Some(account) = account {
-                self.merge_account(me, limit_key, &quota, &account, now);
+        self.merge_saved_rows(rows, now);
+    }
+
+    /// Merges the saved rows that belong to the current windows.
+    pub(super) fn merge_saved_rows(&self, rows: &[QuotaRow], now: Instant) {
+        let mut keys = BTreeMap::new();
+        for row in rows {
+            let (limit_key, window_start) = (limit_key_of(&row.header), window_of(row));
+            let Some(quota) = self.open_quota(limit_key, window_start) else {
+                continue;
+            };
+
+            let in_cluster = self.member_for(&quota);
+            let key = keys.entry(limit_key).or_insert_with(|| KeyRows::new(quota));
+            let QuotaUsed {
+                mut member, used, ..
+            } = row.used;
+            if member == QuotaRow::THIS_NODE {
+                let is_of_others = row.used.window_start != window_start.0;
+                let part = MemberUsage {
+                    member: if is_of_others {
+                        OTHERS_IN_SUM
+                    } else {
+                        OWN_IN_SUM
+                    },
+                    used,
+                };
+                key.sum.record(window_start, part);
+                if is_of_others {
+                    continue;
+                }
+
+                member = in_cluster.map_or(member, |member| member.by_name);
             }
+
+            let usage = MemberUsage { member, used };
+            key.account.record(window_start, usage);
+
+            // A node that is no holder hands the account over, because the holders may lack what
+            // its last run has used.
+            let mut ledger = self.quotas.ledger(shard_of(limit_key));
+            if member != QuotaRow::THIS_NODE
+                && let Some(held) = ledger.get_or_open(limit_key)
+            {
+                held.record(window_start, usage);
+            }
+        }
+
+        for (limit_key, key) in &keys {
+            self.merge_key_rows(*limit_key, key, now);
         }
     }
 
@@ -217,92 +271,103 @@ impl Limiter {
     /// over.
     pub fn merge_peer_quotas(&self, owners: &mut KeyOwners, rows: &[QuotaRow], now: Instant) {
         let me = owners.own_name().clone();
-        let mut accounts: BTreeMap<LimitKey, (ActiveQuota, QuotaAccount)> = BTreeMap::new();
-        for QuotaRow {
-            header,
-            used:
-                QuotaUsed {
-                    window_start,
-                    member,
-                    used,
-                },
-        } in rows
-        {
-            let Some((limit_key, quota)) = self
-                .open_quota(header, WindowStart(*window_start))
-                .filter(|(_, quota)| quota.cluster_wide)
-            else {
+        let mut keys = BTreeMap::new();
+        for QuotaRow { header, used } in rows {
+            let (limit_key, window_start) = (limit_key_of(header), WindowStart(used.window_start));
+            let quota = self.open_quota(limit_key, window_start);
+            let Some(quota) = quota.filter(|quota| quota.cluster_wide) else {
                 continue;
             };
 
-            let (_, account) = accounts
-                .entry(limit_key)
-                .or_insert_with(|| (quota, QuotaAccount::default()));
             let usage = MemberUsage {
-                member: *member,
-                used: (*used).min(QUOTA_USED_MAX),
+                member: used.member,
+                used: used.used.min(QUOTA_USED_MAX),
             };
-            account.record(WindowStart(*window_start), usage);
+            let key = keys.entry(limit_key).or_insert_with(|| KeyRows::new(quota));
+            key.account.record(window_start, usage);
 
-            let shard = KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS);
-            if owners.has_other_nodes()
+            let is_holder = owners.has_other_nodes()
                 && owners
                     .quota_holders(limit_key.key)
                     .iter()
-                    .any(|holder| holder.name == me)
-                && let Some(held) = self.quotas.ledger(shard).get_or_open(limit_key)
-            {
-                held.record(WindowStart(*window_start), usage);
+                    .any(|holder| holder.name == me);
+            let shard = shard_of(limit_key);
+            let mut ledger = self.quotas.ledger(shard);
+            let held = if is_holder {
+                ledger.get_or_open(limit_key)
+            } else {
+                ledger.get_mut(&limit_key)
+            };
+
+            if let Some(held) = held {
+                held.record(window_start, usage);
                 self.quotas.mark_unsaved(shard);
             }
         }
 
-        for (limit_key, (quota, account)) in &accounts {
-            self.merge_account(&me, *limit_key, quota, account, now);
+        for (limit_key, key) in &mut keys {
+            // It may have usage that the peer lacks.
+            if let Some(held) = self.quotas.ledger(shard_of(*limit_key)).get(limit_key) {
+                key.account.clone_from(held);
+            }
+            self.merge_key_rows(*limit_key, key, now);
         }
     }
 
-    fn open_quota(
-        &self,
-        header: &ItemHeader,
-        window_start: WindowStart,
-    ) -> Option<(LimitKey, ActiveQuota)> {
-        let limit_key = LimitKey {
-            key: header.key,
-            check: header.check,
-            limit: header.limit,
-        };
+    fn open_quota(&self, limit_key: LimitKey, window_start: WindowStart) -> Option<ActiveQuota> {
         self.quota_by_id(limit_key.limit)
             .filter(|quota| quota.window.contains(window_start))
-            .map(|quota| (limit_key, quota))
     }
 
-    fn merge_account(
-        &self,
-        me: &str,
-        limit_key: LimitKey,
-        quota: &ActiveQuota,
-        account: &QuotaAccount,
-        now: Instant,
-    ) {
-        let me = placement::member_id(me);
+    fn merge_key_rows(&self, limit_key: LimitKey, rows: &KeyRows, now: Instant) {
+        let KeyRows {
+            quota,
+            account,
+            sum,
+        } = rows;
+        let member = self.member_for(quota);
+        let own_id = member.map_or(QuotaRow::THIS_NODE, |member| member.this_run);
+
+        // Rows from before the last reset do not count.
+        let window_start = account.window_start().max(sum.window_start());
+        let current = [account, sum]
+            .into_iter()
+            .filter(|it| it.window_start() == window_start);
+        let total = current.map(QuotaAccount::total).max().unwrap_or_default();
+        let own = if account.window_start() == window_start {
+            account.used_by(own_id)
+        } else {
+            0
+        };
+
         let counts = QuotaCounts {
-            window_start: account.window_start(),
-            own: account.used_by(me),
-            others: account.used_by_others(me),
+            window_start,
+            own,
+            others: total - own,
         };
         self.merge_quota_counts(quota, KeyHash::from_limit_key(limit_key), counts, true, now);
+
+        if let Some(member) = member
+            && let used @ 1.. = account.used_by(member.by_name)
+        {
+            let mut used_by_name = lock(&self.quotas.used_by_name[shard_of(limit_key)]);
+            let known = used_by_name
+                .entry(limit_key)
+                .or_insert((account.window_start(), used));
+            *known = (*known).max((account.window_start(), used));
+        }
     }
 
     /// Marks the quota usage of other nodes as unknown until
-    /// [`finish_peer_quotas`](Self::finish_peer_quotas) is called. Does nothing if no quota is
-    /// counted by the whole cluster.
+    /// [`finish_peer_quotas`](Self::finish_peer_quotas) is called. Does nothing if the whole
+    /// cluster counts neither a quota nor a rate that refills slowly.
     pub fn await_peer_quotas(&self) {
-        let shared =
+        let has_shared_quota =
             self.registry().limits.values().any(|known| {
                 known.limit.quota.is_some() && known.limit.scope == LimitScope::Cluster
             });
-        self.quotas.awaits_peers.store(shared, Relaxed);
+        let awaits = has_shared_quota || self.has_slow_rates();
+        self.quotas.awaits_peers.store(awaits, Relaxed);
     }
 
     pub fn finish_peer_quotas(&self) {

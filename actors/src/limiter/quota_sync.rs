@@ -110,7 +110,7 @@ impl QuotaSync {
     /// Creates the state of a shard's quota usage reports. Clears the report flags that a previous
     /// instance has left on the shard's buckets, so that the next request for each key queues it
     /// for reporting again.
-    pub(super) fn new(limiter: &Limiter, shard: usize, own_name: &str, now: Instant) -> Self {
+    pub(super) fn new(limiter: &Limiter, shard: usize, own_id: u64, now: Instant) -> Self {
         limiter
             .quotas
             .table
@@ -122,7 +122,7 @@ impl QuotaSync {
         let updates_due = BTreeSet::new();
         Self {
             shard,
-            own_id: placement::member_id(own_name),
+            own_id,
             keys,
             due,
             holder_updates,
@@ -360,14 +360,26 @@ impl QuotaSync {
             account.confirm(from.run_id, window_start, usage);
         }
 
-        if total.member == self.own_id {
-            let key = KeyHash::from_limit_key(limit_key);
-            let counts = QuotaCounts {
+        let key = KeyHash::from_limit_key(limit_key);
+        let is_own = total.member == self.own_id;
+        let counts = if is_own {
+            QuotaCounts {
                 window_start,
                 own: total.used,
                 others: total.others,
-            };
-            limiter.merge_quota_counts(&quota, key, counts, total.others >= quota.count, now);
+            }
+        } else {
+            // The sum has at most as much of this node's usage as the node has counted itself.
+            let own = limiter.own_quota_usage(&quota, key, window_start);
+            QuotaCounts {
+                window_start,
+                own: 0,
+                others: total.used.saturating_add(total.others).saturating_sub(own),
+            }
+        };
+
+        limiter.merge_quota_counts(&quota, key, counts, counts.others >= quota.count, now);
+        if is_own {
             confirm(limiter, limit_key, total.used);
         }
     }
@@ -612,6 +624,7 @@ impl QuotaSync {
             others: account.used_by_others(member),
         };
 
+        // Nodes do not know the ids of each other's runs, and earlier releases have none.
         if is_used_up {
             let others = owners
                 .reachable_nodes()

@@ -116,6 +116,15 @@ impl RecentResets {
             .flatten()
     }
 
+    /// Returns each key that was reset, with the timestamp and the time until it is forgotten.
+    pub(super) fn all(&self, now: Instant) -> Vec<(LimitKey, u64, Duration)> {
+        self.resets()
+            .iter()
+            .filter(|(_, reset)| now < reset.until)
+            .map(|(limit_key, reset)| (*limit_key, reset.stamp, reset.until - now))
+            .collect()
+    }
+
     /// Remembers that `member` has applied a rate limit key's reset with the timestamp `stamp`, or
     /// a later one.
     pub(super) fn confirm(&self, limit_key: &LimitKey, stamp: u64, member: &Arc<str>) {

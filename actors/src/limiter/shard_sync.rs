@@ -144,7 +144,8 @@ impl ShardSync {
         now: Instant,
     ) -> Self {
         let reporter = UsageReporter::new(limiter, shard);
-        let quota_sync = QuotaSync::new(limiter, shard, owners.own_name(), now);
+        let own_id = limiter.count_quotas_as(owners.own_name(), incarnation as u32);
+        let quota_sync = QuotaSync::new(limiter, shard, own_id, now);
         Self {
             shard,
             reporter,

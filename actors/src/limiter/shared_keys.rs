@@ -11,6 +11,7 @@ use super::{
     key::KeyHash,
     lease::PackedLease,
     policy::LimitPolicy,
+    report_queues::ReportRequest,
     shard_sync::SharedKeyCounts,
     table::AssignedCell,
 };
@@ -80,7 +81,13 @@ impl Limiter {
             WATCHED
         };
 
-        if cell.set_flags(flags) && !self.report_queues.push(check.report_request(), is_urgent) {
+        self.queue_report(cell, check.report_request(), flags);
+    }
+
+    /// Sets a key's flags, and queues it for a report unless they were set.
+    #[inline]
+    pub(super) fn queue_report(&self, cell: &BucketCell, request: ReportRequest, flags: u64) {
+        if cell.set_flags(flags) && !self.report_queues.push(request, flags & REPORT_DUE != 0) {
             // The queue is full: clear the flags, so that the next request tries again.
             cell.clear_flags(flags);
         }
@@ -194,6 +201,31 @@ impl Limiter {
                 AssignedCell::Overflow(_) => {}
             },
         );
+    }
+
+    /// Decides from the local bucket about a request that the key's owner has been asked about in
+    /// vain. The tokens are not reported, because the owner charges them when the question arrives.
+    /// `None` if the key gets no bucket of its own.
+    pub fn decide_for_late_owner(
+        &self,
+        check: &LimitCheck<'_>,
+        now: Instant,
+    ) -> Option<RemoteVerdict> {
+        let LimitCheck { policy, key, cost } = *check;
+        let now = self.clock.ticks(now);
+        let take = |assigned| match assigned {
+            AssignedCell::Own(cell) => cell.take_leased(key, policy.rule(), now, cost),
+            AssignedCell::Overflow(_) => None,
+        };
+
+        let outcome = self
+            .table
+            .with_assigned_cell(key, policy.state(), now, take)?;
+        let debt = outcome.map_or_else(|debt| debt, |state| state.debt(now));
+        Some(RemoteVerdict {
+            granted: outcome.is_ok(),
+            time_to_full: bucket::duration(debt),
+        })
     }
 
     /// Decides about a request that another node received. That node answers its caller and counts

@@ -29,9 +29,20 @@ pub fn owner<'a>(slot: usize, members: impl IntoIterator<Item = &'a str>) -> Opt
     scored.max().map(|(.., at)| at)
 }
 
-/// Returns the id under which a cluster member's quota usage is counted: a hash of its name.
+/// Returns the id of a cluster member: a hash of its name. Releases up to 0.5.0 count all quota
+/// usage of the member under it.
 pub fn member_id(name: &str) -> u64 {
     stable_hash(&[name.as_bytes()])
+}
+
+/// Returns the id under which one run of a member counts its usage of quotas.
+pub fn member_id_in_run(name: &str, run: u32) -> u64 {
+    member_id(name) ^ u64::from(run)
+}
+
+/// Returns the part of an id that is the same in all runs of a member.
+pub fn node_of(member_id: u64) -> u32 {
+    (member_id >> u32::BITS) as u32
 }
 
 fn score(slot: usize, name: &str) -> u64 {

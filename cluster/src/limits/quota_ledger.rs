@@ -6,13 +6,19 @@
 //! 2011). Lost, repeated and reordered messages only delay the total. A member that was unreachable
 //! is counted in full once it reports again.
 //!
+//! Each run of a node is a member of its own. A node whose disk is older than what it has reported
+//! would otherwise count up from a smaller value, and that usage would stay hidden.
+//!
 //! In each region, the node that owns (coordinates) the key holds the account
 //! ([`super::KeyOwners::quota_holders`]). These holders send each other their counters until all
 //! have confirmed them. A node that is no longer a holder hands its account over, so that no usage
 //! is lost when the membership changes. A draining node also keeps its copy.
 
-use super::{LimitKey, small_map::SmallMap};
-use std::{collections::BTreeMap, time::Duration};
+use super::{LimitKey, placement, small_map::SmallMap};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// The maximum number of quota keys in one shard (group of keys) whose usage is counted for the
 /// whole cluster. For further keys, each node counts only its own usage.
@@ -92,8 +98,20 @@ impl QuotaAccount {
         self.total() - self.used_by(member)
     }
 
-    pub fn member_count(&self) -> usize {
-        self.used.len()
+    /// Returns how much of the quota the other runs of the same node as `member` have used.
+    pub fn used_by_other_runs(&self, member: u64) -> u64 {
+        let node = placement::node_of(member);
+        self.usage_by_member()
+            .filter(|usage| usage.member != member && placement::node_of(usage.member) == node)
+            .fold(0, |sum: u64, usage| sum.saturating_add(usage.used))
+    }
+
+    pub fn node_count(&self) -> usize {
+        let members = self.used.iter().map(|(member, _)| *member);
+        members
+            .map(placement::node_of)
+            .collect::<BTreeSet<_>>()
+            .len()
     }
 
     pub fn usage_by_member(&self) -> impl Iterator<Item = MemberUsage> {

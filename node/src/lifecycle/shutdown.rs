@@ -72,6 +72,10 @@ impl RunningNode {
         node.advance_drain(DrainStage::Announced);
 
         let announced = node.world.now();
+        if let Some(cluster_node) = &node.cluster_node {
+            let _ = timeout(wait, cluster_node.share_rates()).await;
+        }
+
         while node.world.now() - announced < wait && node.listeners.connections.total() > 0 {
             sleep(POLL_INTERVAL.min(wait)).await;
         }
@@ -88,8 +92,13 @@ impl RunningNode {
                 .saturating_duration_since(node.world.now())
         };
 
+        let rates = async {
+            if let Some(cluster_node) = &node.cluster_node {
+                cluster_node.hand_over_rates().await;
+            }
+        };
         let _ = timeout(left(), async {
-            tokio::join!(biased; node.quotas.save_all(), node.usage.finish())
+            tokio::join!(biased; node.quotas.save_all(), node.usage.finish(), rates)
         })
         .await;
 

@@ -404,7 +404,7 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
             .rcu(|secret| secret.with_cookies_from(&seed));
     }
 
-    node.quotas.resume(&first.gateway.node.name);
+    node.quotas.resume();
 }
 
 /// Records on disk that the node is running, and logs an event if its previous run did not end

@@ -1,5 +1,6 @@
 #![expect(clippy::disallowed_methods, reason = "an instant to count from")]
 
+mod runs_and_clocks;
 mod undecided;
 
 use crate::{
@@ -468,7 +469,7 @@ fn rolling_restarts_change_no_count() {
             if saved {
                 scene.nodes[at]
                     .limiter
-                    .restore_quotas(&name(at), &disks[at], scene.now);
+                    .restore_quotas(&disks[at], scene.now);
             }
 
             scene.stop_nodes(&[]);
@@ -712,9 +713,7 @@ fn a_restarted_node_continues_from_its_saved_counts_or_from_those_of_others() {
         }
 
         if saved {
-            scene.nodes[1]
-                .limiter
-                .restore_quotas(&name(1), &rows, scene.now);
+            scene.nodes[1].limiter.restore_quotas(&rows, scene.now);
             assert_eq!(scene.left(1), 40);
         }
 
@@ -760,9 +759,7 @@ fn a_node_that_has_drained_counts_on_with_the_usage_of_members_that_are_down() {
         scene.nodes[at] = scene.node(at, 3, 2);
     }
 
-    scene.nodes[0]
-        .limiter
-        .restore_quotas(&name(0), &rows, scene.now);
+    scene.nodes[0].limiter.restore_quotas(&rows, scene.now);
     scene.stop_nodes(&[2]);
     scene.run_for(1_000, nothing);
     assert_eq!(scene.send_requests(1, 1), 1);
@@ -793,7 +790,7 @@ fn a_node_without_the_account_saves_what_others_have_used() {
 
         // Rows that are restored twice count once.
         for _ in 0..2 {
-            again.limiter.restore_quotas(&name(at), &rows, scene.now);
+            again.limiter.restore_quotas(&rows, scene.now);
         }
 
         let before = scene.left(at);
@@ -831,7 +828,7 @@ fn rows_saved_by_version_0_1_0_can_be_restored() {
     let [n0, n1] = [0, 1].map(|at| cluster::limits::placement::member_id(&name(at)));
     let saved = [row(0, 13), row(n0, 40), row(n1, 11)].concat();
     let rows = cluster::limits::QuotaRow::read_all(&saved).expect("three rows");
-    node.limiter.restore_quotas(&name(1), &rows, scene.now);
+    node.limiter.restore_quotas(&rows, scene.now);
     assert_eq!(scene.left(1), 100 - 13 - 40);
 }
 
@@ -849,9 +846,7 @@ fn a_node_without_saved_counts_gets_them_from_its_peers() {
         .filter(|peer| *peer != 3)
         .flat_map(|peer| [(peer, 1), (peer, 2)])
     {
-        let rows = scene.nodes[peer]
-            .limiter
-            .quota_rows_for_peer(&name(peer), shard);
+        let rows = scene.nodes[peer].limiter.quota_rows_for_peer(shard);
         restarted.limiter.merge_peer_quotas(
             &mut KeyOwners::new(name(3).into(), "eu".into()),
             &rows,
@@ -876,7 +871,7 @@ fn a_new_node_passes_on_the_counts_that_it_has_fetched() {
 
         let rows = scene.nodes[peer]
             .limiter
-            .quota_rows_for_peer(&name(peer), scene.key.upper_bits(SHARD_BITS));
+            .quota_rows_for_peer(scene.key.upper_bits(SHARD_BITS));
         node.limiter
             .merge_peer_quotas(&mut owners, &rows, scene.now);
         scene.nodes[new] = node;

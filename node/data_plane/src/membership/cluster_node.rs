@@ -55,6 +55,7 @@ mod problems;
 mod purge_messages;
 mod queue_commands;
 mod quota_fetch;
+mod rate_handover;
 mod record_search;
 mod record_sync;
 mod repeated_ask;
@@ -366,6 +367,8 @@ impl ClusterNode {
                 && store.join_token_number() != Some(token.unverified_grant().number)
         });
 
+        // Not the generation, which a disk from a snapshot and a wrong clock could repeat.
+        limiter.count_quotas_as(&node_config.name, world.random_u64() as u32);
         if let Some(keyring) = &keyring {
             limiter.set_cluster_seed(keyring.limit_hash_seed());
             keys.set_peppers_and_keep(keyring, &store.removed_peppers());

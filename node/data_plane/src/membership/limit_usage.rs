@@ -174,7 +174,7 @@ fn account_of_slots(account: Option<&SlotAccount>) -> LimitKeyAccount {
 fn account_of_quota(account: Option<&QuotaAccount>) -> LimitKeyAccount {
     LimitKeyAccount {
         admitted: Some(account.map_or(0, QuotaAccount::total)),
-        nodes: Some(account.map_or(0, QuotaAccount::member_count)),
+        nodes: Some(account.map_or(0, QuotaAccount::node_count)),
         ..LimitKeyAccount::default()
     }
 }

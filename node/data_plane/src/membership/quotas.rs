@@ -14,6 +14,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio::sync::Notify;
 
 /// How often changed quota counts are saved to disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -53,7 +54,14 @@ impl BackgroundTask for QuotaTask {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         // Side by side, so that a disk that hangs does not keep windows from opening.
         Box::pin(async move {
-            tokio::join!(self.open_windows(), self.keep_saving(), self.ask_peers()).0
+            let jumped = Notify::new();
+            tokio::join!(
+                self.open_windows(&jumped),
+                self.ask_peers_after_jumps(&jumped),
+                self.keep_saving(),
+                self.ask_peers()
+            )
+            .0
         })
     }
 
@@ -65,7 +73,7 @@ impl BackgroundTask for QuotaTask {
 impl QuotaTask {
     /// Restores the saved quota counts. If there are peers that may have counted more, the node is
     /// ready once it counts together with them, or after `PEER_TIMEOUT`.
-    pub fn resume(&self, me: &str) {
+    pub fn resume(&self) {
         let (Some(store), now) = (&self.store, self.world.now()) else {
             return;
         };
@@ -75,7 +83,7 @@ impl QuotaTask {
             .iter()
             .filter_map(|bytes| QuotaRow::read_all(bytes))
         {
-            self.limiter.restore_quotas(me, &rows, now);
+            self.limiter.restore_quotas(&rows, now);
         }
 
         if self
@@ -92,12 +100,25 @@ impl QuotaTask {
         self.save(&mut SaveProgress::default(), usize::MAX).await;
     }
 
-    async fn open_windows(&self) -> String {
+    async fn open_windows(&self, jumped: &Notify) -> String {
         loop {
             let next = self
                 .limiter
                 .open_quota_windows(self.world.wall_time(), self.world.now());
+            if self.limiter.take_window_jump() {
+                jumped.notify_one();
+            }
+
             tokio::time::sleep(next.clamp(WINDOW_CHECK_MIN, WINDOW_CHECK_MAX)).await;
+        }
+    }
+
+    /// Fetches what peers have counted while this node's clock showed another window. The node
+    /// stays ready, because the clocks of all nodes may be corrected together.
+    async fn ask_peers_after_jumps(&self, jumped: &Notify) {
+        while let Some(cluster_node) = &self.cluster_node {
+            jumped.notified().await;
+            cluster_node.fetch_quotas_from_all().await;
         }
     }
 

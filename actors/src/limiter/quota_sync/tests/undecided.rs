@@ -57,8 +57,7 @@ fn a_count_that_comes_back_from_a_peer_during_a_request_is_not_counted_again() {
 
         while !requests.is_finished() {
             limiter.restore_quotas(
-                "n0",
-                &limiter.quota_rows_for_peer("n0", key.upper_bits(SHARD_BITS)),
+                &limiter.quota_rows_for_peer(key.upper_bits(SHARD_BITS)),
                 now,
             );
         }

@@ -83,8 +83,10 @@ pub(crate) enum RemoteDecisionResult {
     Decided(RemoteVerdict),
     /// This node owns the rate limit key, so no other member is asked.
     OwnedHere,
-    /// The member that owns the rate limit key has not replied in time.
+    /// The member that owns the rate limit key could not be asked.
     NoReply,
+    /// That member has not replied in time, and may still charge the request.
+    Late,
 }
 
 impl ClusterNode {
@@ -180,16 +182,13 @@ impl ClusterNode {
             } => (name, in_other_region, item),
         };
 
-        let reply = if self.send_limit_message(
-            &name,
-            self.limit_message(&name, in_other_region, vec![item]),
-        ) {
-            timeout(strict.wait, receiver).await.ok()
-        } else {
-            None
-        };
+        let message = self.limit_message(&name, in_other_region, vec![item]);
+        if !self.send_limit_message(&name, message) {
+            self.remote_decisions.give_up(&item, self.world.now());
+            return RemoteDecisionResult::NoReply;
+        }
 
-        match reply {
+        match timeout(strict.wait, receiver).await.ok() {
             Some(Ok(DecisionReply {
                 has_limit: true,
                 granted,
@@ -202,7 +201,7 @@ impl ClusterNode {
             Some(Ok(_)) => RemoteDecisionResult::OwnedHere,
             _ => {
                 self.remote_decisions.give_up(&item, self.world.now());
-                RemoteDecisionResult::NoReply
+                RemoteDecisionResult::Late
             }
         }
     }

@@ -430,6 +430,13 @@ impl ClusterNode {
         if ask.path == quota_fetch::PAGE_PATH {
             return reply_with(quota_fetch::page(self, &ask.query).await);
         }
+        if ask.path == rate_handover::PAGE_PATH {
+            return reply_with(rate_handover::page(self, &ask.query).await);
+        }
+        if ask.path == rate_handover::OFFER_PATH {
+            return reply_with(self.accept_rate_offer(&ask.query).await);
+        }
+
         let Some(pages) = environment.admin_api.upgrade() else {
             return unreachable("the node ends");
         };

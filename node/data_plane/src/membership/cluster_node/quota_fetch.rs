@@ -28,6 +28,9 @@ const ROWS_MAX: usize = 40_000;
 /// replied yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The interval at which a starting node looks again at seeds that name no other node.
+const SEED_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The pause between two rounds in which a starting node asks members which members they see. It is
 /// multiplied by the number asked, so that a large cluster gets no more requests than a small one.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(20);
@@ -45,12 +48,12 @@ enum PeerQuotas {
 pub(super) async fn page(cluster_node: &ClusterNode, from: &str) -> Option<Bytes> {
     let from: usize = from.parse().ok().filter(|from| *from < SHARDS)?;
     let limiter = cluster_node.limiter.clone();
-    let me = cluster_node.node_name().clone();
+
     let page = move || {
         let mut rows = Vec::new();
         let mut next = from;
         while next < SHARDS && rows.len() < ROWS_ENOUGH {
-            rows.extend(limiter.quota_rows_for_peer(&me, next));
+            rows.extend(limiter.quota_rows_for_peer(next));
             next += 1;
         }
 
@@ -74,21 +77,33 @@ impl ClusterNode {
             || matches!(*self.certificate_source(), CertificateSource::Token(_))
     }
 
-    /// Returns once this node knows what its peers have used of quotas, and both sides report to
-    /// each other what they use from now on.
+    /// Returns once this node knows what its peers have used of quotas and of slow rates, and both
+    /// sides report to each other what they use from now on.
     pub(crate) async fn join_quota_counting(&self) {
-        if self.seed_addresses().await.is_empty() {
-            // This is the first node of its cluster.
-            return;
+        while self.seed_addresses().await.is_empty() {
+            if !self.first_sync.is_pending() {
+                // This is the first node of its cluster.
+                return;
+            }
+            tokio::time::sleep(SEED_INTERVAL).await;
         }
 
         // First, because the caller may stop waiting before the views agree.
         self.fetch_quotas().await;
-        self.wait_for_mutual_view().await;
-        self.limiter
-            .count_with(&self.gossip.view(), self.world.now());
+        let join = async {
+            self.wait_for_mutual_view().await;
+            self.limiter
+                .count_with(&self.gossip.view(), self.world.now());
 
-        // Peers have not reported to this node what they admitted meanwhile.
+            // Peers have not reported to this node what they admitted meanwhile.
+            self.fetch_quotas_from_all().await;
+        };
+
+        tokio::join!(biased; join, self.fetch_rates_from_all());
+        self.fetch_rates_from_all().await;
+    }
+
+    pub(crate) async fn fetch_quotas_from_all(&self) {
         for peer in self.linked_peers() {
             self.fetch_quotas_from(&peer).await;
         }

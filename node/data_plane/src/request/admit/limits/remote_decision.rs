@@ -149,7 +149,9 @@ async fn decide_by_owner(
         RemoteDecisionResult::Decided(answer) => {
             apply_remote_decision(deciders.limiter, &[*check], &[answer], asked)
         }
-        RemoteDecisionResult::NoReply if check.policy.partitioned() == PartitionPolicy::Deny => {
+        RemoteDecisionResult::NoReply | RemoteDecisionResult::Late
+            if check.policy.partitioned() == PartitionPolicy::Deny =>
+        {
             check.policy.count_decision(check.key, false);
             let nothing = RemoteVerdict {
                 granted: false,
@@ -161,6 +163,10 @@ async fn decide_by_owner(
                 nothing,
             )))
         }
+        RemoteDecisionResult::Late => match deciders.limiter.decide_for_late_owner(check, now) {
+            Some(answer) => apply_remote_decision(deciders.limiter, &[*check], &[answer], now),
+            None => deciders.limiter.admit(&[*check], now),
+        },
         RemoteDecisionResult::OwnedHere | RemoteDecisionResult::NoReply => {
             deciders.limiter.admit(&[*check], now)
         }

@@ -3,6 +3,7 @@
 //! It fetches them from a node that has them. It starts without them only if no node has any: every
 //! node that its seeds name, and every node that their seeds name in turn, has said that it is new
 //! too. A node that does not answer may be the one that has them, so time alone decides nothing.
+//! Neither does a DNS name that lists no node, or only the one that asks.
 
 use serde::{Deserialize, Serialize};
 use std::{

@@ -1,5 +1,5 @@
 //! Decides whether this node is cut off from members that may revoke keys or purge responses.
-//! `stale_ok` counts from then on.
+//! `freshness` derives the age of the records from that.
 //!
 //! That is the case while another region is unreachable. Within a single region it is the case on a
 //! side that has lost at least as many members as it has left. One lost neighbour never counts,
@@ -7,7 +7,7 @@
 
 use crate::{
     limits::MissedNodes,
-    member::{ClusterView, Member, REMEMBERED_FOR},
+    member::{ClusterView, Member, MemberState, REMEMBERED_FOR},
 };
 use std::{
     fmt,
@@ -47,7 +47,7 @@ pub enum Unreached {
         lost: usize,
         of: usize,
     },
-    /// A region of the node's previous run, which it has not reached since its start.
+    /// A region that the node has not reached since its start, and knows of from its disk or a peer.
     RememberedRegion,
 }
 
@@ -82,6 +82,11 @@ impl IsolationState {
                 *self = Self::default();
             }
         }
+    }
+
+    /// Whether the isolation still lasts.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.isolation.is_some() && self.recovery.is_none()
     }
 
     /// Returns from which members this node may lack changes, and those of how long a time.
@@ -138,11 +143,15 @@ impl Isolation {
             return None;
         }
 
-        let live = view.live_in_region();
-        let lost = view
-            .losses
-            .reported
-            .max(view.lost_neighbours().count() + missed.in_region);
+        // In a rollout, a member that drains and its replacement run side by side.
+        let is_staying =
+            |member: &&Member| member.is_alive() && member.info.state != MemberState::Draining;
+        let live = view
+            .of_region(&view.region)
+            .filter(is_staying)
+            .count()
+            .max(1);
+        let lost = lost_in_region(view, missed);
 
         // After a day, a node that is alone remembers only one of its neighbours. Before that, an
         // operator has removed the others.
@@ -165,12 +174,18 @@ impl Isolation {
     }
 }
 
+/// Counts the members of this region that may be serving on the other side of a partition.
+pub(crate) fn lost_in_region(view: &ClusterView, missed: MissedNodes) -> usize {
+    let known = view.lost_neighbours().count() + missed.in_region;
+    known.max(view.losses.reported)
+}
+
 impl fmt::Display for Unreached {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Region(region) => write!(f, "region {region}"),
             Self::Neighbours { lost, of } => write!(f, "{lost} of the {of} members of its region"),
-            Self::RememberedRegion => f.write_str("a region that it knew before its start"),
+            Self::RememberedRegion => f.write_str("a region that was lost before its start"),
         }
     }
 }
@@ -225,7 +240,7 @@ mod tests {
             ("a b E F", (0, 0), "2 of the 4 members of its region"),
             ("a b", (3, 0), "3 of the 5 members of its region"),
             ("a b c X", (0, 0), "region us"),
-            ("a b x", (0, 1), "a region that it knew before its start"),
+            ("a b x", (0, 1), "a region that was lost before its start"),
         ] {
             let isolation = Isolation::of(
                 &view(members, now),
@@ -297,6 +312,20 @@ mod tests {
             ),
             None
         );
+    }
+
+    #[test]
+    fn members_that_drain_do_not_give_a_side_the_majority() {
+        let now = Instant::now();
+        let mut view = view("a b c d E F G", now);
+        assert_eq!(
+            Isolation::of(&view, MissedNodes::default(), None, now),
+            None
+        );
+
+        let member = view.members.get_mut("d").expect("a member");
+        Arc::make_mut(&mut member.info).state = MemberState::Draining;
+        assert!(Isolation::of(&view, MissedNodes::default(), None, now).is_some());
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub mod dns;
 pub mod documents;
 pub mod exclusion;
 pub mod first_sync;
+pub mod freshness;
 pub mod gossip;
 pub mod health;
 pub mod hybrid_clock;

@@ -16,6 +16,7 @@ mod credentials;
 mod document_store;
 mod keyring;
 mod known_peers;
+mod record_age;
 mod record_store;
 mod redb;
 

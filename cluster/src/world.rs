@@ -363,12 +363,12 @@ pub async fn resolve(
     Err(failed.unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, absent)))
 }
 
-/// Resolves an SRV name (RFC 2782) to addresses, by priority.
+/// Resolves the targets of an SRV name (RFC 2782), by priority. Each of them may fail by itself.
 pub async fn resolve_srv(
     world: &dyn World,
     servers: &[SocketAddr],
     name: &str,
-) -> io::Result<Vec<SocketAddr>> {
+) -> io::Result<Vec<io::Result<Vec<SocketAddr>>>> {
     let records = match world
         .lookup(
             servers,
@@ -410,19 +410,15 @@ pub async fn resolve_srv(
     targets.sort();
     targets.truncate(SRV_MAX);
 
-    let mut addresses = Vec::new();
-    let mut failed = None;
+    let mut resolved = Vec::new();
     for (_, target, port) in targets {
-        match resolve(world, servers, &target, port).await {
-            Ok(found) => addresses.extend(found),
-            Err(error) => failed = Some(error),
-        }
+        let found = resolve(world, servers, &target, port).await;
+        resolved.push(
+            found.map_err(|error| io::Error::new(error.kind(), format!("{target}: {error}"))),
+        );
     }
 
-    match failed {
-        Some(error) if addresses.is_empty() => Err(error),
-        _ => Ok(addresses),
-    }
+    Ok(resolved)
 }
 
 /// The maximum number of SRV targets that are looked up.

@@ -215,13 +215,16 @@ impl StartupSettings {
     pub fn pending_changes(&self, new: &GatewayConfig) -> Vec<&'static str> {
         let was = &self.node;
         let is = &new.node;
+        let [cluster_was, cluster_is] =
+            [&self.cluster, &new.cluster].map(|it| it.as_ref().map(ClusterConfig::at_startup));
+
         let parts = [
             ("[node] name", was.name != is.name),
             ("[node] region as others know it", was.region != is.region),
             ("[node] zone as others know it", was.zone != is.zone),
             ("[node] state_dir", was.state_dir != is.state_dir),
             ("[node] workers", was.workers != is.workers),
-            ("[cluster]", self.cluster != new.cluster),
+            ("[cluster]", cluster_was != cluster_is),
             ("[admin]", self.admin != new.admin),
             (
                 "[kubernetes] objects that are watched",

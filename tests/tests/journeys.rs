@@ -36,6 +36,7 @@ mod journeys {
     mod cluster_limits;
     mod cluster_memory;
     mod cluster_readiness;
+    mod cluster_rollouts;
     mod cluster_trust;
     mod command_lists;
     mod compression;

@@ -139,6 +139,7 @@ fn build_cluster(
             .into_iter()
             .map(|seed| seed.value.0)
             .collect(),
+        only_replica: table.only_replica.value,
         token: table.token.map(|token| token.value),
         authority: table.authority.map(|authority| authority.value),
         tls,

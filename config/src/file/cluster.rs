@@ -29,6 +29,10 @@ section! {
         /// (every address of the name) or `"srv:_name._tcp.domain"`. One reachable node is enough.
         /// A node with a persistent `state_dir` remembers the others.
         join: SpannedList<SeedAddressValue> = [],
+        /// Whether this node may start a new cluster although the `dns:` and `srv:` names in `join`
+        /// list no other node. Otherwise it waits, because DNS may be hiding the nodes that have
+        /// the API keys. A change needs no restart.
+        only_replica: bool = false,
         /// How long the other nodes remember this node after it disappears without leaving the
         /// cluster, from one minute to one day. Shorten it if killed nodes return under a new name,
         /// as pods do.

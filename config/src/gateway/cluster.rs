@@ -13,6 +13,8 @@ pub struct ClusterConfig {
     /// from the system.
     pub advertise: SocketAddr,
     pub join: Vec<SeedAddress>,
+    /// Whether a DNS name that lists only this node shows a first installation.
+    pub only_replica: bool,
     /// How long the other nodes remember this node as a cluster member after it disappears without
     /// announcing that it leaves.
     pub forget_after: Duration,
@@ -29,6 +31,14 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Returns the settings without those that a reload can change.
+    pub(crate) fn at_startup(&self) -> Self {
+        Self {
+            only_replica: false,
+            ..self.clone()
+        }
+    }
+
     /// Returns whether only this machine can reach the node's cluster address.
     pub fn is_loopback_only(&self) -> bool {
         self.bind.ip().is_loopback() && self.advertise.ip().is_loopback()

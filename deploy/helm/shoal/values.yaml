@@ -97,7 +97,7 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Number of pods, unless `autoscaling` is enabled.
+# Number of pods, unless `autoscaling` is enabled. With more than one, the first pod of a new cluster waits for a second.
 replicas: 2
 
 autoscaling:

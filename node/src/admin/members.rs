@@ -266,7 +266,10 @@ impl AdminRequest<'_> {
         let obstacles = node.status.obstacles().map(String::from).collect();
         let waits = cluster_node.awaits_first_sync()
             || node.status.is_behind() && !node.status.awaits_configuration();
-        let overridden = waits && cluster_node.override_wait() || node.status.is_refused();
+        let has_stopped_waiting = waits && cluster_node.override_wait();
+        let still_waits = waits && !has_stopped_waiting;
+        let has_confirmed = !still_waits && cluster_node.confirm_records();
+        let overridden = has_stopped_waiting || has_confirmed || node.status.is_refused();
         cluster_node.override_exclusion();
 
         Ok(Reply::json(&ForceReadyReport {

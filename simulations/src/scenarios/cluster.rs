@@ -100,6 +100,7 @@ pub(super) fn node_sections(plan: &ClusterPlan, node: usize) -> String {
         name = "sim"
         bind = "{address}:{PEER_PORT}"
         join = ["dns:{SEEDS}:{PEER_PORT}"]
+        only_replica = true
 
         [listen.plain]
         bind = "0.0.0.0:{NODE_PORT}"

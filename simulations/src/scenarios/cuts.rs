@@ -243,6 +243,7 @@ fn file(plan: &ClusterPlan, node: usize) -> String {
         bind = "{address}:{PEER_PORT}"
         advertise = "{address}:{PEER_PORT}"
         join = ["dns:{SEEDS}:{PEER_PORT}"]
+        only_replica = true
 
         [listen.plain]
         bind = "0.0.0.0:{NODE_PORT}"

@@ -371,6 +371,7 @@ fn file(plan: &OverloadPlan, node: usize) -> String {
         name = "sim"
         bind = "{address}:{PEER_PORT}"
         join = ["dns:{SEEDS}:{PEER_PORT}"]
+        only_replica = true
 
         [listen.plain]
         bind = "0.0.0.0:{NODE_PORT}"

@@ -85,6 +85,31 @@ async fn new_nodes_answer_keys_with_503_until_one_reaches_a_node_that_has_them()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_dns_name_without_records_is_no_first_installation_even_for_the_only_replica() {
+    let cluster = Cluster::new();
+    let node = seat(&cluster, "a")
+        .with_keys("join = ['dns:peers.test:7900']\nonly_replica = true")
+        .start()
+        .await;
+
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    until_problem(&node, "waiting_for_records", "a", "dns:peers.test:7900").await;
+    assert!(!is_ready(&node).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_is_never_admitted_says_so_although_it_serves() {
+    let cluster = Cluster::new();
+    let founder = cluster.founder("a", "eu");
+    let token = cluster.token(&founder, "eu", std::time::Duration::from_secs(600));
+    let seat = cluster.seat("b", "eu").joins_at(unused_address());
+    let node = seat.with_token(token).start().await;
+
+    tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+    until_problem(&node, "waiting_for_records", "b", "no certificate yet").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restart_does_not_end_the_wait_and_an_operator_does() {
     let cluster = Cluster::new();
     let seat = seat(&cluster, "a").joins_at(unused_address());

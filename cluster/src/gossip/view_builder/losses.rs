@@ -20,28 +20,48 @@ const LATE_HEARTBEATS: Duration = Duration::from_secs(1);
 pub(super) struct Losses {
     /// The members that this node has seen alive, and does not presume dead.
     counted: BTreeSet<Arc<str>>,
+    /// For each of them that is gone, the members that were counted when it was lost.
+    counted_at_loss: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
 
 impl Losses {
     /// Takes the live members, this node included, each with the time of its last heartbeat, and
-    /// the gone ones, each with the time at which it was declared gone.
+    /// the gone ones, each with the time at which it was declared gone. `draining` names some of the live ones.
     pub(super) fn update(
         &mut self,
         alive: &BTreeMap<Arc<str>, Instant>,
+        draining: &BTreeSet<Arc<str>>,
         gone: &BTreeMap<Arc<str>, Instant>,
     ) {
-        self.counted.retain(|name| gone.contains_key(name));
-        let members = alive.len() + self.counted.len();
-        let heard_after = |lost: Instant| {
-            alive
-                .values()
-                .filter(|heard| **heard >= lost + LATE_HEARTBEATS)
-                .count()
-        };
-
         self.counted
-            .retain(|name| 2 * heard_after(gone[name]) <= members);
-        self.counted.extend(alive.keys().cloned());
+            .retain(|name| alive.contains_key(name) || gone.contains_key(name));
+        let mut lost = BTreeMap::new();
+        for name in self.counted.iter().filter(|name| gone.contains_key(*name)) {
+            let members = self.counted_at_loss.remove(name);
+            lost.insert(
+                name.clone(),
+                members.unwrap_or_else(|| self.counted.clone()),
+            );
+        }
+
+        // Members that have joined since a loss count in place of those that drain. Otherwise the
+        // overlap of a rollout would give a small side the majority.
+        let members_now = alive.len() - draining.len() + lost.len();
+        lost.retain(|name, members_then| {
+            let heard = alive
+                .iter()
+                .filter(|(_, at)| **at >= gone[name] + LATE_HEARTBEATS)
+                .map(|(name, _)| name);
+            let of_then = heard
+                .clone()
+                .filter(|name| members_then.contains(*name))
+                .count();
+            let of_now = heard.filter(|name| !draining.contains(*name)).count();
+            2 * of_then <= members_then.len() && 2 * of_now <= members_now
+        });
+
+        self.counted = alive.keys().chain(lost.keys()).cloned().collect();
+        self.counted_at_loss = lost;
     }
 
     /// Whether a member that is gone may belong to the larger or equal side of a partition.
@@ -82,7 +102,7 @@ mod tests {
 
             alive = step.chars().map(heard).collect();
             gone.retain(|name, _| !alive.contains_key(name));
-            losses.update(&alive, &gone);
+            losses.update(&alive, &BTreeSet::new(), &gone);
         }
 
         gone.keys()
@@ -104,6 +124,26 @@ mod tests {
     fn half_or_more_keep_counting_until_this_side_has_grown() {
         assert_eq!(counted_after(&["abcd", "ab", "ab"]), "cd");
         assert_eq!(counted_after(&["abcd", "ab", "abe"]), "");
+    }
+
+    #[test]
+    fn a_member_that_drains_counts_for_a_majority_but_not_beside_its_replacement() {
+        let start = Instant::now();
+        let later = start + Duration::from_secs(60);
+        let at = |names: &str, time| -> BTreeMap<Arc<str>, Instant> {
+            names.split(' ').map(|name| (name.into(), time)).collect()
+        };
+
+        for (before, alive, gone, still_counts) in [
+            ("a b c d e", "a b f g", "c d e", true),
+            ("a b c d e", "a b e", "c d", false),
+            ("a b c", "a b", "c", false),
+        ] {
+            let mut losses = Losses::default();
+            losses.update(&at(before, start), &BTreeSet::new(), &BTreeMap::new());
+            losses.update(&at(alive, later), &["b".into()].into(), &at(gone, start));
+            assert_eq!(losses.counts("c"), still_counts, "{alive}");
+        }
     }
 
     #[test]

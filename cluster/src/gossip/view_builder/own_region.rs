@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -192,6 +192,7 @@ impl ViewBuilder {
 
     fn update_losses(&mut self, now: Instant) {
         let (mut alive, mut gone) = (BTreeMap::new(), BTreeMap::new());
+        let mut draining = BTreeSet::new();
         for (name, known) in &self.ours {
             let is_heard = *name != self.me && known.member.source == MemberSource::Direct;
             let heartbeats = if is_heard {
@@ -202,17 +203,20 @@ impl ViewBuilder {
 
             match known.member.liveness {
                 MemberLiveness::Alive => {
-                    _ = alive.insert(
+                    alive.insert(
                         Arc::clone(name),
                         heartbeats.map_or(now, |status| status.heard_at),
-                    )
+                    );
+                    if known.member.info.state == MemberState::Draining {
+                        draining.insert(Arc::clone(name));
+                    }
                 }
                 MemberLiveness::Gone { since } => _ = gone.insert(Arc::clone(name), since),
                 MemberLiveness::Left => {}
             }
         }
 
-        self.losses.update(&alive, &gone);
+        self.losses.update(&alive, &draining, &gone);
         self.has_own_history |= self
             .entered
             .is_some_and(|entered| now >= entered + LEARNS_LOSSES_FOR);

@@ -199,6 +199,10 @@ bind      = "{{ .Values.bind }}:7900"
 advertise = { env = "POD_IP" }
 join      = {{ prepend .Values.join (printf "dns:%s-peers.%s.svc:7900" (include "shoal.fullname" .) .Release.Namespace) | toJson }}
 authority = { file = "{{ include "shoal.ownSecret" (list . "shoal") }}/region" }
+{{- $fewest := ternary .Values.autoscaling.minReplicas .Values.replicas .Values.autoscaling.enabled }}
+{{- if and (le (int $fewest) 1) (not (regexMatch `(?m)^[^#\n]*only_replica` .Values.settings.cluster)) }}
+only_replica = true
+{{- end }}
 {{- with .Values.forgetAfter }}
 forget_after = {{ . | quote }}
 {{- end }}

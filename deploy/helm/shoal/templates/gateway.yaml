@@ -40,7 +40,7 @@ spec:
         {{- end }}
       annotations:
         # Only what needs a restart restarts the pods.
-        checksum/shoal.toml: {{ include "shoal.toml" . | sha256sum }}
+        checksum/shoal.toml: {{ include "shoal.toml" . | replace "\nonly_replica = true" "" | sha256sum }}
         {{- if (.Values.backup).claim }}
         kubectl.kubernetes.io/default-container: shoal
         {{- end }}

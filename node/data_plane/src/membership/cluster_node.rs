@@ -33,8 +33,8 @@ mod document_api;
 mod drain_requests;
 mod exclusion;
 mod expiry;
+mod freshness;
 mod gossip_run;
-mod isolation;
 mod issuer_keys;
 mod join_options;
 mod keyring_survey;
@@ -110,8 +110,8 @@ use cache_tier::TierPeers;
 use cluster::{
     BoxFuture, BoxStream, FileStamp, Listener, World,
     exclusion::Exclusions,
+    freshness::{Freshness, PublishedAge},
     gossip::{self, Gossip, Membership},
-    isolation::IsolationState,
     join_token::JoinToken,
     keyring::Keyring,
     lock,
@@ -243,9 +243,9 @@ pub struct ClusterNode {
     is_exclusion_overridden: AtomicBool,
     /// What has shown this node's state to be older than a peer's tombstones.
     missed_revocation: Mutex<Option<cluster::replica::OldRevocation>>,
-    isolation: Mutex<IsolationState>,
-    /// How long `isolation` has lasted, in milliseconds, for requests to read.
-    region_silence: AtomicU64,
+    freshness: Mutex<Freshness>,
+    /// What `freshness` has last said, for requests to read.
+    published_age: arc_swap::ArcSwap<PublishedAge>,
     /// The metadata of the node's state file when it was last read, to detect changes by others.
     file_stamp: Mutex<Option<FileStamp>>,
 }
@@ -467,8 +467,8 @@ impl ClusterNode {
             exclusions: Mutex::default(),
             is_exclusion_overridden: AtomicBool::new(false),
             missed_revocation: Mutex::default(),
-            isolation: Mutex::default(),
-            region_silence: AtomicU64::new(0),
+            freshness: Mutex::default(),
+            published_age: arc_swap::ArcSwap::default(),
             file_stamp: Mutex::default(),
         })))
     }
@@ -537,6 +537,7 @@ impl ClusterNode {
     /// Announces by gossip and on all links that this node leaves, so that peers do not wait for
     /// it.
     pub async fn leave(&self) {
+        self.hold_last_record_age();
         self.push_purges();
         self.gossip.leave();
         self.peers.leave();

@@ -43,6 +43,7 @@ pub(super) fn node_file(plan: &Plan, node: usize, place: Place, joining: &str) -
         name = "{CLUSTER}"
         bind = "{address}:{PEER_PORT}"
         join = {seeds:?}
+        only_replica = {only_replica}
         {joining}
 
         [listen.plain]
@@ -62,6 +63,7 @@ pub(super) fn node_file(plan: &Plan, node: usize, place: Place, joining: &str) -
         name = NODES[node],
         region = REGIONS[place.region],
         zone = place.zone,
+        only_replica = plan.regions == [1],
         state_dir = if plan.has_disk(node) {
             format!("state_dir = '{STATE}'")
         } else {

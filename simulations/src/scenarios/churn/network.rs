@@ -4,6 +4,7 @@
 use super::{
     files::NODES,
     ledger::Allowance,
+    plan::DnsFault,
     run::{ChurnRun, LATENCIES},
 };
 use crate::{scenarios::cluster::SETTLED_WITHIN, shim};
@@ -18,6 +19,7 @@ pub(super) struct Network {
     cuts: Vec<(usize, usize)>,
     /// The bytes per second that a connection between regions carries.
     bandwidth: Option<u32>,
+    pub(super) dns_fault: Option<DnsFault>,
 }
 
 pub(super) fn names(nodes: &[usize]) -> Vec<&'static str> {
@@ -102,7 +104,16 @@ impl ChurnRun {
         self.allow_for_loss(&rest, side, ends + REJOINED_WITHIN);
     }
 
+    pub(super) fn break_dns(&mut self, fault: DnsFault) {
+        self.trace
+            .line("network", format_args!("DNS answers {fault:?}"));
+        self.network.dns_fault = Some(fault);
+        self.publish_names();
+    }
+
     pub(super) fn heal(&mut self) {
+        self.network.dns_fault = None;
+        self.publish_names();
         self.trace.line("network", "all cuts end");
         for (one, other) in self.network.cuts.drain(..) {
             self.sim.repair(NODES[one], NODES[other]);

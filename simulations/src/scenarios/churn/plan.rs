@@ -8,6 +8,10 @@ use std::time::Duration;
 pub(super) struct Plan {
     pub(super) episode: Episode,
     pub(super) ends_with_rollout: bool,
+    /// What DNS answers at the beginning of a rollout that is not blocked otherwise.
+    pub(super) dns_fault: Option<DnsFault>,
+    /// Whether a side that is cut off replaces one of its nodes.
+    pub(super) replaces_while_cut_off: bool,
     pub(super) joining: Joining,
     /// The number of nodes that each region begins with.
     pub(super) regions: &'static [usize],
@@ -36,6 +40,13 @@ pub(super) enum Episode {
     MinorityCutOff,
     /// Three years with rotations and lock-outs. It is a scenario of its own, because it is long.
     Years,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum DnsFault {
+    NoSuchName,
+    /// Each node is told only its own address.
+    OnlyItself,
 }
 
 /// The episodes in the order of their seeds, each with the clusters that it may be played in.
@@ -97,6 +108,8 @@ impl Plan {
         Self {
             episode: Episode::Years,
             ends_with_rollout: false,
+            dns_fault: None,
+            replaces_while_cut_off: false,
             joining: if seed.is_multiple_of(3) {
                 Joining::Authority
             } else {
@@ -139,8 +152,17 @@ impl Plan {
             _ => 0,
         };
 
+        // The only replica takes a name that lists it alone for a first installation.
+        let dns_fault = match round % 3 {
+            0 => None,
+            2 if regions != [1] => Some(DnsFault::OnlyItself),
+            _ => Some(DnsFault::NoSuchName),
+        };
+
         Self {
             episode,
+            dns_fault,
+            replaces_while_cut_off: round % 3 > 0,
             ends_with_rollout: round > 0 && regions.iter().sum::<usize>() <= 3 && rng.one_in(5),
             joining: JOININGS[(round + index) % JOININGS.len()],
             regions,

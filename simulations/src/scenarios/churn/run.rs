@@ -8,7 +8,7 @@ use super::{
     ledger::{Ledger, NO_RESPONSE, Start},
     network::Network,
     operator::Record,
-    plan::{Joining, Place, Plan},
+    plan::{DnsFault, Joining, Place, Plan},
     promises::READY_WITHIN,
 };
 use crate::{
@@ -313,19 +313,22 @@ impl ChurnRun {
         self.publish_names();
     }
 
-    fn publish_names(&self) {
-        let addresses = |region| {
-            self.running_in(|place| place.region == region)
-                .into_iter()
-                .map(loopback)
-                .collect()
-        };
+    pub(super) fn publish_names(&self) {
+        for (node, host) in self.hosts.iter().enumerate() {
+            let listed = |region| match self.network.dns_fault {
+                None => self.running_in(|place| place.region == region),
+                Some(DnsFault::OnlyItself) => vec![node],
+                Some(DnsFault::NoSuchName) => Vec::new(),
+            };
 
-        let names: HostNames = (0..self.plan.regions.len())
-            .map(|region| (seed_name(region), addresses(region)))
-            .collect();
-        for host in &self.hosts {
-            host.world.rename(names.clone());
+            let mut names = HostNames::new();
+            for region in 0..self.plan.regions.len() {
+                let addresses: Vec<_> = listed(region).into_iter().map(loopback).collect();
+                if !addresses.is_empty() {
+                    names.insert(seed_name(region), addresses);
+                }
+            }
+            host.world.rename(names);
         }
     }
 

@@ -354,6 +354,8 @@ impl SimConfig {
             ("bind", address.clone().into()),
             ("advertise", address.into()),
             ("join", seeds.into()),
+            // The name lists only the first node.
+            ("only_replica", true.into()),
         ];
         main.insert(
             "cluster".into(),

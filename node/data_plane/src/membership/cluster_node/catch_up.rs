@@ -32,8 +32,6 @@ const RECENT_MAX: Duration = Duration::from_secs(5);
 /// How long all nodes have to be new before the cluster starts without records. A seed may lead to
 /// a further node meanwhile.
 const ALL_NEW_FOR: Duration = Duration::from_secs(2);
-/// The same while a DNS name of the seeds has no records, not even that of this node.
-const ALL_NEW_UNLISTED_FOR: Duration = Duration::from_secs(10);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -100,10 +98,11 @@ impl ClusterNode {
             if knows_peers && needs_peers(gateway) {
                 records.start_catching_up(CatchUpReason::Restarted);
             }
-            return;
+            return self.restore_record_age();
         }
 
         self.first_sync.is_pending.store(true, SeqCst);
+        self.restore_record_age();
         *lock(&self.first_sync.reason) = "it has not joined its cluster yet".into();
 
         // A node that has served without the records in its last run has no more reason to wait
@@ -168,7 +167,11 @@ impl ClusterNode {
         }
 
         let recent_changes = async {
-            while records.catching_up().is_some() && !self.has_records_of_all_peers() {
+            while records.catching_up().is_some()
+                && (!self.has_records_of_all_peers()
+                    || self.awaits_confirmation()
+                    || self.awaits_saved_peers())
+            {
                 sleep(CHECK_INTERVAL).await;
             }
         };
@@ -209,10 +212,14 @@ impl ClusterNode {
 
     async fn until_first_sync(&self, records: &Arc<ReplicatedRecords>) {
         let mut links = self.peers.changes();
+        let started = self.world.now();
         while !self.has_joined() {
+            let is_overdue = self.world.now() >= started + UNNEEDED_MAX;
+            self.first_sync.is_overdue.store(is_overdue, SeqCst);
             sleep(CHECK_INTERVAL).await;
         }
 
+        self.first_sync.is_overdue.store(false, SeqCst);
         let begun = self.world.now();
         let mut all_new_since: Option<Instant> = None;
         loop {
@@ -230,18 +237,9 @@ impl ClusterNode {
                     Ok(_) => format!("{other} is new too, and has not reached all its seeds"),
                 },
                 FirstSyncStep::StartEmpty => {
-                    let is_unlisted = lock(&self.resolved_seeds)
-                        .as_ref()
-                        .is_some_and(|seeds| seeds.has_empty_name);
                     let now = self.world.now();
-                    if now
-                        >= *all_new_since.insert(since.unwrap_or(now))
-                            + if is_unlisted {
-                                ALL_NEW_UNLISTED_FOR
-                            } else {
-                                ALL_NEW_FOR
-                            }
-                    {
+                    if now >= *all_new_since.insert(since.unwrap_or(now)) + ALL_NEW_FOR {
+                        self.confirm_records();
                         return self.log(
                             "first sync",
                             "all nodes that the seeds name are new: the cluster starts without \
@@ -300,12 +298,12 @@ impl ClusterNode {
             .node;
         *lock(&self.first_sync.reason) = format!("it is fetching them from {name}");
 
-        let compared = self
-            .fetch_missing(records, name)
+        let refusal = self
+            .fetch_with_age(records, name)
             .await
             .map_err(|why| format!("they cannot be fetched from {name}: {why}"))?;
 
-        compared.refusal.map_or(Ok(()), |why| {
+        refusal.map_or(Ok(()), |why| {
             Err(format!(
                 "a record of {name} is refused because {why}; `shoal force-ready` does without it"
             ))

@@ -98,7 +98,7 @@ impl ClusterNode {
 
     /// If a live member is not yet stored on disk with its current address and generation, returns
     /// whether the list of stored peers has room for more. Otherwise returns `None`.
-    fn has_room_for_new_peers(&self, view: &ClusterView) -> Option<bool> {
+    pub(super) fn has_room_for_new_peers(&self, view: &ClusterView) -> Option<bool> {
         let saved = self.store.peers();
         let is_saved = |member: &Member| {
             let is_current = |peer: &KnownPeer| {

@@ -15,7 +15,7 @@ impl ClusterNode {
     pub(super) async fn publish_own_info(&self) -> String {
         let mut published: Option<MemberInfo> = None;
         loop {
-            self.update_isolation();
+            self.update_freshness();
             self.update_exclusion();
             if let Some(environment) = self.environment() {
                 let info = self.own_info(environment);

@@ -2,9 +2,9 @@
 //! gossip over the links.
 
 use super::{
-    ClusterNode, document_api, drain_requests, issuer_keys, keyring_survey, keyring_sync,
-    purge_messages, queue_commands, quota_fetch, record_search, record_sync, session_refreshes,
-    suspect_endpoints, ticket_sync, usage_peers,
+    ClusterNode, document_api, drain_requests, freshness, issuer_keys, keyring_survey,
+    keyring_sync, purge_messages, queue_commands, quota_fetch, rate_handover, record_search,
+    record_sync, session_refreshes, suspect_endpoints, ticket_sync, usage_peers,
 };
 use crate::{
     membership::{
@@ -275,6 +275,12 @@ impl ClusterNode {
         );
     }
 
+    pub(super) fn random_linked_peer(&self) -> Option<Arc<str>> {
+        let links = self.peers.links();
+        let at = usize::try_from(self.world.random_u64() % links.len().max(1) as u64).ok()?;
+        links.get(at).map(|link| link.peer.node.clone())
+    }
+
     pub(super) fn linked_peers(&self) -> BTreeSet<Arc<str>> {
         self.peers
             .links()
@@ -384,6 +390,9 @@ impl ClusterNode {
         }
         if ask.path == record_search::PAGE_PATH {
             return reply_with(record_search::page(self));
+        }
+        if ask.path == freshness::PAGE_PATH {
+            return reply_with(freshness::page(self, &environment.records));
         }
 
         if ask.path == issuer_keys::PAGE_PATH {

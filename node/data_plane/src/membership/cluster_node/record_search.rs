@@ -32,6 +32,10 @@ pub(super) fn page(cluster_node: &ClusterNode) -> Option<Bytes> {
         .map(Bytes::from)
 }
 
+fn is_host_name(seed: &SeedAddress) -> bool {
+    matches!(seed, SeedAddress::Host { host, .. } if &**host != "localhost" && host.parse::<std::net::IpAddr>().is_err())
+}
+
 impl ClusterNode {
     pub(super) async fn search_records(&self) -> FirstSyncStep {
         let mut states = BTreeMap::from([(self.node_name().clone(), self.record_state())]);
@@ -114,10 +118,13 @@ impl ClusterNode {
         names.extend(view.alive().map(|member| member.name.clone()));
 
         let mut unreached = seeds.failures;
+        let mut seeded = BTreeSet::new();
         for address in seeds.addresses {
-            if let Some(name) = self.peers.node_at(address) {
-                names.insert(name);
-            } else if !view.alive().any(|member| member.info.address == address) {
+            let member = view.alive().find(|member| member.info.address == address);
+            let linked = self.peers.node_at(address);
+            if let Some(name) = linked.or_else(|| member.map(|member| member.name.clone())) {
+                seeded.insert(name);
+            } else {
                 let failure = failed_links
                     .iter()
                     .find(|failure| failure.address == address);
@@ -128,13 +135,17 @@ impl ClusterNode {
             }
         }
 
+        let is_seeded_alone = seeded.iter().all(|name| name == self.node_name());
+        names.extend(seeded);
+
         // A DNS name lists all nodes of this region that still exist. Without one, any member that
         // is gone may come back with the records.
-        let is_listed = self
+        let listing = self
             .cluster_config
             .join
             .iter()
-            .any(|seed| !matches!(seed, SeedAddress::Host { .. }));
+            .find(|seed| !matches!(seed, SeedAddress::Host { .. }));
+        let is_listed = listing.is_some();
 
         let known = self.operator_view();
         let gone = known
@@ -150,10 +161,38 @@ impl ClusterNode {
             unreached.push("the cluster that it has joined".into());
         }
 
+        // Any host name may stand for several nodes, of which DNS lists only this one for now.
+        let mut seeds = self.cluster_config.join.iter();
+        let host_name = if names.len() == 1 {
+            seeds.find(|seed| is_host_name(seed))
+        } else {
+            None
+        };
+        if let Some(listing) = listing.or(host_name)
+            && unreached.is_empty()
+            && is_seeded_alone
+            && !self.is_only_replica()
+        {
+            unreached.push(format!(
+                "a second node at {listing}, which lists only this one (for a single node, set \
+                 `only_replica = true` in [cluster])"
+            ));
+        }
+
         if unreached.is_empty() {
             Ok(names)
         } else {
             Err(unreached)
         }
+    }
+
+    fn is_only_replica(&self) -> bool {
+        let Some(environment) = self.environment() else {
+            return self.cluster_config.only_replica;
+        };
+
+        let snapshot = environment.snapshot.load();
+        let cluster = snapshot.gateway.cluster.as_ref();
+        cluster.is_some_and(|cluster| cluster.only_replica)
     }
 }

@@ -166,6 +166,8 @@ impl ClusterNode {
             self.merge_batches(records),
             self.compare_with_peers(records),
             self.report_roots(),
+            self.seek_confirmation(records),
+            self.keep_storing_record_age(),
             self.catch_up(environment)
         )
         .0 {}
@@ -240,7 +242,10 @@ impl ClusterNode {
         let mut hour = 0;
         loop {
             tokio::time::sleep(ROOT_INTERVAL).await;
-            self.send_root_to_random_peer();
+            if let Some(peer) = self.random_linked_peer() {
+                self.send_root(&peer);
+            }
+
             let begun = hour_of(self.world.wall_time());
             if begun != std::mem::replace(&mut hour, begun) {
                 self.record_sync.differing().begin_hour();
@@ -266,15 +271,6 @@ impl ClusterNode {
                 subject,
                 format_args!("{me} lacks records of {peer}: {why}"),
             );
-        }
-    }
-
-    fn send_root_to_random_peer(&self) {
-        let links = self.peers.links();
-        let at = usize::try_from(self.world.random_u64() % links.len().max(1) as u64)
-            .unwrap_or_default();
-        if let Some(link) = links.get(at) {
-            self.send_root(&link.peer.node);
         }
     }
 

@@ -19,10 +19,9 @@ const SEEDS_MAX: usize = 256;
 #[derive(Clone, Default)]
 pub(super) struct ResolvedSeeds {
     pub(super) addresses: Vec<SocketAddr>,
-    /// The seeds that may name a node, but cannot be resolved, each with the reason.
+    /// The seeds that cannot be resolved, each with the reason. A name without records is among
+    /// them, because DNS also gives that answer during an outage.
     pub(super) failures: Vec<String>,
-    /// Whether a DNS name for a list of nodes has no records.
-    pub(super) has_empty_name: bool,
 }
 
 impl ClusterNode {
@@ -90,35 +89,37 @@ impl ClusterNode {
     async fn resolve_seeds(&self, seeds: &[SeedAddress]) -> ResolvedSeeds {
         let mut resolved = ResolvedSeeds::default();
         for seed in seeds {
-            match self.addresses_of(seed).await {
-                Ok(addresses) => resolved.addresses.extend(addresses),
-                Err(why) => {
-                    self.log(
-                        &format!("seed {seed}"),
-                        &format!("no node is found at {seed}: {why}"),
-                    );
-
-                    // The name of a single host may be missing only while that host is down.
-                    if why.kind() == io::ErrorKind::NotFound
-                        && !matches!(seed, SeedAddress::Host { .. })
-                    {
-                        resolved.has_empty_name = true;
-                    } else {
-                        resolved.failures.push(format!("{seed} ({why})"));
-                    }
+            let mut failure = None;
+            for host in self.hosts_of(seed).await {
+                match host {
+                    Ok(addresses) => resolved.addresses.extend(addresses),
+                    Err(why) => failure = Some(why),
                 }
+            }
+
+            // One host that cannot be resolved may be the one with the records.
+            if let Some(why) = failure {
+                self.log(
+                    &format!("seed {seed}"),
+                    &format!("no node is found at {seed}: {why}"),
+                );
+                resolved.failures.push(format!("{seed} ({why})"));
             }
         }
 
         resolved
     }
 
-    async fn addresses_of(&self, seed: &SeedAddress) -> io::Result<Vec<SocketAddr>> {
-        let servers = &self.node_config.dns[..];
+    /// Returns the addresses of each host that a seed names.
+    async fn hosts_of(&self, seed: &SeedAddress) -> Vec<io::Result<Vec<SocketAddr>>> {
+        let (world, servers) = (&*self.world, &self.node_config.dns[..]);
         match seed {
-            SeedAddress::Host { host, port } => resolve(&*self.world, servers, host, *port).await,
-            SeedAddress::Dns { name, port } => resolve(&*self.world, servers, name, *port).await,
-            SeedAddress::Srv { name } => cluster::resolve_srv(&*self.world, servers, name).await,
+            SeedAddress::Host { host: name, port } | SeedAddress::Dns { name, port } => {
+                vec![resolve(world, servers, name, *port).await]
+            }
+            SeedAddress::Srv { name } => cluster::resolve_srv(world, servers, name)
+                .await
+                .unwrap_or_else(|error| vec![Err(error)]),
         }
     }
 }

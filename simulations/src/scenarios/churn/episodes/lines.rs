@@ -12,6 +12,9 @@ use turmoil::Result;
 /// The time after which a broken link has to be a problem.
 const REPORTED_WITHIN: Duration = Duration::from_secs(30);
 
+/// The time in which a side that is cut off replaces a node.
+const REPLACED_WITHIN: Duration = Duration::from_secs(20);
+
 /// How many seconds the large document takes on its line.
 const TRANSFER_SECONDS: usize = 7;
 
@@ -103,7 +106,7 @@ pub(super) fn send_many_keys(run: &mut ChurnRun) -> Result {
 /// Cuts off the first region, or the first zone of the only region, and revokes a key on the other
 /// side.
 pub(super) fn cut_off_minority(run: &mut ChurnRun) -> Result {
-    let side = run.running_in(|place| {
+    let mut side = run.running_in(|place| {
         if run.plan.regions.len() > 1 {
             place.region == 0
         } else {
@@ -115,10 +118,29 @@ pub(super) fn cut_off_minority(run: &mut ChurnRun) -> Result {
     run.inspect_records()?;
 
     let refused_from = shim::elapsed() + SETTLED_WITHIN + run.plan.stale_ok.unwrap_or_default();
-    let ends = refused_from + WATCHED_FOR;
+    let mut ends = refused_from + WATCHED_FOR;
+    if run.plan.replaces_while_cut_off {
+        ends += REPLACED_WITHIN;
+    }
+
     run.isolate(&side, ends);
     run.revoke_key(outside, &key)?;
     run.inspect_revoked(&key, refused_from)?;
+
+    if run.plan.replaces_while_cut_off {
+        let rest = run.running_except(&side);
+        let new = run.start(run.hosts[side[0]].place)?;
+        run.cut(&[new], &rest);
+        for status in [429, 503] {
+            run.allow(&[new], status, refused_from..ends + REJOINED_WITHIN);
+        }
+
+        run.until_ready(&[new])?;
+        run.inspect_revoked(&key, refused_from)?;
+        run.stop(std::mem::replace(&mut side[0], new))?;
+        run.inspect_revoked(&key, shim::elapsed() + WATCHED_FOR)?;
+    }
+
     run.wait_until(ends)?;
     run.inspect_problems(side[0], Expected::Kind("keys_stale"))?;
     run.heal();

@@ -10,21 +10,30 @@ use super::{
     WATCHED_FOR,
 };
 use crate::{scenarios::cluster::SETTLED_WITHIN, shim};
-use std::ops::RangeInclusive;
+use std::{ops::RangeInclusive, time::Duration};
 use turmoil::Result;
 
 const DEATHS_MIN: usize = 8;
 
+const DNS_FAULT_LASTS: Duration = Duration::from_secs(20);
+
 /// Replaces all nodes as a Deployment does: it starts one or two, and ends an old one as soon as a
 /// new one is ready.
 ///
-/// `blocked_millis` says for how long new nodes cannot reach old ones.
+/// `blocked_millis` says for how long new nodes cannot reach old ones. Without it, the plan may hide
+/// the old ones from DNS instead.
 pub(super) fn roll_out(
     run: &mut ChurnRun,
     key: &ApiKey,
     blocked_millis: Option<RangeInclusive<u64>>,
 ) -> Result {
+    let is_cut = blocked_millis.is_some();
     let mut blocked_until = blocked_millis.map(|millis| shim::elapsed() + run.rng.millis(millis));
+    if !is_cut && let Some(fault) = run.plan.dns_fault {
+        run.break_dns(fault);
+        blocked_until = Some(shim::elapsed() + DNS_FAULT_LASTS);
+    }
+
     let (old, surge) = (run.running.clone(), 1 + run.rng.below(2));
 
     // Every other node is killed, or none is.
@@ -41,7 +50,7 @@ pub(super) fn roll_out(
             .iter()
             .map(|node| run.start(run.hosts[*node].place))
             .collect::<Result<Vec<_>>>()?;
-        if blocked_until.is_some() {
+        if is_cut && blocked_until.is_some() {
             run.cut(&added, &old);
         }
 
@@ -80,6 +89,7 @@ fn inspect_waiting(run: &mut ChurnRun, node: usize, key: &ApiKey) -> Result {
 
     // Other nodes wait for their certificate or their configuration first.
     if run.plan.episode == Episode::LongBlockedRollout
+        && run.network.dns_fault.is_none()
         && run.plan.joining != Joining::Token
         && !run.plan.has_documents()
     {

@@ -7,7 +7,6 @@ from pods import Pod
 from programs import in_parallel
 from traffic import Caller
 
-SHARE_LIMITED_MAX = 0.01
 # The requests under way at a killed pod get no response.
 SHARE_FAILED_MAX = 0.005
 RESPONSES_MIN = 1000
@@ -27,8 +26,8 @@ def judge_caller(name: str, caller: Caller, begun: float) -> list[str]:
     failures = []
     if statuses[401]:
         failures.append(f"{name}: {statuses[401]} requests got 401")
-    if limited >= SHARE_LIMITED_MAX:
-        failures.append(f"{name}: {limited:.2%} of the requests got 429")
+    if statuses[429]:
+        failures.append(f"{name}: {statuses[429]} requests got 429")
     if answered < max(RESPONSES_MIN, (1 - SHARE_FAILED_MAX) * sent):
         failures.append(f"{name}: only {answered} of {sent} requests got 200, 401 or 429")
     if not caller.has_kept_its_rate():

@@ -223,6 +223,7 @@ impl Transcoder {
             binding: binding.clone(),
             captured,
             route_parameters: Vec::new(),
+            set_parameters: Vec::new(),
             options: self.options.clone(),
         }
     }
@@ -336,6 +337,8 @@ pub(crate) struct GrpcCall {
     /// The query parameters that the route itself uses. They need not be fields of the gRPC
     /// message.
     route_parameters: Vec<Arc<str>>,
+    /// The query parameters whose values come from the route, and not from the caller.
+    set_parameters: Vec<Arc<str>>,
     options: Arc<Options>,
 }
 
@@ -354,6 +357,14 @@ impl GrpcCall {
     pub(crate) fn with_route_parameters(self, route_parameters: Vec<Arc<str>>) -> Self {
         Self {
             route_parameters,
+            ..self
+        }
+    }
+
+    /// Sets the query parameters that may fill a part of the body, because the route has set them.
+    pub(crate) fn with_set_parameters(self, set_parameters: Vec<Arc<str>>) -> Self {
+        Self {
+            set_parameters,
             ..self
         }
     }

@@ -404,6 +404,16 @@ fn a_request_that_is_no_call_is_told_why() {
             content("the parameter `paid` belongs in the body"),
         ),
         (
+            "POST /v1/customers/ann/orders?customer.number=999",
+            "{}",
+            content("the parameter `customer.number` belongs in the body"),
+        ),
+        (
+            "PATCH /v1/orders/7?tags=extra",
+            "[]",
+            content("the parameter `tags` belongs in the body"),
+        ),
+        (
             "PUT /v1/orders/7",
             r#"{"colour":"red"}"#,
             content("shop.v1.Order has no field `colour` at line 1 column 9"),

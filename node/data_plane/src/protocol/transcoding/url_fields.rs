@@ -44,10 +44,7 @@ impl GrpcCall {
                     continue;
                 }
 
-                return Err(CallRefusal::Content(format!(
-                    "the parameter `{}` belongs in the body",
-                    shortened(name)
-                )));
+                return Err(belongs_in_body(name));
             }
 
             let decoded =
@@ -70,6 +67,14 @@ impl GrpcCall {
                 Err(_) if self.may_be_unknown(&name) => continue,
                 Err(why) => return Err(wrong(why)),
             };
+
+            // The route has checked the body, and the parameter would change it afterwards.
+            if self.is_filled_by_body(&field) && !self.is_set_by_route(&name) {
+                if self.may_be_unknown(&name) {
+                    continue;
+                }
+                return Err(belongs_in_body(&name));
+            }
 
             choices.add(&field).map_err(wrong)?;
             match key {
@@ -105,6 +110,21 @@ impl GrpcCall {
                 .is_none_or(|(own, other)| own == other)
     }
 
+    /// Whether a value for this field would change or displace the field that `body` names.
+    fn is_filled_by_body(&self, path: &FieldPath) -> bool {
+        let (BoundBody::Field(body), Some(first)) = (&self.binding.body, path.fields().next())
+        else {
+            return false;
+        };
+
+        let choice = body.containing_oneof();
+        first == body || choice.is_some() && choice == first.containing_oneof()
+    }
+
+    fn is_set_by_route(&self, name: &str) -> bool {
+        self.set_parameters.iter().any(|own| **own == *name)
+    }
+
     /// Whether this query parameter is ignored if it matches no field of the message.
     fn may_be_unknown(&self, name: &str) -> bool {
         self.ignores_unknown() || self.route_parameters.iter().any(|own| **own == *name)
@@ -114,6 +134,13 @@ impl GrpcCall {
         self.binding.update_mask.is_some()
             && self.binding.update_mask.as_ref() == path.fields().next()
     }
+}
+
+fn belongs_in_body(name: &str) -> CallRefusal {
+    CallRefusal::Content(format!(
+        "the parameter `{}` belongs in the body",
+        shortened(name)
+    ))
 }
 
 /// Splits a query parameter name such as `labels[key]` into the field path and the map key, if it

@@ -218,6 +218,7 @@ impl CallRequest<'_> {
             call
         } else {
             call.with_route_parameters(self.version_parameters())
+                .with_set_parameters(self.set_parameters())
         };
 
         let stream = call.stream_form(headers);
@@ -334,6 +335,14 @@ impl CallRequest<'_> {
                 }
             })
             .collect()
+    }
+
+    /// Returns the names of the query parameters that the route sets.
+    fn set_parameters(&self) -> Vec<Arc<str>> {
+        let edits = &self.live.route.request;
+        let fixed = edits.query_set.iter().map(|(name, _)| name);
+        let computed = edits.query_templates.iter().map(|(name, _)| name);
+        fixed.chain(computed).cloned().collect()
     }
 
     /// Limits each message of an untranslated client stream to `message_max`, in place of the

@@ -1,6 +1,6 @@
-//! Subtracts IP networks from each other. This is needed where deny rules cannot be expressed
-//! directly: in the allow list of an API key, and for access lists in which the first matching line
-//! wins.
+//! Parses IP networks, and subtracts them from each other. Subtraction is needed where deny rules
+//! cannot be expressed directly: in the allow list of an API key, and for access lists in which the
+//! first matching line wins.
 
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -12,19 +12,30 @@ pub const NETWORKS_MAX: usize = 64;
 /// subtraction gives up.
 const PIECES_MAX: usize = 1_024;
 
+/// Parses a network or a single IP address, and keeps any host bits. An IPv4 network that is written
+/// as IPv6 (`::ffff:192.0.2.7`) becomes IPv4, as the addresses of callers do.
+pub fn parse_one(text: &str) -> Option<IpNet> {
+    let network = match text.parse::<IpAddr>() {
+        Ok(address) => IpNet::from(address),
+        Err(_) => text.parse().ok()?,
+    };
+
+    match (
+        network.addr().to_canonical(),
+        network.prefix_len().checked_sub(96),
+    ) {
+        (address @ IpAddr::V4(_), Some(prefix)) => IpNet::new(address, prefix).ok(),
+        _ => Some(network),
+    }
+}
+
 /// Parses networks and single IP addresses, and merges adjacent or overlapping ones. Returns `None`
 /// if any string cannot be parsed.
 pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>> {
-    let network = |text: &str| {
-        text.parse()
-            .ok()
-            .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
-    };
-
     Some(IpNet::aggregate(
         &texts
             .into_iter()
-            .map(|text| network(text.trim()))
+            .map(|text| parse_one(text.trim()))
             .collect::<Option<_>>()?,
     ))
 }

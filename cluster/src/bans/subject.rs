@@ -31,9 +31,8 @@ pub fn parse_network(text: &str) -> Result<BanSubject, String> {
         return Ok(address_subject(address));
     }
 
-    let network: IpNet = text
-        .parse()
-        .map_err(|_| "write an address such as 203.0.113.7, or a network such as 203.0.113.0/24")?;
+    let network = config::networks::parse_one(text)
+        .ok_or("write an address such as 203.0.113.7, or a network such as 203.0.113.0/24")?;
 
     match network {
         _ if network.trunc() != network => Err(format!(

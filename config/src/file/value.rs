@@ -363,12 +363,7 @@ impl ConfigValue for IpNet {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let parsed = text
-            .parse::<Self>()
-            .ok()
-            .or_else(|| text.parse::<IpAddr>().ok().map(Self::from));
-
-        match parsed {
+        match crate::networks::parse_one(text) {
             Some(network) if network.trunc() == network => Some(network),
             Some(network) => {
                 r.problems

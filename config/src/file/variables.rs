@@ -216,6 +216,15 @@ impl Expanded {
         let name = self.text();
         let number = self.joined(|name, _| number_placeholder(name));
         let mut texts = match (&self.parts[..], keys.last().map_or("", String::as_str)) {
+            // Commands send the admin token to this port, so it is never made up.
+            (_, "bind") if keys[0] == "admin" => {
+                let written = self.joined(|_, _| "0".to_string());
+                let with_host = written.ends_with(":0").then_some(written);
+                with_host
+                    .into_iter()
+                    .chain(["127.0.0.1:0".to_string()])
+                    .collect()
+            }
             // These keys take any string, which is parsed later.
             ([_], "limit") => vec![format!("{number}/s per client_ip")],
             (_, "limit") if name.contains(" per ") => {
@@ -385,10 +394,14 @@ fn read_from_environment(
     let errors = r.problems.errors();
     for text in &texts {
         r.problems.truncate(count);
+        let value = toml_value(text.trim(), schema);
+        if value.as_array().is_some_and(|entries| entries.is_empty()) {
+            reject_empty_restriction(node.at, r);
+        }
         r.as_if_at(node.at, |r| {
             read(
                 TomlNode {
-                    value: &toml_value(text.trim(), schema),
+                    value: &value,
                     at: node.at,
                 },
                 r,
@@ -409,6 +422,59 @@ fn read_from_environment(
         .add_to_messages(count, &format!(" (from {})", names.join(", ")));
 
     Some(())
+}
+
+/// The keys whose list restricts callers, so that fewer entries let more of them pass.
+const RESTRICTIONS: [&str; 28] = [
+    "algorithms",
+    "all",
+    "allow",
+    "any",
+    "audiences",
+    "auth",
+    "claims",
+    "deny",
+    "headers",
+    "hosts",
+    "identities",
+    "is",
+    "keep",
+    "limit",
+    "limits",
+    "listen",
+    "locked",
+    "methods",
+    "namespaces",
+    "operators",
+    "process",
+    "redact",
+    "remove",
+    "require",
+    "roles",
+    "scopes",
+    "secret_namespaces",
+    "tenants",
+];
+
+/// Reports a variable that has only separators, as `"$OFFICE,$VPN"` does if both are unset.
+fn reject_empty_restriction(at: Span, r: &mut ConfigReader<'_>) {
+    // The first key is the name of a section, such as `auth`.
+    let keys = r.current_keys().iter().skip(1);
+    if let Some(key) = keys
+        .rev()
+        .find(|key| RESTRICTIONS.contains(&key.as_str()))
+        .cloned()
+    {
+        r.problems
+            .error(
+                codes::MISSING_ENV,
+                at,
+                format!("`{key}` gets a list without entries"),
+            )
+            .help(
+                "set the variable to at least one entry; for an empty list, write [] in the file",
+            );
+    }
 }
 
 pub(super) fn report_mixed<T>(at: Span, r: &mut ConfigReader<'_>) -> Option<T> {

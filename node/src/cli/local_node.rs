@@ -54,7 +54,16 @@ fn configured_address(context: &CliContext) -> Option<HostAddress> {
     let gateway = alone.or_else(|| {
         may_be_elsewhere().then(|| files.load_without_secrets(&*context.world).gateway)?
     })?;
-    let address = on_loopback(gateway.admin.bind.filter(|address| address.port() != 0)?);
+    let address = on_loopback(gateway.admin.bind?);
+    if address.port() == 0 {
+        log::write_line(format_args!(
+            "warning: `[admin] bind` in {} has port 0 or an unset variable, so {DEFAULT_ADDRESS} is \
+             asked; set the variable, or use --admin",
+            file.display()
+        ));
+        return None;
+    }
+
     address.ip().is_loopback().then(|| HostAddress {
         tls: gateway.admin.tls.is_some(),
         ..plain_address(address)

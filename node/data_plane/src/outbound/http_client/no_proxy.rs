@@ -4,6 +4,7 @@
 //! are exempt: entries may be separated by commas or blanks, and `.example.com` also means
 //! `example.com` itself.
 
+use config::networks;
 use ipnet::IpNet;
 use std::net::IpAddr;
 
@@ -56,7 +57,7 @@ impl Exemption {
         if entry == "*" {
             return Some(Self::All);
         }
-        if let Some(network) = network(entry) {
+        if let Some(network) = networks::parse_one(entry) {
             return Some(Self::Network(network, None));
         }
 
@@ -68,7 +69,7 @@ impl Exemption {
             .strip_prefix('[')
             .and_then(|host| host.strip_suffix(']'))
             .unwrap_or(host);
-        if let Some(network) = network(bare) {
+        if let Some(network) = networks::parse_one(bare) {
             return Some(Self::Network(network, port));
         }
 
@@ -80,12 +81,6 @@ impl Exemption {
 
         (!name.is_empty()).then_some(Self::Name(name, port))
     }
-}
-
-fn network(text: &str) -> Option<IpNet> {
-    text.parse()
-        .ok()
-        .or_else(|| text.parse().ok().map(|ip: IpAddr| ip.into()))
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ mod json_path;
 mod loader;
 pub mod names;
 pub mod networks;
+pub mod null_words;
 pub mod object_key;
 mod pack;
 mod panics;

@@ -42,6 +42,7 @@ mod operator_tokens;
 mod overload;
 mod overview;
 mod pages;
+mod pasted_keys;
 mod path_match;
 mod path_table;
 pub(crate) mod problems;
@@ -364,6 +365,9 @@ impl AdminApi {
         let operator = self.authenticate(head, backend, now)?;
         let target = target?;
         operator.authorize(target.page, &head.method)?;
+        let written_query = head.uri.query().unwrap_or_default();
+        pasted_keys::reject(&target, written_query, body, &backend.records().keys)?;
+
         let changes = !is_read(&head.method) && target.page.changes != PathChanges::Nothing;
         if changes && let Some(wait) = lock(&self.operator_throttle).take(&operator.name, now) {
             return Err(AdminError::TooFast { wait });

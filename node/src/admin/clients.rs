@@ -6,6 +6,7 @@
 mod changes;
 mod import;
 mod limits;
+mod plans;
 mod users;
 
 pub(super) use self::changes::reply_when_held;
@@ -40,7 +41,8 @@ impl AdminRequest<'_> {
             return Err(invalid("`name` is missing: the name of the client"));
         }
 
-        let (name, change) = self.body::<NewClient>()?.into_parts();
+        let (name, mut change) = self.body::<NewClient>()?.into_parts();
+        self.respell_plan(change.plan.as_mut().and_then(Option::as_mut));
         self.apply_change(StatusCode::CREATED, |given| {
             clients::create_client(self.backend.records(), &name, change, given)
         })
@@ -102,7 +104,9 @@ impl AdminRequest<'_> {
     }
 
     pub(super) fn change_client(self, name: &str) -> AdminResult<ChangedClient> {
-        let change: ClientChange = self.body()?;
+        let mut change: ClientChange = self.body()?;
+        self.respell_plan(change.plan.as_mut().and_then(Option::as_mut));
+
         let affects_callers =
             change.disabled.is_some() || change.plan.is_some() || change.attributes.is_some();
         self.apply_change(StatusCode::OK, |given| {
@@ -150,7 +154,8 @@ impl AdminRequest<'_> {
             ));
         }
 
-        let order: NewApiKey = self.body()?;
+        let mut order: NewApiKey = self.body()?;
+        self.respell_plan(order.plan.as_mut());
         self.apply_change(StatusCode::CREATED, |given| {
             clients::make(self.backend.records(), order, body.as_bytes(), given)
         })
@@ -209,7 +214,8 @@ impl AdminRequest<'_> {
     }
 
     pub(super) fn change_api_key(self, id: &str) -> AdminResult<ChangedApiKey> {
-        let change: ApiKeyChange = self.body()?;
+        let mut change: ApiKeyChange = self.body()?;
+        self.respell_plan(change.plan.as_mut().and_then(Option::as_mut));
         self.apply_change(StatusCode::OK, |given| {
             clients::change_key(self.backend.records(), id, change, given)
         })
@@ -232,7 +238,9 @@ impl AdminRequest<'_> {
         let question = self.json()?;
         let body = question.to_string();
         let overlap = read_overlap(&question)?;
-        let change = self.body::<NewClientSecret>()?.into_change();
+        let mut change = self.body::<NewClientSecret>()?.into_change();
+        self.respell_plan(change.plan.as_mut().and_then(Option::as_mut));
+
         let records = self.backend.records();
         self.apply_change(StatusCode::CREATED, |given| {
             clients::renew_secret(records, client, change, overlap, body.as_bytes(), given)

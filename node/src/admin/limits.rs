@@ -7,7 +7,7 @@
 
 mod worst_case;
 
-use super::{AdminError, AdminRequest, AdminResult, Reply};
+use super::{AdminError, AdminRequest, AdminResult, Reply, pasted_keys};
 use crate::node::Node;
 use actors::limiter::{KeyHash, LimitCheck, LimitCounts};
 use api::{
@@ -250,6 +250,7 @@ pub(super) fn reset(
         .limits()
         .find(|live| live.limit.name.as_str() == limit)
         .ok_or(KeyLookupError::UnknownLimit)?;
+    let values = &counted_values(node, live, values)?;
     let key = key(&snapshot, live, values).map_err(KeyLookupError::InvalidKey)?;
 
     if live.limit.concurrent.is_some() {
@@ -266,8 +267,14 @@ pub(super) fn reset(
         .limiter
         .reset_key(&live.policy, key, node.world.wall_time(), now);
     let shared = node.cluster_node.is_some() && live.limit.scope == LimitScope::Cluster;
-    let shown = displayed_descriptor(&snapshot, live, values)
+
+    let mut shown = displayed_descriptor(&snapshot, live, values)
         .unwrap_or_else(|| redacted_key(&live.limit.key, values));
+    for value in &mut shown {
+        if pasted_keys::has_key(value, &node.records.keys) {
+            *value = "[redacted]".into();
+        }
+    }
 
     Ok(PendingKeyReset {
         shared: shared.then(|| (node.limiter.limit_key(&live.policy, key), opening)),
@@ -279,6 +286,34 @@ pub(super) fn reset(
             AuditChanges::one("remaining", before, live.policy.burst()).with("key", shown),
         ),
     })
+}
+
+/// Replaces each API key among the values of a limit's key by what the limit counts for it: its id
+/// or its client.
+fn counted_values(
+    node: &Node,
+    live: &LiveLimit,
+    values: &[String],
+) -> Result<Vec<String>, KeyLookupError> {
+    let keys = &node.records.keys;
+    let mut counted = values.to_vec();
+    for (part, value) in live.limit.key.iter().zip(&mut counted) {
+        // Such a limit counts the text that callers send, which may well be their key.
+        if matches!(part, KeyPart::Header(_) | KeyPart::Cookie(_) | KeyPart::All)
+            || !pasted_keys::has_key(value, keys)
+        {
+            continue;
+        }
+
+        let key = keys.peek(value.trim().as_bytes(), node.world.wall_time());
+        *value = match (part, key) {
+            (KeyPart::ApiKey, Ok(key)) => key.identity().credential.id().to_string(),
+            (KeyPart::Client, Ok(key)) => key.identity().client.name.to_string(),
+            _ => return Err(KeyLookupError::InvalidKey(pasted_keys::REFUSAL.into())),
+        };
+    }
+
+    Ok(counted)
 }
 
 /// Returns the values of a rate limit key for the audit log. Headers and cookies are redacted,
@@ -357,6 +392,7 @@ fn usage(
         .limits()
         .find(|live| live.limit.name.as_str() == limit)
         .ok_or(KeyLookupError::UnknownLimit)?;
+    let values = &counted_values(node, live, values)?;
     let key = key(&snapshot, live, values).map_err(KeyLookupError::InvalidKey)?;
     let (limit, site) = (&live.limit, &snapshot.gateway.node);
     let owner = if limit.scope == LimitScope::Cluster {

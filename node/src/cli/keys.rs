@@ -358,6 +358,7 @@ pub(super) fn keys(
             admin,
             output: _,
         } => {
+            let id = &resolved_id(id, admin, context)?;
             let mut shown = admin.fetch::<ApiKeyReport>(&at(id), context)?.json;
             let (all, not_heard) = pages_of_all_members::<ApiKeyReport>(admin, &at(id), context)?;
 
@@ -382,6 +383,7 @@ pub(super) fn keys(
             admin,
             output,
         } => {
+            let id = &resolved_id(id, admin, context)?;
             let path = format!("{}?wait=cluster", at(id));
             let changed = admin.submit::<ChangedApiKey>(
                 Method::PATCH,
@@ -401,6 +403,7 @@ pub(super) fn keys(
             admin,
             output,
         } => {
+            let id = &resolved_id(id, admin, context)?;
             let order = ApiKeyRotation {
                 overlap: overlap.clone(),
             };
@@ -418,25 +421,7 @@ pub(super) fn keys(
             admin,
             output,
         } => {
-            // The text of an imported key does not contain its id.
-            let verify = || {
-                admin.submit::<ApiKeyVerdict>(
-                    Method::POST,
-                    "/v1/apikeys/verify",
-                    &ShownApiKey {
-                        key: id.as_str().into(),
-                    },
-                    context,
-                )
-            };
-
-            let found = if actors::credentials::api_keys::ApiKeyId::parse(id).is_none() {
-                verify()?.content.id
-            } else {
-                None
-            };
-
-            let id = found.as_ref().unwrap_or(id);
+            let id = &resolved_id(id, admin, context)?;
             let revoked =
                 admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
@@ -557,6 +542,25 @@ pub(super) fn clients(
     }
 
     Ok(Exit::Ok)
+}
+
+/// Asks the node for the id of an imported key, whose text does not contain it. Returns any other
+/// text as it is.
+fn resolved_id(
+    written: &str,
+    admin: &AdminClient,
+    context: &CliContext,
+) -> Result<String, CliError> {
+    if actors::credentials::api_keys::ApiKeyId::parse(written).is_some() {
+        return Ok(written.into());
+    }
+
+    let shown = ShownApiKey {
+        key: written.into(),
+    };
+    let verdict =
+        admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &shown, context)?;
+    Ok(verdict.content.id.unwrap_or_else(|| written.into()))
 }
 
 /// The id of a key that is given as `shl_live_ID_SECRET`, or the text itself.

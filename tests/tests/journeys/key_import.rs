@@ -3,6 +3,7 @@
 
 mod names;
 mod shut_off;
+mod values;
 
 use serde_json::{Value, json};
 use shoal_tests::{Answer, Gateway, Origin, ask, in_front_of};

@@ -363,6 +363,7 @@ fn client_for(
             )))
         }
         ClientNameStatus::Free(id) => {
+            changes::reject_null("client", name)?;
             let profile = ClientProfile {
                 name: name.clone(),
                 ..ClientProfile::default()

@@ -90,7 +90,9 @@ impl AdminRequest<'_> {
         drop(lock);
         self.backend.replicate(&changed);
 
-        let warning = content.plan().and_then(|plan| self.plan_warning(plan));
+        let warning = content
+            .plan()
+            .and_then(|plan| self.limited_plans()?.warning(plan));
         content.notes().warning = warning
             .into_iter()
             .chain(content.notes().warning.take())
@@ -157,23 +159,6 @@ impl AdminRequest<'_> {
         });
 
         done
-    }
-
-    fn plan_warning(&self, plan: &str) -> Option<String> {
-        let is_limited = self
-            .backend
-            .node()?
-            .snapshot
-            .load()
-            .limits()
-            .any(|live| live.limit.plan.as_deref() == Some(plan));
-
-        (!is_limited).then(|| {
-            format!(
-                "no limit on this node is for plan `{plan}`, so its requests are not limited by \
-                 any plan"
-            )
-        })
     }
 }
 

@@ -2,21 +2,43 @@
 //! them in batches.
 
 use super::reply_when_held;
-use crate::admin::{AdminRequest, AdminResult, Reply};
-use api::clients::import::KeyImportReport;
+use crate::admin::{AdminError, AdminRequest, AdminResult, Reply};
+use api::clients::import::{KeyImport, KeyImportReport};
 use data_plane::records::clients::{ChangeError, import};
 
 impl AdminRequest<'_> {
     pub(in super::super) fn check_key_import(self) -> AdminResult<KeyImportReport> {
         self.query.expect_empty()?;
-        let plan = import::plan(self.backend.records(), self.body()?, &self.operator.name)?;
-        Ok(Reply::json(&plan.into_report()))
+        let (batch, warnings) = self.import_batch()?;
+        let plan = import::plan(self.backend.records(), batch, &self.operator.name)?;
+        Ok(Reply::json(&with_warnings(plan.into_report(), warnings)))
+    }
+
+    /// Reads a batch with its plans spelled as the limits do, and returns a warning for each key
+    /// whose plan has no limit.
+    fn import_batch(&self) -> Result<(KeyImport, Vec<Option<String>>), AdminError> {
+        let mut batch: KeyImport = self.body()?;
+        let Some(plans) = self.limited_plans() else {
+            return Ok((batch, Vec::new()));
+        };
+
+        let mut warnings = Vec::new();
+        for key in &mut batch.keys {
+            let plan = key.plan.as_mut().and_then(Option::as_mut);
+            warnings.push(plan.and_then(|plan| {
+                plans.respell(plan);
+                plans.warning(plan)
+            }));
+        }
+
+        Ok((batch, warnings))
     }
 
     /// Imports a batch of API keys. With `?wait=`, the response waits until other members hold the
     /// last record of the batch, which they get after the others.
     pub(in super::super) fn import_api_keys(self) -> AdminResult<KeyImportReport> {
-        let (wait, batch) = (self.query.wait()?, self.body()?);
+        let wait = self.query.wait()?;
+        let (batch, warnings) = self.import_batch()?;
         let records = self.backend.records();
 
         // Checked before the lock, as for all changes.
@@ -26,7 +48,7 @@ impl AdminRequest<'_> {
         drop(lock);
         self.backend.replicate(&changed);
 
-        let mut report = plan.into_report();
+        let mut report = with_warnings(plan.into_report(), warnings);
         let reply = reply_when_held(
             wait,
             &changed[changed.len().saturating_sub(1)..],
@@ -38,4 +60,11 @@ impl AdminRequest<'_> {
 
         Ok(reply.audited(changes))
     }
+}
+
+fn with_warnings(mut report: KeyImportReport, warnings: Vec<Option<String>>) -> KeyImportReport {
+    for (key, warning) in report.keys.iter_mut().zip(warnings) {
+        key.detail = key.detail.take().or(warning);
+    }
+    report
 }

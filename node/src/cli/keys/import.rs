@@ -3,6 +3,7 @@
 //! The command first validates the whole file, then asks the node what each key would change, and
 //! only then writes anything. The node receives only the hashes of the keys.
 
+mod cell_text;
 mod client_names;
 mod key_file;
 mod key_state;

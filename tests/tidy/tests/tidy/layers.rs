@@ -95,6 +95,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "names",
             "spelling",
             "networks",
+            "null_words",
             "percent",
             "panics",
         ],

@@ -3,10 +3,10 @@
 use super::ChangeError;
 use actors::credentials::record_content::{ApiKeyTerms, ClientAttributes, ClientProfile, to_json};
 use api::clients::{ClientChange, keys::ApiKeyChange};
-use config::{is_attribute_name, parse_duration, unix_millis};
+use config::{is_attribute_name, networks, null_words, parse_duration, unix_millis};
 use http::Method;
 use ipnet::IpNet;
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::SystemTime};
+use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
 
 /// Longest name or scope, in characters.
 const NAME_MAX: usize = 64;
@@ -33,9 +33,7 @@ pub(super) fn changed_terms(
     }
 
     if let Some(plan) = change.plan {
-        terms.plan = plan
-            .map(|plan| name("plan", &plan).map(Arc::from))
-            .transpose()?;
+        terms.plan = plan.as_deref().map(self::plan).transpose()?;
     }
 
     if let Some(networks) = change.networks {
@@ -74,9 +72,7 @@ pub(super) fn changed_profile(
     }
 
     if let Some(plan) = change.plan {
-        profile.plan = plan
-            .map(|plan| name("plan", &plan).map(Arc::from))
-            .transpose()?;
+        profile.plan = plan.as_deref().map(self::plan).transpose()?;
     }
 
     if let Some(reference) = change.reference {
@@ -134,6 +130,22 @@ pub(super) fn name<'a>(what: &str, text: &'a str) -> Result<&'a str, ChangeError
     )))
 }
 
+/// Refuses text such as `NULL` as the name of something new. What is stored keeps its name.
+pub(super) fn reject_null(what: &str, text: &str) -> Result<(), ChangeError> {
+    if null_words::is_null(text) {
+        return Err(ChangeError::Invalid(format!(
+            "`{what}` is `{text}`, which databases and scripts write for a missing value; \
+             check where it comes from"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn plan(text: &str) -> Result<Arc<str>, ChangeError> {
+    reject_null("plan", text)?;
+    name("plan", text).map(Arc::from)
+}
+
 pub(super) fn text(what: &str, text: String, most: usize) -> Result<Arc<str>, ChangeError> {
     if text.chars().count() <= most && !text.chars().any(char::is_control) {
         return Ok(text.into());
@@ -150,6 +162,7 @@ pub(super) fn reference(written: String) -> Result<Arc<str>, ChangeError> {
             "`ref` is the client's id in another system; null removes it".into(),
         ));
     }
+    reject_null("ref", &written)?;
     text("ref", written, REFERENCE_MAX)
 }
 
@@ -179,6 +192,7 @@ pub(super) fn list<T>(
     written
         .iter()
         .map(|entry| {
+            reject_null(what, entry)?;
             read(entry).ok_or_else(|| ChangeError::Invalid(format!("`{what}`: {expected}")))
         })
         .collect()
@@ -190,15 +204,8 @@ pub(super) fn scope(text: &str) -> Option<Arc<str>> {
     ((1..=NAME_MAX).contains(&text.len()) && text.bytes().all(plain)).then(|| text.into())
 }
 
-fn network(text: &str) -> Option<IpNet> {
-    text.parse()
-        .ok()
-        .or_else(|| {
-            text.parse()
-                .ok()
-                .map(|address: IpAddr| IpNet::from(address))
-        })
-        .map(|network: IpNet| network.trunc())
+pub(super) fn network(text: &str) -> Option<IpNet> {
+    networks::parse_one(text).map(|network| network.trunc())
 }
 
 fn method(text: &str) -> Option<Arc<str>> {

@@ -11,12 +11,13 @@
 //! record.
 
 use api::clients::import::IMPORTED_AT_ONCE;
-use config::unix_millis;
+use aws_lc_rs::digest::{Digest, SHA256, digest};
+use config::{null_words, unix_millis};
 use hex::FromHex;
 
 use super::{
-    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, client_for, client_record_id,
-    find_key, last_revoked, list, name, reference, scope, text, unready,
+    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, changes, client_for,
+    client_record_id, find_key, last_revoked, list, name, reference, scope, text, unready,
 };
 use crate::records::{ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
@@ -34,7 +35,7 @@ use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::SystemTime,
 };
 
@@ -588,9 +589,7 @@ fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerm
     }
 
     if let Some(plan) = key.plan {
-        terms.plan = plan
-            .map(|plan| name("plan", &plan).map(Arc::from))
-            .transpose()?;
+        terms.plan = plan.as_deref().map(changes::plan).transpose()?;
     }
 
     if let Some(expires) = key.expires {
@@ -601,7 +600,7 @@ fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerm
     }
 
     if let Some(networks) = key.networks {
-        let networks = list("networks", Some(networks), |text| text.parse().ok())?;
+        let networks = list("networks", Some(networks), changes::network)?;
         if !networks.is_empty() || terms.networks == terms.source_networks {
             terms.networks.clone_from(&networks);
         }
@@ -651,9 +650,22 @@ fn refusal(report: &ImportedKeyReport) -> Option<&str> {
     }
 }
 
+/// Reads the hash of a key to import, and refuses those of texts such as `NULL`.
 fn sha256(digits: &str) -> Result<[u8; 32], ChangeError> {
-    FromHex::from_hex(digits)
-        .map_err(|_| ChangeError::Invalid("`sha256` has 64 hexadecimal digits".into()))
+    static OF_NULL_WORDS: LazyLock<Vec<Digest>> = LazyLock::new(|| {
+        let hash = |word: &String| digest(&SHA256, word.as_bytes());
+        null_words::spellings().iter().map(hash).collect()
+    });
+
+    let hash: [u8; 32] = FromHex::from_hex(digits)
+        .map_err(|_| ChangeError::Invalid("`sha256` has 64 hexadecimal digits".into()))?;
+    if OF_NULL_WORDS.iter().any(|known| known.as_ref() == hash) {
+        return Err(ChangeError::Invalid(
+            "the key is empty or a word such as `NULL`, which anybody could guess; remove this entry".into(),
+        ));
+    }
+
+    Ok(hash)
 }
 
 #[cfg(test)]

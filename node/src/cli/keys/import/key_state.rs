@@ -89,8 +89,6 @@ const NO: &[&str] = &[
 ];
 const NOTHING: &[&str] = &[
     "",
-    "null",
-    "\\n",
     "none",
     "nil",
     "-",
@@ -170,7 +168,9 @@ impl StateColumn {
                 Some(self == Self::Works)
             }
             _ if NO.contains(&word) => Some(self == Self::IsShutOff),
-            Self::IsShutOff if NOTHING.contains(&word) => Some(true),
+            Self::IsShutOff if NOTHING.contains(&word) || config::null_words::is_null(text) => {
+                Some(true)
+            }
             Self::IsShutOff if is_time() => Some(false),
             _ => None,
         }

@@ -1,13 +1,17 @@
 //! One row of an imported API key file: what its columns mean, and which values they may have.
 
 use super::{
+    cell_text,
     client_names::SourceName,
     key_state::{KeyState, StateColumn},
 };
 use api::clients::import::KeyToImport;
 use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
-use config::networks::{self, NETWORKS_MAX};
+use config::{
+    networks::{self, NETWORKS_MAX},
+    null_words,
+};
 use ipnet::IpNet;
 use jiff::{
     Timestamp,
@@ -83,6 +87,55 @@ pub(super) struct Cell<'a> {
 }
 
 impl Cell<'_> {
+    /// Returns the cell with the value that its text stands for, so that `NULL` is an empty cell.
+    /// Columns about the key's state have words of their own.
+    fn cleaned(&self) -> Self {
+        let text = cell_text::plain(&self.text);
+        let is_empty = null_words::is_null(text) && !matches!(self.column, Column::State(_));
+        Self {
+            text: if is_empty {
+                String::new()
+            } else {
+                text.to_string()
+            },
+            ..*self
+        }
+    }
+
+    /// Whether both cells set the same thing to different values. A client may have several names.
+    fn contradicts(&self, other: &Self) -> bool {
+        self.column == other.column
+            && !matches!(self.column, Column::Client | Column::ClientRef)
+            && !self.text.is_empty()
+            && !other.text.is_empty()
+            && self.text != other.text
+    }
+
+    /// Returns what is wrong with the cell, whatever its column. `before` has the cells to its left.
+    fn fault(&self, before: &[Self]) -> Option<&'static str> {
+        // A value with a line end has probably swallowed the next rows, keys included.
+        let is_control =
+            |letter: char| letter.is_control() && (letter, self.column) != ('\t', Column::Scopes);
+        if self.text.chars().any(is_control) {
+            return Some(
+                "the value has a line end or another control character; is a quotation mark not \
+                 closed?",
+            );
+        }
+
+        if matches!(self.column, Column::State(_)) {
+            None
+        } else if null_words::is_formula_error(&self.text) {
+            Some(
+                "a formula of the spreadsheet has failed here; correct it, and export the file again",
+            )
+        } else if before.iter().any(|other| self.contradicts(other)) {
+            Some("another column has the same meaning and a different value; remove one of them")
+        } else {
+            None
+        }
+    }
+
     /// Returns whether this cell says that the imported API key is enabled, or `None` if its column
     /// is not about that. The reason in the result does not quote the cell, which in a damaged row
     /// may contain a key.
@@ -154,22 +207,20 @@ impl KeyRow {
             why: why.into(),
         };
 
-        let find = |column: Column| cells.iter().find(|cell| cell.column == column);
-        let filled = |column: Column| find(column).filter(|cell| !cell.text.is_empty());
-
-        // A value with a line end has probably swallowed the next rows, keys included.
-        let is_control = |cell: &&Cell<'_>| {
-            cell.text.chars().any(|letter| {
-                letter.is_control() && (letter, cell.column) != ('\t', Column::Scopes)
-            })
+        let cells: Vec<Cell<'_>> = cells.iter().map(Cell::cleaned).collect();
+        let filled = |column: Column| {
+            cells
+                .iter()
+                .find(|cell| cell.column == column && !cell.text.is_empty())
+        };
+        let find = |column: Column| {
+            filled(column).or_else(|| cells.iter().find(|cell| cell.column == column))
         };
 
-        if let Some(cell) = cells.iter().find(is_control) {
-            return Err(problem(
-                Some(cell.name),
-                "the value has a line end or another control character; is a quotation mark not \
-                 closed?",
-            ));
+        for (at, cell) in cells.iter().enumerate() {
+            if let Some(why) = cell.fault(&cells[..at]) {
+                return Err(problem(Some(cell.name), why));
+            }
         }
 
         let (sha256, length) = match (filled(Column::Key), filled(Column::Sha256)) {
@@ -220,13 +271,17 @@ impl KeyRow {
             }),
         });
 
+        let entries = |cell: &Cell<'_>| {
+            cell_text::entries(&cell.text).ok_or_else(|| problem(Some(cell.name), NO_ENTRIES))
+        };
+
         let networks = find(Column::Networks).map(|cell| {
-            let words = words(&cell.text);
+            let words = entries(cell)?;
             let networks = networks::parse(
                 words
                     .iter()
                     .map(String::as_str)
-                    .filter(|word| !matches!(*word, "*" | "any" | "NULL")),
+                    .filter(|word| !matches!(*word, "*" | "any")),
             );
 
             let why = format!(
@@ -255,7 +310,7 @@ impl KeyRow {
                 .find(|(state, _)| matches!(state, KeyState::Restricted(_)))
                 .map(|(_, name)| name.into()),
             client_ref: client_ref.map(|cell| cell.text.clone()),
-            scopes: find(Column::Scopes).map(|cell| words(&cell.text)),
+            scopes: find(Column::Scopes).map(entries).transpose()?,
             plan: find(Column::Plan)
                 .map(|cell| Some(cell.text.clone()).filter(|plan| !plan.is_empty())),
             expires: expires.transpose()?,
@@ -285,6 +340,8 @@ impl KeyRow {
         }
     }
 }
+
+const NO_ENTRIES: &str = "the list has only separators; write its entries, or leave the cell empty";
 
 const ROUNDED: &str =
     "a spreadsheet has rounded this number; format the column as text, and export the file again";
@@ -344,16 +401,15 @@ fn read_sha256(text: &str) -> Option<String> {
         .map(hex::encode)
 }
 
-fn words(text: &str) -> Vec<String> {
-    text.split(|letter: char| letter.is_whitespace() || ",;|".contains(letter))
-        .filter(|word| !word.is_empty())
-        .map(String::from)
-        .collect()
-}
-
 /// Reads a time into milliseconds since 1970. A day counts to its end, and a time without an offset
 /// is in UTC.
 fn read_time(text: &str) -> Option<u64> {
+    // Databases write this day for "never", and it has no end that could be calculated.
+    let text = if text.starts_with("9999-12-3") {
+        "9999-12-28"
+    } else {
+        text
+    };
     let time = match text.len() {
         10 if text.bytes().all(|byte| byte.is_ascii_digit()) => {
             Timestamp::from_second(text.parse().ok()?).ok()?

@@ -2,6 +2,7 @@
 //! use any common separator, and may have a title above its header row.
 
 use super::{
+    cell_text,
     key_file::KeyFile,
     row::{Cell, Column, KeyRow, RowProblem},
 };
@@ -48,6 +49,23 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
     for (number, row) in rows(text, separator)
         .filter(|(number, row)| *number > header && row.iter().any(|field| !field.is_empty()))
     {
+        let has_name_for_key = columns.iter().zip(&row).any(|(column, text)| {
+            matches!(column, Some(Column::Key | Column::Sha256)) && Column::of(text).is_some()
+        });
+        if has_name_for_key && is_header(&row) {
+            // Exports that were joined repeat the names of their columns.
+            if row
+                .iter()
+                .map(|name| Column::of(name))
+                .eq(columns.iter().copied())
+            {
+                continue;
+            }
+            return Err(format!(
+                "row {number} names other columns than row {header}; import each table by itself"
+            ));
+        }
+
         let cell = |at: usize| {
             Some(Cell {
                 column: columns[at]?,
@@ -131,7 +149,7 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
                 line + empty,
                 record
                     .iter()
-                    .map(|field| field.trim().to_string())
+                    .map(|field| cell_text::plain(field).to_string())
                     .collect(),
             )
         })

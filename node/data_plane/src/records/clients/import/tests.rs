@@ -60,9 +60,9 @@ impl Fixture {
     }
 }
 
-/// The published SHA-256 test vectors for `abc` and for the empty string.
+/// The SHA-256 hashes of `abc` and `def`.
 const ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-const EMPTY: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+const DEF: &str = "cb8379ac2098aa165029e3938a51da0bcecfc008fd6795f401178647f96c5b34";
 
 #[test]
 fn only_what_differs_is_written() {
@@ -141,10 +141,9 @@ fn a_batch_with_a_wrong_key_changes_nothing() {
             "kong",
             json!({ "sha256": ABC, "client": "acme", "scopes": ["a b"] }),
         ),
-        ("kong", json!({ "sha256": EMPTY, "client": "bolt" })),
+        ("kong", json!({ "sha256": DEF, "client": "bolt" })),
     ] {
-        let refused =
-            node.import_from(source, json!([{ "sha256": EMPTY, "client": "new" }, wrong]));
+        let refused = node.import_from(source, json!([{ "sha256": DEF, "client": "new" }, wrong]));
         assert!(
             matches!(
                 refused,
@@ -159,9 +158,9 @@ fn a_batch_with_a_wrong_key_changes_nothing() {
 #[test]
 fn an_import_prepares_for_the_removal_of_an_old_pepper() {
     let mut node = Fixture::new();
-    let keys = json!([{ "sha256": ABC, "client": "acme" }, { "sha256": EMPTY, "client": "bolt" }]);
+    let keys = json!([{ "sha256": ABC, "client": "acme" }, { "sha256": DEF, "client": "bolt" }]);
     node.import(keys.clone());
-    node.revoke("");
+    node.revoke("def");
 
     let old = node.keyring.active_key_id(KeyPurpose::Pepper);
     let new = node
@@ -185,7 +184,7 @@ fn an_import_prepares_for_the_removal_of_an_old_pepper() {
     node.records.keys.set_peppers(&node.keyring);
     assert_eq!(node.import(keys), ("unchanged revoked".into(), 0));
     assert_eq!(
-        (node.client_of("abc"), node.client_of("")),
+        (node.client_of("abc"), node.client_of("def")),
         (Some("acme".into()), None)
     );
 }

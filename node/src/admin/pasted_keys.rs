@@ -1,0 +1,99 @@
+//! Recognises an API key that an operator has pasted where a name or an id belongs. Names are stored
+//! in records and in the audit log, where no secret may end up.
+
+use super::{AdminBody, AdminError, path_match::AdminTarget};
+use actors::credentials::api_keys::ApiKeyRegistry;
+use config::percent;
+use serde_json::Value;
+
+/// A key that was copied with a character too many or too few is as good as disclosed.
+const DAMAGED_KEY_MIN: usize = 48;
+
+/// Shorter imported keys may be ordinary words.
+const IMPORTED_KEY_MIN: usize = 16;
+
+/// The beginnings of the paths whose handlers expect a key and never store it, or that take whole
+/// files.
+const PATHS_FOR_KEYS: [&str; 10] = [
+    "/v1/apikeys/import",
+    "/v1/apikeys/verify",
+    "/v1/changes",
+    "/v1/documents",
+    "/v1/explain",
+    "/v1/limits/",
+    "/v1/login",
+    "/v1/members/{name}/",
+    "/v1/objects/",
+    "/v1/session",
+];
+
+/// Whether the text is an API key or an admin token, or has one among its words.
+pub(super) fn has_key(text: &str, keys: &ApiKeyRegistry) -> bool {
+    let mut words = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    if words.any(|word| word.starts_with("shl_") && word.len() >= DAMAGED_KEY_MIN) {
+        return true;
+    }
+
+    // Some gateways let a client's key be its name, and such a client can still be managed.
+    let is_imported = |word: &str| {
+        word.len() >= IMPORTED_KEY_MIN
+            && keys.contains_imported_key(word.as_bytes())
+            && keys.client_named(word).is_none()
+    };
+    let is_separator = |letter: char| letter.is_whitespace() || ",;:\"'`()".contains(letter);
+    is_imported(text.trim()) || text.split(is_separator).any(is_imported)
+}
+
+/// Refuses a request that has an API key in its path, its query or its JSON.
+pub(super) fn reject(
+    target: &AdminTarget,
+    query: &str,
+    body: &AdminBody,
+    keys: &ApiKeyRegistry,
+) -> Result<(), AdminError> {
+    if PATHS_FOR_KEYS
+        .iter()
+        .any(|start| target.page.path.starts_with(start))
+    {
+        return Ok(());
+    }
+
+    let in_path = target.values.iter().any(|value| has_key(value, keys));
+    let in_query = query.split('&').any(|parameter| {
+        let value = parameter
+            .split_once('=')
+            .map_or(parameter, |(_, value)| value);
+        has_key(
+            &String::from_utf8_lossy(&percent::decode(value.as_bytes())),
+            keys,
+        )
+    });
+    let in_body = match body {
+        AdminBody::Whole(bytes) => {
+            serde_json::from_slice(bytes).is_ok_and(|json| json_has_key(&json, keys))
+        }
+        AdminBody::TooLarge => false,
+    };
+
+    if in_path || in_query || in_body {
+        return Err(AdminError::Parameter {
+            detail: REFUSAL.into(),
+        });
+    }
+
+    Ok(())
+}
+
+pub(super) const REFUSAL: &str = "an API key was given where a name or an id belongs, and nothing \
+                                  was changed; `shoal keys show KEY` prints its id and its client";
+
+fn json_has_key(json: &Value, keys: &ApiKeyRegistry) -> bool {
+    match json {
+        Value::String(text) => has_key(text, keys),
+        Value::Array(entries) => entries.iter().any(|entry| json_has_key(entry, keys)),
+        Value::Object(fields) => fields.iter().any(|(name, value)| {
+            has_key(name, keys) || name != "password" && json_has_key(value, keys)
+        }),
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+    }
+}

@@ -387,21 +387,31 @@ impl ServiceActor {
         for target in &self.endpoint_set.endpoints {
             match &self.endpoint_set.service.health {
                 Some(policy) => {
-                    let known = previous
-                        .remove(&target.endpoint)
-                        .filter(|health| health.is_healthy() == target.load.is_healthy());
+                    let load = &target.load;
+                    let known = previous.remove(&target.endpoint).filter(|health| {
+                        health.is_healthy() == load.is_healthy()
+                            && health.is_unproven() == load.is_unproven()
+                    });
                     let health = known.unwrap_or_else(|| {
-                        EndpointHealth::new(
+                        let health = EndpointHealth::new(
                             policy.clone(),
-                            target.load.is_healthy(),
+                            load.is_healthy(),
                             context.random_u64(),
                             now,
-                        )
+                        );
+                        if load.is_unproven() {
+                            health.unproven(now)
+                        } else {
+                            health
+                        }
                     });
                     self.healths.insert(Arc::clone(&target.endpoint), health);
                 }
                 // Without probes an unhealthy endpoint would never become healthy again.
-                None => target.load.set_healthy(true, now),
+                None => {
+                    target.load.set_healthy(true, now);
+                    target.load.mark_proven(now);
+                }
             }
         }
 
@@ -504,6 +514,10 @@ impl ServiceActor {
             }
             Some(health_probes::HealthChange::BecameHealthy) => target.load.set_healthy(true, now),
             None => {}
+        }
+
+        if !health.is_unproven() {
+            target.load.mark_proven(now);
         }
 
         self.outlier

@@ -5,10 +5,10 @@
 //! one word. A pick draws a level by these shares and then an endpoint within the level.
 //!
 //! All balancing methods prefer endpoints in the same order: usable ones that this request has not
-//! tried; then ones that it has tried; and if none is usable, all of them, because sending requests
-//! to endpoints that seem broken is better than refusing them all. For each step all levels are
-//! searched before the next one begins, so a level that has just failed causes no errors. Draining
-//! endpoints come last.
+//! tried; then new ones that have yet to pass a probe; then ones that it has tried; and then all of
+//! them, because sending requests to endpoints that seem broken is better than refusing them all.
+//! For each step all levels are searched before the next one begins, so a level that has just
+//! failed causes no errors. Draining endpoints come last.
 //!
 //! A pick allocates nothing and takes no lock. It does not count the request;
 //! [`EndpointState::admit`] does.
@@ -203,6 +203,7 @@ impl Balancer {
                 key: id,
                 tried,
                 panicking: shares.is_panicking(at),
+                takes_unproven: false,
             };
 
             match self
@@ -238,6 +239,7 @@ impl Balancer {
             key: key.unwrap_or(chance),
             tried,
             panicking: false,
+            takes_unproven: false,
         };
 
         for &preference in PickPreference::VARIANTS {
@@ -245,6 +247,7 @@ impl Balancer {
                 .chain((0..self.levels.len()).filter(|at| *at != drawn_level))
             {
                 context.panicking = shares.is_panicking(at);
+                context.takes_unproven = context.panicking && !self.levels[at].has_proven(now);
                 if let Some(endpoint) =
                     self.levels[at].pick(preference, &context, &mut random, &next_index)
                 {

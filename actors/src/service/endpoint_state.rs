@@ -298,6 +298,23 @@ impl EndpointState {
         self.set_flag(RotationFlag::Unhealthy, !healthy, now);
     }
 
+    /// Makes a new endpoint wait for its first passed probe.
+    pub fn await_probe(&self) {
+        self.change(EjectionBound::None, |state| {
+            state.flagged(RotationFlag::Unproven, true)
+        });
+    }
+
+    /// Ends the wait for the first passed probe. An endpoint's slow start begins again.
+    pub(super) fn mark_proven(&self, now: Instant) {
+        let changed = self.change(EjectionBound::None, |state| {
+            state.flagged(RotationFlag::Unproven, false)
+        });
+        if changed.is_some() && self.hot.since.load(Relaxed) > 0 {
+            self.mark_changed(now);
+        }
+    }
+
     /// Publishes an operator's command to send no more requests to the endpoint.
     pub fn set_draining(&self, draining: bool, now: Instant) {
         self.set_flag(RotationFlag::Draining, draining, now);

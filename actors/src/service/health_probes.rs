@@ -22,9 +22,12 @@ use std::time::{Duration, Instant};
 /// probe an endpoint.
 const NODES_MAX: u32 = 10;
 
-/// The first probe is sent at a random time within this span, so that the endpoints of a service
-/// are not all probed at once.
+/// The first probe of a known endpoint is sent at a random time within this span, so that the
+/// endpoints of a service are not all probed at once.
 const SPREAD: Duration = Duration::from_secs(1);
+
+/// How soon the first failed probes of a new endpoint are repeated, which may still be starting.
+const UNPROVEN_RETRY: Duration = Duration::from_secs(1);
 
 /// A probe without an outcome this long after its timeout is treated as lost.
 const GRACE: Duration = Duration::from_secs(1);
@@ -43,6 +46,8 @@ pub struct EndpointHealth {
     policy: HealthPolicy,
     nodes: u32,
     healthy: bool,
+    /// Whether the endpoint is new and has yet to pass a probe. One is enough for it.
+    is_unproven: bool,
     since: Instant,
     /// The number of consecutive probes that failed while the endpoint is healthy, or that passed
     /// while it is unhealthy.
@@ -89,6 +94,7 @@ impl EndpointHealth {
             policy,
             nodes: 1,
             healthy,
+            is_unproven: false,
             since: now,
             contradictions: 0,
             falls: 0,
@@ -101,6 +107,20 @@ impl EndpointHealth {
         }
     }
 
+    /// Marks the endpoint as new, and makes its first probe due at once.
+    #[must_use]
+    pub fn unproven(self, now: Instant) -> Self {
+        Self {
+            is_unproven: true,
+            state: ProbeState::Waiting { until: now },
+            ..self
+        }
+    }
+
+    pub fn is_unproven(&self) -> bool {
+        self.is_unproven
+    }
+
     /// Switches to another policy. Counts under the old policy are dropped, and the next probe is
     /// sent soon.
     pub fn reconfigure(&mut self, policy: HealthPolicy, chance: u64, now: Instant) {
@@ -109,6 +129,7 @@ impl EndpointHealth {
             nodes,
             since,
             number,
+            is_unproven: self.is_unproven,
             ..Self::new(policy, self.healthy, chance, now)
         };
     }
@@ -136,6 +157,9 @@ impl EndpointHealth {
 
     /// Probes in a row that an unhealthy endpoint has to pass.
     pub fn passes_needed(&self) -> u32 {
+        if self.is_unproven {
+            return 1;
+        }
         self.policy.healthy << self.falls.min(DOUBLINGS_MAX)
     }
 
@@ -192,8 +216,9 @@ impl EndpointHealth {
         }
 
         let change = self.count(passed, now);
+        self.is_unproven &= !passed;
         self.state = ProbeState::Waiting {
-            until: now + self.wait(chance),
+            until: now + self.wait(chance, now),
         };
 
         change
@@ -236,16 +261,22 @@ impl EndpointHealth {
         Some(HealthChange::BecameUnhealthy)
     }
 
-    fn wait(&self, chance: u64) -> Duration {
+    fn wait(&self, chance: u64, now: Instant) -> Duration {
         let Ratio(jitter) = self.policy.jitter;
-        let stretch = if self.contradictions > 0 {
+        let is_starting = self.is_unproven && now < self.since + CALM;
+        let stretch = if self.contradictions > 0 || is_starting {
             1
         } else {
             self.nodes
         };
 
         let jitter_factor = 1.0 + jitter * (2.0 * fraction(chance) - 1.0);
-        (self.policy.interval * stretch).mul_f64(jitter_factor)
+        let wait = (self.policy.interval * stretch).mul_f64(jitter_factor);
+        if self.is_unproven && self.healthy {
+            wait.min(UNPROVEN_RETRY)
+        } else {
+            wait
+        }
     }
 }
 

@@ -253,6 +253,14 @@ impl ServiceState {
             .map(|target| &target.endpoint)
             .collect();
 
+        // Their probes have neither passed, nor failed often enough to make them unhealthy.
+        let undecided: BTreeSet<&Arc<str>> = endpoint_set
+            .endpoints
+            .iter()
+            .filter(|target| target.load.is_unproven() && target.load.is_healthy())
+            .map(|target| &target.endpoint)
+            .collect();
+
         let probe_errors = self.probe_errors();
         for report in &mut service_report.endpoints {
             // Takes precedence, because the endpoint gets no new requests whatever else is known of
@@ -268,7 +276,7 @@ impl ServiceState {
                 None
             };
 
-            report.checked |= probed.is_some();
+            report.checked |= probed.is_some() && !undecided.contains(&report.endpoint);
             let error = probed.and_then(Option::as_ref);
             report.last_probe_error = error.map(|(what, at)| LastError {
                 what: Arc::clone(what),

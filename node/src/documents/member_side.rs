@@ -142,6 +142,7 @@ pub(super) struct Observation {
     pub(super) changed_routes: BTreeSet<String>,
     pub(super) waiting: Vec<WaitingEndpoint>,
     pub(super) earlier_failures: BTreeMap<String, u64>,
+    pub(super) unproven_endpoint: Option<String>,
 }
 
 /// Whether a cluster member serves a stored configuration change.
@@ -372,6 +373,7 @@ impl Documents {
         if let Some(watch) = watch {
             (seen.changed_routes, seen.waiting) =
                 (watch.changed_routes(), watch.waiting(&snapshot));
+            seen.unproven_endpoint = watch.unproven_endpoint(&snapshot);
             seen.earlier_failures = watch.earlier_failures(&snapshot, &seen.answers);
         }
 

@@ -66,6 +66,8 @@ struct Look {
     /// The endpoints with unanswered requests, for each member that serves the configuration change
     /// as a canary.
     waiting: Vec<Vec<WaitingEndpoint>>,
+    /// A member, with an endpoint that the change adds and that has not passed a probe there.
+    unproven: Option<(Arc<str>, String)>,
 }
 
 impl Trial {
@@ -213,6 +215,13 @@ impl Trial {
                 }
             }
 
+            if let Some((member, endpoint)) = look.unproven {
+                let why = format!(
+                    "{endpoint} has not passed a health probe; start it, and apply the change again"
+                );
+                return Err(ChangeError::TakenBack((member, why)));
+            }
+
             let report = TrialStageReport {
                 stage: stage.to_string(),
                 members: watched.iter().map(|(name, _)| name.clone()).collect(),
@@ -271,6 +280,7 @@ impl Trial {
         let mut changed = BTreeSet::new();
         let mut changed_requests = 0;
         let mut waiting = Vec::new();
+        let mut unproven = None;
         let mut hits = 0;
         for ((name, before), (_, now)) in watched.iter().zip(tried) {
             let now = now.map_err(|error| taken_back(name, &error))?;
@@ -298,6 +308,9 @@ impl Trial {
 
             changed.extend(now.changed_routes);
             waiting.push(now.waiting);
+            unproven = unproven.or(now
+                .unproven_endpoint
+                .map(|endpoint| (name.clone(), endpoint)));
         }
 
         let mut busy = Vec::new();
@@ -345,6 +358,7 @@ impl Trial {
                     changed_requests,
                     busiest,
                     waiting,
+                    unproven,
                 })
             }
         }

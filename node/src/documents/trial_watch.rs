@@ -2,7 +2,7 @@
 //! change has caused from what was under way before.
 
 use super::{trial_endpoints::used_services, verdict::SERVICE_PREFIX};
-use config::{GatewayConfig, Route, ServiceName};
+use config::{Endpoint, GatewayConfig, Route, ServiceName};
 use data_plane::{
     live::{
         endpoint_watch::{EndpointWatch, WaitingEndpoint},
@@ -119,6 +119,30 @@ impl TrialWatch {
 
     pub(super) fn waiting(&self, draft: &Snapshot) -> Vec<WaitingEndpoint> {
         self.endpoints.waiting(draft)
+    }
+
+    /// Returns an endpoint that the change adds, and that gets no requests because it has yet to pass
+    /// a probe. The trial has seen nothing of it.
+    pub(super) fn unproven_endpoint(&self, draft: &Snapshot) -> Option<String> {
+        for live in self.services.iter().filter_map(|name| draft.service(name)) {
+            let name = &live.service.name;
+            let mut served = self.served.services.iter();
+            let before = served.find(|service| service.name == *name && self.used.contains(name));
+            let endpoints = live.endpoints.load();
+            for (located, upstream) in endpoints.located.iter().zip(&endpoints.upstreams) {
+                let endpoint = &located.endpoint;
+                let is_same =
+                    |other: &Endpoint| (&other.host, other.port) == (&endpoint.host, endpoint.port);
+                let is_added = live.service.endpoints.iter().any(is_same)
+                    && before.is_none_or(|before| !before.endpoints.iter().any(is_same));
+                if is_added && endpoint.weight > 0 && !endpoint.drain && upstream.load.is_unproven()
+                {
+                    return Some(format!("endpoint {} of service `{name}`", located.name()));
+                }
+            }
+        }
+
+        None
     }
 
     /// Returns, by route, how many 5xx responses may belong to requests that began before a

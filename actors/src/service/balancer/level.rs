@@ -77,6 +77,8 @@ impl RoundRobinCounter {
 #[derive(Clone, Copy, VariantArray)]
 pub(super) enum PickPreference {
     Fresh,
+    /// Accepts an untried endpoint that waits for its first passed probe, and is not unhealthy.
+    Unproven,
     Usable,
     Untried,
     Staying,
@@ -95,6 +97,8 @@ pub(super) struct PickContext<'a> {
     /// Whether the failover level that is being searched is in panic mode, in which the health of
     /// its endpoints is ignored.
     pub(super) panicking: bool,
+    /// Whether that level is in panic mode and has no working endpoint that has passed a probe.
+    pub(super) takes_unproven: bool,
 }
 
 impl Candidate {
@@ -103,6 +107,10 @@ impl Candidate {
     }
 
     fn is_usable(&self, context: &PickContext<'_>) -> bool {
+        self.is_in_rotation(context) && (!self.load.is_unproven() || context.takes_unproven)
+    }
+
+    fn is_in_rotation(&self, context: &PickContext<'_>) -> bool {
         !self.is_draining() && (context.panicking || self.load.is_eligible(context.now))
     }
 
@@ -111,6 +119,9 @@ impl Candidate {
         match preference {
             PickPreference::Fresh => self.is_usable(context) && untried(),
             PickPreference::Usable => self.is_usable(context),
+            PickPreference::Unproven => {
+                !self.is_draining() && self.load.is_eligible(context.now) && untried()
+            }
             PickPreference::Untried => !self.is_draining() && untried(),
             PickPreference::Staying => !self.is_draining(),
             PickPreference::UntriedLeaving => untried(),
@@ -197,7 +208,17 @@ impl EndpointLevel {
             .candidates
             .iter()
             .find(|candidate| candidate.hash == mix(id))?;
-        Some((found.endpoint, found.meets(PickPreference::Fresh, context)))
+
+        // An endpoint that a caller names has served it before, perhaps through another node.
+        let is_usable = found.is_in_rotation(context) && !context.tried.contains(found.endpoint);
+        Some((found.endpoint, is_usable))
+    }
+
+    /// Whether an endpoint serves that does not wait for its first passed probe.
+    pub(super) fn has_proven(&self, now: Instant) -> bool {
+        self.candidates.iter().any(|candidate| {
+            !candidate.drain && candidate.load.is_serving(now) && !candidate.load.is_unproven()
+        })
     }
 
     pub(super) fn capacity(&self, now: Instant) -> LevelCapacity {
@@ -208,7 +229,13 @@ impl EndpointLevel {
             healthy: 0,
         };
 
+        // Endpoints that wait for their first probe count only where no others serve.
+        let has_proven = self.has_proven(now);
         for candidate in &self.candidates {
+            if has_proven && candidate.load.is_unproven() {
+                continue;
+            }
+
             let weight = u64::from(candidate.weight);
             capacity.total += weight;
             if !candidate.is_draining() {

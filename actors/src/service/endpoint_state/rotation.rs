@@ -5,8 +5,8 @@
 //! same word means half-open, without any action: a limited number of requests may test the
 //! endpoint, and each of them reserves a slot in the word. The time also identifies the round of
 //! tests, so that late outcomes of an earlier round change nothing. Flags are set and cleared
-//! separately: drained by an operator, unhealthy by probes, withdrawn by the configuration, and
-//! removed from the service.
+//! separately: drained by an operator, unhealthy by probes, withdrawn by the configuration, removed
+//! from the service, and waiting for the first passed probe.
 //!
 //! All functions here calculate the next word from the current one;
 //! [`EndpointState`](super::EndpointState) stores it.
@@ -38,6 +38,7 @@ pub(super) enum RotationFlag {
     Unhealthy,
     Withdrawn,
     Retired,
+    Unproven,
 }
 
 /// The longest that an endpoint is taken out of rotation, in milliseconds. Timestamps wrap around
@@ -79,6 +80,7 @@ const PASSED: BitField = BitField { shift: 11, bits: 6 };
 const TIMES: BitField = BitField { shift: 17, bits: 7 };
 const WHY: BitField = BitField { shift: 24, bits: 4 };
 const WITHDRAWN: BitField = BitField { shift: 28, bits: 1 };
+const UNPROVEN: BitField = BitField { shift: 29, bits: 1 };
 /// The bits that hold when the endpoint's time out of rotation ends or, if it is in rotation, when
 /// it came back. In milliseconds since the epoch.
 const STAMP: BitField = BitField {
@@ -259,6 +261,7 @@ impl RotationFlag {
             Self::Unhealthy => UNHEALTHY,
             Self::Withdrawn => WITHDRAWN,
             Self::Retired => RETIRED,
+            Self::Unproven => UNPROVEN,
         }
     }
 }

@@ -68,6 +68,12 @@ impl EndpointState {
         !self.rotation().has(RotationFlag::Unhealthy)
     }
 
+    /// Whether the endpoint is new and has yet to pass a probe. Until then, it gets requests only if
+    /// no other endpoint can serve.
+    pub fn is_unproven(&self) -> bool {
+        self.rotation().has(RotationFlag::Unproven)
+    }
+
     /// Whether the endpoint was removed from its service.
     pub fn is_retired(&self) -> bool {
         self.rotation().has(RotationFlag::Retired)

@@ -168,6 +168,7 @@ impl Upstreams {
         target.proxy_protocol = service.proxy_protocol;
 
         let load = Arc::new(EndpointState::with_breaker(breaker.clone(), now));
+
         let upstream = Arc::new(Upstream::new(
             target,
             tls,

@@ -34,6 +34,7 @@ use cluster::World;
 use config::{GatewayConfig, Locality, NodeConfig, ServiceConfig};
 use fnv::FnvHasher;
 use std::{
+    collections::HashMap,
     hash::Hasher,
     sync::{Arc, atomic::AtomicU64},
     time::{Instant, SystemTime},
@@ -349,6 +350,12 @@ impl Endpoints {
         };
 
         let made: Vec<_> = located.iter().map(adopt).collect();
+        if let Some(before) = before
+            && service.health.is_some()
+        {
+            before.hold_back_added(&located, &made);
+        }
+
         let target = |(located, upstream): (&LocatedEndpoint, &Arc<Upstream>)| BalancerTarget {
             weight: located.endpoint.weight,
             id: endpoint_id(&located.name()),
@@ -373,6 +380,35 @@ impl Endpoints {
             upstreams: made,
             balancer: Arc::new(balancer),
             ids,
+        }
+    }
+
+    /// Makes the endpoints that these ones lack wait for their first passed probe. A service's first
+    /// endpoints do not wait, or whichever passes first would get the requests of all.
+    fn hold_back_added(&self, located: &[LocatedEndpoint], upstreams: &[Arc<Upstream>]) {
+        if self.upstreams.is_empty() {
+            return;
+        }
+
+        let known: HashMap<&u64, &Arc<Upstream>> = self.ids.iter().zip(&self.upstreams).collect();
+        let mut unresolved = HashMap::new();
+        for (located, upstream) in self.located.iter().zip(&self.upstreams) {
+            if located.address.is_none() {
+                unresolved.insert((&located.endpoint.host, located.endpoint.port), upstream);
+            }
+        }
+
+        for (located, upstream) in located.iter().zip(upstreams) {
+            // The first addresses of a name take its place. Other settings for its connections also
+            // give an endpoint a new upstream.
+            let before = known
+                .get(&endpoint_id(&located.name()))
+                .or_else(|| unresolved.get(&(&located.endpoint.host, located.endpoint.port)));
+            let has_to_wait = before
+                .is_none_or(|before| !Arc::ptr_eq(before, upstream) && before.load.is_unproven());
+            if has_to_wait {
+                upstream.load.await_probe();
+            }
         }
     }
 

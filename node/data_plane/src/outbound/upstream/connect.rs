@@ -166,13 +166,12 @@ impl ConnectTarget {
         }
     }
 
-    /// The same endpoint, connected to by HTTP/2 only.
-    pub(super) fn with_h2(&self) -> Self {
+    pub(super) fn with_protocol(&self, protocol: EndpointProtocol) -> Self {
         Self {
             proxy_protocol: self.proxy_protocol,
             ..Self::new(
                 &self.located(self.port),
-                EndpointProtocol::H2,
+                protocol,
                 self.name_servers.clone(),
             )
         }

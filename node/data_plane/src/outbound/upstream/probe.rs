@@ -5,12 +5,15 @@
 
 mod grpc;
 
-use super::{Upstream, connect::ConnectError};
+use super::{
+    Upstream,
+    connect::{ConnectError, ConnectTarget},
+};
 use crate::outbound::http_client::{BodyLimit, HttpClientError, HttpTarget};
 use actors::service::{ProbeError, ProbeReply, Prober};
 use bytes::Bytes;
 use cluster::{BoxFuture, World};
-use config::{HealthPolicy, ProbeKind};
+use config::{EndpointProtocol, HealthPolicy, ProbeKind};
 use http::{HeaderValue, Request, header};
 use http_body_util::Full;
 use std::sync::Arc;
@@ -57,8 +60,31 @@ async fn probe(
     world: &dyn World,
     policy: &HealthPolicy,
 ) -> Result<(), ProbeError> {
-    let other_port = policy.port.map(|port| upstream.target.with_port(port));
-    let endpoint = other_port.as_ref().unwrap_or(&upstream.target);
+    let Some(port) = policy.port else {
+        return probe_at(&upstream.target, upstream, world, policy).await;
+    };
+
+    let endpoint = upstream.target.with_port(port);
+    let outcome = probe_at(&endpoint, upstream, world, policy).await;
+
+    // The health page of a gRPC server is often served apart, by HTTP/1.1 alone.
+    let may_be_http1 = port != upstream.target.port
+        && endpoint.protocol == EndpointProtocol::H2
+        && !matches!(policy.probe, ProbeKind::Grpc { .. });
+    if may_be_http1 && matches!(outcome, Err(ProbeError::Broken(_) | ProbeError::Connect(_))) {
+        let endpoint = endpoint.with_protocol(EndpointProtocol::H1);
+        return probe_at(&endpoint, upstream, world, policy).await;
+    }
+
+    outcome
+}
+
+async fn probe_at(
+    endpoint: &ConnectTarget,
+    upstream: &Upstream,
+    world: &dyn World,
+    policy: &HealthPolicy,
+) -> Result<(), ProbeError> {
     let tls = upstream.tls();
     let connect = async |target: &HttpTarget<'_>| {
         let connection = target.connect(world, policy.timeout).await;
@@ -99,7 +125,7 @@ async fn probe(
             .check(kind)
         }
         kind @ ProbeKind::Grpc { service } => {
-            let endpoint = endpoint.with_h2();
+            let endpoint = endpoint.with_protocol(EndpointProtocol::H2);
             let target = HttpTarget::direct(&endpoint, tls.as_deref(), &endpoint.authority);
             let request = grpc::health_request(service);
             let response = target

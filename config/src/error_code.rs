@@ -147,7 +147,7 @@ error_codes! {
              `shoal explain --client-ip` shows how an address is treated.",
         UpgradeNotAllowed = "E4031":
             "The request asks for a WebSocket or another upgrade, but the route has \
-             `websocket = false` or changes bodies.",
+             `websocket = false`, changes bodies, or has a limit on the tokens of a model.",
         KeyAddressDenied = "E4032":
             "The API key may be used only from certain networks, and the caller is in none of \
              them. `shoal keys show ID` lists them.",

@@ -138,6 +138,20 @@ pub struct Route {
 pub struct RouteBuild(Arc<()>);
 
 impl Route {
+    /// Whether an enforced limit counts the tokens of a language model, which shoal reads from
+    /// responses and cannot see in the messages of a WebSocket.
+    pub fn is_limited_by_tokens(&self) -> bool {
+        let Some(cost) = &self.reported_cost else {
+            return false;
+        };
+
+        let is_of_tokens = matches!(&cost.source, CostSource::Json(fields) if fields.api.is_some());
+        is_of_tokens
+            && self.limits.iter().any(|limit| {
+                limit.mode == super::LimitMode::Enforce && cost.limits.contains(&limit.name)
+            })
+    }
+
     /// Whether this route is a copy of `other` that a new configuration reused without building it
     /// again. They may then differ only in their `index`, in the source locations of what they
     /// refer to, and in the endpoints of their services.

@@ -142,6 +142,11 @@ pub fn of_rejection(
                 ),
             )
         }
+        Rejection::UpgradeNotAllowed if route?.websocket && route?.is_limited_by_tokens() => hint(
+            "cost",
+            "a limit counts tokens, which cannot be seen in a WebSocket: give it a route without \
+             `cost.tokens`",
+        ),
         Rejection::UpgradeNotAllowed if route?.websocket => hint(
             "edits",
             "a route that changes bodies takes no upgrade: give it another route",

@@ -33,6 +33,9 @@ pub(crate) fn check_upgrade(
     match checked.head.upgrade {
         Some(Upgrade::WebSocket) if *method == Method::CONNECT => Err(Rejection::NotImplemented),
         Some(_) if !route.websocket => Err(Rejection::UpgradeNotAllowed),
+        Some(Upgrade::WebSocket) if route.is_limited_by_tokens() => {
+            Err(Rejection::UpgradeNotAllowed)
+        }
         Some(_) | None => Ok(()),
     }
 }

@@ -25,7 +25,7 @@ use crate::{
 };
 use actors::credentials::identity::{AccessDenial, Identity};
 use bytes::Bytes;
-use config::{BodyOperations, LimitMode, OTHER_OPERATIONS, OperationSelector};
+use config::{BodyOperations, LimitMode, OTHER_OPERATIONS, OperationSelector, PathSegment};
 use http::{HeaderMap, Method, header, request::Parts, uri::PathAndQuery};
 use std::sync::Arc;
 
@@ -295,6 +295,12 @@ impl Named<'_> {
             }
         }
 
+        if let Some(deployment) = self.deployment_in_path(live, checked)
+            && find(self.operations, Some(&deployment))? != Some(self.position)
+        {
+            return Err(UnclearBody::UrlDiffers.into());
+        }
+
         let Some(names) = names else { return Ok(()) };
         let method = live.route.request.method_for(&parts.method);
         let has_message_in_query = method == Method::GET
@@ -314,6 +320,29 @@ impl Named<'_> {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns the deployment that the caller has chosen in a path of Azure OpenAI, which goes by
+    /// that and ignores the body's `model`.
+    fn deployment_in_path(&self, live: &LiveRoute, checked: &CheckedRequest<'_>) -> Option<String> {
+        if &*self.field != "model" {
+            return None;
+        }
+
+        let owner = PathOwner::Caller(self.identity);
+        let sent = transform::rewritten_path(&live.route, &checked.path, owner).ok()?;
+        let deployment = deployment_of(&sent)?;
+
+        // The route's own text may name it too, in `match` or in `request.path`.
+        let asked = String::from_utf8_lossy(&unescape(&checked.path.text)).into_owned();
+        let in_request = asked
+            .split('/')
+            .filter(|segment| *segment == deployment)
+            .count();
+        let literals = live.route.matcher.path.segments.iter();
+        let in_match = literals.filter(|segment| matches!(segment, PathSegment::Literal(literal) if **literal == *deployment)).count();
+
+        (in_request > in_match).then_some(deployment)
     }
 
     fn differs_in_path(
@@ -342,6 +371,16 @@ impl Named<'_> {
             })
         })
     }
+}
+
+/// Returns `NAME` of a path with `/deployments/NAME/`.
+fn deployment_of(path: &str) -> Option<String> {
+    let path = String::from_utf8_lossy(&unescape(path)).into_owned();
+    let mut segments = path.split('/').filter(|segment| !segment.is_empty());
+    segments.find(|segment| segment.eq_ignore_ascii_case("deployments"))?;
+
+    let name = segments.next()?;
+    segments.next().is_some().then(|| name.to_string())
 }
 
 fn find(operations: &BodyOperations, value: Option<&str>) -> Result<Option<usize>, UnclearBody> {

@@ -29,8 +29,8 @@ section! {
         /// which [its issuer is asked](oauth.md#accept-opaque-tokens); it also takes the keys for
         /// `entra`, except `jwks`, `tenants` and `cloud`.
         r#type: ProviderKind = required,
-        /// Request header that contains the credential; in `authorization`, it must follow
-        /// `Bearer `. Default: `x-api-key` for `api_key`, the sender's signature header for
+        /// Request header that contains the credential; in `authorization`, a token must follow
+        /// `Bearer `, and an API key may. Default: `x-api-key` for `api_key`, the sender's signature header for
         /// `webhook`, otherwise `authorization`. Endpoints receive `x-shoal-client`, `x-shoal-key`
         /// and `x-shoal-scopes`. Unless `forward` is set, they do not receive the credential,
         /// except for a webhook's signature.
@@ -72,7 +72,7 @@ section! {
         /// For `jwt` and `entra`: URL or file of the issuer's key set (JWKS). For `oidc`: URL of
         /// the key set, overriding the one that the issuer publishes.
         jwks: SharedStr,
-        /// For `jwt`: PEM file with the public key or certificate that verifies tokens.
+        /// For `jwt`: PEM file with the public keys or the certificate that verifies tokens.
         public_key: PublicFile,
         /// For `jwt`: shared secret with which the issuer signs tokens (`HS256`), at least 32 bytes
         /// long. For `webhook`: secret with which the sender signs requests, or several secrets

@@ -399,3 +399,24 @@ async fn a_file_of_which_nothing_can_be_served_becomes_a_closed_one() {
         );
     }
 }
+
+#[tokio::test]
+async fn an_operation_is_not_opened_by_a_public_one_with_the_same_id() {
+    let document = r#"{
+        "openapi": "3.0.3",
+        "info": { "title": "shop", "version": "1" },
+        "security": [{ "key": [] }],
+        "components": { "securitySchemes": { "key": { "type": "apiKey", "in": "header", "name": "x-key" } } },
+        "paths": {
+            "/articles": { "get": { "operationId": "list", "security": [] } },
+            "/users": { "get": { "operationId": "list" } }
+        }
+    }"#;
+
+    let text = convert(&[("api.json", document)], &[]).await.text;
+    let opened: Vec<&str> = text
+        .lines()
+        .filter(|line| line.contains("\"none\""))
+        .collect();
+    assert_eq!(opened, [r#""GET /articles" = { auth = "none" }"#], "{text}");
+}

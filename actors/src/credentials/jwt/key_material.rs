@@ -26,6 +26,7 @@ pub enum KeyFault {
     },
     NoVerifying,
     SharedSecret,
+    Private,
     /// This member of the JWK is missing, or is not a base64 number of the right size.
     Unreadable(&'static str),
     /// The key set already has this many keys, which is the limit.
@@ -164,6 +165,9 @@ impl fmt::Display for KeyFault {
             Self::SharedSecret => f.write_str(
                 "it is a shared secret; give that as `secret`, with secret_encoding = \"base64\"",
             ),
+            Self::Private => {
+                f.write_str("it is a private key; `openssl pkey -pubout` prints its public key")
+            }
             Self::Unreadable(member) => write!(f, "its `{member}` is missing or cannot be read"),
             Self::TooMany(max) => write!(f, "only the first {max} keys of a set are"),
         }

@@ -32,6 +32,8 @@ pub struct VerifyingKey {
     key: DecodingKey,
 }
 
+const NOT_PEM: &str = "it is not a PEM public key";
+
 impl KeySet {
     /// Parses a JWKS (RFC 7517, section 5), skipping unusable keys. Fails if no key is usable,
     /// unless a key was skipped for its size.
@@ -77,12 +79,48 @@ impl KeySet {
         Ok(set)
     }
 
-    /// Reads a public key or a certificate in PEM.
+    /// Reads public keys or a certificate in PEM. Of a chain of certificates, only the first counts.
     pub fn from_pem(pem: &[u8]) -> Result<Self, String> {
+        let text = String::from_utf8_lossy(pem);
+        let mut set = Self::default();
+        for (index, block) in text.split("-----BEGIN ").skip(1).take(KEYS_MAX).enumerate() {
+            let label = block.split('-').next().unwrap_or_default();
+            let pem = format!("-----BEGIN {block}");
+            if label.ends_with("PRIVATE KEY") {
+                set.unused.push(UnusedKey {
+                    id: None,
+                    why: KeyFault::Private,
+                });
+            } else if index == 0 {
+                set.add(Self::from_pem_block(pem.as_bytes())?);
+            } else if label.ends_with("PUBLIC KEY") {
+                // The first key stays in use if a later one is damaged.
+                set.add(Self::from_pem_block(pem.as_bytes()).unwrap_or_default());
+            }
+        }
+
+        if set.keys.is_empty() && set.unused.is_empty() {
+            let form = if pem.contains(&0) {
+                ", and seems to be DER, PKCS #12 or UTF-16"
+            } else {
+                ""
+            };
+            return Err(format!("{NOT_PEM}{form}"));
+        }
+
+        Ok(set)
+    }
+
+    fn add(&mut self, other: Self) {
+        self.keys.extend(other.keys);
+        self.unused.extend(other.unused);
+    }
+
+    fn from_pem_block(pem: &[u8]) -> Result<Self, String> {
         let key = DecodingKey::from_rsa_pem(pem)
             .or_else(|_| DecodingKey::from_ec_pem(pem))
             .or_else(|_| DecodingKey::from_ed_pem(pem));
-        let key = key.map_err(|_| "it is not a PEM public key")?;
+        let key = key.map_err(|_| NOT_PEM)?;
         Ok(match key_material::check_der(&key) {
             Ok(()) => Self::of_one(key),
             Err(why) => Self {
@@ -140,13 +178,14 @@ impl KeySet {
     }
 
     /// Finds a key that was rejected as unusable and may have signed the token. Keys are matched by
-    /// key id. If the token or the key has no id, a key matches if it was rejected for its size.
+    /// key id. If the token or the key has no id, a key matches if it was rejected for its size
+    /// or as private.
     pub fn unused_key(&self, id: Option<&str>) -> Option<&UnusedKey> {
         self.unused
             .iter()
             .find(|key| match (key.id.as_deref(), id) {
                 (Some(known), Some(id)) => known == id,
-                _ => matches!(key.why, KeyFault::Size(_)),
+                _ => matches!(key.why, KeyFault::Size(_) | KeyFault::Private),
             })
     }
 

@@ -184,6 +184,8 @@ impl Conversion<'_> {
                 .collect(),
         );
 
+        self.api_management_operations();
+
         let members = operations
             .iter()
             .flat_map(|it| it.operation.members())
@@ -222,6 +224,29 @@ impl Conversion<'_> {
         );
 
         self.lines.join("\n") + "\n"
+    }
+
+    /// Names the operations in an export of Azure API Management that OpenAPI cannot express.
+    fn api_management_operations(&mut self) {
+        let paths = self.root.get("paths");
+        let wildcards = paths
+            .members()
+            .map(|(path, _)| path)
+            .filter(|path| path.ends_with("/*"));
+        self.left_out(
+            "wildcard operations, so their requests get 404; give them a route to a service without \
+             `openapi`",
+            wildcards.map(String::from).collect(),
+        );
+
+        let by_query = self.root.get("x-ms-paths");
+        self.left_out(
+            "the operations of `x-ms-paths`; move them to `paths`, without the query",
+            by_query
+                .members()
+                .map(|(path, _)| path.to_string())
+                .collect(),
+        );
     }
 
     /// Adds a TOML comment. Control characters become spaces, so that strings from the OpenAPI
@@ -280,6 +305,13 @@ impl Conversion<'_> {
                 self.lines
                     .push(format!("endpoints = [{}]", quoted(ENDPOINT)));
             }
+            Some(origin) if origin.ends_with(".azure-api.net") => {
+                self.comment(&format!(
+                    "change: {origin} is API Management itself, so name the API's backend here"
+                ));
+                self.lines
+                    .push(format!("endpoints = [{}]", quoted(ENDPOINT)));
+            }
             Some(origin) => self.lines.extend([
                 format!("endpoints = [{}]", quoted(&origin)),
                 "host      = \"endpoint\"".to_string(),
@@ -322,6 +354,10 @@ impl Conversion<'_> {
                 .get("securitySchemes")
                 .get(scheme);
             self.provider(written.resolved().unwrap_or(written));
+            self.comment(
+                "change: shoal checks this credential and removes it; add `forward = true` if the \
+                 service checks it too",
+            );
             self.lines.push(String::new());
             names.insert(scheme, name);
         }
@@ -458,6 +494,24 @@ impl Conversion<'_> {
             format!("auth    = {usual}"),
         ]);
 
+        // A name that is also the `operationId` of another operation would apply to both.
+        let renamed: BTreeSet<&str> = all
+            .iter()
+            .filter_map(|(operation, _)| {
+                operation
+                    .written_id
+                    .as_deref()
+                    .filter(|id| **id != *operation.name)
+            })
+            .collect();
+        let key_of = |operation: &ApiOperation| {
+            if renamed.contains(&*operation.name) {
+                format!("{} {}", operation.method, operation.path.text)
+            } else {
+                operation.name.to_string()
+            }
+        };
+
         let mut settings = Vec::new();
         for (operation, access) in &all {
             let auth = (access.auth != usual).then(|| format!("auth = {}", access.auth));
@@ -471,10 +525,10 @@ impl Conversion<'_> {
                 )
                 .collect();
 
-            settings.extend(
-                (!keys.is_empty())
-                    .then(|| format!("{} = {{ {} }}", quoted(&operation.name), keys.join(", "))),
-            );
+            settings
+                .extend((!keys.is_empty()).then(|| {
+                    format!("{} = {{ {} }}", quoted(&key_of(operation)), keys.join(", "))
+                }));
         }
 
         self.lines.extend(if settings.is_empty() {

@@ -114,9 +114,12 @@ impl PasswordFile {
         let mut users = BTreeMap::new();
         let mut warnings = Vec::new();
         let mut weak = Vec::new();
-        let text = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content);
-        for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-            let line = line.trim_ascii();
+        for (number, line) in (1..).zip(content.split(|byte| *byte == b'\n')) {
+            // Files that were joined have a byte order mark in any line.
+            let line = line
+                .strip_prefix(b"\xef\xbb\xbf")
+                .unwrap_or(line)
+                .trim_ascii();
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }

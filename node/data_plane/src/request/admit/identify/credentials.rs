@@ -73,7 +73,12 @@ impl<'a> ShownRequest<'a> {
     ) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         match self.single_header(provider) {
             Ok(value) if provider.provider.header == header::AUTHORIZATION => {
-                strip_bearer(value).map(Cow::Borrowed).ok_or(UNKNOWN_KEY)
+                // Kong and OpenAPI take the whole value. One with a space has another scheme.
+                let bare = (!value.contains(&b' ')).then_some(value);
+                strip_bearer(value)
+                    .or(bare)
+                    .map(Cow::Borrowed)
+                    .ok_or(UNKNOWN_KEY)
             }
             Ok(value) => Ok(Cow::Borrowed(value)),
             Err(IdentityRefusal::NoCredential) => self.outside_header(provider),
@@ -469,6 +474,10 @@ pub(crate) fn remove_credentials(
         accepting.header == name && if is_service { !needs_all } else { forwards }
     };
 
+    let is_key = |value: &HeaderValue| {
+        api_keys::contains_api_key(value.as_bytes()) || keys.contains_imported_key(value.as_bytes())
+    };
+
     for provider in live
         .providers
         .iter()
@@ -489,10 +498,10 @@ pub(crate) fn remove_credentials(
         }
 
         if *name != header::AUTHORIZATION
-            || headers
-                .get_all(name)
-                .iter()
-                .any(|value| is_for(provider, value.as_bytes()))
+            || headers.get_all(name).iter().any(|value| {
+                is_for(provider, value.as_bytes())
+                    || matches!(provider.method, AuthMethod::ApiKey) && is_key(value)
+            })
         {
             for name in provider.headers() {
                 headers.remove(name);
@@ -506,10 +515,6 @@ pub(crate) fn remove_credentials(
 
     // An API key for another route must not reach this endpoint. Other values of that header may be
     // the endpoint's own.
-    let is_key = |value: &HeaderValue| {
-        api_keys::contains_api_key(value.as_bytes()) || keys.contains_imported_key(value.as_bytes())
-    };
-
     let forwards_key_in = |name| {
         let mut accepting = live
             .providers

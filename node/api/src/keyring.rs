@@ -19,6 +19,9 @@ pub struct RotationRequest {
     pub drop_credentials: Option<u64>,
     /// Whether to end the keys that sign the cluster's own tokens, and with them these tokens.
     pub end_tokens: bool,
+    /// Whether to remove an old `hash` key although messages that it may have signed are in a broker.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub drop_callers: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

@@ -1,10 +1,13 @@
 //! Admin API handlers that rotate a secret of the cluster, and that lock a node out.
 
 use super::{AdminError, AdminRequest, AdminResult, Reply};
+use crate::node::Node;
+
 use api::keyring::{LockOutReport, LockOutRequest, RotationReport, RotationRequest};
 use cluster::{keyring::KeyPurpose, peers::is_name};
-use config::is_dns_label;
+use config::{GatewayConfig, is_dns_label};
 use data_plane::records::audit::AuditChanges;
+use std::time::Duration;
 
 impl AdminRequest<'_> {
     pub(super) fn rotate_secret(self) -> AdminResult<RotationReport> {
@@ -32,9 +35,15 @@ impl AdminRequest<'_> {
             AuditChanges::one("confirm", false, request.confirm).with("secret", purpose.as_str());
         let reply = Reply::after(async move |waiting| {
             let gateway = waiting.node().snapshot.load().gateway.clone();
+            let signed_queue = if purpose == KeyPurpose::Hash && request.confirm {
+                queue_with_signed_messages(waiting.node(), &gateway).await
+            } else {
+                None
+            };
+
             Ok(Reply::json(
                 &member
-                    .rotate(purpose, &request, &author, &gateway)
+                    .rotate(purpose, &request, &author, &gateway, signed_queue)
                     .await
                     .map_err(AdminError::Keyring)?,
             ))
@@ -70,6 +79,33 @@ impl AdminRequest<'_> {
         })
         .audited(changes))
     }
+}
+
+/// Returns a queue in a broker that signs with the cluster's key, and is not known to be empty.
+async fn queue_with_signed_messages(node: &Node, gateway: &GatewayConfig) -> Option<String> {
+    /// A node asks its broker for the number of messages once a second.
+    const RECOUNTED_WITHIN: Duration = Duration::from_secs(2);
+
+    let signing: Vec<&str> = gateway
+        .queues
+        .iter()
+        .map(|queue| &queue.config)
+        .filter(|queue| queue.store.is_broker() && queue.secrets.is_empty())
+        .map(|queue| &*queue.name)
+        .collect();
+    if signing.is_empty() {
+        return None;
+    }
+
+    tokio::time::sleep(RECOUNTED_WITHIN).await;
+    for report in super::queues::reports(node) {
+        let is_empty = report.waiting == Some(0) && report.dead.unwrap_or(0) == 0;
+        if report.is_in_broker && !is_empty && signing.contains(&&*report.queue) {
+            return Some(report.queue);
+        }
+    }
+
+    None
 }
 
 fn invalid(detail: &str) -> AdminError {

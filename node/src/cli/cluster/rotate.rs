@@ -35,6 +35,10 @@ pub(in crate::cli) struct Args {
     /// tokens.
     #[arg(long)]
     end_tokens: bool,
+    /// Remove the old `hash` key although messages are still in a broker. Those that it has signed
+    /// are delivered without their caller.
+    #[arg(long)]
+    drop_callers: bool,
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
@@ -51,6 +55,7 @@ pub(super) fn rotate(
         accept_missing,
         drop_credentials,
         end_tokens,
+        drop_callers,
         ..
     } = *args;
 
@@ -62,7 +67,8 @@ pub(super) fn rotate(
             new,
             accept_missing,
             drop_credentials,
-            end_tokens
+            end_tokens,
+            drop_callers
         })
     };
 

@@ -20,6 +20,8 @@ struct Rotation<'a> {
     purpose: KeyPurpose,
     request: &'a RotationRequest,
     author: &'a Arc<str>,
+    /// A queue in a broker with messages that the `hash` key may have signed.
+    signed_queue: Option<String>,
     survey: Survey,
     steps: Vec<String>,
 }
@@ -31,6 +33,7 @@ impl ClusterNode {
         request: &RotationRequest,
         author: &Arc<str>,
         gateway: &GatewayConfig,
+        signed_queue: Option<String>,
     ) -> Result<RotationReport, KeyringRefusal> {
         let survey = self.survey(&Question::default(), "").await?;
         self.require_membership()?;
@@ -40,6 +43,7 @@ impl ClusterNode {
             purpose,
             request,
             author,
+            signed_queue,
             survey,
             steps: Vec::new(),
         };
@@ -186,6 +190,17 @@ impl Rotation<'_> {
 
     async fn remove_old_keys(&mut self) -> Result<(), KeyringRefusal> {
         let purpose = self.purpose;
+        if let Some(queue) = &self.signed_queue
+            && purpose == KeyPurpose::Hash
+            && !self.request.drop_callers
+        {
+            return Err(KeyringRefusal::Unfit(format!(
+                "queue `{queue}` may have messages that the old key has signed; wait until it and \
+                 its dead letters are empty, or add --drop-callers to deliver them without their \
+                 caller"
+            )));
+        }
+
         for id in self.old_keys() {
             if purpose != KeyPurpose::Pepper || self.release_pepper(id).await? {
                 self.step(format!("removed {purpose} key {id}"), |keyring| {

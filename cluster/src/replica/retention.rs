@@ -23,12 +23,15 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * HOUR);
 /// How long the content of a record is kept after its end.
 pub const ENDED_SHOWN_FOR: Duration = DAY.saturating_mul(30);
 
-/// How long a tombstone is kept. So is an expired key whose terms were changed, because its earlier
-/// terms may still be valid.
+/// How long a tombstone is kept. So is an expired key, which an operator may renew.
 pub const ENDED_KEPT_FOR: Duration = DAY.saturating_mul(400);
 
-/// How long a key is kept after the expiry that it was created with.
-const EXPIRED_KEPT_FOR: Duration = DAY.saturating_mul(7);
+/// How long an expired key is kept while the replica is filling. Not if its terms were changed,
+/// because its earlier terms may still be valid.
+const EXPIRED_KEPT_IF_FILLING: Duration = DAY.saturating_mul(7);
+
+/// The fraction of the capacity from which the replica counts as filling.
+const FILLING_FROM: f64 = 0.5;
 
 const RETIRES: &[u8] = br#""retires":"#;
 
@@ -51,6 +54,8 @@ pub struct OldRevocation {
 pub(super) struct Retention {
     /// The time that was believed at the last removal.
     removed_until: Option<SystemTime>,
+    /// Whether the replica was filling then.
+    is_filling: bool,
     /// The newest revocation whose time was over then.
     kept: Option<OldRevocation>,
     /// The revocation whose time is over first, with that time.
@@ -99,7 +104,7 @@ impl Retention {
     pub(super) fn is_removed(&self, record: &Record, wall: SystemTime) -> bool {
         let is_over = self
             .removed_until
-            .zip(over_at(record))
+            .zip(over_at(record, self.is_filling))
             .is_some_and(|(now, over)| over <= now.min(wall));
         is_over && revocation(record).is_none_or(|(_, revocation)| Some(revocation) < self.kept)
     }
@@ -114,7 +119,20 @@ impl Replica {
         wall: SystemTime,
         is_clock_steady: bool,
     ) -> (Vec<(RecordId, Option<Bytes>)>, Vec<LostEdit>) {
-        let mut retention = Retention::default();
+        self.remove_expired_at_fill(self.fill(), wall, is_clock_steady)
+    }
+
+    pub(super) fn remove_expired_at_fill(
+        &mut self,
+        fill: f64,
+        wall: SystemTime,
+        is_clock_steady: bool,
+    ) -> (Vec<(RecordId, Option<Bytes>)>, Vec<LostEdit>) {
+        let is_filling = fill >= FILLING_FROM;
+        let mut retention = Retention {
+            is_filling,
+            ..Retention::default()
+        };
         let mut witnessed = UNIX_EPOCH;
         let mut candidates = Vec::new();
         for record in self.iter() {
@@ -123,7 +141,9 @@ impl Replica {
                 witnessed = witnessed.max(believed_at + DAY);
             }
 
-            match is_hidden(&record, wall) || over_at(&record).is_some_and(|over| over <= wall) {
+            match is_hidden(&record, wall)
+                || over_at(&record, is_filling).is_some_and(|over| over <= wall)
+            {
                 true => candidates.push(record),
                 false => retention.note(&record),
             }
@@ -243,14 +263,19 @@ fn is_hidden(record: &Record, now: SystemTime) -> bool {
 }
 
 /// Returns from when on the record may be removed.
-fn over_at(record: &Record) -> Option<SystemTime> {
+fn over_at(record: &Record, is_filling: bool) -> Option<SystemTime> {
+    let expired_kept_for = if is_filling {
+        EXPIRED_KEPT_IF_FILLING
+    } else {
+        ENDED_KEPT_FOR
+    };
     match (record.kind.lasts(), revocation(record)) {
         (Some(lasts), _) => Some(record.stamp().wall_time() + lasts),
         (None, Some((over, _))) => Some(over),
         (None, None) if record.kind == RecordKind::API_KEY => record
             .expires()?
             .max(record.stamp().wall_time())
-            .checked_add(EXPIRED_KEPT_FOR),
+            .checked_add(expired_kept_for),
         (None, None) => None,
     }
 }

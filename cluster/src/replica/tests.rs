@@ -577,7 +577,10 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
         (461, [false, false, false, true, true]),
     ] {
         assert!(matches!(
-            a.replica.remove_expired(wall(day * DAY), true).0.len(),
+            a.replica
+                .remove_expired_at_fill(0.5, wall(day * DAY), true)
+                .0
+                .len(),
             0..=2
         ));
         assert_eq!(held(&a), expected, "day {day}");
@@ -590,7 +593,7 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
             "day {day}, after an exchange with a node that still has them"
         );
 
-        b.replica.remove_expired(wall(day * DAY), true);
+        b.replica.remove_expired_at_fill(0.5, wall(day * DAY), true);
         assert_eq!(a.replica.root(), b.replica.root(), "day {day}");
     }
 
@@ -600,6 +603,23 @@ fn keys_that_expired_long_ago_are_removed_on_all_nodes() {
             .expect("it is old, and no mistake")
             .changed
     );
+}
+
+#[test]
+fn an_expired_key_can_be_renewed_for_400_days_while_there_is_room() {
+    const DAY: u64 = 24 * HOUR;
+
+    let mut a = Node::new("a");
+    let terms = format!(r#"{{"expires":{}}}"#, (1_700_000_000 + DAY) * 1_000);
+    a.edit(
+        edit(1, &[(1, "proof"), (API_KEY_TERMS_GROUP, &terms)], false),
+        0,
+    );
+
+    for (day, is_held) in [(9, true), (400, true), (402, false)] {
+        a.replica.remove_expired(wall(day * DAY), true);
+        assert_eq!(a.replica.get(id(1)).is_some(), is_held, "day {day}");
+    }
 }
 
 #[test]

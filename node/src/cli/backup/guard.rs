@@ -34,6 +34,9 @@ impl BackupJob<'_> {
             return Ok(true);
         }
         let Some(directory) = directory else {
+            if self.replaces_unrelated_backup(state) {
+                return Ok(true);
+            }
             return self.compare_with(self.to, Author::ThisNode, state);
         };
 
@@ -78,6 +81,19 @@ impl BackupJob<'_> {
             .newest_first(self.own_name())
             .find(|file| file.made <= self.context.world.wall_time());
         Ok(own.map(|file| &file.path) == newest.map(|file| &file.path))
+    }
+
+    /// Whether the target file is the backup of another node that this one has nothing to do with. A
+    /// node without clients may be that node under a new name, after it has lost its state.
+    fn replaces_unrelated_backup(&self, state: &Backup) -> bool {
+        let node = &self.here.node;
+        let Ok(Some(label)) = BackupLabel::of_file(&*self.context.world.disk(), self.to) else {
+            return false;
+        };
+
+        let is_of_own_cluster = label.cluster.is_some()
+            && label.cluster.as_ref() == node.cluster.as_ref().map(|cluster| &cluster.name);
+        label.node != node.name && !is_of_own_cluster && state.has_clients()
     }
 
     /// Compares with the first of these files that says something about the state, and returns it.

@@ -339,7 +339,7 @@ impl RequestReport {
 
         let outcome = self.outcome(attempts, status);
         self.count_outcome(ended, status, outcome);
-        self.count_usage(ended, outcome, bytes_in, latency);
+        self.count_usage(ended, (status, outcome), bytes_in, latency);
         self.log(ended, (status, outcome), bytes_in);
         if self.tracing.is_some() {
             self.export_spans(ended, (status, outcome), bytes_in);
@@ -380,7 +380,7 @@ impl RequestReport {
     fn count_usage(
         &self,
         ended: &EndedRequest<'_>,
-        outcome: Outcome,
+        (status, outcome): (StatusCode, Outcome),
         bytes_in: u64,
         latency: Duration,
     ) {
@@ -391,7 +391,9 @@ impl RequestReport {
 
         let outcome = match self.rejected_with {
             Some(own) if own.is_client_error() => UsageOutcome::Refused,
-            _ if outcome == Outcome::Failed => UsageOutcome::Failed,
+            // Callers are billed by this, so a maintenance page counts although nothing is broken.
+            Some(own) if own.is_server_error() => UsageOutcome::Failed,
+            _ if outcome == Outcome::Failed || status.is_server_error() => UsageOutcome::Failed,
             _ => UsageOutcome::Served,
         };
 

@@ -37,9 +37,9 @@ const PLAYED: Duration = Duration::from_secs(12);
 
 const SHORT_LIVED: usize = 60;
 
-/// The keys of three periods, and as much again for all else. Three years bring more than three
-/// times as many.
-const RECORDS_MAX: usize = 6 * SHORT_LIVED;
+/// The keys of eight periods, because expired ones are kept for 400 days, and those of three more
+/// for all else. Three years bring eighteen periods.
+const RECORDS_MAX: usize = 11 * SHORT_LIVED;
 
 const IMPORTED: &str = "a key of another gateway";
 const IMPORTED_SHA256: &str = "d2c8253a8a3ef380bcef285ed63188c9e24db2e9054f84dc1908e1b2cc6414bf";

@@ -3,9 +3,10 @@
 //! Only routes with the same host and the same shape of path can be equally specific, so routes are
 //! compared only within such groups.
 
+mod routes_by_regex;
 mod routes_by_value;
 
-use self::routes_by_value::RoutesByValue;
+use self::{routes_by_regex::RoutesByRegex, routes_by_value::RoutesByValue};
 use super::{Definitions, matcher::literal_path};
 use crate::{
     HostPattern, ListenerConfig, PathSegment, RouteId, RouteMatcher, ValueMatch,
@@ -60,18 +61,18 @@ pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> V
             .filter(|index| names(*index, Method::HEAD))
             .collect();
 
-        let mut earlier = RoutesByValue::default();
+        let mut by_value = RoutesByValue::default();
+        let mut by_regex = RoutesByRegex::default();
         for index in &group {
             let draft = drafts[*index];
-            compare(
-                draft,
-                earlier
-                    .not_excluded_by(&draft.matcher)
-                    .map(|other| drafts[group[other]]),
-                r,
-            );
+            let rivals = match by_regex.rivals_of(&draft.matcher) {
+                Some(rivals) => Box::new(rivals.into_iter()),
+                None => by_value.not_excluded_by(&draft.matcher),
+            };
+            compare(draft, rivals.map(|other| drafts[group[other]]), r);
 
-            earlier.add(&draft.matcher);
+            by_value.add(&draft.matcher);
+            by_regex.add(&draft.matcher);
             takes_head[*index] = takes_head[*index]
                 && with_head
                     .iter()

@@ -140,7 +140,9 @@ capabilities:
 {{- /* With Cluster, which is the default of Kubernetes, a pod sees the address of a machine instead of the caller's. A NodePort keeps that
 default: with Local, machines without a pod would not answer. */}}
 {{- define "shoal.trafficPolicy" -}}
+{{- if ne (include "shoal.serviceType" .) "ClusterIP" -}}
 {{ .Values.service.externalTrafficPolicy | default (ternary "Local" "" (eq (include "shoal.serviceType" .) "LoadBalancer")) }}
+{{- end }}
 {{- end }}
 
 {{- /* Not empty if many callers reach a pod from one address: that of a machine, or of an ingress controller that is not trusted. */}}

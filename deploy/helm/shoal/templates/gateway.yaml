@@ -101,7 +101,11 @@ spec:
             {{- include "shoal.confined" . | nindent 12 }}
           volumeMounts:
             {{- include "shoal.mounts" . | nindent 12 }}
+            {{- $paths := list }}
+            {{- range .Values.extraVolumeMounts }}{{ $paths = append $paths (clean .mountPath) }}{{ end }}
+            {{- if not (has "/var/tmp" $paths) }}
             - {name: shoal-uploads, mountPath: /var/tmp}
+            {{- end }}
         {{- if (.Values.backup).claim }}
         {{- $flags := list "backup" "--to=/var/backups/shoal" (printf "--every=%s" .Values.backup.every) (printf "--keep=%d" (int .Values.backup.keep)) }}
         {{- if not $stateful }}{{ $flags = append $flags "--any-node" }}{{ end }}

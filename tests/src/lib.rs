@@ -57,6 +57,6 @@ pub mod websocket;
 
 pub use caller::{Answer, Caller, ask, get, request};
 pub use dns::NameServer;
-pub use gateway::{Gateway, in_front_of, listener};
+pub use gateway::{Gateway, in_front_of, listener, read_with};
 pub use memory::world;
 pub use origin::{Exchange, Origin, Recorded};

@@ -28,6 +28,7 @@ mod journeys {
     mod browsers;
     mod by_caller;
     mod cache;
+    mod checked_values;
     mod ciphers;
     mod client_certificates;
     mod cluster;

@@ -33,6 +33,13 @@ pub struct FileDirectory {
     pub headers: Vec<(http::HeaderName, http::HeaderValue)>,
 }
 
+impl FileDirectory {
+    /// Whether one of the two directories is, or lies within, the other.
+    pub fn is_nested_with(&self, other: &Self) -> bool {
+        self.directory.starts_with(&other.directory) || other.directory.starts_with(&self.directory)
+    }
+}
+
 fn header_map<S: Serializer>(
     headers: &[(http::HeaderName, http::HeaderValue)],
     serializer: S,

@@ -5,7 +5,7 @@
 //! processor's service is listed by the processor's own route, and a queue's by the route that
 //! fills it and by the route of its deliveries.
 
-use crate::{FileDirectory, Route, RouteAction, ServiceConfig, ServiceName};
+use crate::{Route, RouteAction, ServiceConfig, ServiceName};
 use std::sync::Arc;
 
 /// How a route reaches a service.
@@ -170,14 +170,10 @@ impl Route {
             })
         };
 
-        let is_nested = |(a, b): (&Arc<FileDirectory>, &Arc<FileDirectory>)| {
-            a.directory.starts_with(&b.directory) || b.directory.starts_with(&a.directory)
-        };
-
         self.files
             .as_ref()
             .zip(other.files.as_ref())
-            .is_some_and(is_nested)
+            .is_some_and(|(own, other)| own.is_nested_with(other))
             || self
                 .destinations()
                 .into_iter()

@@ -82,6 +82,10 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
         "secret.html",
         "secret.html.gz",
         "staff/index.html",
+        "short.html",
+        "short.html.gz",
+        "board/index.html",
+        "app/index.html",
     ] {
         write(folder.path(), name, name);
     }
@@ -90,9 +94,10 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
         "files = {{ folder = {:?}, endings = ['.html'], precompressed = true }}\n",
         folder.path()
     );
-    let guarded = ["/secret.html", "/staff/index.html"]
+    let guarded = ["/secret.html", "/staff/index.html", "/short", "/board/"]
         .map(|path| route(path, &format!("{files}allow = ['10.0.0.0/8']")));
-    let (node, _cluster) = node(&(guarded.concat() + &route("/**", &files))).await;
+    let without_files = route("/app/", "respond.body = ''\nallow = ['10.0.0.0/8']");
+    let (node, _cluster) = node(&(guarded.concat() + &without_files + &route("/**", &files))).await;
 
     for (path, status) in [
         ("/about", 200),
@@ -100,6 +105,12 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
         ("/secret", 404),
         ("/secret.html.gz", 404),
         ("/staff/", 404),
+        ("/short", 403),
+        ("/short.html", 404),
+        ("/short.html.gz", 404),
+        ("/board/index.html", 404),
+        ("/board/index", 404),
+        ("/app/index.html", 200),
     ] {
         assert_eq!(get(node.main(), path).await.status, status, "{path}");
     }

@@ -31,7 +31,7 @@ use crate::{
 };
 use bytes::Bytes;
 use config::unix_time;
-use config::{PathRewrite, PathTemplatePart};
+use config::{PathRewrite, PathTemplatePart, Route};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use std::{
     ops::Range,
@@ -216,8 +216,8 @@ async fn find(search: FileSearch, context: &RequestContext) -> Result<Found, Fil
 }
 
 /// Whether the caller may have the file by each path that names it. For example, `/admin` may serve
-/// `admin.html`, which must not bypass a stricter route for `/admin.html`. `suffix` is what the
-/// file's name adds to the request path, here `.html`.
+/// `admin.html`, and neither of the two paths may bypass a stricter route for the other. `suffix`
+/// is what the file's name adds to the request path, here `.html`.
 fn is_allowed_by_all_paths(
     suffix: &str,
     admitted: &AdmittedRequest<'_>,
@@ -232,11 +232,41 @@ fn is_allowed_by_all_paths(
         &*context.connection.settings.listener,
     );
 
-    let paths = as_served::paths_of_file(route, checked.path.match_text(), suffix);
-    paths.iter().all(|path| {
-        as_served::may_serve(route, path, checked, routes, sent_headers)
-            && conditions::hold_for_path(admitted, path, parts, context)
+    let stricter_owner =
+        |path: &str| as_served::stricter_owner(route, path, checked, routes, sent_headers);
+
+    let asked_path = checked.path.match_text();
+    let paths = as_served::paths_of_file(route, asked_path, suffix);
+    let is_allowed = |path: &String| {
+        stricter_owner(path).is_none() && conditions::hold_for_path(admitted, path, parts, context)
+    };
+    if !paths.iter().all(is_allowed) {
+        return false;
+    }
+
+    // A shorter path counts only if its route would serve this very file for it: `/` may well be a
+    // protected application beside an open `/index.html`.
+    let full_path = paths.first().map_or(asked_path, String::as_str);
+    as_served::shorter_paths_of_file(full_path).all(|shorter| {
+        let added = &full_path[shorter.len()..];
+        let is_guarded_elsewhere =
+            stricter_owner(shorter).is_some_and(|owner| finds_by_adding(owner, added, route));
+        let is_guarded_here = !route.conditions().is_empty()
+            && finds_by_adding(route, added, route)
+            && !conditions::hold_for_path(admitted, shorter, parts, context);
+        !is_guarded_elsewhere && !is_guarded_here
     })
+}
+
+/// Whether `owner` finds a file among those of `route` by adding `added` to a request's path.
+fn finds_by_adding(owner: &Route, added: &str, route: &Route) -> bool {
+    let (Some(files), Some(own)) = (&owner.files, &route.files) else {
+        return false;
+    };
+
+    let is_ending = files.endings.iter().any(|ending| **ending == *added);
+    let is_index = files.index.as_deref() == Some(added.trim_start_matches('/'));
+    (is_ending || is_index) && files.is_nested_with(own)
 }
 
 fn file_response(

@@ -144,25 +144,40 @@ pub(in crate::request) fn paths_of_file(route: &Route, path: &str, added: &str) 
     paths
 }
 
-/// Whether `route` may serve the content of `path`: no other route matches that path, or `route` is
-/// protected at least as strictly.
-pub(in crate::request) fn may_serve(
+/// Returns the shorter paths to which a route may add an ending or the name of its index file, and
+/// so arrive at `full_path`. For `/a/index.html` these are `/a/index`, `/a/` and `/a`.
+pub(in crate::request) fn shorter_paths_of_file(full_path: &str) -> impl Iterator<Item = &str> {
+    let name_start = full_path.rfind('/').map_or(0, |slash| slash + 1);
+    let (directory, name) = full_path.split_at(name_start);
+
+    // A file's name has at most 255 bytes, which bounds the number of dots.
+    let without_endings = name
+        .match_indices('.')
+        .map(move |(dot, _)| &full_path[..name_start + dot]);
+    let without_slash = directory.strip_suffix('/').filter(|path| !path.is_empty());
+    without_endings.chain([directory]).chain(without_slash)
+}
+
+/// Returns the route that matches `path`, if that is another than `route` and has an access check
+/// which `route` lacks.
+pub(in crate::request) fn stricter_owner<'t>(
     route: &Route,
     path: &str,
     checked: &CheckedRequest<'_>,
-    (table, listener): (&RoutingTable, &ListenerConfig),
+    (table, listener): (&'t RoutingTable, &ListenerConfig),
     headers: &HeaderMap,
-) -> bool {
+) -> Option<&'t Route> {
     let asked = RoutingRequest {
         path,
         ..checked.routing_request(table, listener, &Method::GET, headers)
     };
-    table.find(&asked, &mut ()).is_none_or(|owner| {
-        owner.id == *route.id_without_operation()
-            || route
-                .protection()
-                .is_at_least_as_strict_as(owner.protection())
-    })
+    let owner = table.find(&asked, &mut ())?;
+
+    let may_serve = owner.id == *route.id_without_operation()
+        || route
+            .protection()
+            .is_at_least_as_strict_as(owner.protection());
+    if may_serve { None } else { Some(owner) }
 }
 
 /// Tells which query parameters name the same field of a gRPC call, as `user_id` and `userId` do.

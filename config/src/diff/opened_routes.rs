@@ -11,6 +11,7 @@
 mod judge;
 mod moved_operations;
 mod moved_requests;
+mod rewritten_requests;
 
 use crate::{
     BodyOperations, ClientAuth, GatewayConfig, LimitMode, ListenerName, Route, RoutingRequest,
@@ -20,6 +21,7 @@ use http::{HeaderMap, Method};
 use judge::{Judge, Loss};
 use moved_operations::moved_operations;
 use moved_requests::moved_requests;
+use rewritten_requests::rewritten_requests;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     iter::zip,
@@ -67,8 +69,9 @@ fn all_losses(judge: Judge<'_>) -> Vec<Arc<str>> {
     let mut losses = losses_of_routes(judge);
     losses.extend(losses_of_sample_requests(judge));
 
-    let (Ok(request_moves), Ok(operation_moves)) = (moved_requests(judge), moved_operations(judge))
-    else {
+    let searches = [moved_requests, moved_operations, rewritten_requests];
+    let found: Result<Vec<_>, _> = searches.iter().map(|search| search(judge)).collect();
+    let Ok(moves) = found else {
         if judge.loss == Loss::Opened {
             losses.push("possibly other routes (too many overlap to check them all)".into());
         }
@@ -76,7 +79,7 @@ fn all_losses(judge: Judge<'_>) -> Vec<Arc<str>> {
     };
 
     let mut listed: HashSet<Arc<str>> = losses.iter().cloned().collect();
-    for (before, after) in request_moves.into_iter().chain(operation_moves) {
+    for (before, after) in moves.into_iter().flatten() {
         let loss = judge.describe(before, after);
         if listed.insert(Arc::clone(&loss)) {
             losses.push(loss);

@@ -282,3 +282,34 @@ fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
         );
     }
 }
+
+#[test]
+fn an_open_route_that_rewrites_to_a_protected_path_opens_it() {
+    let old = route("admin", "/admin/**", OFFICE) + &route("logo", "/admin/logo.png", "");
+    for (pattern, rewrite, opened) in [
+        ("/pub/**", "strip_prefix = '/pub'", "admin (by new)"),
+        ("/pub/{rest=**}", "path = '/{rest}'", "admin (by new)"),
+        ("/pub/{name}", "path = '/{name}/list'", "admin (by new)"),
+        ("/export", "path = '/admin/export'", "admin (by new)"),
+        ("/pub/{rest=**}", "path = '/assets/{rest}'", ""),
+        ("/pub/assets/**", "strip_prefix = '/pub'", ""),
+        ("/logo", "path = '/admin/logo.png'", ""),
+    ] {
+        let new = old.clone() + &route("new", pattern, &format!("request.{rewrite}"));
+        assert_eq!(of_texts(&old, &new), [opened, ""], "{rewrite}");
+        assert_eq!(of_texts(&new, &format!("{new}max_body = '1KiB'")), ["", ""]);
+    }
+}
+
+#[test]
+fn a_protected_route_that_stops_ignoring_case_opens_the_other_spellings() {
+    let rest = route("rest", "/**", "");
+    let admin = route("admin", "/admin/**", OFFICE);
+    assert_eq!(
+        of_texts(
+            &format!("{rest}{admin}path_case = 'ignore'"),
+            &format!("{rest}{admin}")
+        ),
+        ["admin (by rest)", ""]
+    );
+}

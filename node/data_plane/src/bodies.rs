@@ -2,14 +2,15 @@
 //! `request/features/bodies.rs` reads the bodies and calls it.
 //!
 //! `work` defines the order of the steps for one body. `json_edit` edits JSON in its text form, so
-//! that untouched parts keep their bytes. Only `cost` and `copy` process a body chunk by chunk
-//! while it streams. `comparison` and `shape` work on the copies that `copy` makes.
+//! that untouched parts keep their bytes. Only `cost`, `copy` and an `event_filter` process a body
+//! chunk by chunk while it streams. `comparison` and `shape` work on the copies that `copy` makes.
 
 pub(crate) mod comparison;
 pub(crate) mod content_head;
 pub(crate) mod copy;
 pub mod cost;
 pub(crate) mod entity_tags;
+pub(crate) mod event_filter;
 pub mod fault;
 mod field_spellings;
 mod form;

@@ -164,3 +164,17 @@ async fn a_refusal_has_the_id_of_its_call() {
         assert_eq!(refusal.json()["id"], id);
     }
 }
+
+#[tokio::test]
+async fn a_list_of_tools_is_filtered_in_a_resumed_stream() {
+    let event =
+        "id: 2\ndata: {\"result\":{\"tools\":[{\"name\":\"read\"},{\"name\":\"delete\"}]}}\n\n";
+    let fields = "content-type: text/event-stream\r\n";
+    let server = Origin::start(move |it| Box::pin(it.answer("200 OK", fields, event))).await;
+    let route = "mcp = true\noperations.read = {}";
+    let gateway = Gateway::start(&in_front_of(&server.url(), route)).await;
+
+    let resumed = request("GET /mcp", &["last-event-id: 1"], "");
+    let stream = ask(gateway.main(), resumed).await;
+    assert_eq!(stream.text(), event.replace(r#",{"name":"delete"}"#, ""));
+}

@@ -1,7 +1,10 @@
 //! Adds the option by which a streamed completion reports its usage, and removes the event that has
 //! it. All else keeps its bytes.
 
-use super::json_parts::{member, parts, replaced};
+use super::{
+    event_filter::{EventError, EventFilter},
+    json_parts::{member, parts, replaced},
+};
 use bytes::Bytes;
 use memchr::memmem;
 
@@ -53,9 +56,8 @@ pub(crate) struct UsageFilter {
     follows_usage: bool,
 }
 
-impl UsageFilter {
-    /// Returns what the caller gets after this piece of the stream.
-    pub(crate) fn pass(&mut self, data: &[u8], is_last: bool) -> Bytes {
+impl EventFilter for UsageFilter {
+    fn pass(&mut self, data: &[u8], is_last: bool) -> Result<Bytes, EventError> {
         let mut passed = Vec::with_capacity(self.held.len() + data.len());
         for piece in data.split_inclusive(|byte| *byte == b'\n') {
             self.held.extend_from_slice(piece);
@@ -72,9 +74,11 @@ impl UsageFilter {
             self.end_line(&mut passed);
         }
 
-        passed.into()
+        Ok(passed.into())
     }
+}
 
+impl UsageFilter {
     fn end_line(&mut self, passed: &mut Vec<u8>) {
         let ends_usage = self.follows_usage && self.held.trim_ascii().is_empty();
         self.follows_usage = is_only_usage(&self.held).unwrap_or(false);
@@ -158,9 +162,9 @@ mod tests {
             let mut passed: Vec<u8> = stream
                 .as_bytes()
                 .chunks(size)
-                .flat_map(|piece| filter.pass(piece, false))
+                .flat_map(|piece| filter.pass(piece, false).expect("it never fails"))
                 .collect();
-            passed.extend(filter.pass(&[], true));
+            passed.extend(filter.pass(&[], true).expect("it never fails"));
 
             assert!(
                 passed

@@ -290,7 +290,9 @@ impl BodySelection<'_> {
             return Ok(None);
         }
 
-        if message.method.as_deref() == Some("tools/list") {
+        // A resumed stream may carry the response to an earlier `tools/list`.
+        let is_resumed = parts.method == Method::GET && parts.headers.contains_key("last-event-id");
+        if is_resumed || message.method.as_deref() == Some("tools/list") {
             let shown = self.shown_operations(parts, hooks);
             parts.extensions.insert(shown);
         }

@@ -6,7 +6,12 @@
 
 use super::{bodies, cache::StoredBodyId, whole_response};
 use crate::{
-    bodies::{content_head, model_list, tool_list},
+    bodies::{
+        content_head::{self, ContentHead},
+        event_filter::EventFilter as _,
+        model_list,
+        tool_list::{self, ToolFilter},
+    },
     live::snapshot::LiveRoute,
     request::{
         rejection::Rejection,
@@ -16,8 +21,9 @@ use crate::{
         },
     },
 };
+use bytes::Bytes;
 use config::{BodyOperations, DirectResponse, OTHER_OPERATIONS, ServiceName, percent};
-use http::{HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header, request::Parts};
 use std::sync::LazyLock;
 
 /// A request extension that says, for each operation of the route, whether the caller may use it.
@@ -36,6 +42,10 @@ impl ShownOperations {
         self.operations
             .position(Some(name))
             .is_some_and(|position| self.are_shown[position])
+    }
+
+    fn into_predicate(self) -> impl Fn(&str) -> bool + Send + Sync {
+        move |name| self.has(name)
     }
 
     /// Whether shoal itself answers a request for `…/models/NAME`. It does for a model that the
@@ -135,13 +145,27 @@ pub(in crate::request) async fn finish(
         .get(header::CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
 
+    // A resumed stream may repeat the list at any time, and need not end.
+    if live.is_mcp && is_stream && parts.method == Method::GET {
+        if ContentHead::of(response.headers()).is_packed() {
+            return Err(Rejection::ResponseBody);
+        }
+
+        let event_max = live.route.response.body_max() as usize;
+        let filter = ToolFilter::new(shown.into_predicate(), event_max);
+        content_head::describe(response.headers_mut(), None, None);
+        mark_private(response.headers_mut());
+        response.body_mut().filter_events(Box::new(filter));
+        return Ok(());
+    }
+
     let whole = whole_response::read(response, live.route.response.body_max(), context)
         .await?
         .bytes;
     response.extensions_mut().remove::<StoredBodyId>();
 
     let listed = if live.is_mcp {
-        bodies::run_on_thread(move || tools(&whole, is_stream, &shown), context)
+        bodies::run_on_thread(move || tools(&whole, is_stream, shown), context)
             .await
             .ok_or(Rejection::ResponseBody)?
     } else {
@@ -150,19 +174,23 @@ pub(in crate::request) async fn finish(
         else {
             return Ok(());
         };
-        listed
+        listed.into()
     };
 
     let headers = response.headers_mut();
     content_head::describe(headers, Some(listed.len()), None);
+    mark_private(headers);
+    *response.body_mut() = ResponseBody::whole(listed);
+
+    Ok(())
+}
+
+fn mark_private(headers: &mut HeaderMap) {
     headers.remove(header::ETAG);
     headers.insert(
         header::CACHE_CONTROL,
         HeaderValue::from_static("private, no-store"),
     );
-    *response.body_mut() = ResponseBody::whole(listed.into());
-
-    Ok(())
 }
 
 /// Returns the list of models that the caller may use, including those that the route names, or the
@@ -183,51 +211,13 @@ fn models(body: &[u8], shown: &ShownOperations) -> Option<String> {
 
 /// The answer to `tools/list` without the tools that the caller may not call. `None` if it cannot
 /// be read.
-fn tools(body: &[u8], is_stream: bool, shown: &ShownOperations) -> Option<String> {
-    let text = str::from_utf8(body).ok()?;
+fn tools(body: &[u8], is_stream: bool, shown: ShownOperations) -> Option<Bytes> {
     if !is_stream {
-        return tool_list::filtered(text, |tool| shown.has(tool));
+        let text = str::from_utf8(body).ok()?;
+        return tool_list::filtered(text, |tool| shown.has(tool)).map(Bytes::from);
     }
 
-    let mut events = String::new();
-    for event in text.replace("\r\n", "\n").split("\n\n") {
-        if event.is_empty() {
-            continue;
-        }
-
-        let (data_lines, other_lines): (Vec<_>, Vec<_>) =
-            event.lines().partition(|line| line.starts_with("data:"));
-        let data = filtered_data(&data_lines, shown)?;
-
-        for line in other_lines {
-            events.push_str(line);
-            events.push('\n');
-        }
-        if !data.is_empty() {
-            events.push_str(&data);
-            events.push('\n');
-        }
-        events.push('\n');
-    }
-
-    Some(events)
-}
-
-/// Returns the `data:` lines of a server-sent event, with only the tools that the caller may call.
-/// `None` if their message cannot be read.
-fn filtered_data(data_lines: &[&str], shown: &ShownOperations) -> Option<String> {
-    let json = data_lines
-        .iter()
-        .map(|line| &line["data:".len()..])
-        .collect::<Vec<_>>()
-        .join("\n");
-
-    // Pings, and the first event of a stream that can be resumed, have no message.
-    let is_message = json.trim_start().starts_with(['{', '[']);
-    if !is_message {
-        return Some(data_lines.join("\n"));
-    }
-
-    let filtered = tool_list::filtered(&json, |tool| shown.has(tool))?;
-    Some(format!("data:{}", filtered.replace('\n', "\ndata:")))
+    let mut filter = ToolFilter::new(shown.into_predicate(), usize::MAX);
+    let is_last = true;
+    filter.pass(body, is_last).ok()
 }

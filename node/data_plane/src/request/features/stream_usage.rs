@@ -9,7 +9,7 @@ use crate::{
     bodies::{
         content_head::{self, ContentHead},
         fault::BodyFault,
-        stream_usage::{OPTIONS, asking_for_usage},
+        stream_usage::{OPTIONS, UsageFilter, asking_for_usage},
     },
     live::snapshot::{LiveRoute, LiveService},
     protocol::incoming_body::IncomingBody,
@@ -157,6 +157,8 @@ pub(in crate::request) fn hide(response: &mut Response<ResponseBody>) {
         && !head.is_packed()
     {
         content_head::describe(response.headers_mut(), None, None);
-        response.body_mut().remove_usage_event();
+        response
+            .body_mut()
+            .filter_events(Box::<UsageFilter>::default());
     }
 }

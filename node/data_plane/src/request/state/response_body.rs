@@ -21,7 +21,7 @@ use self::{
 };
 use super::context::RequestContext;
 use crate::{
-    bodies::{copy::BodyWatcher, stream_usage::UsageFilter},
+    bodies::{copy::BodyWatcher, event_filter::EventFilter},
     protocol::transcoding::GrpcStatus,
     request::rejection::{Rejection, ResponseCut},
 };
@@ -134,17 +134,16 @@ impl ResponseBody {
         self
     }
 
-    /// Removes the event with the token counts from the event stream of a language model.
-    pub(in crate::request) fn remove_usage_event(&mut self) {
-        let mut filter = Box::<UsageFilter>::default();
+    /// Passes a stream of server-sent events through `filter`.
+    pub(in crate::request) fn filter_events(&mut self, mut filter: Box<dyn EventFilter>) {
         match &mut self.source {
             ResponseSource::Whole(body) => {
                 let is_last = true;
-                *body = body.take().map(|body| filter.pass(&body, is_last));
+                *body = body.take().and_then(|all| filter.pass(&all, is_last).ok());
             }
             ResponseSource::Streamed(StreamedBody { upstream_body, .. }) => {
                 let body = Box::new(upstream_body.take());
-                *upstream_body = UpstreamBody::WithoutUsage { body, filter };
+                *upstream_body = UpstreamBody::Filtered { body, filter };
             }
             ResponseSource::Message(_) => {}
             ResponseSource::Shared(_) | ResponseSource::Taken(_) => {

@@ -6,7 +6,7 @@ use super::{
     logout::Logout, relayed_body::RelayedBody, translated_body::TranslatedBody,
 };
 use crate::{
-    bodies::{copy::BodyWatcher, stream_usage::UsageFilter},
+    bodies::{copy::BodyWatcher, event_filter::EventFilter},
     outbound::upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
     protocol::http2::ReceivedBody,
 };
@@ -54,10 +54,10 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         logout: Logout,
     },
-    /// A stream of a language model without the event that reports its usage.
-    WithoutUsage {
+    /// A stream of server-sent events of which some are changed or removed.
+    Filtered {
         body: Box<UpstreamBody>,
-        filter: Box<UsageFilter>,
+        filter: Box<dyn EventFilter>,
     },
     /// A body that the cache is fetching from an endpoint and relaying to the caller.
     Relayed(Box<RelayedBody>),
@@ -86,7 +86,7 @@ impl Body for UpstreamBody {
             Self::Translated { translation, .. } => translation.is_finished(),
             Self::Watched { body, .. }
             | Self::OfSession { body, .. }
-            | Self::WithoutUsage { body, .. } => body.is_end_stream(),
+            | Self::Filtered { body, .. } => body.is_end_stream(),
             Self::Relayed(body) => body.is_end_stream(),
             Self::File(body) => body.is_end_stream(),
             Self::Ended => true,
@@ -99,7 +99,7 @@ impl Body for UpstreamBody {
             Self::H2 { body, .. } => body.size_hint(),
             Self::Call(body) => body.size_hint(),
             Self::Compressed(_) => SizeHint::default(),
-            Self::Translated { .. } | Self::WithoutUsage { .. } => SizeHint::default(),
+            Self::Translated { .. } | Self::Filtered { .. } => SizeHint::default(),
             Self::Watched { body, .. } | Self::OfSession { body, .. } => body.size_hint(),
             Self::Relayed(body) => body.size_hint(),
             Self::File(body) => body.size_hint(),
@@ -126,7 +126,7 @@ impl Body for UpstreamBody {
             Self::Translated { body, translation } => body.poll_translated(translation, cx),
             Self::Watched { body, watcher } => body.poll_watched(&mut **watcher, cx),
             Self::OfSession { body, logout } => body.poll_until_logout(logout, cx),
-            Self::WithoutUsage { body, filter } => body.poll_filtered(filter, cx),
+            Self::Filtered { body, filter } => body.poll_filtered(&mut **filter, cx),
             Self::Relayed(body) => body.poll_frame(cx),
             Self::File(body) => body.poll_frame(cx),
             Self::Ended => Poll::Ready(None),
@@ -224,7 +224,7 @@ impl UpstreamBody {
     #[inline(never)]
     fn poll_filtered(
         &mut self,
-        filter: &mut UsageFilter,
+        filter: &mut dyn EventFilter,
         cx: &mut Context<'_>,
     ) -> Poll<PolledFrame> {
         loop {
@@ -232,6 +232,7 @@ impl UpstreamBody {
             let data = frame.and_then(|frame| frame.into_data().ok());
             let is_last = data.is_none() || self.is_end_stream();
             let passed = filter.pass(&data.unwrap_or_default(), is_last);
+            let passed = passed.map_err(|error| broken(&error))?;
             if is_last {
                 self.release();
             }

@@ -47,6 +47,10 @@ section! {
         password: Secret,
         /// For `amqp`: the RabbitMQ virtual host. Default: the broker's default virtual host.
         virtual_host: SharedStr,
+        /// For `amqp`: whether the broker keeps the messages that shoal rejects, as RabbitMQ does
+        /// only with a dead-letter exchange. If false, each node keeps its dead letters in
+        /// `state_dir`.
+        broker_keeps_dead_letters: bool = false,
         /// For `servicebus`: the identity that authenticates, with tokens for
         /// `https://servicebus.azure.net`. Use it together with `url`.
         credentials: CredentialsTable,

@@ -71,6 +71,9 @@ pub struct AmqpQueue {
     pub address: Arc<str>,
     pub virtual_host: Option<Arc<str>>,
     pub sign_in: AmqpSignIn,
+    /// Serialized only if set, so that nodes of earlier versions compute the same revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub broker_keeps_dead_letters: bool,
     /// The files that the broker settings name and that are bundled in a cluster-stored
     /// configuration document. They are read for each connection.
     #[serde(skip)]
@@ -148,6 +151,11 @@ impl QueueStore {
             Self::Amqp(queue) | Self::Servicebus(queue) => Some(queue),
             Self::Disk { .. } | Self::Redis { .. } => None,
         }
+    }
+
+    /// Whether the broker may drop a message that is rejected. AMQP gives no way to ask that.
+    pub fn may_drop_dead_letters(&self) -> bool {
+        matches!(self, Self::Amqp(queue) if !queue.broker_keeps_dead_letters)
     }
 
     pub fn is_broker(&self) -> bool {

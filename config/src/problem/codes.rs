@@ -432,6 +432,9 @@ codes! {
     /// node would not start with it. This is not an error, because a pipeline may check the file
     /// with a placeholder for the secret.
     REGION_SECRET = "W4041";
+    /// RabbitMQ drops a rejected message unless its queue has a dead-letter exchange, which shoal
+    /// cannot see. A node therefore keeps dead letters in its `state_dir`, and this one has none.
+    DEAD_LETTERS_LOST = "W4042";
 }
 
 #[cfg(test)]

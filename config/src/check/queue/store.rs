@@ -57,7 +57,7 @@ pub(super) fn store(
 fn report_keys_of_other_types(table: &QueueTable, r: &mut ConfigReader<'_>) {
     let written = |key, at| table.meta.is_written(key).then_some(at);
     // Each key, its location if it is written, and the types of queue that have it.
-    let keys: [(&str, Option<Span>, &[QueueKind]); 11] = [
+    let keys: [(&str, Option<Span>, &[QueueKind]); 12] = [
         ("size", written("size", table.size.at), &[Disk]),
         ("length", written("length", table.length.at), &[Redis]),
         (
@@ -70,6 +70,14 @@ fn report_keys_of_other_types(table: &QueueTable, r: &mut ConfigReader<'_>) {
         ("user", span_of(&table.user), &[Amqp]),
         ("password", span_of(&table.password), &[Amqp]),
         ("virtual_host", span_of(&table.virtual_host), &[Amqp]),
+        (
+            "broker_keeps_dead_letters",
+            written(
+                "broker_keeps_dead_letters",
+                table.broker_keeps_dead_letters.at,
+            ),
+            &[Amqp],
+        ),
         ("credentials", span_of(&table.credentials), &[Servicebus]),
         (
             "connection_string",
@@ -147,6 +155,18 @@ fn amqp(table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<Amq
         (None, Some(_)) => return missing(table, "user", "`user = \"gateway\"`", r),
         (None, None) => AmqpSignIn::Anonymous,
     };
+
+    if let Some(deliver) = &table.deliver
+        && !table.broker_keeps_dead_letters.value
+        && !r.has_state_dir
+    {
+        let message = "dead letters are lost unless the broker keeps rejected messages";
+        let help = "give the queue a dead-letter exchange and set `broker_keeps_dead_letters = \
+                    true`, or add `state_dir` to [node]";
+        r.problems
+            .warning(codes::DEAD_LETTERS_LOST, deliver.at, message)
+            .help(help);
+    }
 
     queue_at(broker, sign_in, table, r)
 }
@@ -335,6 +355,7 @@ fn queue_at(
         address,
         virtual_host,
         sign_in,
+        broker_keeps_dead_letters: table.broker_keeps_dead_letters.value,
         carried,
     }))
 }

@@ -189,6 +189,11 @@ impl Queue {
         self.directory.is_some()
     }
 
+    /// Whether the dead letters of a queue in a broker are kept in its files.
+    pub fn keeps_dead_letters_of(&self, config: &QueueConfig) -> bool {
+        config.store.may_drop_dead_letters() && self.has_files()
+    }
+
     pub(crate) fn update_broker(&self, change: impl FnOnce(&mut BrokerStatus)) {
         if let Some(status) = &mut self.status().broker {
             change(status);

@@ -64,10 +64,18 @@ pub(crate) fn reports(node: &Node) -> Vec<QueueReport> {
         };
 
         // What an earlier `type` has left has a row of its own, after that of the queue.
-        let on_disk = (broker.is_some() && waiting + dead > 0).then(|| QueueReport {
+        // So have the dead letters that the node keeps for a broker.
+        let mut on_disk = (broker.is_some() && waiting + dead > 0).then(|| QueueReport {
             used: Some(used),
             ..left((waiting, dead), false)
         });
+        if let Some(report) = &mut on_disk
+            && waiting == 0
+            && config.is_some_and(|config| queue.keeps_dead_letters_of(config))
+        {
+            report.state = "storing".into();
+        }
+
         let earlier = on_disk
             .into_iter()
             .chain(left_in_redis.map(|counts| left(counts, true)));

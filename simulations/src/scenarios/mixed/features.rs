@@ -351,6 +351,7 @@ mod tests {
         ("queue", "user", BROKERS),
         ("queue", "password", BROKERS),
         ("queue", "virtual_host", BROKERS),
+        ("queue", "broker_keeps_dead_letters", BROKERS),
         ("queue", "credentials", BROKERS),
         ("queue", "connection_string", BROKERS),
         ("queue", "entity", BROKERS),

@@ -198,6 +198,23 @@ async fn rabbitmq_has_what_was_confirmed_and_shoal_delivers_from_it() {
 }
 
 #[tokio::test]
+async fn a_dead_letter_that_rabbitmq_drops_is_kept_by_the_node_and_can_be_replayed() {
+    let (broker, origin) = (RabbitMq::start().await, scripted().await);
+    let folder = TempDir::new().expect("a folder");
+    let queue = format!(
+        "type = 'amqp'\nurl = 'amqp://127.0.0.1:{}/queues/orders'\nuser = 'test'\n\
+         password.file = {:?}\n{DELIVER}",
+        broker.port,
+        broker.password_file()
+    );
+    let text = format!("[node]\nstate_dir = {:?}\n", folder.path());
+    let gateway = Gateway::start(&(text + &with_queues(&origin, &[("q", queue)]))).await;
+
+    deliver_in_order(&gateway, &origin).await;
+    replay_the_dead_letter(&gateway, &origin).await;
+}
+
+#[tokio::test]
 async fn microsofts_client_reads_what_shoal_has_sent_after_its_links_were_dropped() {
     let (mut bus, origin) = (
         ServiceBus::start(&["--idle", "1", "--busy-every", "2"]).await,

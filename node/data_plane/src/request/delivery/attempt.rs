@@ -13,6 +13,7 @@
 //! requests to the service's endpoints within one delivery.
 
 use super::log_line::LogFields;
+use super::moving::store_on_disk;
 use crate::{
     bodies::memory::ReservedMemory,
     live::snapshot::{LiveQueue, Snapshot},
@@ -52,6 +53,9 @@ use tokio::sync::OwnedSemaphorePermit;
 const RESPONSE_BODY_MAX: usize = 64 << 10;
 /// How long the body of the response to a queue delivery is read.
 const RESPONSE_BODY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most bytes that a node keeps of the dead letters of a queue in a broker.
+const COPIES_SIZE_MAX: u64 = 1 << 30;
 
 /// How much of the response body a dead letter keeps.
 const EXCERPT_MAX: usize = 200;
@@ -217,22 +221,42 @@ impl Delivery {
         self.update_status_page(entry, message, RequestState::Failed(status));
 
         let at = entry.at;
-        if entry.is_of_broker {
-            self.queue.broker.settle(at, Some(failure));
-            return (Outcome::Gone, "dead");
-        }
-
         let dead_letter = Message {
-            failure,
+            failure: failure.clone(),
             ..message.clone()
         };
-        let buried = self
-            .queue
-            .with_files(move |files| files.bury(at, dead_letter));
-        match buried.await {
-            Ok(()) => (Outcome::Gone, "dead"),
-            Err(_) => (Outcome::Failed, "failed"),
+        let is_kept = if entry.is_of_broker {
+            self.keep_copy(dead_letter).await
+        } else {
+            let burying = self.queue.with_files(move |it| it.bury(at, dead_letter));
+            burying.await.is_ok()
+        };
+        if !is_kept {
+            return (Outcome::Failed, "failed");
         }
+
+        if entry.is_of_broker {
+            self.queue.broker.settle(at, Some(failure));
+        }
+        (Outcome::Gone, "dead")
+    }
+
+    /// Writes a dead letter to the queue's files if its broker may drop it. Returns false if that
+    /// fails.
+    async fn keep_copy(&self, dead_letter: Message) -> bool {
+        let config = &self.live.config;
+        if !self.queue.keeps_dead_letters_of(config) {
+            return true;
+        }
+
+        let is_dead = true;
+        let letters = vec![dead_letter];
+        let stored = store_on_disk(letters, is_dead, &self.queue, config, COPIES_SIZE_MAX).await;
+        if let Err(error) = &stored {
+            let text = format!("cannot keep a dead letter, so it stays in the broker: {error}");
+            self.queue.report(text);
+        }
+        stored.is_ok()
     }
 
     fn update_status_page(&self, entry: &Entry, message: &Message, state: RequestState) {

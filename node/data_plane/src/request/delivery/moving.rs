@@ -16,6 +16,7 @@ use crate::{
         rejection::Rejection,
     },
 };
+use api::queues::QueueOrderResult;
 use cluster::BoxFuture;
 use config::{QueueConfig, QueueStore};
 use serde_json::{Value, json};
@@ -42,7 +43,7 @@ pub enum MoveError {
          another configuration document"
     )]
     OtherDocument { queue: Arc<str> },
-    #[error("queue `{queue}` is full; increase its `size`")]
+    #[error("queue `{queue}` is full; discard its dead letters, or increase its `size`")]
     Full { queue: Arc<str> },
     #[error(
         "cannot move dead letters to a broker; replay them and retry the move, or discard them"
@@ -60,7 +61,16 @@ impl QueueCommands for RequestEnvironment {
     fn carry_out(self: Arc<Self>, command: QueueCommand) -> BoxFuture<'static, Value> {
         Box::pin(async move {
             let QueueAction::Move(to) = &command.action else {
-                return self.queues.carry_out(command).await;
+                let replayed =
+                    (command.action == QueueAction::Replay).then(|| command.queue.clone());
+                let result = self.queues.carry_out(command).await;
+                if let Some(queue) = replayed
+                    && result["running"] != true
+                    && let Err(error) = self.return_to_broker(&queue).await
+                {
+                    return json!(QueueOrderResult::failed(error));
+                }
+                return result;
             };
             let Some(from) = self.queues.get(&command.queue) else {
                 return Value::Null;
@@ -88,6 +98,20 @@ impl RequestEnvironment {
             .queue(name)
             .map(|live| live.config.clone())
             .ok_or_else(|| MoveError::NoQueue { name: name.into() })
+    }
+
+    /// Sends the replayed dead letters in the files of a queue back to its broker.
+    async fn return_to_broker(&self, name: &str) -> Result<(), MoveError> {
+        let (Ok(config), Some(queue)) = (self.queue_config(name), self.queues.get(name)) else {
+            return Ok(());
+        };
+        if !queue.keeps_dead_letters_of(&config) {
+            return Ok(());
+        }
+
+        let is_dead = false;
+        self.move_batches_of_files(&queue, is_dead, &config, &JobCount::default())
+            .await
     }
 
     /// Moves the messages and dead letters in the files of the queue `from` to the queue `to`.
@@ -318,7 +342,7 @@ fn redis_error(why: String) -> MoveError {
 }
 
 /// Stores all of the messages in the files of `queue`, or none.
-async fn store_on_disk(
+pub(super) async fn store_on_disk(
     messages: Vec<Message>,
     is_dead: bool,
     queue: &Arc<Queue>,

@@ -268,7 +268,10 @@ async fn command_broker(
             )
         }),
         _ => {
-            if !is_in_redis && config.is_none() {
+            let is_in_files = config
+                .as_ref()
+                .is_none_or(|config| queue.keeps_dead_letters_of(config));
+            if !is_in_redis && is_in_files {
                 return None;
             }
 

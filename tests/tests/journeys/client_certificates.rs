@@ -388,3 +388,28 @@ fn check_says_when_no_listener_of_a_route_asks_for_certificates() {
         "{problems:?}"
     );
 }
+
+#[tokio::test]
+async fn two_certificates_of_one_client_with_other_passed_names_lose_no_message() {
+    let state = tempfile::tempdir().expect("a folder");
+    let route = format!(
+        "enqueue = 'q'\nrequest.set.x-unit = '{{cert.cn}}'\n\
+         [queue.q]\ndeliver.service = 'up'\n[node]\nstate_dir = {:?}",
+        state.path()
+    );
+    let partners = Partners::new("client_name = 'dns'", &route).await;
+
+    let mut ids = Vec::new();
+    for common_name in ["a.test", "other", "a.test"] {
+        let shown = partners.issue(common_name);
+        let stored = partners
+            .ask(
+                Some(&shown),
+                &["idempotency-key: 1", "prefer: respond-async"],
+            )
+            .await;
+        assert_eq!(stored.status, 202, "{stored:?}");
+        ids.push(stored.json()["id"].take());
+    }
+    assert!(ids[0] != ids[1] && ids[0] == ids[2], "{ids:?}");
+}

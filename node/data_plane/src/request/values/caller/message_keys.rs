@@ -72,7 +72,8 @@ impl<'a> MessageSender<'a> {
 
         SenderKeys {
             current: writer.finish(),
-            without_tenant: Some(by_client),
+            without_tenant: (!passed.is_shared_with_plain_caller(&tenant, caller))
+                .then_some(by_client),
             by_credential,
         }
     }

@@ -53,6 +53,9 @@ const WORDS_OF_TENANT: &[&str] = &[
     "project", "team", "realm", "shop", "store", "site",
 ];
 
+/// How the names of the values of a certificate begin.
+const OF_CERTIFICATE: &str = "certificate ";
+
 /// What a route passes on in headers, the query and the body.
 #[derive(Default)]
 pub(super) struct PassedValues<'a> {
@@ -139,6 +142,20 @@ impl<'a> PassedValues<'a> {
         self.has_all_claims || self.has_any_header
     }
 
+    /// Whether a caller with these `values` has its former key in common with one that has no
+    /// values, and still stores its messages under that key. That is so if they are all names in a
+    /// certificate, since another certificate may have the client's name in their place.
+    pub(super) fn is_shared_with_plain_caller(
+        &self,
+        values: &BTreeMap<String, Option<Vec<u8>>>,
+        caller: &Caller<'_>,
+    ) -> bool {
+        !self.may_have_more()
+            && matches!(caller.identity.credential, Credential::Certificate(_))
+            && !self.certificate_fields.contains(&CertificateField::Issuer)
+            && values.keys().all(|name| name.starts_with(OF_CERTIFICATE))
+    }
+
     fn add_template(&mut self, template: &'a ValueTemplate) {
         for part in &template.0 {
             match part {
@@ -199,7 +216,7 @@ impl<'a> PassedValues<'a> {
         for field in &self.certificate_fields {
             if identity.certificate.is_some() && outlasts_renewal(*field, identity) {
                 let value = identity.certificate_field(*field).map(Vec::from);
-                values.insert(format!("certificate {}", *field as u8), value);
+                values.insert(format!("{OF_CERTIFICATE}{}", *field as u8), value);
             }
         }
 

@@ -263,3 +263,35 @@ async fn a_response_that_varies_by_authorization_is_kept_for_its_subject_through
     let kept = with_token(&rig.node, "GET /cached", "ann").await;
     assert_eq!((kept.status, origin.count()), (200, 2), "{kept:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_response_is_served_in_an_outage_only_to_tokens_that_the_issuer_has_accepted() {
+    let fields = "cache-control: max-age=3600\r\n";
+    let origin = Origin::start(move |it| Box::pin(it.answer("200 OK", fields, ""))).await;
+    let cached = route("/cached", "auth = 'a'\nservice = 'up'\ncache.per = 'all'");
+    let rig = Exchanging::start(&origin, "/token", &cached).await;
+    let status = async |token| with_token(&rig.node, "GET /cached", token).await.status;
+    for token in ["ann", "bob"] {
+        rig.issuer.grant(token, json!({}));
+    }
+    assert_eq!(status("ann").await, 200);
+
+    rig.refuse(Some(("502 Down", "", Value::Null)));
+    sleep(Duration::from_secs(400)).await;
+    for _ in 0..2 {
+        assert_eq!([status("ann").await, status("bob").await], [200, 503]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_one_tenant_holds_back_no_other() {
+    let rig = Exchanging::start(&Origin::ok().await, "/{claim.tid}/token", "").await;
+    rig.refuse(Some(("429 Slow down", "retry-after: 60\r\n", Value::Null)));
+    assert_eq!(rig.status("ann", json!({ "tid": "busy" })).await, 503);
+
+    rig.refuse(None);
+    assert_eq!(rig.status("bob", json!({ "tid": "busy" })).await, 503);
+    rig.status("cy", json!({ "tid": "calm" })).await;
+    assert_eq!(rig.tokens.last().target, "/calm/token");
+    assert_eq!(rig.tokens.count(), 2);
+}

@@ -33,7 +33,7 @@ use config::{
 };
 use http::HeaderValue;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     path::Path,
     sync::{
         Arc, Mutex,
@@ -104,7 +104,8 @@ struct ExchangeState {
     /// By the caller's whole token.
     tokens: AnswerCache<Exchanged>,
     calls: Semaphore,
-    pause: IssuerPause,
+    /// By the URL, because an issuer may have a limit for each tenant.
+    pauses: Mutex<HashMap<String, IssuerPause>>,
     health: Mutex<ExchangeHealth>,
 }
 
@@ -138,7 +139,7 @@ impl Exchanger {
             _ => Arc::new(ExchangeState {
                 tokens: AnswerCache::default(),
                 calls: Semaphore::new(CALLS_MAX),
-                pause: IssuerPause::default(),
+                pauses: Mutex::default(),
                 health: Mutex::default(),
             }),
         };
@@ -171,6 +172,11 @@ impl Exchanger {
             Ok(token) if token.needs_replacing(wall) => None,
             _ => Some(cached),
         }
+    }
+
+    /// Whether the issuer's last verdict on this token was to accept it, however long ago.
+    pub(crate) fn was_granted(&self, subject: &SubjectToken) -> bool {
+        self.state.tokens.was_granted(subject.key())
     }
 
     /// Asks the issuer for the caller's token. Requests with the same token share one call.
@@ -217,7 +223,7 @@ impl Exchanger {
         context: ExchangeContext<'_>,
     ) -> (Exchanged, Reuse) {
         let world = &*context.outbound.world;
-        if self.state.pause.is_on(world.now()) {
+        if self.is_paused_for(subject, world.now()) {
             return (Err(ExchangeError::Unavailable), Reuse::Failure);
         }
 
@@ -289,9 +295,8 @@ impl Exchanger {
             .expect("the semaphore is never closed");
 
         let settings = &*self.settings;
-        let tenant = subject.identity.claims.text("tid");
-        let url = settings
-            .token_url_for(tenant.as_deref())
+        let url = self
+            .url_for(subject)
             .ok_or_else(ExchangeFailure::no_tenant)?;
         let to = IssuerEndpoint {
             url: &url,
@@ -322,14 +327,32 @@ impl Exchanger {
 
         let form = fields(settings, subject.token.reveal());
         let (response, proof) = self.proof.post(to, &form, world, send).await?;
-        self.state.pause.note(&response, world);
         if !response.status.is_success() {
+            let mut pauses = lock(&self.state.pauses);
+            pauses
+                .entry(url.clone())
+                .or_default()
+                .note(&response, world);
+            pauses.retain(|_, pause| pause.is_on(world.now()));
             return Err(ExchangeFailure::of_response(&response, &proof));
         }
 
         let issued = read_token(&response, world.wall_time());
         let issued = issued.map_err(|error| ExchangeFailure::outage(error.what))?;
         Ok((issued.authorization, issued.lifetime))
+    }
+
+    fn url_for(&self, subject: &SubjectToken) -> Option<String> {
+        let tenant = subject.identity.claims.text("tid");
+        Some(self.settings.token_url_for(tenant.as_deref())?.to_string())
+    }
+
+    fn is_paused_for(&self, subject: &SubjectToken, now: Instant) -> bool {
+        let Some(url) = self.url_for(subject) else {
+            return false;
+        };
+        let pauses = lock(&self.state.pauses);
+        pauses.get(&url).is_some_and(|pause| pause.is_on(now))
     }
 
     pub fn certificate(&self) -> Option<(&Path, SystemTime)> {

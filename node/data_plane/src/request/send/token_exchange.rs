@@ -3,7 +3,8 @@
 //!
 //! 1. [`begin`] asks the issuer right after admission, before an upload could outlast the subject
 //!    token. The request keeps the result. A request that a file or the cache may answer skips this.
-//! 2. [`before_cache`] refuses a caller whom the issuer refuses, and waits only briefly for that.
+//! 2. [`before_cache`] refuses a caller whom the issuer refuses. For a token that the issuer has
+//!    accepted before, it waits only briefly.
 //! 3. [`attach`] adds the token when the request is sent. Only here does an outage of the issuer fail the
 //!    request. A fallback or a mirror gets its token here for the first time.
 
@@ -22,6 +23,7 @@ use crate::{
     },
 };
 use actors::credentials::{forgotten::ForgottenAnswers, token_verifier::TokenRefusal};
+use config::CacheSharing;
 use http::{HeaderMap, HeaderValue, header};
 use std::{
     sync::Arc,
@@ -88,7 +90,8 @@ fn time_for_issuer(total: Option<Duration>, context: &RequestContext) -> Duratio
 }
 
 /// Exchanges the token of a request that the cache may answer, and refuses a caller whom the issuer
-/// refuses. During an outage of the issuer the cache may still answer.
+/// refuses. During an outage of the issuer the cache may still answer a token that the issuer has
+/// accepted before.
 pub(in crate::request) async fn before_cache(
     admitted: &AdmittedRequest<'_>,
     headers: &mut HeaderMap,
@@ -102,28 +105,39 @@ pub(in crate::request) async fn before_cache(
 
     // A response may name `Authorization` in `Vary`. The exchanged token changes and may be
     // missing, so a hash of the subject token stands in until `attach` replaces it.
-    if let Some(subject) = exchanger.subject_among(&caller.tokens) {
+    let subject = exchanger.subject_among(&caller.tokens);
+    if let Some(subject) = subject {
         headers.insert(header::AUTHORIZATION, subject.stand_in());
+    }
+
+    // With `per = "caller"`, only what was fetched for this very token can be found.
+    let live = admitted.live_route;
+    let finds_only_own = live
+        .cache
+        .as_ref()
+        .is_some_and(|cache| cache.policy.per == CacheSharing::Caller);
+    let is_known = finds_only_own || subject.is_some_and(|it| exchanger.was_granted(it));
+
+    let mut within = time_for_issuer(live.route.deadlines_at(&service.service).total, context);
+    if is_known && exchanger.is_failing() {
+        within = Duration::ZERO;
+    } else if is_known {
+        within = within.min(CACHE_WAIT);
     }
 
     let exchanged = match kept_result(service, caller) {
         Some(kept) => Some(kept),
-        None if exchanger.is_failing() => exchange(service, caller, Duration::ZERO).await,
-        None => {
-            let total = admitted
-                .live_route
-                .route
-                .deadlines_at(&service.service)
-                .total;
-            let within = time_for_issuer(total, context).min(CACHE_WAIT);
-            exchange(service, caller, within).await
-        }
+        None => exchange(service, caller, within).await,
     };
 
     match exchanged {
-        Some(Err(why)) if !matches!(why, ExchangeError::Unavailable) => return Err(why.into()),
-        Some(exchanged) => keep(service, exchanged, context),
-        None => {}
+        Some(Ok(token)) => keep(service, Ok(token), context),
+        Some(Err(ExchangeError::Unavailable)) if is_known => {
+            keep(service, Err(ExchangeError::Unavailable), context);
+        }
+        Some(Err(why)) => return Err(why.into()),
+        None if is_known => {}
+        None => return Err(ExchangeError::Unavailable.into()),
     }
     Ok(())
 }

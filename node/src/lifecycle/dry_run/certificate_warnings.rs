@@ -91,6 +91,12 @@ fn of_client_trust(trust: &ClientTrust, wall: SystemTime) -> Vec<String> {
             "CA `{name}` in {ca_file} is revoked; client certificates issued by it are rejected"
         ));
     }
+    for name in trust.authorities_without_issuer() {
+        messages.push(format!(
+            "the issuer of CA `{name}` is not in {ca_file}, so the CAs above it are not checked \
+             for revocation; add them to the file"
+        ));
+    }
     for finding in trust.findings() {
         messages.push(format!("{}: {finding}", trust.list_file().display()));
     }

@@ -129,6 +129,21 @@ impl ClientTrust {
         names
     }
 
+    /// Returns the names of the CAs in `client_ca` whose issuer is not in that file, although there
+    /// are lists. No list can then revoke a CA above them.
+    pub fn authorities_without_issuer(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        for authority in &self.authorities.all {
+            if self.lists.is_some()
+                && authority.is_top
+                && parsed(authority).is_some_and(|it| it.subject() != it.issuer())
+            {
+                names.push(&*authority.name);
+            }
+        }
+        names
+    }
+
     /// Lists the CAs with their expiry. A certificate that was renewed with the same key is left
     /// out.
     pub fn authority_expiries(&self) -> impl Iterator<Item = AuthorityExpiry<'_>> {

@@ -53,6 +53,20 @@ impl<'a> CallerName<'a> {
         self.prefix.map(|(provider, _)| provider)
     }
 
+    /// Warns of a name such as `people:ann` if that provider puts no prefix before its callers'.
+    pub fn why_prefix_is_doubtful(&self) -> Option<String> {
+        let (provider, rest) = self.prefix?;
+        if is_separate(provider) {
+            return None;
+        }
+
+        Some(format!(
+            "provider `{}` does not prefix its callers' names, so `{}` does not mean its user \
+             `{rest}`; to reach that user, give `{rest}`",
+            provider.name, self.typed
+        ))
+    }
+
     /// Says why no request can have this client name, which is what bans compare. `None` if one
     /// can.
     pub fn why_no_client(&self, records: &ApiKeyRegistry) -> Option<String> {

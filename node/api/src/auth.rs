@@ -77,6 +77,9 @@ pub struct EndedSessions {
     pub user: String,
     /// The authentication providers at which the user's login sessions have ended.
     pub providers: Vec<String>,
+    /// Says so if the name probably is not the one that sessions have.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
     /// The members that have stored the logout; only with `wait`. A member that is missing still
     /// accepts the sessions.
     #[serde(skip_serializing_if = "Option::is_none")]

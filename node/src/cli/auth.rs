@@ -125,6 +125,9 @@ fn logout(
         done => done?,
     };
     let done = args.admin.received::<EndedSessions>(done)?;
+    if let Some(warning) = &done.warning {
+        writeln!(terminal.err, "warning: {warning}")?;
+    }
 
     let held_by = done.held_by.as_ref();
     match args.output {

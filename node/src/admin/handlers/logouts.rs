@@ -89,6 +89,7 @@ impl AdminRequest<'_> {
         let mut content = EndedSessions {
             user: user.into(),
             providers: providers.into_iter().collect(),
+            warning: CallerName::parse(user, &gateway.providers).why_prefix_is_doubtful(),
             held_by: None,
         };
         let reply = reply_when_held(wait, &changed, move |held_by| {

@@ -64,6 +64,7 @@ mod service;
 mod token_receivers;
 mod tokens;
 mod transparency;
+mod tunnel;
 mod webhook;
 
 pub use implied_identity::HOST_NAME_VARIABLE;
@@ -141,7 +142,7 @@ pub(crate) fn build_gateway(
         }
     };
 
-    let mut routes = route_list::routes(parts, defaults.as_deref(), &mut known, r);
+    let (mut routes, drafts) = route_list::routes(parts, defaults.as_deref(), &mut known, r);
     if let Some(defaults) = &defaults {
         locks::check_queues(&known, defaults, r);
     }
@@ -181,6 +182,7 @@ pub(crate) fn build_gateway(
     let routes = RoutingTable::new(routes, route::unrouted_answers(defaults.as_deref(), r));
     tokens::check_use(&tokens, &known.listeners, &known.providers, &node, r);
     tokens::check_routes(&tokens, &known.listeners, &routes, r);
+    tunnel::check_listeners(&drafts, &routes, &known, r);
     loops::report(&routes, &known.listeners, &known.services, r);
     if let Some(bind) = known.admin {
         console_route::warn(&routes, bind, &known, r);

@@ -44,6 +44,7 @@ mod section;
 mod service;
 pub(crate) mod text;
 pub(crate) mod tokens;
+mod tunnel;
 pub(crate) mod unfilled;
 pub(crate) mod value;
 pub(crate) mod value_schema;
@@ -81,6 +82,7 @@ use queue::QueueTable;
 use reader::SharedStr;
 use section::section;
 use tokens::TokensTable;
+use tunnel::TunnelRoute;
 use value::{FormatVersion, SpannedList, SpannedMap};
 
 const COUNT_MAX: i64 = i64::MAX;
@@ -128,6 +130,9 @@ section! {
         /// A route: which requests it matches, and how they are handled. The most specific match
         /// wins, regardless of the order in the file.
         route: SpannedList<RouteTable> = [],
+        /// A [tunnel](tunnels.md), which relays TCP or TLS connections to a service without reading
+        /// what is in them.
+        tunnel: SpannedList<TunnelRoute> = [],
         /// Default settings for routes that do not set these keys themselves. A route turns a
         /// default off with an empty value, or with `auth = "none"` for authentication.
         defaults: DefaultsTable,

@@ -27,6 +27,8 @@ pub struct ParsedMatch {
     pub(crate) methods: Vec<Method>,
     pub(crate) host: HostPattern,
     pub(crate) path: PathPattern,
+    /// Set in the match that stands for a tunnel.
+    pub(crate) tunnel: Option<crate::TunnelKind>,
 }
 
 pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
@@ -73,6 +75,7 @@ pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
         methods: before.map(parse_methods).transpose()?.unwrap_or_default(),
         host: parse_host(&target[..slash]).map_err(|error| error.shifted(offset))?,
         path: parse_path(&target[slash..]).map_err(|error| error.shifted(offset + slash))?,
+        tunnel: None,
     })
 }
 
@@ -134,7 +137,7 @@ fn parse_methods(text: &str) -> Result<Vec<Method>, PatternError> {
     Ok(methods)
 }
 
-fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
+pub(crate) fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
     let wrong = |range: Range<usize>, message: String, help: &str| {
         Err(PatternError::new(codes::BAD_HOST, range, message, help))
     };

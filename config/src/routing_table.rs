@@ -16,15 +16,17 @@ mod letter_case;
 mod precedence;
 mod slots;
 mod trie;
+mod tunnels;
 
 pub use letter_case::lower_case;
 pub use precedence::{PrecedenceReason, RouteAlternative};
 pub(crate) use precedence::{precedence_order, predicate_precedence, specificity};
 pub use slots::{NO_SLOT, assign_slots};
 pub(crate) use trie::SegmentHashBuilder;
+pub use tunnels::ListenerTunnels;
 
 use crate::{
-    ErrorPages, HostPattern, ListenerName, Route, RouteId, RouteMatcher,
+    ErrorPages, HostPattern, ListenerConfig, ListenerName, Route, RouteId, RouteMatcher,
     gateway::common_requests::is_same,
 };
 use http::{HeaderMap, Method};
@@ -113,6 +115,8 @@ struct TableIndex {
     any: Trie,
     /// Set if any route ignores case. The path trees then have their literals in lower case.
     mixed_case: Option<MixedCase>,
+    /// Tunnels are in no path tree, so no request finds one.
+    tunnels: HashMap<ListenerName, ListenerTunnels>,
 }
 
 /// The error pages and header edits that `[defaults]` sets for responses to requests that match no
@@ -128,21 +132,16 @@ impl TableIndex {
         let mut index = Self {
             mixed_case: MixedCase::of(routes),
             positions: vec![0; routes.len()],
+            tunnels: tunnels::by_listener(routes),
             ..Self::default()
         };
         index.ids.reserve(routes.len());
 
         for (position, route) in (0..).zip(routes) {
-            let trie = match &route.matcher.host {
-                HostPattern::Exact(host) => index.exact.entry(Arc::clone(host)).or_default(),
-                HostPattern::Wildcard(suffix) => {
-                    index.wildcards.entry(Arc::clone(suffix)).or_default()
-                }
-                HostPattern::Leading(start) => index.leading.entry(Arc::clone(start)).or_default(),
-                HostPattern::Any => &mut index.any,
-            };
+            if !route.is_tunnel() {
+                index.add_to_trie(route, position);
+            }
 
-            trie.insert(&route.matcher.path, position, index.mixed_case.is_some());
             index
                 .ids
                 .entry(route.id.clone())
@@ -163,6 +162,16 @@ impl TableIndex {
         }
 
         index
+    }
+
+    fn add_to_trie(&mut self, route: &Route, position: u32) {
+        let trie = match &route.matcher.host {
+            HostPattern::Exact(host) => self.exact.entry(Arc::clone(host)).or_default(),
+            HostPattern::Wildcard(suffix) => self.wildcards.entry(Arc::clone(suffix)).or_default(),
+            HostPattern::Leading(start) => self.leading.entry(Arc::clone(start)).or_default(),
+            HostPattern::Any => &mut self.any,
+        };
+        trie.insert(&route.matcher.path, position, self.mixed_case.is_some());
     }
 
     /// Returns the path trees of the host patterns `NAME.*` that match `host`, the longest pattern
@@ -317,6 +326,22 @@ impl RoutingTable {
         !self.index.exact.is_empty()
             || !self.index.wildcards.is_empty()
             || !self.index.leading.is_empty()
+    }
+
+    #[inline]
+    pub fn has_tunnels(&self) -> bool {
+        !self.index.tunnels.is_empty()
+    }
+
+    pub fn tunnels_at(&self, listener: &ListenerName) -> Option<&ListenerTunnels> {
+        self.index.tunnels.get(listener)
+    }
+
+    /// Returns the tunnel that takes a connection. `server_name` is in lower case without a
+    /// trailing dot, and empty if the caller has sent none.
+    pub fn find_tunnel(&self, listener: &ListenerConfig, server_name: &str) -> Option<&Arc<Route>> {
+        self.tunnels_at(&listener.name)?
+            .find(listener, server_name, &self.routes)
     }
 
     /// Returns the route with this id, with its first match.

@@ -28,7 +28,15 @@ pub(crate) const NODE_SECTIONS: [&str; 11] = [
 const MAIN_SECTIONS: [&str; 5] = ["defaults", "auth", "ban", "tokens", "redis"];
 /// The cluster-wide sections that any configuration document may have, and not only the one named
 /// `main`.
-const DOCUMENT_SECTIONS: [&str; 6] = ["service", "api", "queue", "processor", "route", "limit"];
+const DOCUMENT_SECTIONS: [&str; 7] = [
+    "service",
+    "api",
+    "queue",
+    "processor",
+    "route",
+    "tunnel",
+    "limit",
+];
 
 /// The role in which a configuration file and its includes are read. It decides which sections are
 /// allowed.
@@ -161,8 +169,8 @@ impl SharedSection {
     /// Reports that this section may not be in the local configuration file, because the node gets
     /// it from the cluster.
     pub(crate) fn report(&self, r: &mut ConfigReader<'_>) {
-        let header = if self.name == "route" {
-            "[[route]]".to_string()
+        let header = if matches!(self.name, "route" | "tunnel") {
+            format!("[[{}]]", self.name)
         } else {
             format!("[{}]", self.name)
         };

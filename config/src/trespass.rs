@@ -202,7 +202,12 @@ fn position(route: &Route) -> (&Path, u32, u32, usize) {
 }
 
 fn named(route: &Route) -> String {
-    format!("route `{}` ({})", route.id, route.matcher.match_text)
+    format!(
+        "{} `{}` ({})",
+        route.noun(),
+        route.id,
+        route.matcher.match_text
+    )
 }
 
 /// Describes the requests that a route of an unchanged configuration document loses when another
@@ -251,11 +256,7 @@ impl<'a> Search<'a> {
     /// Returns a route of another operator's configuration document that may lose requests to
     /// `route`.
     fn overridden_by(&mut self, route: &Route) -> Option<&'a Route> {
-        let candidates = self.others.competing(
-            &route.matcher.host,
-            &route.matcher.path,
-            &mut self.comparisons,
-        );
+        let candidates = self.others.rivals(&route.matcher, &mut self.comparisons);
 
         for other in candidates {
             if self.comparisons > COMPARISONS_MAX {

@@ -4,7 +4,7 @@
 //! Both versions are read without secrets, so that the node can compare them even if a secret is
 //! missing. The node's `live/snapshot/closed_routes.rs` refuses those requests.
 
-use crate::{GatewayConfig, MAIN_DOCUMENT, Route, RouteId, RoutingRequest};
+use crate::{GatewayConfig, MAIN_DOCUMENT, Route, RouteId, RoutingTable};
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
@@ -85,7 +85,12 @@ impl NewerProtection {
 
     /// Whether the served `route` must refuse this request, because the current version of its
     /// configuration document, which the node cannot serve, may restrict access more.
-    pub fn closes(&self, route: &Route, request: &RoutingRequest<'_>) -> bool {
+    /// `find` looks the request or connection up in another table.
+    pub fn closes(
+        &self,
+        route: &Route,
+        find: impl FnOnce(&RoutingTable) -> Option<&Arc<Route>>,
+    ) -> bool {
         let depends_on = |documents: &BTreeSet<Arc<str>>, route: &Route| {
             documents.contains(MAIN_DOCUMENT)
                 || route
@@ -107,7 +112,7 @@ impl NewerProtection {
             || self
                 .current
                 .as_ref()
-                .and_then(|it| it.routes.find(request, &mut ()))
+                .and_then(|it| find(&it.routes))
                 .is_some_and(is_stricter)
     }
 }

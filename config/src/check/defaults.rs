@@ -1,6 +1,6 @@
 //! Applies `[defaults]` to routes.
 
-use super::{auth::is_open, values_of};
+use super::{auth::is_open, tunnel, values_of};
 use crate::{
     file::{
         RouteTable,
@@ -30,6 +30,14 @@ macro_rules! copy_unwritten_keys {
 /// route replaces the whole default, except for headers with `inherit`. Returns whether the route
 /// depends on `[defaults]` in any way.
 pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
+    if route.is_tunnel() {
+        apply(route, &tunnel::inherited(defaults))
+    } else {
+        apply(route, defaults)
+    }
+}
+
+fn apply(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
     // The conditions in `require` are not copied, but apply to every route.
     let mut copied = !defaults.require.0.is_empty();
     copied |= copy_if_absent(&mut route.auth, &defaults.auth);

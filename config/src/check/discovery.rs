@@ -6,7 +6,7 @@ use crate::{
     allowances::NodeIdentity,
     file::{
         ConfigReader, DiscoveryTable, ServiceTable,
-        endpoint::{EndpointChoice, EndpointScheme, EndpointTarget},
+        endpoint::{EndpointChoice, EndpointTarget},
         kubernetes,
         value::LookupKind,
     },
@@ -102,7 +102,7 @@ pub(super) fn sources(
         tls: discovery
             .scheme
             .as_ref()
-            .is_some_and(|scheme| scheme.value == EndpointScheme::Https),
+            .is_some_and(|scheme| scheme.value.has_tls()),
         table: discovery,
         has_valid_keys: has_valid_keys && discovery.meta.has_valid(&["kind", "port"]),
     };
@@ -231,11 +231,7 @@ fn endpoint(written: &Spanned<EndpointChoice>) -> WrittenEndpoint {
 
     match url {
         EndpointTarget::Url(url) => {
-            let endpoint = Endpoint::new(
-                url.scheme == EndpointScheme::Https,
-                Arc::clone(&url.host),
-                url.port,
-            );
+            let endpoint = Endpoint::new(url.scheme.has_tls(), Arc::clone(&url.host), url.port);
 
             WrittenEndpoint::Host(Endpoint {
                 weight,

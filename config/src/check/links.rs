@@ -123,11 +123,12 @@ impl Part {
     }
 }
 
-/// Whether a route has to be checked against all others: it redirects to https, has a route for the
-/// status of its queued messages, or has OpenAPI operations with settings of their own, whose
-/// requests any other route might match first.
+/// Whether a route has to be checked against all others: it is a tunnel, redirects to https, has a
+/// route for the status of its queued messages, or has OpenAPI operations with settings of their
+/// own, whose requests any other route might match first.
 fn concerns_all(route: &Route) -> bool {
-    route.matcher.http_only_hosts.is_some()
+    route.is_tunnel()
+        || route.matcher.http_only_hosts.is_some()
         || route
             .enqueue
             .as_ref()

@@ -129,6 +129,12 @@ fn target_listener<'l>(
         .find_map(|endpoint| listener_at(endpoint, listeners))
 }
 
+/// Whether an endpoint of the service is an address of the listener, with or without TLS.
+pub(super) fn reaches_socket_of(service: &ServiceConfig, listener: &ListenerConfig) -> bool {
+    let mut addresses = service.endpoints.iter().filter_map(address);
+    addresses.any(|address| listener.bind.iter().any(|bind| reaches(address, *bind)))
+}
+
 fn listener_at<'l>(
     endpoint: &Endpoint,
     listeners: &'l [Arc<ListenerConfig>],

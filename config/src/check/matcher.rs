@@ -57,6 +57,7 @@ pub(super) fn matcher(
         listeners,
         http_only_hosts: None,
         is_of_ingress: false,
+        tunnel: written.parsed.tunnel,
     };
 
     check_matcher(&matcher, table, written.at, r);

@@ -25,6 +25,7 @@ use std::{
 };
 
 /// The parts of a route that are needed to compare it with others.
+#[derive(Clone)]
 pub(super) struct RouteDraft {
     pub(super) id: RouteId,
     pub(super) matcher: Arc<RouteMatcher>,
@@ -117,6 +118,7 @@ fn compare_group(group: &[&RouteDraft], r: &mut ConfigReader<'_>) {
 /// The key by which routes are grouped for comparison: host, literal segments with their positions,
 /// and whether there is a catch-all. Names of captures and letter case do not matter.
 struct PathShape<'m> {
+    is_tunnel: bool,
     host: &'m HostPattern,
     segments: &'m [PathSegment],
     has_catch_all: bool,
@@ -128,6 +130,7 @@ impl<'m> PathShape<'m> {
     fn of(matcher: &'m RouteMatcher) -> Self {
         let path = &matcher.path;
         Self {
+            is_tunnel: matcher.tunnel.is_some(),
             host: &matcher.host,
             segments: &path.segments,
             has_catch_all: path.catch_all.is_some(),
@@ -144,6 +147,7 @@ impl<'m> PathShape<'m> {
 impl PartialEq for PathShape<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.host == other.host
+            && self.is_tunnel == other.is_tunnel
             && self.has_catch_all == other.has_catch_all
             && self.segments.len() == other.segments.len()
             && self
@@ -206,6 +210,18 @@ fn compare<'d>(
 }
 
 fn report_ambiguous(draft: &RouteDraft, earlier: &RouteDraft, r: &mut ConfigReader<'_>) {
+    if draft.matcher.tunnel.is_some() {
+        let message = format!(
+            "tunnels `{}` and `{}` take the same connections",
+            earlier.id, draft.id
+        );
+        r.problems
+            .error(codes::AMBIGUOUS_ROUTES, draft.at, message)
+            .help("give them different `host` values, or use one tunnel with `split`")
+            .also(earlier.at);
+        return;
+    }
+
     let message = format!(
         "routes `{}` and `{}` match the same requests and neither is more specific",
         earlier.id, draft.id

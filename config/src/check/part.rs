@@ -255,6 +255,10 @@ impl SharedTables {
         }
 
         self.route.append(&mut root.route.value);
+        for Spanned { value, at } in root.tunnel.value.drain(..) {
+            self.route.push(Spanned { value: value.0, at });
+        }
+
         self.defaults.extend(root.defaults.take());
         self.tokens.extend(root.tokens.take());
         self.redis.extend(root.redis.take());

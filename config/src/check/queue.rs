@@ -574,6 +574,7 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
         listeners: Vec::new(),
         http_only_hosts: None,
         is_of_ingress: false,
+        tunnel: None,
     };
 
     let action = RouteAction::Forward(ForwardAction {

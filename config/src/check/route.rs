@@ -27,7 +27,7 @@ use super::{
     matcher::matcher,
     oauth, operations,
     overlap::RouteDraft,
-    service, transparency,
+    service, transparency, tunnel,
 };
 use crate::{
     Deadlines, MatchList, PathPattern, RetryPolicy, Route, RouteAction, RouteId, RouteMatcher,
@@ -164,6 +164,7 @@ fn route_as_written(
 
         bodies::check_without_service(route, table, r);
         locks::check_protection(route, table, defaults, r);
+        tunnel::check(route, table, known, r);
     }
 
     if let (Some(route), Some(remains)) = (&route, &mut remains) {
@@ -228,7 +229,9 @@ fn complete(
 ) {
     transparency::apply(route, table, defaults, r);
     Overrides::of(table, None).complete_fallbacks(route, r);
-    add_inner_routes(route, table, api, known, r);
+    if !route.is_tunnel() {
+        add_inner_routes(route, table, api, known, r);
+    }
 }
 
 /// Adds the route's inner routes: one for each version of its API, or for each of its operations.

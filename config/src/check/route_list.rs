@@ -26,13 +26,13 @@ use std::{collections::BTreeSet, sync::Arc};
 const BUILDS_MAX: usize = 2;
 
 /// Builds or reuses the routes of all files and documents, and returns those without errors, each
-/// with an `index` of its own.
+/// with an `index` of its own. If there are tunnels, it also returns the drafts of all routes.
 pub(super) fn routes(
     parts: &mut [&mut Part],
     defaults: Option<&DefaultsTable>,
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
-) -> Vec<Arc<Route>> {
+) -> (Vec<Arc<Route>>, Vec<RouteDraft>) {
     let mut all = build_or_reuse(parts, defaults, known, r);
     let takes_head = overlap::compare_all(&drafts(&all), r);
     let routes = finished_routes(&mut all, takes_head, r.has_only_some);
@@ -44,13 +44,18 @@ pub(super) fn routes(
     operations::warn_of_taken_requests(&routes, &drafts, r);
     overlap::check_plaintext_routes(&drafts, &known.listeners, r);
 
+    let mut kept_drafts = Vec::new();
+    if drafts.iter().any(|draft| draft.matcher.tunnel.is_some()) {
+        kept_drafts.extend(drafts.into_iter().cloned());
+    }
+
     // After a TOML table header that cannot be read, unknown names are not reported, and a route
     // may lack a limit without having an error. Such routes must not be reused.
     if !r.lost_header {
         keep_for_reuse(parts, all);
     }
 
-    routes
+    (routes, kept_drafts)
 }
 
 /// Returns the routes of each part.
@@ -196,7 +201,7 @@ fn merge_defaults(
     r: &mut ConfigReader<'_>,
 ) -> Option<Arc<str>> {
     let is_locked = locks::enforce(table, defaults, r);
-    let has_taken_any = if is_own_page(table, known) {
+    let has_taken_any = if is_own_page(table, known) && !table.is_tunnel() {
         apply_defaults(table, &own_pages::inherited(defaults))
     } else {
         apply_defaults(table, defaults)

@@ -3,7 +3,7 @@
 use super::{
     credentials,
     discovery::{self, EndpointSources},
-    grpc, health, place,
+    grpc, health, place, tunnel,
 };
 use crate::{
     BalancePolicy, ClientCertificateFiles, Deadlines, Endpoint, EndpointProtocol, EndpointTls,
@@ -37,7 +37,7 @@ pub(super) fn service(
         check_endpoints(name, &endpoints.value, endpoints.at, r);
     }
 
-    let protocol = protocol(&table, r);
+    let protocol = tunnel::service_protocol(&table, r).unwrap_or_else(|| protocol(&table, r));
     let tls = service_tls(name, &table, sources.as_ref(), r);
     let grpc = table
         .grpc

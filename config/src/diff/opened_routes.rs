@@ -307,6 +307,12 @@ fn route_for_sample_request<'g>(
     let matcher = &route.matcher;
     let path = matcher.path.example(SAMPLE_TEXT);
     let host = matcher.host.example(SAMPLE_TEXT).unwrap_or_default();
+    if route.is_tunnel() {
+        let mut listeners = gateway.listeners.iter();
+        let listener = listeners.find(|listener| matcher.listeners.contains(&listener.name))?;
+        return gateway.routes.find_tunnel(listener, &host);
+    }
+
     let headers: HeaderMap = matcher
         .headers
         .iter()

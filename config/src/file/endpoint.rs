@@ -19,6 +19,19 @@ pub(crate) enum EndpointScheme {
     Http,
     Https,
     H2c,
+    Tcp,
+    Tls,
+}
+
+impl EndpointScheme {
+    pub(crate) fn has_tls(self) -> bool {
+        matches!(self, Self::Https | Self::Tls)
+    }
+
+    /// Whether only tunnels can use such an endpoint.
+    pub(crate) fn is_for_tunnels(self) -> bool {
+        matches!(self, Self::Tcp | Self::Tls)
+    }
 }
 
 /// The parts of `http://host:port`.
@@ -30,7 +43,7 @@ pub(crate) struct EndpointUrl {
 }
 
 const FORM: &str = "use http://host:port, https://host:port, h2c://host:port, unix:/path or \
-                    k8s://name.namespace:port";
+                    k8s://name.namespace:port; for a tunnel, tcp://host:port or tls://host:port";
 
 /// The maximum length of a Unix socket's path, in bytes. `sun_path` has 104 bytes on macOS and 108
 /// on Linux, with a zero at the end.
@@ -45,6 +58,8 @@ impl EndpointUrl {
             "http" => (EndpointScheme::Http, 80),
             "https" => (EndpointScheme::Https, 443),
             "h2c" => (EndpointScheme::H2c, 80),
+            "tcp" => (EndpointScheme::Tcp, 0),
+            "tls" => (EndpointScheme::Tls, 0),
             _ => return Err((0..scheme.len(), FORM)),
         };
 
@@ -86,6 +101,9 @@ impl EndpointUrl {
             None => (rest, port),
         };
 
+        if port == 0 {
+            return Err((0..text.len(), "add the port, as in tcp://10.0.0.5:5432"));
+        }
         if !is_host(host) {
             return Err((
                 at..at + host.len(),
@@ -156,14 +174,15 @@ impl EndpointTarget {
         ))
     }
 
+    pub(crate) fn scheme(&self) -> Option<EndpointScheme> {
+        match self {
+            Self::Url(url) => Some(url.scheme),
+            Self::Socket(_) | Self::Pods(..) => None,
+        }
+    }
+
     pub(crate) fn is_h2c(&self) -> bool {
-        matches!(
-            self,
-            Self::Url(EndpointUrl {
-                scheme: EndpointScheme::H2c,
-                ..
-            })
-        )
+        self.scheme() == Some(EndpointScheme::H2c)
     }
 
     /// Whether two endpoint URLs lead to the same endpoints, whatever their schemes are.
@@ -179,7 +198,7 @@ impl EndpointTarget {
 
 impl ConfigValue for EndpointTarget {
     fn schema() -> ValueSchema {
-        let pattern = Some("^((https?|h2c|k8s)://[^/?#@]+/?|unix:/.+)$");
+        let pattern = Some("^((https?|h2c|tcp|tls|k8s)://[^/?#@]+/?|unix:/.+)$");
         ValueSchema::Text(TextSchema {
             what: "an endpoint",
             example: "http://127.0.0.1:3000",

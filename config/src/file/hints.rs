@@ -5,6 +5,21 @@
 const EQUIVALENTS: &[(&str, &[&str], &str)] = &[
     (
         "",
+        &["stream", "tcp"],
+        "`[[tunnel]]`, with `listen` and `service`",
+    ),
+    (
+        "tunnel",
+        &["match", "sni", "server_name", "hosts"],
+        "`host`",
+    ),
+    (
+        "tunnel",
+        &["proxy_pass", "backend", "upstream"],
+        "`service`",
+    ),
+    (
+        "",
         &["upstream", "upstreams", "backend", "backends", "clusters"],
         "`[service.NAME]`, with `endpoints`",
     ),

@@ -167,11 +167,15 @@ impl<'s> ConfigReader<'s> {
 
     /// Returns the value of a table that is missing in the file, with all defaults.
     pub(crate) fn read_empty_table<T: ConfigValue>(&mut self, at: Span) -> T {
+        self.read_generated(&DeValue::Table(DeTable::new()), at)
+    }
+
+    /// Reads a valid value that no file has, as if it were written at `at`.
+    pub(crate) fn read_generated<T: ConfigValue>(&mut self, value: &DeValue<'_>, at: Span) -> T {
         let outer = self.default_at.replace(at);
-        let table = DeValue::Table(DeTable::new());
-        let value = T::read(TomlNode { value: &table, at }, self);
+        let value = T::read(TomlNode { value, at }, self);
         self.default_at = outer;
-        value.expect("a table that may be absent has no required key")
+        value.expect("a generated value is valid")
     }
 
     pub(crate) fn span(&self, range: Range<usize>) -> Span {
@@ -220,7 +224,7 @@ impl<'s> ConfigReader<'s> {
         let named = |len: usize| self.path.len() >= len;
         let (header, len) = match self.path.first().map(String::as_str) {
             None => return "the file".to_string(),
-            Some("route") => ("[[route]]".to_string(), 1),
+            Some(list @ ("route" | "tunnel")) => (format!("[[{list}]]"), 1),
             Some(kind @ ("listen" | "service" | "limit")) if named(2) => {
                 (format!("[{kind}.{}]", self.path[1]), 2)
             }
@@ -239,7 +243,7 @@ impl<'s> ConfigReader<'s> {
     fn section(&self) -> &str {
         match &self.path[..] {
             [section] => section,
-            [section, _] if section != "route" => section,
+            [section, _] if section != "route" && section != "tunnel" => section,
             _ => "",
         }
     }
@@ -529,6 +533,17 @@ impl TableMeta {
     /// Marks a key as written, because its value is written elsewhere.
     pub(crate) fn mark_written(&mut self, key: &str) {
         self.absent.retain(|absent| *absent != key);
+    }
+
+    /// Makes a generated table stand for the `written` one, with its errors, and with those of
+    /// `keys` that it has.
+    pub(crate) fn take_over(&mut self, written: &Self, keys: &[&str]) {
+        let mut absent = std::mem::take(&mut self.absent);
+        absent.retain(|key| !keys.contains(key) || !written.is_written(key));
+        *self = Self {
+            absent,
+            ..written.clone()
+        };
     }
 
     /// Returns whether the values of these keys were read without errors, so that they can be

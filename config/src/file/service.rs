@@ -27,7 +27,8 @@ section! {
         /// The endpoints (upstream servers) of the service: `http://host:port`, `https://…`,
         /// `h2c://…` for HTTP/2 without TLS, or `unix:/path`. Each address of a host name becomes
         /// an endpoint. `k8s://name.namespace:port` stands for the pods of a Kubernetes Service,
-        /// with a port of that Service. A service has either `endpoints` or `discovery.name`.
+        /// with a port of that Service. Tunnels also use `tcp://host:port` and `tls://host:port`. A
+        /// service has either `endpoints` or `discovery.name`.
         endpoints: SpannedList<EndpointChoice>,
         /// Service discovery: how the host names in `endpoints` are resolved, or one `name` that is
         /// looked up to find all endpoints.
@@ -46,12 +47,13 @@ section! {
         /// When requests fail over to endpoints in other zones and regions.
         locality: LocalityTable = {},
         /// HTTP version used for connections to the endpoints. `auto` uses HTTP/1.1 without TLS,
-        /// and negotiates by ALPN with TLS.
+        /// and negotiates by ALPN with TLS. `tcp` is for tunnels, and follows from `tcp://` and
+        /// `tls://`.
         protocol: EndpointProtocol = "auto",
         /// Translates JSON, gRPC-Web and Connect requests to gRPC calls (transcoding); see
         /// [grpc.md](grpc.md). Default: off.
         grpc: GrpcTable,
-        /// TLS settings for connections to `https://` endpoints.
+        /// TLS settings for connections to `https://` and `tls://` endpoints.
         tls: ServiceTlsTable,
         /// Credentials that shoal sends to the endpoints, instead of the caller's `Authorization`
         /// header. Default: none.

@@ -112,7 +112,7 @@ pub(crate) fn unknown_word<T>(
     None
 }
 
-words!(EndpointProtocol { Auto = "auto", H1 = "h1", H2 = "h2" });
+words!(EndpointProtocol { Auto = "auto", H1 = "h1", H2 = "h2", Tcp = "tcp" });
 words!(AfterSunset { Serve = "serve", Gone = "gone" });
 words!(SecretPlace { Header = "header", Body = "body" });
 words!(ModelApi);
@@ -206,7 +206,7 @@ words!(Importance {
 });
 words!(LimitMode { Enforce = "enforce", Shadow = "shadow" });
 words!(MissingKeyPolicy { Share = "share", Skip = "skip", Refuse = "refuse" });
-words!(EndpointScheme { Http = "http", Https = "https", H2c = "h2c" });
+words!(EndpointScheme { Http = "http", Https = "https", H2c = "h2c", Tcp = "tcp", Tls = "tls" });
 words!(AddressFamily { Auto = "auto", Ipv4 = "ipv4", Ipv6 = "ipv6", Both = "both" });
 
 /// How a service's endpoints are discovered: by DNS addresses, SRV records or Kubernetes.

@@ -377,7 +377,7 @@ fn read_from_environment(
 
     if matches!(
         r.current_keys().first().map(String::as_str),
-        Some("route" | "defaults" | "auth")
+        Some("route" | "tunnel" | "defaults" | "auth")
     ) {
         r.node_values.push(NodeValueUse {
             at: node.at,

@@ -257,6 +257,7 @@ pub(crate) fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     (&a.host, &a.path, &a.methods, &a.listeners, a.priority)
         == (&b.host, &b.path, &b.methods, &b.listeners, b.priority)
         && (&a.http_only_hosts, a.ignores_case) == (&b.http_only_hosts, b.ignores_case)
+        && a.tunnel == b.tunnel
         && a.path_regex.as_deref().map(regex::Regex::as_str)
             == b.path_regex.as_deref().map(regex::Regex::as_str)
         && are_same(&a.headers, &b.headers)

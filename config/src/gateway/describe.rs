@@ -593,6 +593,7 @@ impl RouteMatcher {
             listeners,
             http_only_hosts: _,
             is_of_ingress: _,
+            tunnel,
         } = self;
         let headers = headers
             .iter()
@@ -618,6 +619,9 @@ impl RouteMatcher {
         }
         if *ignores_case {
             described["path_case"] = json!("ignore");
+        }
+        if let Some(kind) = tunnel {
+            described["tunnel"] = json!({ "passthrough": *kind == crate::TunnelKind::Passthrough });
         }
 
         described

@@ -162,6 +162,8 @@ pub enum EndpointProtocol {
     H1,
     /// HTTP/2: with prior knowledge if there is no TLS, otherwise by ALPN.
     H2,
+    /// No HTTP: the service is for tunnels, and TLS offers nothing by ALPN.
+    Tcp,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize)]

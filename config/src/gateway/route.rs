@@ -8,6 +8,7 @@ mod destinations;
 mod mirror;
 mod rules;
 mod transparency;
+mod tunnel;
 
 pub(crate) use alternatives::ServiceTerms;
 pub use alternatives::{
@@ -23,6 +24,7 @@ pub use destinations::{Destination, Way};
 pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRules, SplitShare};
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
+pub use tunnel::{TUNNEL_IDLE, TunnelKind};
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize,
@@ -319,6 +321,8 @@ pub struct RouteMatcher {
     /// matches only one label, and conditions on methods, headers and query parameters do not raise
     /// its precedence.
     pub is_of_ingress: bool,
+    /// Set for a tunnel, which matches connections by listener and server name, and no request.
+    pub tunnel: Option<TunnelKind>,
 }
 
 /// All `match` entries of a route as written, and the position of the current entry among them.

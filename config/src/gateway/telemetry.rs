@@ -129,6 +129,7 @@ pub enum LogField {
     Processors,
     ProcessorError,
     Login,
+    TunnelEnd,
     Ban,
     Mirrors,
     Hint,

@@ -229,6 +229,10 @@ codes! {
     /// and files must comply. A route may add to a locked `limit`, `deny` or `process`, and may
     /// narrow `listen`, `allow` and `max_body`. It cannot set other locked keys.
     LOCKED = "E2063";
+    /// A tunnel relays connections without reading them. A setting of the tunnel, its service, its
+    /// listener or `[defaults]` needs HTTP requests or a certificate that the tunnel does not see,
+    /// or a route uses a service that is for tunnels.
+    NOT_FOR_TUNNELS = "E2064";
 
     /// A file that the configuration needs cannot be read. Relative paths are resolved from the
     /// directory of the file that contains them. For a Key Vault secret, the message includes the

@@ -19,13 +19,7 @@ pub(super) fn first_mismatch(
         return Some(RouteMismatch::Listener);
     }
 
-    if matcher.is_of_ingress
-        && let HostPattern::Wildcard(suffix) = &matcher.host
-        && request
-            .host
-            .split_once('.')
-            .is_none_or(|(_, parent)| *parent != **suffix)
-    {
+    if has_too_many_labels(matcher, request.host) {
         return Some(RouteMismatch::Host);
     }
 
@@ -67,6 +61,19 @@ pub(super) fn first_mismatch(
         .as_ref()
         .filter(|regex| !regex.is_match(request.path))
         .map(|_| RouteMismatch::PathRegex)
+}
+
+/// Whether the wildcard of an Ingress would have to stand for more than one label of `host`.
+#[inline(always)]
+pub(super) fn has_too_many_labels(matcher: &RouteMatcher, host: &str) -> bool {
+    if matcher.is_of_ingress
+        && let HostPattern::Wildcard(suffix) = &matcher.host
+    {
+        return host
+            .split_once('.')
+            .is_none_or(|(_, parent)| *parent != **suffix);
+    }
+    false
 }
 
 /// Returns whether any of the values with the same name meets the condition.

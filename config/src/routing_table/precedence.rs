@@ -97,7 +97,16 @@ fn segment(path: &PathPattern, index: usize) -> (u8, Reverse<usize>) {
 pub(crate) fn precedence_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
     let length = a.path.segments.len().max(b.path.segments.len());
     let segments = |path| (0..=length).map(move |index| segment(path, index));
+
+    // A tunnel without a host beats all routes, and loses to other tunnels.
+    match (a.tunnel, b.tunnel) {
+        (Some(_), None) if a.takes_whole_listener() => return Ordering::Less,
+        (None, Some(_)) if b.takes_whole_listener() => return Ordering::Greater,
+        _ => {}
+    }
+
     (host(&a.host).cmp(&host(&b.host)))
+        .then_with(|| b.tunnel.is_some().cmp(&a.tunnel.is_some()))
         .then_with(|| segments(&a.path).cmp(segments(&b.path)))
         .then_with(|| predicate_precedence(a).cmp(&predicate_precedence(b)))
 }

@@ -1,7 +1,7 @@
 //! Finds the routes that overlap with a host and path pattern. The routing table can only look up a
 //! single request, not a pattern.
 
-use crate::{HostPattern, PathPattern, Route, lower_case, path_pattern::literal};
+use crate::{HostPattern, PathPattern, Route, RouteMatcher, lower_case, path_pattern::literal};
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -88,6 +88,16 @@ impl<'a> RouteIndex<'a> {
             found.extend(self.below(self.leading.iter(), path, steps));
         }
         found
+    }
+
+    /// Returns the routes and tunnels that may lose requests to a route with this matcher.
+    pub(crate) fn rivals(&self, matcher: &RouteMatcher, steps: &mut usize) -> Vec<&'a Route> {
+        if !matcher.takes_whole_listener() {
+            return self.competing(&matcher.host, &matcher.path, steps);
+        }
+
+        let roots: BTreeSet<&usize> = self.hosts.values().collect();
+        self.below(roots.into_iter(), &matcher.path, steps)
     }
 
     fn below<'r>(

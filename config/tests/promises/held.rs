@@ -296,7 +296,7 @@ fn an_older_version_serves_no_request_that_the_current_one_protects_in_another_w
             );
             newer.closes(
                 served.routes.find(&request, &mut ()).expect("a route"),
-                &request,
+                |table| table.find(&request, &mut ()),
             )
         };
 

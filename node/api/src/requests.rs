@@ -118,6 +118,9 @@ pub struct RecentRequest {
     pub processor_error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<String>,
+    /// Why the connection of a tunnel has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tunnel_end: Option<String>,
     /// The rule that bans the caller.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ban: Option<String>,

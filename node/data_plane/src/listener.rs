@@ -2,7 +2,8 @@
 //!
 //! A connection is first counted against the connection limits, unless the node is too overloaded
 //! for new ones. Then its PROXY header is read, if the listener expects one, and the TLS handshake
-//! is done. After that it speaks HTTP/1.1 or HTTP/2, and each request is handled by `request.rs`.
+//! is done. After that it speaks HTTP/1.1 or HTTP/2, and each request is handled by `request.rs`,
+//! or it goes to a tunnel, which `request/tunnel.rs` serves.
 //! This module keeps the timeouts of connections and tells them when the node is draining.
 
 mod accepted_connection;
@@ -148,6 +149,11 @@ async fn handle_accepted(
     }
 }
 
+fn has_tunnels(environment: &RequestEnvironment, live: &LiveListener) -> bool {
+    let snapshot = environment.snapshot.load();
+    snapshot.has_tunnels && snapshot.routing_table().tunnels_at(&live.name).is_some()
+}
+
 // `node` polls `accept`, and so compiles it. This keeps the task of a connection in this crate,
 // which is optimised for speed.
 #[inline(never)]
@@ -188,8 +194,12 @@ fn start_connection(
                 environment
                     .workers
                     .serve(connection.serve_once(stream, environment.pressure.take_spare_slot()));
+            } else if has_tunnels(environment, live) {
+                environment
+                    .workers
+                    .serve(connection.serve_with_tunnels(stream));
             } else {
-                environment.workers.serve(connection.serve(stream));
+                environment.workers.serve(connection.serve(stream, None));
             }
         }
         Err(refused) => {

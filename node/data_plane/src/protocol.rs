@@ -2,6 +2,7 @@
 //! not depend on a node or its state.
 
 pub mod caller_address;
+pub mod client_hello;
 pub(crate) mod content_coding;
 pub mod field_values;
 pub(crate) mod grpc_prefix;

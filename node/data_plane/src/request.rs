@@ -18,12 +18,14 @@ mod rejection;
 pub mod send;
 pub mod state;
 mod step;
+pub(crate) mod tunnel;
 pub mod values;
 
 pub use admit::choice::SkippedServices;
 pub use admit::hooks::{AdmitHooks, AuthHooks, BanHooks, BodyHooks, LimitHooks, RoutingHooks};
 pub use admit::identify::{GRANTED, MatchedRequest, PendingIdentity};
 pub use admit::slots::{SLOT_RETRY_AFTER, SlotVerdict};
+pub use admit::tunnel::tunnel_head;
 pub use environment::page_resources::ListenerPaths;
 pub use features::bodies::{BodyProspect, ForeseenChecks, predict_for_diff, predict_for_explain};
 pub use features::conditions::{ConditionHooks, ExpressionUse};
@@ -42,6 +44,7 @@ pub use state::head::{Arrival, CheckedRequest, KeyInputs};
 pub use state::limit_result::LimitResult;
 pub use state::response_body::ResponseBody;
 pub(crate) use step::boxed;
+pub use tunnel::admit_tunnel;
 
 use self::{
     act::{account, enqueue, files},
@@ -84,6 +87,10 @@ pub async fn admit<'a>(
     // Route. Session cookies are taken out first, so that no later step passes them on. Built-in
     // paths win over routes.
     let mut checked = head::check(parts, arrival, hooks)?;
+    if arrival.snapshot.has_tunnels {
+        admit::tunnel::refuse_request(&checked, arrival)?;
+    }
+
     if let Some(logins) = &arrival.snapshot.logins {
         login::begin(logins, &mut checked, parts, arrival, hooks)?;
     } else if checked.head.has_cookies() {

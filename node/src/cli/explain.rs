@@ -22,9 +22,10 @@ const TOKEN_FILE_MAX: u64 = 64 << 10;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// The HTTP method, such as GET.
+    /// The HTTP method, such as GET. For a tunnel, CONNECT.
     method: String,
-    /// The request URL (`https://host/path`), or a path combined with `-H 'Host: name'`.
+    /// The request URL (`https://host/path`), or a path combined with `-H 'Host: name'`. For a
+    /// tunnel, `tcp://host:port` or `tls://name:port`.
     url: String,
     /// A request header. May be repeated.
     #[arg(short = 'H', long = "header", value_name = "NAME: VALUE")]

@@ -159,6 +159,7 @@ mod tests {
             listeners: Vec::new(),
             http_only_hosts: None,
             is_of_ingress: false,
+            tunnel: None,
         }
     }
 

@@ -141,6 +141,11 @@ impl<'g> Search<'g> {
         predecessor: Option<&Route>,
     ) -> Result<(), TooManyComparisons> {
         let Judge { old, new, .. } = self.judge;
+
+        // A tunnel's listener is usually its own, although routes are for all listeners.
+        if before.is_tunnel() != after.is_tunnel() && !before.shares_endpoints_with(after) {
+            return Ok(());
+        }
         let Some(common) = CommonRequests::of(&before.matcher, &after.matcher) else {
             return Ok(());
         };

@@ -1,4 +1,5 @@
-//! Finds new routes that reach what a protected route serves by rewriting the path.
+//! Finds new routes that reach what a protected route serves by rewriting the path, and new tunnels
+//! that reach it by going around the route.
 //!
 //! The two routes need not match any request in common: `/public/**` without its prefix reaches
 //! the `/admin/**` of the same service. So they are compared by the paths that they send.
@@ -32,7 +33,8 @@ pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooM
     let (_, new_routes) = crate::diff::routes_that_may_differ(judge.old, judge.new);
     let mut new_reaches = Vec::new();
     for route in new_routes {
-        if route.request.path.is_some() && judge.can_expose(route) {
+        let may_reach_other_paths = route.request.path.is_some() || route.is_tunnel();
+        if may_reach_other_paths && judge.can_expose(route) {
             let reaches = reaches_of(route).into_iter();
             new_reaches.extend(reaches.filter(|reach| !was_reached(reach, judge.old)));
         }
@@ -97,7 +99,8 @@ fn exposes(
     // An exception within the protected route, such as its `/admin/logo.png`, was open already.
     *steps += others.len();
     let exceptions = others.iter().filter(|other| {
-        judge.old.routes.precedes(other.route, before.route)
+        other.route.is_tunnel() == before.route.is_tunnel()
+            && judge.old.routes.precedes(other.route, before.route)
             && !judge.is_loss(other.route, after.route)
     });
     !common.are_matched_by(exceptions.map(|other| &other.sent))
@@ -106,7 +109,9 @@ fn exposes(
 fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
     let reach = |target, base: &[PathSegment]| {
         let mut path = sent_path(route);
-        path.segments.splice(..0, base.iter().cloned());
+        if !route.is_tunnel() {
+            path.segments.splice(..0, base.iter().cloned());
+        }
 
         let methods = match &route.request.method {
             Some(method) => vec![method.clone()],

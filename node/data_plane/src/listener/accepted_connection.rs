@@ -1,6 +1,8 @@
 //! Prepares an accepted connection: reads its PROXY header, does the TLS handshake, and finds out
 //! which protocol it speaks.
 
+mod tunnels;
+
 use super::{
     FIRST_BYTE_WAIT,
     guarded_stream::{GuardedStream, PrefixedStream},
@@ -15,7 +17,10 @@ use crate::{
         failed_handshakes::FailedHandshake,
         listeners::{ListenerSettings, LiveListener},
     },
-    protocol::{caller_address::address_text, tls::describe_caller_handshake_error},
+    protocol::{
+        caller_address::address_text,
+        tls::{ServerTls, describe_caller_handshake_error},
+    },
     request::{
         boxed,
         connection::{ConnectionContext, TlsSession, failures, timer::ConnectionTimer},
@@ -60,13 +65,36 @@ pub(super) struct AcceptedConnection {
     pub(super) counted: CountedConnection,
 }
 
+/// The start of a connection, after any PROXY header.
+pub(super) struct Opening {
+    /// The caller's address.
+    address: SocketAddr,
+    /// Bytes that were read, and belong to the caller's protocol.
+    received: Vec<u8>,
+}
+
+/// A completed TLS handshake.
+struct Secured {
+    stream: BoxStream,
+    session: TlsSession,
+    is_h2: bool,
+}
+
+/// What a connection is terminated for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Http,
+    Tunnel,
+}
+
 impl AcceptedConnection {
-    pub(super) async fn serve(self, stream: BoxStream) {
+    /// Serves a connection by HTTP. `opening` is set if its start has been read already.
+    pub(super) async fn serve(self, stream: BoxStream, opening: Option<Box<Opening>>) {
         let live = self.listener.clone();
         let prepared = tokio::select! {
             biased;
             // Boxed, so that an idle connection does not keep the memory that a handshake needs.
-            prepared = boxed(|| self.prepare(stream)) => prepared,
+            prepared = boxed(|| self.prepare(stream, opening)) => prepared,
             () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
         };
 
@@ -90,7 +118,7 @@ impl AcceptedConnection {
         let live = self.listener.clone();
         let prepared = tokio::select! {
             biased;
-            prepared = boxed(|| self.prepare(stream)) => prepared,
+            prepared = boxed(|| self.prepare(stream, None)) => prepared,
             _ = &mut lost => Err(ConnectionRefusal::Overloaded),
             () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
         };
@@ -132,123 +160,28 @@ impl AcceptedConnection {
     async fn prepare(
         mut self,
         mut stream: BoxStream,
+        opening: Option<Box<Opening>>,
     ) -> Result<Option<(GuardedStream, Arc<ConnectionContext>, bool)>, ConnectionRefusal> {
         let settings = self.settings.clone();
-        let mut address = self.peer;
-        let mut head = Vec::new();
-        if !settings.listener.proxy_protocol.is_empty() {
-            let from = &settings.listener.proxy_protocol;
-            if !from.iter().any(|network| network.contains(&self.peer.ip())) {
-                self.count_failure(
-                    address,
-                    "the source address is not allowed to send a PROXY header",
-                );
-                return Err(ConnectionRefusal::ProxyHeader);
-            }
-
-            let is_missing =
-                || self.count_failure(self.peer, "missing or invalid PROXY protocol header");
-
-            let proxied = tokio::time::timeout(
-                PROXY_WAIT,
-                read_proxy_header(&mut stream, &mut head, is_missing),
-            );
-            address = proxied
-                .await
-                .map_err(|_elapsed| ConnectionRefusal::Slow)??
-                .unwrap_or(self.peer);
-        }
-
-        if !address.ip().to_canonical().is_loopback() && !self.environment.is_trusted(address.ip())
-        {
-            let limit = self.environment.connection_limits().per_address;
-            let counted = self
-                .counted
-                .count_address(address.ip(), limit, &*self.environment.world);
-            counted.inspect_err(|_| {
-                self.count_failure(address, "too many connections from a single IP address")
-            })?;
-        }
+        let Opening {
+            address,
+            mut received,
+        } = match opening {
+            Some(opening) => *opening,
+            None => self.read_opening(&mut stream).await?,
+        };
 
         let mut tls = None;
         let mut alpn_h2 = None;
         if let Some(server) = &settings.tls {
-            let rewound: BoxStream =
-                Box::new(PrefixedStream::new(std::mem::take(&mut head), stream));
-
-            // Health checks of load balancers connect and close. Some callers that distrust the
-            // certificate close, too, but after their hello.
-            let mut has_begun = false;
-            let accepting = async {
-                let hello = LazyConfigAcceptor::new(Acceptor::default(), rewound).await?;
-                has_begun = true;
-                let handshake = server.begin_handshake(
-                    &settings.listener.name,
-                    &self.environment.tickets,
-                    self.environment.world.wall_time(),
-                );
-                let accepted = hello.into_stream(handshake.config.clone()).await?;
-                io::Result::Ok((accepted, handshake))
-            };
-
-            let within = settings.listener.bounds.tls_handshake;
-            let (accepted, handshake) =
-                match tokio::time::timeout(within, Box::pin(accepting)).await {
-                    Ok(Ok(accepted)) => accepted,
-                    Ok(Err(error)) => {
-                        let has_left = matches!(
-                            error.kind(),
-                            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
-                        );
-
-                        let reason = describe_caller_handshake_error(&error);
-                        if has_begun || !has_left {
-                            self.count_failure(address, &format!("TLS handshake failed: {reason}"));
-                        }
-                        if !has_left {
-                            self.log_failed_handshake(address, &reason);
-                        }
-
-                        self.keep_failed_handshake(address, reason);
-                        return Err(ConnectionRefusal::TlsHandshake);
-                    }
-                    Err(_elapsed) => {
-                        if has_begun {
-                            self.count_failure(address, "TLS handshake timed out");
-                        }
-
-                        self.keep_failed_handshake(
-                            address,
-                            "the handshake timed out (`bounds.tls_handshake`)".to_owned(),
-                        );
-                        return Err(ConnectionRefusal::Slow);
-                    }
-                };
-
-            let session = accepted.get_ref().1;
-            alpn_h2 = Some(session.alpn_protocol() == Some(b"h2"));
-            tls = Some(TlsSession {
-                server: server.clone(),
-                server_name: session.server_name().map(Into::into),
-                certificate: session
-                    .peer_certificates()
-                    .and_then(|chain| read_certificate(chain.first()?))
-                    .map(Box::new),
-                chain: handshake
-                    .into_chain(session.peer_certificates())
-                    .map(Box::new),
-                version: match session.protocol_version() {
-                    Some(rustls::ProtocolVersion::TLSv1_2) => "1.2",
-                    _ => "1.3",
-                },
-            });
-
-            stream = Box::new(accepted);
+            let rewound = PrefixedStream::new(std::mem::take(&mut received), stream);
+            let secured = self.secure(server, rewound, address, Purpose::Http).await?;
+            (stream, tls, alpn_h2) = (secured.stream, Some(secured.session), Some(secured.is_h2));
         }
 
         let listener = &settings.listener;
         let timer = Arc::new(ConnectionTimer::new(self.environment.world.clone()));
-        let mut io = GuardedStream::new(stream, head, timer.clone());
+        let mut io = GuardedStream::new(stream, received, timer.clone());
         io.guard_memory(self.environment.pressure.clone());
 
         let h2 = match (alpn_h2, listener.http1, listener.http2) {
@@ -299,10 +232,148 @@ impl AcceptedConnection {
             );
         }
 
-        let caller = Arc::new(ConnectionContext {
+        Ok(Some((io, self.into_context(address, tls, timer), h2)))
+    }
+
+    /// Reads any PROXY header, and counts the connection against the limit for its address.
+    async fn read_opening(&mut self, stream: &mut BoxStream) -> Result<Opening, ConnectionRefusal> {
+        let settings = &self.settings;
+        let mut address = self.peer;
+        let mut head = Vec::new();
+        if !settings.listener.proxy_protocol.is_empty() {
+            let from = &settings.listener.proxy_protocol;
+            if !from.iter().any(|network| network.contains(&self.peer.ip())) {
+                self.count_failure(
+                    address,
+                    "the source address is not allowed to send a PROXY header",
+                );
+                return Err(ConnectionRefusal::ProxyHeader);
+            }
+
+            let is_missing =
+                || self.count_failure(self.peer, "missing or invalid PROXY protocol header");
+
+            let proxied =
+                tokio::time::timeout(PROXY_WAIT, read_proxy_header(stream, &mut head, is_missing));
+            address = proxied
+                .await
+                .map_err(|_elapsed| ConnectionRefusal::Slow)??
+                .unwrap_or(self.peer);
+        }
+
+        if !address.ip().to_canonical().is_loopback() && !self.environment.is_trusted(address.ip())
+        {
+            let limit = self.environment.connection_limits().per_address;
+            let counted = self
+                .counted
+                .count_address(address.ip(), limit, &*self.environment.world);
+            counted.inspect_err(|_| {
+                self.count_failure(address, "too many connections from a single IP address")
+            })?;
+        }
+
+        Ok(Opening {
+            address,
+            received: head,
+        })
+    }
+
+    /// Does the TLS handshake.
+    async fn secure(
+        &self,
+        server: &Arc<ServerTls>,
+        rewound: PrefixedStream,
+        address: SocketAddr,
+        purpose: Purpose,
+    ) -> Result<Secured, ConnectionRefusal> {
+        let settings = &self.settings;
+        let rewound: BoxStream = Box::new(rewound);
+
+        // Health checks of load balancers connect and close. Some callers that distrust the
+        // certificate close, too, but after their hello.
+        let mut has_begun = false;
+        let accepting = async {
+            let hello = LazyConfigAcceptor::new(Acceptor::default(), rewound).await?;
+            has_begun = true;
+
+            let (name, tickets) = (&settings.listener.name, &self.environment.tickets);
+            let wall = self.environment.world.wall_time();
+            let handshake = match purpose {
+                Purpose::Tunnel => server.begin_tunnel_handshake(name, tickets, wall),
+                Purpose::Http => {
+                    self.refuse_name_of_tunnel(hello.client_hello().server_name())?;
+                    server.begin_handshake(name, tickets, wall)
+                }
+            };
+            let accepted = hello.into_stream(handshake.config.clone()).await?;
+            io::Result::Ok((accepted, handshake))
+        };
+
+        let within = settings.listener.bounds.tls_handshake;
+        let (accepted, handshake) = match tokio::time::timeout(within, Box::pin(accepting)).await {
+            Ok(Ok(accepted)) => accepted,
+            Ok(Err(error)) => {
+                let has_left = matches!(
+                    error.kind(),
+                    io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+                );
+
+                let reason = describe_caller_handshake_error(&error);
+                if has_begun || !has_left {
+                    self.count_failure(address, &format!("TLS handshake failed: {reason}"));
+                }
+                if !has_left {
+                    self.log_failed_handshake(address, &reason);
+                }
+
+                self.keep_failed_handshake(address, reason);
+                return Err(ConnectionRefusal::TlsHandshake);
+            }
+            Err(_elapsed) => {
+                if has_begun {
+                    self.count_failure(address, "TLS handshake timed out");
+                }
+
+                self.keep_failed_handshake(
+                    address,
+                    "the handshake timed out (`bounds.tls_handshake`)".to_owned(),
+                );
+                return Err(ConnectionRefusal::Slow);
+            }
+        };
+
+        let session = accepted.get_ref().1;
+        Ok(Secured {
+            is_h2: session.alpn_protocol() == Some(b"h2"),
+            session: TlsSession {
+                server: server.clone(),
+                server_name: session.server_name().map(Into::into),
+                certificate: session
+                    .peer_certificates()
+                    .and_then(|chain| read_certificate(chain.first()?))
+                    .map(Box::new),
+                chain: handshake
+                    .into_chain(session.peer_certificates())
+                    .map(Box::new),
+                version: match session.protocol_version() {
+                    Some(rustls::ProtocolVersion::TLSv1_2) => "1.2",
+                    _ => "1.3",
+                },
+            },
+            stream: Box::new(accepted),
+        })
+    }
+
+    fn into_context(
+        self,
+        address: SocketAddr,
+        tls: Option<TlsSession>,
+        timer: Arc<ConnectionTimer>,
+    ) -> Arc<ConnectionContext> {
+        Arc::new(ConnectionContext {
             environment: self.environment,
             listener: self.listener,
-            settings: settings.clone(),
+            settings: self.settings,
             port: self.port,
             peer: self.peer,
             address,
@@ -313,9 +384,7 @@ impl AcceptedConnection {
             wrong_keys: AtomicU32::new(0),
             private: Default::default(),
             _counted: self.counted,
-        });
-
-        Ok(Some((io, caller, h2)))
+        })
     }
 
     fn count_failure(&self, caller: SocketAddr, cause: &str) {

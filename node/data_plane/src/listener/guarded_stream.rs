@@ -407,6 +407,9 @@ impl AsyncRead for PrefixedStream {
         let taken = left.len().min(buf.remaining());
         buf.put_slice(&left[..taken]);
         this.read += taken;
+        if this.read == this.head.len() {
+            (this.head, this.read) = (Vec::new(), 0);
+        }
         Poll::Ready(Ok(()))
     }
 }

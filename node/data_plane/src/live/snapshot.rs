@@ -97,6 +97,7 @@ pub struct Snapshot {
     /// Whether any route of the configuration validates or transforms bodies.
     pub uses_bodies: bool,
     pub(crate) uses_mcp: bool,
+    pub(crate) has_tunnels: bool,
     /// Whether a service exchanges callers' tokens, so that requests have to keep them.
     pub(crate) exchanges_tokens: bool,
     /// Whether a route with operations matches a path that has a fixed end, and so leaves the other
@@ -462,6 +463,7 @@ impl Snapshot {
                 0
             },
             uses_bodies,
+            has_tunnels: gateway.routes.has_tunnels(),
             uses_mcp,
             exchanges_tokens,
             has_operations_at_fixed_path,

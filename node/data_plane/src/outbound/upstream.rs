@@ -41,6 +41,7 @@ pub(crate) use h1::{
 };
 pub(crate) use h2::{UploadTask, UpstreamStream};
 pub(crate) use outage::OutageHistory;
+pub(crate) use permit::UpstreamPermit;
 pub(crate) use pool::PooledConnection;
 pub use pool::Upstream;
 pub(crate) use private::{PrivateConnections, signs_in_connection};

@@ -176,6 +176,18 @@ impl ServerTls {
         self.handshake_with(config, wall)
     }
 
+    /// Like [`Self::begin_handshake`], but for a tunnel: no version of HTTP is offered by ALPN.
+    pub(crate) fn begin_tunnel_handshake(
+        &self,
+        listener: &ListenerName,
+        keys: &Arc<TicketKeys>,
+        wall: SystemTime,
+    ) -> Handshake {
+        let mut handshake = self.begin_handshake(listener, keys, wall);
+        Arc::make_mut(&mut handshake.config).alpn_protocols.clear();
+        handshake
+    }
+
     /// Returns the settings for a handshake whose session resumes only here.
     pub fn begin_local_handshake(&self, wall: SystemTime) -> Handshake {
         self.handshake_with(self.config.clone(), wall)

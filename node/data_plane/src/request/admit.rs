@@ -21,3 +21,4 @@ pub mod sampling;
 pub(super) mod sent_path;
 pub(super) mod slots;
 pub(super) mod transparency;
+pub(super) mod tunnel;

@@ -40,6 +40,8 @@ pub struct RuleNotes {
     /// copy.
     pub mirrors: Vec<(ServiceName, &'static str)>,
     pub hint: Option<Hint>,
+    /// Why the connection of a tunnel has ended.
+    pub(crate) tunnel_end: Option<&'static str>,
     pub(crate) refused_by: Option<RefusingProvider>,
     pub(crate) left_services: Vec<LeftService>,
     /// Whether the response redirects its caller in a circle.
@@ -161,6 +163,7 @@ impl RuleNotes {
             ("processors", self.processors()),
             ("processor_error", self.processor_error.clone()),
             ("login", self.login.clone()),
+            ("tunnel_end", self.tunnel_end.map(String::from)),
             ("ban", self.ban.clone()),
             ("mirrors", self.mirrors()),
             ("hint", self.hint.as_ref().map(|hint| hint.text.clone())),

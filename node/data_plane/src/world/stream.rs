@@ -8,7 +8,7 @@
 
 use super::{
     page_cache,
-    tcp::{UNSENT_MAX, limit_unsent},
+    tcp::{TUNNEL_KEEPALIVE, UNSENT_MAX, limit_unsent},
     workers::{WorkerId, own_worker},
 };
 use cluster::BoxStream;
@@ -230,6 +230,19 @@ impl<S: Socket> AsyncWrite for RealStream<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.get_mut().socket()?.poll_shutdown(cx)
+    }
+}
+
+/// Turns TCP keep-alive on for an accepted connection that may be silent for long.
+pub(crate) fn keep_alive(stream: &BoxStream) {
+    let stream: &dyn Any = &**stream;
+    if let Some(RealStream::<TcpStream> {
+        socket: Some(socket),
+        ..
+    }) = stream.downcast_ref()
+    {
+        // Without it, a caller that has vanished is only noticed at the idle timeout.
+        let _ = socket2::SockRef::from(socket).set_tcp_keepalive(&TUNNEL_KEEPALIVE);
     }
 }
 

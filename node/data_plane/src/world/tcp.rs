@@ -21,6 +21,13 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_interval(Duration::from_secs(5))
     .with_retries(3);
 
+/// The same for the caller of a tunnel, which may be a device on a battery. Load balancers and NATs
+/// commonly forget a connection after four silent minutes.
+pub(super) const TUNNEL_KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(120))
+    .with_interval(Duration::from_secs(15))
+    .with_retries(4);
+
 /// How long data may stay unacknowledged before the connection is closed (`TCP_USER_TIMEOUT`).
 /// Keep-alive does not cover this: the kernel would retransmit for a quarter of an hour. Time in
 /// which the peer's receive window is full counts as well, so the timeout is lifted while much data

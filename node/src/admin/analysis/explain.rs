@@ -29,7 +29,7 @@ use actors::{
     },
 };
 use cluster::World;
-use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route};
+use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route, TunnelKind};
 use data_plane::request::send::token_exchange;
 use data_plane::{
     cache::ResponseCache,
@@ -41,17 +41,19 @@ use data_plane::{
     },
     outbound::upstream::Upstream,
     protocol::{
+        client_hello::normal_name,
         field_values::seconds_rounded_up,
         incoming_body::IncomingBody,
         request_target::{RawTarget, mask_parameters},
     },
     request::{
         Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, Rejection, ResolvedAction,
-        SLOT_RETRY_AFTER, SkippedServices, admit,
+        SLOT_RETRY_AFTER, SkippedServices, admit, admit_tunnel,
         connection::ConnectionInfo,
         features::cache::{self, CacheProspect},
         predict_for_explain,
         state::hints,
+        tunnel_head,
         values::limit_keys::key_text::{key_part_name, key_part_value},
         why_not_copied,
     },
@@ -209,6 +211,26 @@ impl ExplainContext<'_> {
         request: &ExplainRequest,
     ) -> Result<Explanation, String> {
         let mut parsed = request.parse()?;
+
+        // A tunnel takes the connection before there is a request.
+        let mut server_name = String::new();
+        if parsed.tls.unwrap_or(settings.tls.is_some()) {
+            server_name = normal_name(parsed.server_name.as_deref());
+        }
+        let table = self.snapshot.routing_table();
+        let tunnel = table.find_tunnel(&settings.listener, &server_name);
+        let is_connection = tunnel.is_some() || parsed.is_connection;
+        if is_connection {
+            parsed.parts = tunnel_head(&server_name);
+        }
+
+        let is_passed_through =
+            tunnel.is_some_and(|it| it.matcher.tunnel == Some(TunnelKind::Passthrough));
+        let tls = if is_passed_through {
+            None
+        } else {
+            settings.tls.as_deref()
+        };
         let connection = ConnectionInfo {
             port: parsed
                 .port
@@ -216,11 +238,8 @@ impl ExplainContext<'_> {
                 .or(ports.first().copied())
                 .unwrap_or_default(),
             listener: &settings.listener,
-            facts: parsed.connection_facts(settings.tls.is_some()),
-            tls: settings
-                .tls
-                .as_deref()
-                .map(|tls| (tls, parsed.server_name.as_deref())),
+            facts: parsed.connection_facts(tls.is_some()),
+            tls: tls.map(|tls| (tls, parsed.server_name.as_deref())),
         };
 
         let certificate = request
@@ -253,14 +272,20 @@ impl ExplainContext<'_> {
             connection,
             snapshot: self.snapshot,
         };
-        let mut decision = admit(
-            &mut parsed.parts,
-            &mut IncomingBody::Empty,
-            &arrival,
-            &mut kept,
-            &mut hooks,
-        )
-        .now_or_never();
+        let parts = &mut parsed.parts;
+        let mut decision = if is_connection {
+            let admitted = admit_tunnel(parts, &arrival, &mut kept, &mut hooks).now_or_never();
+            admitted.map(|admitted| admitted.map_err(EarlyAnswer::from))
+        } else {
+            admit(
+                parts,
+                &mut IncomingBody::Empty,
+                &arrival,
+                &mut kept,
+                &mut hooks,
+            )
+            .now_or_never()
+        };
 
         if let Some(Ok(admitted)) = &decision
             && let Some(rejection) = self.explain_exchange(admitted, &mut hooks.trace)
@@ -322,8 +347,10 @@ impl ExplainContext<'_> {
                     request_id: &request_id,
                     endpoint: upstream.as_ref().map(|upstream| &upstream.target.authority),
                 };
-                head = Some(head::of(admitted, target, &parsed.parts, &inputs));
-                hint = upstream.and_then(|upstream| hints::of_call(&sent, &upstream.target));
+                if !is_connection {
+                    head = Some(head::of(admitted, target, &parsed.parts, &inputs));
+                    hint = upstream.and_then(|upstream| hints::of_call(&sent, &upstream.target));
+                }
                 service = Some(chosen);
             }
             Some(Err(EarlyAnswer::Rejected(why))) => {
@@ -479,14 +506,25 @@ impl ExplainContext<'_> {
                 .is_none_or(|tls| tls == listener.settings.tls.is_some())
         };
 
-        let by_port = self.listeners.iter().filter(speaks).find(|listener| {
+        // A tunnel may pass TLS through on a listener that has none itself.
+        let table = self.snapshot.routing_table();
+        let has_tunnels =
+            |it: &ListenerPorts| table.tunnels_at(&it.settings.listener.name).is_some();
+        let mut fitting = self
+            .listeners
+            .iter()
+            .filter(|it| speaks(it) || has_tunnels(it));
+        let by_port = fitting.find(|listener| {
             parsed
                 .port
                 .is_some_and(|port| listener.ports.contains(&port))
         });
 
+        let is_taken_whole =
+            |it: &ListenerPorts| table.find_tunnel(&it.settings.listener, "").is_some();
+        let serves_http = |it: &&ListenerPorts| speaks(it) && !is_taken_whole(it);
         Ok(by_port
-            .or_else(|| self.listeners.iter().find(speaks))
+            .or_else(|| self.listeners.iter().find(serves_http))
             .unwrap_or(first))
     }
 

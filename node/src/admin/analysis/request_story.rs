@@ -25,6 +25,12 @@ pub(crate) fn lines(record: &RecentRequest) -> Vec<(&'static str, String)> {
             .as_deref()
             .map(|login| ("login", printable(login))),
     );
+    lines.extend(
+        record
+            .tunnel_end
+            .as_deref()
+            .map(|end| ("ended", printable(end))),
+    );
     lines.extend(ban(record).map(|line| ("ban", line)));
     lines.extend(condition(record).map(|line| ("rule", line)));
     lines.extend(limit(record).map(|line| ("limit", line)));

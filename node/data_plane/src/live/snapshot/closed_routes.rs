@@ -2,7 +2,7 @@
 //! it is currently written.
 
 use arc_swap::ArcSwapOption;
-use config::{GatewayConfig, NewerProtection, Route, RoutingRequest};
+use config::{GatewayConfig, NewerProtection, Route, RoutingRequest, RoutingTable};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
@@ -40,11 +40,22 @@ impl ClosedRoutes {
     /// Whether the request has to be refused on this route, because the node cannot serve a
     /// configuration document as it is currently written.
     #[cold]
-    pub(crate) fn refuse(
+    pub(crate) fn refuse_request(
         &self,
         gateway: &GatewayConfig,
         route: &Route,
         request: &RoutingRequest<'_>,
+    ) -> bool {
+        self.refuse(gateway, route, |table| table.find(request, &mut ()))
+    }
+
+    /// The same for a request or a connection, which `find` looks up in the current documents.
+    #[cold]
+    pub(crate) fn refuse(
+        &self,
+        gateway: &GatewayConfig,
+        route: &Route,
+        find: impl FnOnce(&RoutingTable) -> Option<&Arc<Route>>,
     ) -> bool {
         gateway.held.closes(route)
             || self
@@ -52,7 +63,7 @@ impl ClosedRoutes {
                 .protection
                 .load()
                 .as_ref()
-                .is_some_and(|newer| newer.closes(route, request))
+                .is_some_and(|newer| newer.closes(route, find))
     }
 
     /// Whether the node has routes and all of them refuse requests, because the node cannot serve

@@ -59,6 +59,8 @@ pub enum ConnectionPurpose {
     Requests,
     /// A connection for a protocol upgrade, or for a login with NTLM. Both work over HTTP/1.1 only.
     Upgrade,
+    /// A connection whose protocol shoal does not know, so that TLS offers none.
+    Tunnel,
 }
 
 #[derive(Debug)]
@@ -292,10 +294,14 @@ impl ConnectTarget {
         tls: Option<&UpstreamTls>,
         purpose: ConnectionPurpose,
     ) -> Result<DialedConnection, ConnectError> {
+        let protocol = match purpose {
+            ConnectionPurpose::Tunnel => EndpointProtocol::Tcp,
+            ConnectionPurpose::Requests | ConnectionPurpose::Upgrade => self.protocol,
+        };
         let Some(tls) = tls else {
             return Ok(DialedConnection {
                 stream,
-                is_h2: self.protocol == EndpointProtocol::H2,
+                is_h2: protocol == EndpointProtocol::H2,
             });
         };
 
@@ -305,6 +311,7 @@ impl ConnectTarget {
         let config = match purpose {
             ConnectionPurpose::Requests => tls.config(),
             ConnectionPurpose::Upgrade => tls.config_for_upgrade(),
+            ConnectionPurpose::Tunnel => tls.config_for_tunnel(),
         };
 
         let handshake = TlsConnector::from(config)
@@ -321,7 +328,7 @@ impl ConnectTarget {
         );
 
         let stream = handshake.map_err(ConnectError::Tls)?;
-        let h2 = match (stream.get_ref().1.alpn_protocol(), self.protocol) {
+        let h2 = match (stream.get_ref().1.alpn_protocol(), protocol) {
             (Some(b"h2"), _) => true,
             (_, EndpointProtocol::H2) => {
                 return Err(ConnectError::Tls(io::Error::other(

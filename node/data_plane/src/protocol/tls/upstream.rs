@@ -75,6 +75,7 @@ impl UpstreamTls {
             EndpointProtocol::Auto => &[H2, H1],
             EndpointProtocol::H1 => &[H1],
             EndpointProtocol::H2 => &[H2],
+            EndpointProtocol::Tcp => &[],
         };
 
         config.alpn_protocols = offered.iter().map(|name| name.to_vec()).collect();
@@ -99,6 +100,17 @@ impl UpstreamTls {
     /// not support WebSockets over HTTP/2.
     pub fn config_for_upgrade(&self) -> Arc<ClientConfig> {
         self.h1.clone()
+    }
+
+    /// Returns the TLS settings for a tunnel, which offer no protocol by ALPN.
+    pub(crate) fn config_for_tunnel(&self) -> Arc<ClientConfig> {
+        if self.config.alpn_protocols.is_empty() {
+            return self.config();
+        }
+
+        let mut config = ClientConfig::clone(&self.config);
+        config.alpn_protocols.clear();
+        Arc::new(config)
     }
 
     /// The server name that is sent to an endpoint at `host`, and that its certificate must have:

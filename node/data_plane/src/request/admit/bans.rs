@@ -2,10 +2,18 @@
 
 use super::{hooks::BanHooks, identify::Identification};
 use crate::{
-    live::{bans::BanCaller, snapshot::LiveRoute},
-    request::{rejection::Rejection, state::head::CheckedRequest},
+    live::{
+        bans::{BanCaller, FoundBan},
+        snapshot::LiveRoute,
+    },
+    request::{
+        environment::RequestEnvironment,
+        rejection::Rejection,
+        state::{context::RequestReport, head::CheckedRequest},
+    },
 };
 use actors::credentials::identity::{Credential, Identity};
+use std::net::IpAddr;
 
 /// Refuses a banned caller whose request has no route. A ban on the address does not apply to a
 /// caller whose key, token or certificate was verified without waiting, so that one faulty script
@@ -18,7 +26,7 @@ pub(in crate::request) fn check(
     hooks: &mut impl BanHooks,
 ) -> Result<(), Rejection> {
     if hooks.has_bans() {
-        refuse_if_banned(ban_caller(checked, caller), hooks)
+        refuse_if_banned(ban_caller(checked.origin.client_ip, caller), hooks)
     } else {
         Ok(())
     }
@@ -37,7 +45,7 @@ pub(in crate::request) fn check_on_route(
         return Ok(());
     }
 
-    let mut subject = ban_caller(checked, caller.identity());
+    let mut subject = ban_caller(checked.origin.client_ip, caller.identity());
     subject.is_address_judged = subject.is_address_judged && !caller.awaits_only_renewals();
     subject.route = Some(live.route.id.as_str());
     refuse_if_banned(subject, hooks)
@@ -55,7 +63,7 @@ pub(in crate::request) fn check_client(
         return Ok(());
     }
 
-    let mut subject = ban_caller(checked, caller.identity());
+    let mut subject = ban_caller(checked.origin.client_ip, caller.identity());
 
     // `check_on_route` has dealt with the address already.
     subject.is_address_judged = false;
@@ -63,9 +71,28 @@ pub(in crate::request) fn check_client(
     refuse_if_banned(subject, hooks)
 }
 
-fn ban_caller<'a>(checked: &CheckedRequest<'_>, caller: Option<&'a Identity>) -> BanCaller<'a> {
+/// Refuses the caller of a tunnel that was banned after its connection had been admitted.
+pub(in crate::request) fn check_open_connection(
+    report: &RequestReport,
+    environment: &RequestEnvironment,
+) -> Result<(), Rejection> {
+    if !environment.bans.is_used() {
+        return Ok(());
+    }
+
+    let mut subject = ban_caller(report.client_ip, report.identity.as_deref());
+    subject.route = report.route_config().map(|route| route.id.as_str());
+    let settings = &environment.snapshot.load().reporting.bans;
+    verdict(
+        environment
+            .bans
+            .find(settings, subject, environment.world.now()),
+    )
+}
+
+fn ban_caller(address: IpAddr, caller: Option<&Identity>) -> BanCaller<'_> {
     BanCaller {
-        address: checked.origin.client_ip,
+        address,
         is_address_judged: !caller.is_some_and(passes_address_bans),
         client: caller.map(|identity| &identity.client.name),
         route: None,
@@ -81,7 +108,11 @@ fn passes_address_bans(identity: &Identity) -> bool {
 
 #[inline(never)]
 fn refuse_if_banned(caller: BanCaller<'_>, hooks: &mut impl BanHooks) -> Result<(), Rejection> {
-    match hooks.find_ban(caller) {
+    verdict(hooks.find_ban(caller))
+}
+
+fn verdict(found: Option<FoundBan>) -> Result<(), Rejection> {
+    match found {
         Some(ban) if !ban.is_shadow() => Err(Rejection::Banned(ban.left)),
         _ => Ok(()),
     }

@@ -91,7 +91,10 @@ pub(in crate::request) fn find_route<'a>(
 
     // A route is closed while the node cannot serve the current version of a configuration document
     // that concerns the request.
-    if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &routing)
+    if snapshot.closed.are_possible()
+        && snapshot
+            .closed
+            .refuse_request(&snapshot.gateway, route, &routing)
     {
         return Err(Rejection::Closed.into());
     }

@@ -423,7 +423,9 @@ impl AmbiguousRequest<'_> {
         }
 
         if snapshot.closed.are_possible()
-            && snapshot.closed.refuse(&snapshot.gateway, route, &asked)
+            && snapshot
+                .closed
+                .refuse_request(&snapshot.gateway, route, &asked)
         {
             return Err(Rejection::Closed);
         }

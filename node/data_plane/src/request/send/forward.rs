@@ -13,6 +13,7 @@ mod grpc_timeout;
 mod load_sample;
 mod resend;
 mod retries;
+pub(in crate::request) mod tunnel;
 
 use self::{
     attempt::Attempt,
@@ -234,6 +235,22 @@ async fn wait_before_retry(delay: Duration, context: &mut ForwardContext<'_>) {
 }
 
 impl RequestContext {
+    /// Lends out the parts of the context that [`tunnel::connect`] needs.
+    pub(in crate::request) fn for_tunnel(&mut self) -> ForwardContext<'_> {
+        let (connection, report) = (&self.connection, &self.report);
+        ForwardContext {
+            started: report.started,
+            caller: Some(Caller {
+                connection,
+                version: report.version,
+                method: &report.method,
+                client_ip: &report.client_ip,
+                report,
+            }),
+            ..ForwardContext::own(&connection.environment.world, &mut self.attempts)
+        }
+    }
+
     /// Lends out the parts of the context that [`forward`] needs, and notes a gRPC call for the
     /// trace.
     #[inline]

@@ -438,7 +438,7 @@ pub enum ResponseError {
 }
 
 impl ResponseError {
-    pub(super) fn code(&self) -> ErrorCode {
+    pub(in crate::request) fn code(&self) -> ErrorCode {
         match self {
             Self::Broken(_) => ErrorCode::ResponseAborted,
             Self::Deadline => ErrorCode::TotalTimeout,

@@ -316,6 +316,7 @@ fn request_field<'a>(
         LogField::Processors => text(line.rules?.processors()?),
         LogField::ProcessorError => text(line.rules?.processor_error.as_deref()?),
         LogField::Login => text(line.rules?.login.as_deref()?),
+        LogField::TunnelEnd => text(line.rules?.tunnel_end?),
         LogField::Hint => text(&*line.rules?.hint.as_ref()?.text),
         LogField::Ban => text(line.rules?.ban.as_deref()?),
         LogField::Cost => number(line.cost?.0),

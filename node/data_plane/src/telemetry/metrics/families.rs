@@ -129,6 +129,9 @@ families! {
     /// Requests from callers that are in progress, by listener.
     HTTP_SERVER_ACTIVE_REQUESTS: Gauge, Count,
         "http_server_active_requests" { shoal_listener: Named(Listener) };
+    /// Connections that are open through a tunnel. In the metrics of requests, a connection counts
+    /// as one `CONNECT` request when it ends.
+    TUNNEL_CONNECTIONS: Gauge, Count, "shoal_tunnel_open_connections" { route: Named(Route) };
     /// Responses to callers, by route and status code. The route is `_none` if no route matched.
     HTTP_RESPONSES: Counter, Count,
         "shoal_http_responses_total" { route: Named(Route), code: Fixed };

@@ -2,7 +2,7 @@
 //! reported cost, link rewriting, cookie attributes and error pages.
 
 use super::ExplainedAnswer;
-use config::{ErrorPages, Route};
+use config::{ErrorPages, Route, TunnelKind, format_duration};
 use data_plane::request::{Admission, EarlyAnswer, act::files, features::links::LinkMap};
 
 /// Describes what the route's settings do to the response. `pages` are the route's error pages, or
@@ -21,6 +21,15 @@ pub(super) fn of(
     };
 
     if let (Some(Ok(admitted)), Some(route)) = (decision, route) {
+        if let (Some(kind), Some(service)) = (route.matcher.tunnel, route.sides().next()) {
+            let relayed = match kind {
+                TunnelKind::Passthrough => "relays the connection without decrypting TLS",
+                TunnelKind::Plain => "relays the connection",
+            };
+            let idle = format_duration(route.tunnel_deadlines_at(service).idle);
+            add("tunnel", format!("{relayed}; idle timeout {idle}"));
+        }
+
         if let Some(directory) = &route.files {
             let then = match &directory.fallback {
                 Some(fallback) => format!("{fallback} for page requests"),

@@ -57,6 +57,8 @@ pub(crate) struct ParsedExplainRequest {
     /// Whether the scheme of the URL is https; `None` if it has none.
     pub(crate) tls: Option<bool>,
     pub(crate) port: Option<u16>,
+    /// Whether the URL asks about a connection, and not about a request.
+    pub(crate) is_connection: bool,
     client_ip: IpAddr,
 }
 
@@ -78,10 +80,16 @@ impl ExplainRequest {
             .map_err(|error| format!("invalid URL `{}`: {error}", self.url))?;
 
         let tls = match url.scheme_str() {
-            Some("http") => Some(false),
-            Some("https") => Some(true),
+            Some("http" | "tcp") => Some(false),
+            Some("https" | "tls") => Some(true),
             None if url.authority().is_none() => None,
-            _ => return Err("URL must start with `http://`, `https://` or `/`".to_string()),
+            _ => {
+                return Err(
+                    "URL must start with `http://`, `https://` or `/`, or for a tunnel with \
+                            `tcp://` or `tls://`"
+                        .to_string(),
+                );
+            }
         };
 
         let mut request = Request::builder().method(method);
@@ -164,6 +172,7 @@ impl ExplainRequest {
                 .filter(|name| !is_address(name)),
             port: tls.map(|tls| url.port_u16().unwrap_or(if tls { 443 } else { 80 })),
             tls,
+            is_connection: matches!(url.scheme_str(), Some("tcp" | "tls")),
             client_ip: self.client_ip.unwrap_or(Ipv4Addr::LOCALHOST.into()),
             parts,
         })

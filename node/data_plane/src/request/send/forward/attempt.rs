@@ -5,7 +5,7 @@ use super::{Caller, ForwardContext, deadlines::AttemptDeadlines};
 use crate::{
     live::snapshot::{Endpoints, LiveService},
     outbound::upstream::{
-        CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection,
+        CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Tunnel,
         Upstream, UpstreamH1, UpstreamStream, signs_in_connection,
     },
     protocol::head_checks,
@@ -224,6 +224,30 @@ impl<'a> Attempt<'a> {
                 Err(AttemptFailure::UpgradeOverH2)
             }
             PooledConnection::H2(stream) => boxed_step(|| self.exchange_h2(stream, context)).await,
+        }
+    }
+
+    /// Opens a connection that belongs to the caller alone. For the endpoint's health and latency,
+    /// that counts as a successful response.
+    pub(super) async fn open_tunnel(
+        &self,
+        context: &mut ForwardContext<'_>,
+    ) -> Result<Tunnel, AttemptFailure> {
+        let world = self.deadlines.world;
+        let caller = context.caller.as_ref().map(addresses);
+        let within = self.deadlines.connect_timeout();
+        let leasing = self
+            .upstream
+            .lease_for(caller, world, ConnectionPurpose::Tunnel, within);
+
+        match leasing.await.map_err(|error| self.connect_failure(error))? {
+            PooledConnection::H1(connection) => {
+                context
+                    .attempts
+                    .response_received(StatusCode::OK, world.now());
+                Ok(connection.into_tunnel())
+            }
+            PooledConnection::H2(_) => Err(AttemptFailure::UpgradeOverH2),
         }
     }
 

@@ -87,6 +87,8 @@ pub struct RequestReport {
     /// Details that few requests have, such as a failed condition, a login error or a
     /// troubleshooting hint. Allocated with the first of them.
     pub(crate) rules: Option<Box<RuleNotes>>,
+    /// The bytes from the caller, if this is no request but the connection of a tunnel.
+    pub(in crate::request) tunnel_bytes_in: Option<u64>,
     /// Whether the request head could not be read. The access log has separate lines for such
     /// requests, and only those with a troubleshooting hint are kept among the recent requests.
     pub(crate) is_unread_request: bool,
@@ -157,6 +159,7 @@ impl RequestReport {
             cache: None,
             body_problem: None,
             rules: None,
+            tunnel_bytes_in: None,
             is_unread_request: false,
             status: None,
             time_to_head: Duration::ZERO,
@@ -269,7 +272,10 @@ impl RequestReport {
     /// response, or a substitute if there was none.
     pub(super) fn submit(&self, ended: &EndedRequest<'_>, status: StatusCode) {
         let attempts = ended.attempts;
-        let bytes_in = attempts.upload.as_ref().map_or(0, |upload| upload.bytes());
+        let bytes_in = match self.tunnel_bytes_in {
+            Some(bytes) => bytes,
+            None => attempts.upload.as_ref().map_or(0, |upload| upload.bytes()),
+        };
         // A stream lasts as long as its caller likes, so only the wait for its head is a latency.
         let latency = if self.has_unknown_length {
             self.time_to_head
@@ -376,11 +382,17 @@ impl RequestReport {
             _ => 0,
         };
 
+        // A tunnel has reported its bytes while it was open.
+        let (bytes_in, bytes_out) = match self.tunnel_bytes_in {
+            Some(_) => (0, 0),
+            None => (bytes_in, self.bytes_out),
+        };
+
         let client = self.identity.as_deref().map(UsingClient::of);
         let used = UsedRequest {
             outcome,
             bytes_in,
-            bytes_out: self.bytes_out,
+            bytes_out,
             cost,
             latency,
         };

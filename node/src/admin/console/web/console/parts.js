@@ -89,6 +89,12 @@ export function segments(label, choices) {
 export const withCode = (text) => text.split("`").map((part, at) => (at % 2 ? make("code", null, part) : part));
 
 /**
+ * A path or a name that wraps between its segments, and not within one.
+ * @param {string} text
+ */
+export const breakable = (text) => text.split(/(?<=\S)(?=[/#])/).map((part, at) => [at > 0 && make("wbr", null), part]);
+
+/**
  * @param {string[]} page
  * @param {Child} text
  * @param {Query} query

@@ -61,7 +61,7 @@ export function limitsView(_, query) {
   const otherwise = empty("No limits yet", "Add a `[limit.NAME]` with a `rate` to the configuration, and reference it in a route's `limit`.");
   const body = wide("All limits, across all nodes", "shoal limits", loaded(answer, (list) => {
     const rows = list.items.toSorted((a, b) => isRefusing(b) - isRefusing(a)).map((limit) => limitRow(limit, rates));
-    return [table("Limits", ["~limit", "state", "~allows", "#admitted/s", "#refused/s", "~defined in"], rows, otherwise), pager(list, query)];
+    return [table("Limits", ["~limit", "state", "~allows", "#admitted/s", "#refused/s", "~defined in?"], rows, otherwise), pager(list, query)];
   }));
   return { title: "Limits", body };
 }

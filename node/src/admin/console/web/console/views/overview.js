@@ -1,7 +1,7 @@
 // The first page: the headline figures, what is wrong, the traffic, the cluster, and the busiest parts.
 
 import { decimal, few, latency, many, percent, whole } from "../format.js";
-import { card, clock, link, loaded, note, status, table, toned, withCode } from "../parts.js";
+import { breakable, card, clock, link, loaded, note, status, table, toned, withCode } from "../parts.js";
 import { read } from "../reading.js";
 import { session } from "../session.js";
 import { demoCard } from "./demo.js";
@@ -43,7 +43,7 @@ function busiestLimits(overviews) {
 
   const shown = limitRates(overviews).toSorted((a, b) => b.refused - a.refused || b.granted - a.granted).slice(0, ROWS_MAX);
   /** @type {Row[]} */
-  const rows = shown.map((it) => [it.name, link(["limits", it.name]), limitState(it), it.allows, decimal(it.granted), decimal(it.refused + it.shadow_refused)]);
+  const rows = shown.map((it) => [it.name, link(["limits", it.name], breakable(it.name)), limitState(it), it.allows, decimal(it.granted), decimal(it.refused + it.shadow_refused)]);
   return table("Limits, across all nodes", ["~limit", "state", "allows", "#admitted", "#refused"], rows, "No route has a limit.");
 }
 

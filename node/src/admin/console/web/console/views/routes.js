@@ -4,7 +4,7 @@ import { api } from "../address.js";
 import { make } from "../dom.js";
 import { latency, many, setting } from "../format.js";
 import { outcomeKeys } from "../graphs/traffic.js";
-import { card, empty, link, listed, loaded, pager, searchFilter, status, table, toned } from "../parts.js";
+import { breakable, card, empty, link, listed, loaded, pager, searchFilter, status, table, toned } from "../parts.js";
 import { read, slowdown } from "../reading.js";
 import { boundsOf, isCounting, quantile, ratesOfRoute, readOverview } from "./live.js";
 import { routesOfRequest } from "./path_search.js";
@@ -95,7 +95,7 @@ export function routeTable(routes, otherwise = "No matching routes.") {
   /** @type {Row[]} */
   const rows = routes.map((route) => {
     const { id } = route;
-    const name = [link(["routes", id]), make("small", { class: "second" }, make("code", null, matches(route)))];
+    const name = [link(["routes", id]), make("small", { class: "second" }, make("code", null, breakable(matches(route))))];
     const upstream = [action(route), route.cache && toned("note", ", cached"), make("small", { class: "second" }, callers(route), limitLinks(route))];
     const state = routeState(groups.find(({ names }) => names.includes(id)), outcomesOf(id));
     return [id, name, state, upstream, ...outcomeCells(outcomesOf(id)), ...latencyCells(overviews, id)];

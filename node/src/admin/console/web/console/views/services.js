@@ -65,7 +65,7 @@ export function serviceTable(services, otherwise = "No matching services.") {
     const { name, place } = service;
     return [name, link(["services", name]), serviceState(service, groups), endpointCell(service), ...outcomeCells(outcomesOf(name)), toned("note", placeLink(place))];
   });
-  return table("Services", ["~service", "state", "in rotation", ...OUTCOME_HEADS, "~defined in"], underBands(groups, rows), otherwise);
+  return table("Services", ["~service", "state", "in rotation", ...OUTCOME_HEADS, "~defined in?"], underBands(groups, rows), otherwise);
 }
 
 /** @param {List<ServiceRow>} list */

@@ -59,7 +59,7 @@ export function bansView(_, query) {
     may("operator") && section("Ban a caller", "shoal bans add ADDRESS --for 1h",
       make("form", { class: "row", onsubmit: add },
         choice("Ban by", "kind", [["address", "address or network"], ["client", "client"]], "address"), field("Address, network or client", "name", { required: true }),
-        field("Duration", "duration", { value: "1h", required: true }), field("Reason", "reason"), make("button", { type: "submit" }, "Ban…"))),
+        field("Duration", "duration", { value: "1h", required: true, size: 5 }), field("Reason", "reason", { size: 16 }), make("button", { type: "submit" }, "Ban…"))),
   ];
   return { title: "Bans", body };
 }

@@ -5,7 +5,7 @@ import { send } from "../api.js";
 import { ask } from "../dialog.js";
 import { make } from "../dom.js";
 import { duration, few, many, shoal } from "../format.js";
-import { button, clock, empty, loaded, note, notice, status, table, wide, withCode } from "../parts.js";
+import { button, card, clock, empty, loaded, notice, status, table, withCode } from "../parts.js";
 import { read } from "../reading.js";
 import { may, session } from "../session.js";
 
@@ -59,5 +59,6 @@ export function certificatesView() {
   /** @type {Answer<List<Certificate>>} */
   const answer = read("v1/certificates", 5000);
   const { node, in_cluster } = session();
-  return { title: "Certificates", body: wide(`Certificates of ${node}`, "shoal certificates", loaded(answer, certificateTable), in_cluster && note("For another node's certificates, open that node's console.")) };
+  const footer = in_cluster && "For another node's certificates, open that node's console.";
+  return { title: "Certificates", body: card({ title: `Certificates of ${node}`, look: "wide", footer, command: "shoal certificates" }, loaded(answer, certificateTable)) };
 }

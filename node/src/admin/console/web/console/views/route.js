@@ -9,7 +9,7 @@ import { endpointTable } from "./endpoints.js";
 import { historyCards } from "./history.js";
 import { limitTerms } from "./limit.js";
 import { mirrorSection } from "./mirrors.js";
-import { outcomeSection } from "./outcomes.js";
+import { PROVIDER_TYPES, outcomeSection, readProviders } from "./outcomes.js";
 import { placeCommand, placeLink } from "./place.js";
 import { matches } from "./routes.js";
 import { otherFacts, settingLines } from "./settings.js";
@@ -39,17 +39,9 @@ const LINKED = ["split", "versions", "enqueue", "mirror"];
 /** These repeat `match` and `place`. */
 const IMPLIED = ["id", "matches", "methods", "host", "path", "object"];
 
-/** @type {Record<string, string>} */
-const PROVIDER_TYPES = {
-  api_key: "API key", jwt: "JWT", entra: "Entra ID token", basic: "username and password", external: "external service", webhook: "signed webhook",
-  mtls: "client certificate", oidc: "OpenID Connect login",
-};
-
 /** @param {string} name */
 function provider(name) {
-  /** @type {Answer<{ provider: string, type: string, mode: string, issuer?: { name: string } }[]>} */
-  const answer = read("v1/auth");
-  return make("div", null, loaded(answer, (all) => {
+  return make("div", null, loaded(readProviders(), (all) => {
     const { type = "", mode, issuer } = all.find((it) => it.provider === name) ?? {};
     return [link(["providers", name]), ": ", listed([PROVIDER_TYPES[type] ?? type, issuer && `issuer ${issuer.name}`, mode === "shadow" && "in shadow mode"].filter(Boolean))];
   }));

@@ -55,9 +55,9 @@ export function requestsView(_, { kind = "", route, service, listener, provider,
   const options = Object.entries(wanted).flatMap(([name, value]) => (value ? [shoal`--${name} ${value}`.slice("shoal".length)] : []));
   const nothingYet = empty("No requests yet", "Send a request to a listener. Nodes keep failed, refused, slow and retried requests, and a sample of the rest.");
   const body = wide("Recent requests on all nodes", `shoal requests${options.join("")}`,
-    filter(choice("Kind", "kind", KINDS, kind), field("Route", "route", { value: route, size: 12 }), field("Service", "service", { value: service, size: 12 }),
-      listener && field("Listener", "listener", { value: listener }), provider && field("Provider", "provider", { value: provider }), field("Client", "client", { value: client, size: 12 }),
-      field("Status", "status", { value: code, placeholder: "502 or 5xx", size: 9 }), field("Code", "reason", { value: reason, placeholder: "E4290", size: 9 })),
+    filter(choice("Kind", "kind", KINDS, kind), field("Route", "route", { value: route, size: 8 }), field("Service", "service", { value: service, size: 8 }),
+      listener && field("Listener", "listener", { value: listener }), provider && field("Provider", "provider", { value: provider }), field("Client", "client", { value: client, size: 8 }),
+      field("Status", "status", { value: code, placeholder: "502 or 5xx", size: 8 }), field("Code", "reason", { value: reason, placeholder: "E4290", size: 5 })),
     loaded(answer, ({ items, more }) => [requestTable(items, options.length > 0 ? undefined : nothingYet), more && note(`Showing the latest ${ROWS_MAX}.`)]));
   return { title: "Requests", body };
 }
@@ -70,9 +70,12 @@ export function requestView([id = ""]) {
     ...lines,
     ["see also", [route && link(["routes", route], `route ${route}`), " ", client && link(["clients", client], `client ${client}`)].filter((part) => part && (route || client))],
   ]);
-  const body = wide("What happened to the request", shoal`requests ${id}`, loaded(readRequest(id), ({ items }) => [
+  const answer = readRequest(id);
+  const [only, other] = answer.value?.items ?? [];
+  const state = only && !other && only.status > 0 && stateOf(only.kind, only.status);
+  const body = wide("What happened to the request", shoal`requests ${id}`, loaded(answer, ({ items }) => [
     items.map(story),
     !items.length && note("Request not found on the nodes that responded. Nodes keep requests with problems and a small sample of the rest, until newer ones replace them."),
   ]));
-  return { title: `Request ${id}`, body };
+  return { title: `Request ${id}`, state, body };
 }

@@ -4,7 +4,7 @@ import { api } from "../address.js";
 import { fetchOk, send } from "../api.js";
 import { ask } from "../dialog.js";
 import { make } from "../dom.js";
-import { duration, few, many, shoal, whole } from "../format.js";
+import { capitalized, duration, few, many, shoal, whole } from "../format.js";
 import { button, checkbox, clock, facts, field, link, loaded, note, pager, section, status, table, toned, wide } from "../parts.js";
 import { read } from "../reading.js";
 import { may } from "../session.js";
@@ -73,7 +73,7 @@ function limits(name) {
 
 /** @param {Client} client */
 const clientFacts = ({ state, plan, note: text, ref, attributes, changed }) => facts([
-  ["state", status(state === "active" ? "good" : "bad", state)],
+  ["state", status(state === "active" ? "good" : "bad", capitalized(state))],
   ["plan", plan ?? "not set"],
   ["note", text],
   ["external ID", ref],

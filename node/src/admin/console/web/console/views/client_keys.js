@@ -4,7 +4,7 @@ import { address, api } from "../address.js";
 import { send } from "../api.js";
 import { ask } from "../dialog.js";
 import { make } from "../dom.js";
-import { few, shoal, words } from "../format.js";
+import { capitalized, few, shoal, words } from "../format.js";
 import { button, checkbox, clock, field, link, note, notice, status, table, toned, withCode } from "../parts.js";
 import { may } from "../session.js";
 
@@ -138,7 +138,7 @@ function keyRow(key) {
   const title = [link(["keys", id]), type === "secret" && toned("note", " secret"), name && make("small", { class: "second" }, name)];
   const access = [scopes.join(" ") || toned("note", "no scopes"), plan && make("small", { class: "second" }, `plan ${plan}`)];
   const life = [clock(made, false), make("small", { class: "second" }, expires ? ["expires ", clock(expires, false)] : "never expires")];
-  return [id, title, status(state === "active" ? "good" : "bad", state), access, life, last_used ? clock(last_used, false) : "not seen", actions(key)];
+  return [id, title, status(state === "active" ? "good" : "bad", capitalized(state)), access, life, last_used ? clock(last_used, false) : "not seen", actions(key)];
 }
 
 /** @param {Key[]} keys */

@@ -1,6 +1,7 @@
 // The list of clients, and those that use most.
 
 import { api } from "../address.js";
+import { capitalized } from "../format.js";
 import { card, clock, empty, link, loaded, pager, searchFilter, status, table, toned } from "../parts.js";
 import { read } from "../reading.js";
 import { createKeyButton } from "./client_keys.js";
@@ -21,7 +22,7 @@ export const readClients = (query) => read(api(["clients"], { limit: 50, ...quer
  */
 export const clientTable = (clients, otherwise = "No matching clients.") =>
   table("Clients", ["~client", "state", "plan", "~note", "changed (UTC)"], clients.map(({ name, type, state, plan, note, changed }) =>
-    [name, [link(["clients", name]), type === "user" && toned("note", " user")], status(state === "active" ? "good" : "bad", state), plan ?? "–", note, clock(changed?.when)]),
+    [name, [link(["clients", name]), type === "user" && toned("note", " user")], status(state === "active" ? "good" : "bad", capitalized(state)), plan ?? "–", note, clock(changed?.when)]),
   otherwise);
 
 /** @type {View} */

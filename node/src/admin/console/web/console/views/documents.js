@@ -2,7 +2,7 @@
 
 import { address, api, go } from "../address.js";
 import { make } from "../dom.js";
-import { sentence, whole } from "../format.js";
+import { capitalized, sentence, whole } from "../format.js";
 import { button, clock, empty, field, link, listed, loaded, note, notice, pager, status, table, toned, wide, withCode } from "../parts.js";
 import { read } from "../reading.js";
 import { may, mayChange, session } from "../session.js";
@@ -22,7 +22,7 @@ const rollBackButton = ({ document: name, revision, state, removed }) =>
 export const revisionTable = (revisions) =>
   table("Revisions", ["revision", "~document", "when (UTC)", "~by", "~reason", "state", ...(may("config-admin") ? ["change"] : [])], revisions.map((it) => [
     it.revision, link(["configuration", it.document, it.revision]), link(["configuration", it.document]), clock(it.when), it.by, [it.removed && toned("bad", "removed "), it.message],
-    status(it.state === "served" ? "good" : it.state === "replaced" ? "note" : "bad", it.state?.replace("_", " ")), rollBackButton(it),
+    status(it.state === "served" ? "good" : it.state === "replaced" ? "note" : "bad", capitalized(it.state?.replace("_", " ") ?? "")), rollBackButton(it),
   ]), "Nothing has been applied.");
 
 /** @param {Revision[]} conflicts */
@@ -33,7 +33,7 @@ export const conflictTable = (conflicts) =>
 /** @param {Conflicts} conflicts */
 const followers = ({ members, older }) => [
   table("What each node serves", ["node", "source", "configuration", "~state"], members.map(({ name, source, revision, hold, trials }) =>
-    [name, name, source, revision, hold ? toned("bad", withCode(`on hold: ${hold}`)) : trials.length ? toned("warn", `running a trial of ${trials.join(", ")}`) : status("good", "serving")])),
+    [name, name, source, revision, hold ? toned("bad", withCode(`on hold: ${hold}`)) : trials.length ? toned("warn", `running a trial of ${trials.join(", ")}`) : status("good", "Serving")])),
   older.length > 0 && make("p", { class: "warn" }, sentence(`an older release without document support is running on ${older.join(", ")}`)),
 ];
 

@@ -49,7 +49,7 @@ export const endpointState = (endpoint) =>
 /** @param {Endpoint} endpoint */
 export function whyFailing({ why = "", connect_error, last_probe_error, last_error }) {
   const error = connect_error ?? (why === "probes" ? last_probe_error : last_error);
-  return [REASONS[why], error && `${error.what} ${duration(error.age_ms)} ago`].filter(Boolean).join("; ");
+  return [REASONS[why], error && `${error.what}, ${duration(error.age_ms)} ago`].filter(Boolean).join("; ");
 }
 
 /**

@@ -34,7 +34,7 @@ function opening({ id, affects, nodes }, text) {
 /** @param {Incident} incident */
 export function reasonText(incident) {
   const { text, status, code } = incident.reason;
-  const codes = [status, code].filter(Boolean).join(", ");
+  const codes = [!text.includes(`status ${status}`) && status, code].filter(Boolean).join(", ");
   return opening(incident, text) + (codes && ` (${codes})`);
 }
 

@@ -125,7 +125,7 @@ export function queueView([name = ""]) {
     body: [
       wide("On each node", "shoal queues", loaded(answer, () => [
         table("The queue by node", ["node", "state", "#waiting", "#in flight", "#oldest", "#dead letters", "#lost", "~last error"], reports.map((it) =>
-          [`${it.node} ${it.is_in_broker}`, it.node, stateText(it.state), total([it], "waiting"), whole(it.in_flight), oldest([it]), total([it], "dead"), it.books ? whole(it.books.lost) : "–", it.last_error ?? "–"]), "Queue not found on the nodes that responded."),
+          [`${it.node} ${it.is_in_broker}`, it.node, stateText(it.state), total([it], "waiting"), whole(it.in_flight), oldest([it]), toned(Boolean(it.dead) && "bad", total([it], "dead")), it.books ? whole(it.books.lost) : "–", it.last_error ?? "–"]), "Queue not found on the nodes that responded."),
         reports.some(({ is_in_broker }) => is_in_broker) && note("This queue is stored in a broker, so each node shows the totals for all nodes."),
       ])),
       wide("Dead letters", shoal`queues dead ${name}`, loaded(dead, (reply) => deadLetters(name, reply))),

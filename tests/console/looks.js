@@ -56,7 +56,10 @@ exports.checkAccessibility = async (page, when) => {
   await page.emulateMedia({ colorScheme: 'light' });
   for (const width of LAPTOPS) {
     await page.setViewportSize({ width, height: 768 });
-    if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/${when.replace(/\W+/g, '-')}-${width}.png`, fullPage: true });
+    for (const colorScheme of process.env.PICTURES ? ['dark', 'light'] : []) {
+      await page.emulateMedia({ colorScheme });
+      await page.screenshot({ path: `${process.env.PICTURES}/${when.replace(/\W+/g, '-')}-${colorScheme}-${width}.png`, fullPage: true });
+    }
     const cut = await page.evaluate(cutOff);
     if (cut.length) throw new Error(`${when}, cut off at ${width} px: ${cut.join('\n')}`);
   }

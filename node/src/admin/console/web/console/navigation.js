@@ -1,9 +1,8 @@
 // The side navigation, with the state of each page. The states rest on the list of problems alone, so they cost one request.
 
-import { currentAddress } from "./address.js";
 import { make } from "./dom.js";
 import { icon, logo } from "./icons.js";
-import { menuEntries } from "./pages.js";
+import { currentMark, menuEntries } from "./pages.js";
 import { button, link, status } from "./parts.js";
 import { redraw } from "./reading.js";
 import { may, session } from "./session.js";
@@ -31,12 +30,11 @@ export const focusHeading = () => document.querySelector("h1")?.focus();
 /** @param {Part} part */
 function entry({ name, label }) {
   const state = may("viewer") ? pageState(name) : null;
-  const isCurrent = name === (currentAddress().segments[0] ?? "");
   const mark = state && status(state.tone, state.count);
   // The link keeps its name, and its title describes the state.
   mark?.setAttribute("aria-hidden", "true");
   const content = [icon(/** @type {IconName} */ (name || "overview")), make("span", null, label), mark];
-  return link([name], content, {}, { key: name, "aria-current": isCurrent && "page", title: state?.text });
+  return link([name], content, {}, { key: name, "aria-current": currentMark(name), title: state?.text });
 }
 
 /** @param {() => unknown} signOut */

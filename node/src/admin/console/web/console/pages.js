@@ -28,13 +28,14 @@ import { serviceView, servicesView } from "./views/services.js";
 
 /** @import { Page, View } from "./types.js" */
 
-/** @typedef {{ name: string, label?: string, group?: string, roles: string[], views: (View | null)[] }} Part */
+/** @typedef {{ name: string, label?: string, group?: string, under?: string, roles: string[], views: (View | null)[] }} Part */
 
 const VIEWER = ["viewer"];
 export const CLIENTS = ["viewer", "client-admin"];
 
 /**
  * By the first segment of an address, with a view for each number of further segments. Those with a label are in the navigation.
+ * `under` names the entry that the navigation marks for a part without one of its own.
  * @type {Part[]}
  */
 const PARTS = [
@@ -52,10 +53,10 @@ const PARTS = [
   { name: "actors", label: "Actors", group: "Cluster", roles: VIEWER, views: [actorsView, actorsView, actorsView] },
   { name: "configuration", label: "Configuration", group: "Cluster", roles: VIEWER, views: [documentsView, documentView, revisionView] },
   { name: "audit", label: "Audit log", group: "Cluster", roles: ["admin"], views: [auditView] },
-  { name: "listeners", roles: VIEWER, views: [null, listenerView] },
-  { name: "providers", roles: VIEWER, views: [null, providerView] },
-  { name: "try", roles: VIEWER, views: [explainView] },
-  { name: "keys", roles: CLIENTS, views: [null, keyView] },
+  { name: "listeners", under: "routes", roles: VIEWER, views: [null, listenerView] },
+  { name: "providers", under: "routes", roles: VIEWER, views: [null, providerView] },
+  { name: "try", under: "routes", roles: VIEWER, views: [explainView] },
+  { name: "keys", under: "clients", roles: CLIENTS, views: [null, keyView] },
   { name: "search", roles: CLIENTS, views: [null, searchView] },
 ];
 
@@ -63,6 +64,16 @@ const PARTS = [
 const isAllowed = (part) => part.roles.some(may);
 
 export const menuEntries = () => PARTS.filter((part) => part.label && isAllowed(part));
+
+/**
+ * The value of `aria-current` for an entry of the navigation.
+ * @param {string} entry
+ */
+export function currentMark(entry) {
+  const [name = ""] = currentAddress().segments;
+  if (name === entry) return "page";
+  return PARTS.some((part) => part.name === name && part.under === entry) && "true";
+}
 
 /** @returns {Page} */
 export function currentPage() {

@@ -12,6 +12,18 @@ import { pip } from "./small.js";
 /** With more regions, the links between all of them would hide each other. */
 export const ALL_LINKS_MAX = 6;
 
+/** Explains the ring around the node that serves the console. */
+export function selfKey() {
+  const rings = [make("circle", { class: "wire", cx: 7, cy: 7, r: 6 }), make("circle", { class: "wire", cx: 7, cy: 7, r: 3.5 })];
+  return make("span", { class: "key" }, make("svg", { width: 14, height: 14, "aria-hidden": "true" }, rings), "This node");
+}
+
+/**
+ * Large regions and large clusters are drawn without that ring.
+ * @param {Cluster} cluster
+ */
+export const marksSelf = ({ regions }) => layOut(regions).showsNodes && regions.some(({ nodes }) => nodes.length <= RING_MAX && nodes.some(({ isSelf }) => isSelf));
+
 /** @param {number | null} rate */
 const perSecond = (rate) => (rate === null ? "no data" : `${decimal(rate)}/s`);
 

@@ -4,7 +4,7 @@ import { api } from "../address.js";
 import { make } from "../dom.js";
 import { capitalized, many } from "../format.js";
 import { lineKey } from "../graphs/axes.js";
-import { ALL_LINKS_MAX, clusterMap } from "../graphs/map.js";
+import { ALL_LINKS_MAX, clusterMap, marksSelf, selfKey } from "../graphs/map.js";
 import { sign } from "../icons.js";
 import { card, empty, link, loaded, pager, status, table, toned } from "../parts.js";
 import { read } from "../reading.js";
@@ -41,7 +41,7 @@ export function clusterCard() {
   return card({
     title: "Cluster",
     subtitle: `as seen from ${session().node}`,
-    tools: members.length > 1 && [lineKey("", "Link up"), lineKey("bad dash", "Link down")],
+    tools: [marksSelf(cluster) && selfKey(), members.length > 1 && [lineKey("", "Link up"), lineKey("bad dash", "Link down")]],
     footer: answer.value && mapFooter(answer.value, cluster.regions.length),
     command: "shoal members",
   }, loaded(answer, () => clusterMap(cluster, incident)));
@@ -115,7 +115,7 @@ export function nodesView(_, query) {
   const views = readViews(members);
   const body = [
     clusterCard(),
-    views && card({ title: "Reachability", footer: ["Each row shows what that node or region can reach.", make("span", { class: "key" }, sign("note"), "Unknown")], command: "shoal members --views" }, reachability(views, members)),
+    views && card({ title: "Reachability", tools: make("span", { class: "key" }, sign("note"), "Unknown"), footer: "Each row shows what that node or region can reach.", command: "shoal members --views" }, reachability(views, members)),
     card({ title: "All nodes", look: "wide", footer: "Unreachable nodes come first.", command: "shoal members" }, memberList(members, views, query)),
   ];
   return { title: "Nodes", body };

@@ -68,6 +68,7 @@ export function outcomeSection(subject, name) {
   const footer = records.length > 0 && ["Latest requests with problems.", link(["requests"], "View all recent requests", { [subject]: name })];
   return card({ title: "The last hour", look: "wide", subtitle: history.value && shares(history.value), footer, command: shoal`requests --${subject} ${name}` },
     loaded(history, (value) => lastHour(value, subject, name)),
+    subject === "listener" && note("A request that reaches a route counts as routed here, even if it then fails or is refused."),
     records.length > 0 && requestTable(records));
 }
 

@@ -1,7 +1,7 @@
 // "Try a request": what the node would do with one, and why. Nothing is sent to an endpoint.
 
 import { asApiError, send } from "../api.js";
-import { make } from "../dom.js";
+import { lines, make } from "../dom.js";
 import { shoal } from "../format.js";
 import { field, link, note, notice, preformatted, wide, withCode } from "../parts.js";
 import { redraw } from "../reading.js";
@@ -37,7 +37,7 @@ async function explain({ method = "", url = "", headers = "", client_ip = "", bo
 function explained({ text, verdict, route, service }) {
   return [
     notice(verdict.kind === "reject" ? "warn" : "good", `shoal ${/^verdict +(.*)$/m.exec(text)?.[1] ?? verdict.kind}`),
-    preformatted("The explanation", text),
+    preformatted("The explanation", text.split(/(?<=\n)/).map((line) => make("span", { class: "hanging" }, lines(line)))),
     make("p", { class: "row" }, route && link(["routes", route.id], `route ${route.id}`), service && link(["services", service.name], `service ${service.name}`)),
   ];
 }

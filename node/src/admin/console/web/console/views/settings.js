@@ -9,6 +9,8 @@ import { placeLink } from "./place.js";
 /** These keys say what a table is about, so they stand before the others, the last one first. */
 const LEADING = ["queue", "service", "name"];
 
+const MOMENT = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ$/;
+
 /** @param {unknown} value */
 const isTable = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
 
@@ -38,6 +40,7 @@ function leaf(value, key, isLinked) {
     return value.length ? listed(value.map((item) => (Array.isArray(item) ? make("span", { class: "inline" }, "(", listed(item.map((part) => settingLines(part))), ")") : String(item)))) : "nothing";
   }
   if (isTable(value)) return placeLink(/** @type {Place} */ (value));
+  if (typeof value === "string" && MOMENT.test(value)) return make("time", null, value);
   return isLinked && ["service", "queue"].includes(key) ? link([`${key}s`, String(value)]) : lines(String(value) || '""');
 }
 

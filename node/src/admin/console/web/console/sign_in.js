@@ -59,10 +59,10 @@ export function signInView() {
     make("p", null, withCode("Open the link that `shoal console` prints, or sign in here.")),
     make("form", { onsubmit: byToken },
       field("Token", "token", { type: "password", required: true }),
-      make("button", { type: "submit" }, "Sign in with the token")),
+      make("button", { type: "submit", class: "main" }, "Sign in with the token")),
     make("form", { onsubmit: byPassword },
       field("User", "name", { autocomplete: "username", required: true }),
       field("Password", "password", { type: "password", autocomplete: "current-password", required: true }),
-      make("button", { type: "submit" }, "Sign in as a user")));
+      make("button", { type: "submit", class: "main" }, "Sign in as a user")));
   return { title: "Sign in", body };
 }

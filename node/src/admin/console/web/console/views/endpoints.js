@@ -124,7 +124,7 @@ export function endpointTable(service) {
         const first = /** @type {Endpoint} */ (same[0]);
         const latency = Math.max(...same.map(({ latency_ms }) => latency_ms));
         const word = stateWord(first) === "healthy" && hasFailingRequests(service) ? status("warn", "In rotation") : endpointState(first);
-        const state = [word, " ", toned("note", isFailing(first) ? whyFailing(first) : first.checked !== false && `${decimal(latency)}\u00a0ms`)];
+        const state = [word, " ", toned("note", isFailing(first) ? whyFailing(first) : first.checked !== false && `·\u00a0${decimal(latency)}\u00a0ms`)];
         return [
           key, first.endpoint, state, whole(sum(same.map((it) => it.active_requests))), whole(sum(same.map((it) => it.connections))),
           few(same.map(({ member }) => member)), drainButton(service, first),

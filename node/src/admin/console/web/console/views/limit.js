@@ -77,8 +77,8 @@ function curve(name) {
     const to = times.at(-1) ?? nodeTime();
     return [
       chart({ title: "Requests per second, all keys and nodes", from: times[0] ?? to, to, times, marks: graphMarks(), series: [
-        { name: "admitted", look: "", values: samples.map((rates) => rates?.granted ?? null) },
-        { name: "refused", look: "warn", values: samples.map((rates) => (rates ? rates.refused + rates.shadow_refused : null)) },
+        { name: "Admitted", look: "", values: samples.map((rates) => rates?.granted ?? null) },
+        { name: "Refused", look: "warn", values: samples.map((rates) => (rates ? rates.refused + rates.shadow_refused : null)) },
       ] }),
       note("The graph has gaps where this limit was not among the busiest."),
     ];

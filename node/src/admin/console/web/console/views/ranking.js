@@ -108,7 +108,10 @@ export function stateFilter(groups, { state = "" }) {
   if (groups.length === 0 && !state) return null;
 
   /** @type {(tone: Group["tone"], label: string) => Child} */
-  const counted = (tone, label) => [sign(tone), label, make("b", null, whole(groups.filter((group) => group.tone === tone).flatMap(({ names }) => names).length))];
+  const counted = (tone, label) => {
+    const count = groups.filter((group) => group.tone === tone).flatMap(({ names }) => names).length;
+    return [count > 0 && sign(tone), label, make("b", null, whole(count))];
+  };
   /** @type {[string, Child][]} */
   const states = [["", "All"], ["failing", counted("bad", "Failing")], ["noted", counted("warn", "Notes")]];
   return segments("State", states.map(([name, text]) => ({ href: withQuery({ state: name, cursor: null }), text, isCurrent: name === state })));

@@ -130,6 +130,7 @@ mod journeys {
     mod tokens;
     mod traces;
     mod transparent;
+    mod tunnels;
     mod uploads;
     mod upstream_credentials;
     mod usage;

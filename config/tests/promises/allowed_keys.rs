@@ -81,6 +81,9 @@ const PLAIN_KEYS: &str = "
     service.*.health.grpc_service service.*.health.host service.*.health.path service.*.health.statuses service.*.host
     service.*.tls.server_name
     tokens.audience tokens.issuer tokens.path
+    tunnel.[].allow tunnel.[].auth tunnel.[].auth.all tunnel.[].auth.any tunnel.[].auth.except tunnel.[].auth.optional
+    tunnel.[].deny tunnel.[].host tunnel.[].id tunnel.[].limit tunnel.[].listen tunnel.[].require tunnel.[].scopes
+    tunnel.[].scopes.any tunnel.[].service tunnel.[].split.[].service tunnel.[].sticky
     auth.*.client_key_id queue.*.credentials.client_key_id redis.credentials.client_key_id service.*.credentials.client_key_id
     auth.*.realm route.[].operations_by route.[].operations.*.service route.[].fallback route.[].fallback.request.add.*
     route.[].fallback.request.add.*.expr route.[].fallback.request.body.content_type route.[].fallback.request.json.keep

@@ -37,6 +37,7 @@ mod secrets;
 mod tokens;
 mod transparency;
 mod trespasses;
+mod tunnels;
 mod values;
 mod variables;
 

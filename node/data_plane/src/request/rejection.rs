@@ -41,6 +41,9 @@ use config::{ErrorCode, Importance};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use std::{borrow::Cow, time::Duration};
 
+/// The status under which a tunnel's connection is counted if it has reached an endpoint.
+pub(crate) const TUNNEL_OPENED: StatusCode = StatusCode::OK;
+
 /// Why shoal refuses a request or cannot complete it. Each reason has one status, one code and one
 /// title.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use super::{
         tunnel::{self, tunnel_head},
     },
     connection::ConnectionContext,
-    rejection::Rejection,
+    rejection::{Rejection, TUNNEL_OPENED},
     send::{
         forward,
         relay::{Relay, RelayEnd, Side},
@@ -35,7 +35,7 @@ use crate::{
 use bytes::Bytes;
 use cluster::BoxStream;
 use config::{Deadlines, ErrorCode};
-use http::{Method, StatusCode, request::Parts};
+use http::{Method, request::Parts};
 use std::{future::poll_fn, sync::Arc, time::Duration};
 use strum::IntoStaticStr;
 use tokio::time::sleep;
@@ -120,7 +120,7 @@ pub(crate) async fn open(
     let mut context = RequestContext::new(&connection, &parts, None);
     let report = &mut context.report;
     (report.method, report.target, report.tracing) = (Method::CONNECT, None, None);
-    report.tunnel_bytes_in = Some(0);
+    report.rules.get_or_insert_default().tunnel_bytes_in = Some(0);
 
     let (endpoint, deadlines) = match connect(&mut parts, &mut context, &connection).await {
         Ok(connected) => connected,
@@ -134,7 +134,7 @@ pub(crate) async fn open(
     };
 
     context.report.has_unknown_length = true;
-    context.head_ready(StatusCode::OK);
+    context.head_ready(TUNNEL_OPENED);
 
     let id = context.report.route_config()?.id.as_str();
     let metrics = &connection.environment.telemetry.metrics;
@@ -284,6 +284,6 @@ impl Drop for OpenTunnel {
 
         let report = &mut self.context.report;
         report.bytes_out = bytes_out;
-        report.tunnel_bytes_in = Some(bytes_in);
+        report.rules.get_or_insert_default().tunnel_bytes_in = Some(bytes_in);
     }
 }

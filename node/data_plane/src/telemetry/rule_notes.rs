@@ -40,6 +40,8 @@ pub struct RuleNotes {
     /// copy.
     pub mirrors: Vec<(ServiceName, &'static str)>,
     pub hint: Option<Hint>,
+    /// The bytes from the caller of a tunnel. `None` for a request.
+    pub(crate) tunnel_bytes_in: Option<u64>,
     /// Why the connection of a tunnel has ended.
     pub(crate) tunnel_end: Option<&'static str>,
     pub(crate) refused_by: Option<RefusingProvider>,

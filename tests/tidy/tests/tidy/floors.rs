@@ -16,7 +16,7 @@ const BUILDINGS: [Building; 2] = [
         source: "node/data_plane/src/",
         module: "request",
         floors: &[
-            &["failover", "pages", "delivery"],
+            &["failover", "pages", "delivery", "tunnel"],
             &["admit", "prepare", "act", "finish"],
             &["features"],
             &["send"],

@@ -291,12 +291,14 @@ mod tests {
         check(
             "ftp://a/",
             &[],
-            "URL must start with `http://`, `https://` or `/`",
+            "URL must start with `http://`, `https://` or `/`, or for a tunnel with `tcp://` or \
+             `tls://`",
         );
         check(
             "a.example",
             &[],
-            "URL must start with `http://`, `https://` or `/`",
+            "URL must start with `http://`, `https://` or `/`, or for a tunnel with `tcp://` or \
+             `tls://`",
         );
         check("/", &[("a b", "c")], "invalid header name `a b`");
         check("/", &[("a", "b\nc")], "invalid value for header `a`");

@@ -244,7 +244,7 @@ impl<'a> Attempt<'a> {
             PooledConnection::H1(connection) => {
                 context
                     .attempts
-                    .response_received(StatusCode::OK, world.now());
+                    .response_received(crate::request::rejection::TUNNEL_OPENED, world.now());
                 Ok(connection.into_tunnel())
             }
             PooledConnection::H2(_) => Err(AttemptFailure::UpgradeOverH2),

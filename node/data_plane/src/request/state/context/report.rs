@@ -87,8 +87,6 @@ pub struct RequestReport {
     /// Details that few requests have, such as a failed condition, a login error or a
     /// troubleshooting hint. Allocated with the first of them.
     pub(crate) rules: Option<Box<RuleNotes>>,
-    /// The bytes from the caller, if this is no request but the connection of a tunnel.
-    pub(in crate::request) tunnel_bytes_in: Option<u64>,
     /// Whether the request head could not be read. The access log has separate lines for such
     /// requests, and only those with a troubleshooting hint are kept among the recent requests.
     pub(crate) is_unread_request: bool,
@@ -159,7 +157,6 @@ impl RequestReport {
             cache: None,
             body_problem: None,
             rules: None,
-            tunnel_bytes_in: None,
             is_unread_request: false,
             status: None,
             time_to_head: Duration::ZERO,
@@ -170,6 +167,12 @@ impl RequestReport {
             rejected_with: None,
             rejection_title: "",
         }
+    }
+
+    /// Returns the bytes from the caller, if this is no request but the connection of a tunnel.
+    #[inline(always)]
+    fn tunnel_bytes_in(&self) -> Option<u64> {
+        self.rules.as_ref()?.tunnel_bytes_in
     }
 
     pub(crate) fn is_refused_by_ban(&self) -> bool {
@@ -272,7 +275,7 @@ impl RequestReport {
     /// response, or a substitute if there was none.
     pub(super) fn submit(&self, ended: &EndedRequest<'_>, status: StatusCode) {
         let attempts = ended.attempts;
-        let bytes_in = match self.tunnel_bytes_in {
+        let bytes_in = match self.tunnel_bytes_in() {
             Some(bytes) => bytes,
             None => attempts.upload.as_ref().map_or(0, |upload| upload.bytes()),
         };
@@ -383,7 +386,7 @@ impl RequestReport {
         };
 
         // A tunnel has reported its bytes while it was open.
-        let (bytes_in, bytes_out) = match self.tunnel_bytes_in {
+        let (bytes_in, bytes_out) = match self.tunnel_bytes_in() {
             Some(_) => (0, 0),
             None => (bytes_in, self.bytes_out),
         };

@@ -164,7 +164,7 @@ impl RequestReport {
             client_ip: self.client_ip,
             tls: connection.tls.as_ref().map(|tls| tls.version),
             proto: match self.version {
-                _ if self.tunnel_bytes_in.is_some() => "TCP",
+                _ if self.tunnel_bytes_in().is_some() => "TCP",
                 Version::HTTP_2 => "HTTP/2",
                 Version::HTTP_10 => "HTTP/1.0",
                 _ => "HTTP/1.1",
@@ -173,7 +173,7 @@ impl RequestReport {
             listener: connection.settings.listener.name.as_str(),
             sni: match &connection.tls {
                 Some(tls) => tls.server_name.as_deref(),
-                None if self.tunnel_bytes_in.is_some() => self.authority_text(),
+                None if self.tunnel_bytes_in().is_some() => self.authority_text(),
                 None => None,
             },
             headers: &self.logged,

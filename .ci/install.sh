@@ -45,12 +45,12 @@ unpack_package() {
     (cd "$2" && dpkg -x "$1"_*.deb . && rm "$1"_*.deb)
 }
 
-# missing_libraries PACKAGE: lists the shared libraries that apt would install with it. Their names differ between distributions.
+# missing_libraries PACKAGE…: lists the shared libraries that apt would install with them. Their names differ between distributions.
 missing_libraries() {
     local as=()
     [ "$(id -u)" -eq 0 ] || as=(sudo -n)
-    apt-get install --simulate "$1" >/dev/null 2>&1 || "${as[@]}" apt-get update -qq >&2
-    apt-get install --simulate --no-install-recommends "$1" | awk '$1 == "Inst" && $2 ~ /^lib/ && $2 !~ /^libjs-|-perl$/ { print $2 }' | sort
+    apt-get install --simulate "$@" >/dev/null 2>&1 || "${as[@]}" apt-get update -qq >&2
+    apt-get install --simulate --no-install-recommends "$@" | awk '$1 == "Inst" && $2 ~ /^lib/ && $2 !~ /^libjs-|-perl$/ { print $2 }' | sort
 }
 
 # from_pypi NAME ARGUMENT…: an environment with what `pip install` gets for these arguments. The last may be a file of requirements.

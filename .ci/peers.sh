@@ -13,6 +13,7 @@ peers() {
     grpc_packages
     envoy_server
     brokers
+    tunnel_programs
     user_namespaces
 }
 
@@ -111,6 +112,14 @@ brokers() {
     from_conda rabbitmq rabbitmq-server=4.2
     # Proton comes as C source, and optimising it takes longer than all the rest.
     CFLAGS='-O0 -g0' from_pypi amqp --requirement tests/peers/amqp.txt
+}
+
+# The servers and clients of tests/tunnels/. Direct TLS needs PostgreSQL 17 or later, and conda-forge has no server of MariaDB.
+tunnel_programs() {
+    local libraries mariadb=(mariadb-server-core mariadb-client-core)
+    from_conda tunnel_programs mosquitto=2 openssh=10 postgresql=18
+    libraries=$(missing_libraries "${mariadb[@]}")
+    from_debian mariadb "${mariadb[@]}" $libraries
 }
 
 # grpc itself, and what its authors generate from Envoy's protocol files.

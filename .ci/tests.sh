@@ -33,7 +33,7 @@ default_tests() {
 # Modules of `system` that take long, or that keep a processor busy with a browser, Kubernetes, Envoy or a broker. They start at once and have
 # threads of their own, so that the run does not end with one of them, and waiting for a turn of tests/src/heavy.rs holds up no other journey.
 long_modules="browser_logins console converters described documents::schemas envoy_limits first_hour grpc_conformance helm issuer_logins kubernetes
-    mcp objects problems queues::brokers readme released restarts upgrades"
+    mcp objects problems queues::brokers readme released restarts tunnels upgrades"
 
 # ModSecurity computes for seconds in this journey, and has to keep the timeout of the example. Beside all other tests it may not.
 lone_name=system::processors::the_firewall_of_the_example_passes_50_kb_of_harmless_json

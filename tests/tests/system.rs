@@ -73,6 +73,7 @@ mod system {
     mod tls;
     mod together;
     mod tokens;
+    mod tunnels;
     mod upgrades;
     mod workers;
 }

@@ -29,7 +29,7 @@ fi
 
 if [ ! -x "$home/conda/sbin/nginx" ]; then
     micromamba create --yes --quiet --prefix "$home/conda" --channel conda-forge nginx ||
-        echo "no current nginx for shapes.py: install micromamba, or name one with NGINX=path" >&2
+        echo "no current nginx for shapes.py and tunnels.py: install micromamba, or name one with NGINX=path" >&2
 fi
 
 if [ ! -x "$home/bin/envoy" ]; then

@@ -10,6 +10,7 @@ use crate::{
     },
     protocol::head_checks,
     request::{
+        rejection::TUNNEL_OPENED,
         send::tunnel::{TunnelCaller, spawn_tunnel},
         state::{
             attempts::failure::{AttemptFailure, EndpointFault},
@@ -244,7 +245,7 @@ impl<'a> Attempt<'a> {
             PooledConnection::H1(connection) => {
                 context
                     .attempts
-                    .response_received(crate::request::rejection::TUNNEL_OPENED, world.now());
+                    .response_received(TUNNEL_OPENED, world.now());
                 Ok(connection.into_tunnel())
             }
             PooledConnection::H2(_) => Err(AttemptFailure::UpgradeOverH2),

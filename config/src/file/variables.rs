@@ -254,6 +254,10 @@ impl Expanded {
             {
                 vec![format!("https://{name}")]
             }
+            // These schemes have no default port, so a variable at the end may include one.
+            _ if name.starts_with("tcp://") || name.starts_with("tls://") => {
+                vec![name.clone(), format!("{name}:1")]
+            }
             _ => vec![
                 name.clone(),
                 format!("/{name}"),

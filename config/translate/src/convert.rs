@@ -40,6 +40,10 @@ pub struct Conversion {
     pub routes: usize,
     /// The number of converted routes that are closed and answer 503.
     pub closed_routes: usize,
+    pub tunnels: usize,
+    /// The number of tunnels that refuse all connections, or are omitted, because they cannot be
+    /// converted.
+    pub closed_tunnels: usize,
 }
 
 /// Why a configuration cannot be converted. The error quotes no value of the original.

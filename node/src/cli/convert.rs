@@ -213,18 +213,24 @@ fn report(conversion: &Conversion, terminal: &mut Terminal<'_>) -> Result<Exit, 
         counts,
         routes,
         closed_routes,
+        tunnels,
+        closed_tunnels,
     } = conversion;
     write!(terminal.out, "{text}")?;
     for note in notes {
         writeln!(terminal.err, "{}", note.replace(char::is_control, " "))?;
     }
 
-    writeln!(
-        terminal.err,
-        "{counts}; {closed_routes} of {routes} routes are closed (respond with 503)"
-    )?;
+    let mut summary = counts.to_string();
+    if *routes > 0 || *tunnels == 0 {
+        summary += &format!("; {closed_routes} of {routes} routes are closed (respond with 503)");
+    }
+    if *tunnels > 0 {
+        summary += &format!("; {closed_tunnels} of {tunnels} tunnels are closed");
+    }
+    writeln!(terminal.err, "{summary}")?;
 
-    Ok(if *closed_routes > 0 {
+    Ok(if *closed_routes > 0 || *closed_tunnels > 0 {
         Exit::Failed
     } else {
         Exit::Ok

@@ -4,7 +4,7 @@
 //! locations by precedence. `steps.rs` interprets `if`, `set`, `rewrite` and `return` as nginx
 //! does, but for a whole set of requests (`requests.rs`). It splits the set wherever nginx would
 //! treat the requests differently. The other modules convert the directives in effect for each
-//! subset into route keys.
+//! subset into route keys. `stream.rs` turns the servers of a `stream` block into tunnels.
 //!
 //! The [`Ledger`] records what becomes of each directive. One that cannot be converted closes the
 //! routes made from it: they answer 503, so that no protection is silently lost.
@@ -36,6 +36,7 @@ mod scope;
 mod servers;
 mod services;
 mod steps;
+mod stream;
 mod syntax;
 mod values;
 
@@ -84,7 +85,7 @@ pub fn is_nginx(text: &str) -> bool {
             // The start of a directive.
             r"(?m)(?:^|[;}])\x{feff}?[ \t]*",
             // A block without arguments. Comments may come before its brace.
-            r"(?:(?:http|server|events)\s*(?:#.*\s*)*",
+            r"(?:(?:http|stream|server|events)\s*(?:#.*\s*)*",
             // A block with arguments. A `:` or `=` after the name would be YAML or TOML.
             r"|(?:location|upstream)[ \t]+[^:=\s][^;\n]*\s*",
             // An exact location.
@@ -129,58 +130,72 @@ pub fn convert_nginx(
         "Converted from {} by `shoal convert`.",
         path.file_name().unwrap_or_default().display()
     ));
-    output.head.extend(ALWAYS_DIFFERENT.map(String::from));
+    if !has_no_server {
+        output.head.extend(ALWAYS_DIFFERENT.map(String::from));
+    }
     for comment in ledger.take_comments() {
         output.head.push(comment.to_string());
     }
 
-    if has_no_server {
-        return Ok(output.all_closed(
-            "no HTTP `server` block found; convert the output of `nginx -T`, which contains all \
-             included files",
-            ledger,
-        ));
-    }
-
-    let mut upstreams = BTreeMap::new();
-    for &upstream in http.own_block().all("upstream") {
-        let name = upstream.arg(0).to_ascii_lowercase();
-        let block = Block::read(&upstream.block, BlockKind::Upstream, &mut ledger);
-        upstreams.insert(name, (upstream, Rc::new(block)));
-    }
-
-    let mut maps = BTreeMap::new();
-    for &map in http
-        .own_block()
-        .all("map")
-        .iter()
-        .chain(http.own_block().all("geo"))
-    {
-        maps.insert(maps::variable_of(map), map);
-    }
-
     let mut converter = Converter {
         output,
-        upstreams,
-        maps,
         ..Converter::new(http, inside_http, source, ledger)
     };
-    converter.convert_servers();
+    let streams = main.own_block().all("stream");
+    if !has_no_server {
+        converter.read_upstreams_and_maps();
+        converter.convert_servers(!streams.is_empty());
+    }
+    for &stream in streams {
+        converter = converter.convert_stream(&main, stream);
+    }
 
-    Ok(converter.output.finish(converter.ledger))
+    let Converter { output, ledger, .. } = converter;
+    if has_no_server && !output.has_tunnels() {
+        let why = if streams.is_empty() {
+            "no HTTP `server` block found; convert the output of `nginx -T`, which contains all \
+             included files"
+        } else {
+            "no `server` block found that listens on a TCP port"
+        };
+        return Ok(output.all_closed(why, ledger));
+    }
+
+    Ok(output.finish(ledger))
 }
 
-/// Adds the `server` and `http` blocks that are missing around `directives`. A file in `conf.d` or
-/// `snippets` lacks them, because nginx includes it within such a block.
-fn with_outer_blocks(mut directives: Vec<Directive>) -> Vec<Directive> {
+/// Adds the `server`, `http` or `stream` blocks that are missing around `directives`. A file in
+/// `conf.d` or `snippets` lacks them, because nginx includes it within such a block.
+fn with_outer_blocks(directives: Vec<Directive>) -> Vec<Directive> {
+    let (streams, mut directives): (Vec<_>, Vec<_>) = directives
+        .into_iter()
+        .partition(|directive| directive.name() == "stream");
+    if streams.is_empty() && is_inside_of_stream(&directives) {
+        return wrap_in_block("stream", directives);
+    }
+
     if has_directive(&directives, "location") && !has_directive(&directives, "server") {
         directives = wrap_in_block("server", directives);
     }
-    if !has_directive(&directives, "http") {
+    let needs_http = streams.is_empty() || has_directive(&directives, "server");
+    if needs_http && !has_directive(&directives, "http") {
         directives = wrap_in_block("http", directives);
     }
 
+    directives.extend(streams);
     directives
+}
+
+/// Whether `directives` have `server` blocks that only a `stream` block can contain: each with a
+/// `proxy_pass` of its own, to an address without a scheme.
+fn is_inside_of_stream(directives: &[Directive]) -> bool {
+    let is_stream_pass =
+        |inner: &Directive| inner.name() == "proxy_pass" && !inner.arg(0).contains("://");
+    let mut servers = directives.iter().filter(|it| it.name() == "server");
+
+    has_directive(directives, "server")
+        && !has_directive(directives, "http")
+        && servers.all(|server| server.block.iter().any(is_stream_pass))
 }
 
 fn has_directive(directives: &[Directive], name: &str) -> bool {
@@ -208,6 +223,7 @@ fn wrap_in_block(name: &str, block: Vec<Directive>) -> Vec<Directive> {
 struct Converter<'a> {
     ledger: Ledger,
     output: Output,
+    /// The `http` block, or the `stream` block if `is_for_stream`.
     http: Scope<'a>,
     /// Each `upstream` with its block, by its name in lower case.
     upstreams: BTreeMap<String, (&'a Directive, Rc<Block<'a>>)>,
@@ -235,6 +251,8 @@ struct Converter<'a> {
     /// Whether the nginx directives being converted are snippets from Ingress annotations. Their
     /// routes get only what a snippet says, without the defaults of nginx.
     is_for_ingress: bool,
+    /// Whether the directives being converted are those of a `stream` block.
+    is_for_stream: bool,
 }
 
 impl<'a> Converter<'a> {
@@ -260,6 +278,27 @@ impl<'a> Converter<'a> {
             named: BTreeMap::new(),
             service_names: BTreeMap::new(),
             is_for_ingress: false,
+            is_for_stream: false,
+        }
+    }
+
+    fn read_upstreams_and_maps(&mut self) {
+        let outer = self.http.own_block();
+        for &upstream in outer.all("upstream") {
+            let name = upstream.arg(0).to_ascii_lowercase();
+            let block = Block::read(&upstream.block, BlockKind::Upstream, &mut self.ledger);
+            self.upstreams.insert(name, (upstream, Rc::new(block)));
+        }
+
+        for &map in outer.all("map").iter().chain(outer.all("geo")) {
+            self.maps.insert(maps::variable_of(map), map);
+        }
+    }
+
+    /// Writes the pending comments, which belong to no route or tunnel, at the top of the file.
+    fn move_comments_to_head(&mut self) {
+        for comment in self.ledger.take_comments() {
+            self.output.head.push(comment.to_string());
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Assembles the TOML tables of a converted configuration: names them, makes the routes that
 //! `shoal check` would refuse answer 503, and moves what all routes share into `[defaults]`.
 
+mod tunnels;
+
 use super::{
     Conversion, ConvertError,
     comment::{closed_line, without_repetitions},
     ledger::Ledger,
-    toml_text::{Keys, Table, write_comment},
+    toml_text::{Keys, TUNNEL_HEADER, Table, write_comment},
 };
 use config::{ConfigProblem, Severity, load_text, problem::codes, source::WithoutExternalValues};
 use serde_json::{Value, json};
@@ -13,6 +15,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
 };
+use tunnels::Tunnels;
 
 /// The maximum number of rounds in which the converted configuration is checked and repaired.
 /// Several are needed because one error can hide another.
@@ -56,7 +59,7 @@ const GENERAL_DEFAULTS: [&str; 8] = [
 /// A converted configuration as TOML.
 struct Rendered {
     text: String,
-    /// The line at which each table begins, and then each route.
+    /// The line at which each table begins, then each route, and then each tunnel.
     first_lines: Vec<usize>,
 }
 
@@ -72,9 +75,10 @@ impl Rendered {
 pub(super) struct Output {
     /// The comments at the top of the output file.
     pub(super) head: Vec<String>,
-    /// All TOML tables of the converted configuration except the routes.
+    /// All TOML tables of the converted configuration except the routes and tunnels.
     tables: Vec<Table>,
     routes: Vec<Table>,
+    tunnels: Tunnels,
     /// How often each name has been requested for a generated TOML table, by kind of table and
     /// name. Used to make names unique.
     names: BTreeMap<(&'static str, String), usize>,
@@ -168,6 +172,9 @@ impl Output {
     /// Returns the converted file. The first line of `head` has to be its title.
     pub(super) fn finish(mut self, mut ledger: Ledger) -> Conversion {
         self.head.insert(1, LEGEND.into());
+        if !self.tunnels.tables.is_empty() {
+            self.head.insert(2, tunnels::LEGEND.into());
+        }
         self.head
             .extend(ledger.take_comments().iter().map(ToString::to_string));
         self.tables.sort_by_key(rank_in_file);
@@ -196,6 +203,8 @@ impl Output {
             notes: ledger.notes,
             routes: self.routes.len(),
             closed_routes,
+            tunnels: self.tunnels.count(),
+            closed_tunnels: self.tunnels.closed_count(),
         }
     }
 
@@ -228,6 +237,8 @@ impl Output {
             notes: ledger.notes,
             routes,
             closed_routes: routes,
+            tunnels: self.tunnels.count(),
+            closed_tunnels: self.tunnels.count(),
         }
     }
 
@@ -258,9 +269,12 @@ impl Output {
         ledger: &mut Ledger,
     ) -> Result<(), ConvertError> {
         let mut refused = BTreeSet::new();
+        let mut of_tunnels = Vec::new();
         for ConfigProblem { place, message, .. } in errors {
             let index = rendered.index_at(place.line as usize);
-            if let Some(Table { header, .. }) = self.tables.get(index) {
+            if let Some(part) = self.tunnel_part_at(index) {
+                of_tunnels.push((part, message.as_str()));
+            } else if let Some(Table { header, .. }) = self.tables.get(index) {
                 // Without these, routes would be served where or to whom they should not be.
                 if header.starts_with("[node") || header.starts_with("[listen") {
                     return Err(unusable(format!(
@@ -282,7 +296,7 @@ impl Output {
         }
 
         self.tables.retain(|table| !refused.contains(&table.header));
-        Ok(())
+        self.repair_tunnels(of_tunnels, ledger)
     }
 
     fn render(&self) -> Rendered {
@@ -294,8 +308,10 @@ impl Output {
             .any(|table| table.header.starts_with("[auth."));
         let unavailable = json!({ "status": 503, "body": "This route is closed.\n" });
         let mut keys_when_closed = vec![("respond", unavailable)];
+        let mut keys_of_closed_tunnel = self.tunnels.refusing_keys.clone();
         if has_provider {
             keys_when_closed.push(("auth", "none".into()));
+            keys_of_closed_tunnel.push(("auth", "none".into()));
         }
 
         let mut text = String::new();
@@ -306,7 +322,8 @@ impl Output {
         let mut first_lines = Vec::new();
         let mut line_count = text.matches('\n').count();
         let mut written_comments = BTreeSet::new();
-        for (index, table) in self.tables.iter().chain(&self.routes).enumerate() {
+        let tables = self.tables.iter().chain(&self.routes);
+        for (index, table) in tables.chain(&self.tunnels.tables).enumerate() {
             let mut section = String::from("\n");
             for line in without_repetitions(&table.comments, &mut written_comments) {
                 write_comment(&mut section, &line);
@@ -317,7 +334,11 @@ impl Output {
             if is_route && has_provider && !table.has("auth") {
                 table.keys.push(("auth", "none".into()));
             }
-            table.write(&mut section, &keys_when_closed);
+            if table.header == TUNNEL_HEADER {
+                table.write(&mut section, &keys_of_closed_tunnel);
+            } else {
+                table.write(&mut section, &keys_when_closed);
+            }
 
             first_lines.push(line_count + 1);
             line_count += section.matches('\n').count();
@@ -349,6 +370,11 @@ impl Output {
     /// Returns the value of `key` if its default would apply to several routes, and all of them
     /// have that value.
     fn shared_value(&self, key: &str) -> Option<&Value> {
+        // Tunnels would inherit this one.
+        if key == "access_log" && !self.tunnels.tables.is_empty() {
+            return None;
+        }
+
         let values: Vec<Option<&Value>> = self
             .routes
             .iter()

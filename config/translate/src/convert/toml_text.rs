@@ -25,6 +25,12 @@ pub(super) const MATCHING: [&str; 7] = [
     "priority",
 ];
 
+pub(super) const TUNNEL_HEADER: &str = "[[tunnel]]";
+
+/// The keys that say which connections a tunnel takes. A closed tunnel keeps them, or its server
+/// names would go to another tunnel.
+const TUNNEL_MATCHING: [&str; 4] = ["id", "listen", "host", "passthrough"];
+
 /// The keys of a TOML table with their values, in the order in which they are written.
 pub(crate) type Keys = Vec<(&'static str, Value)>;
 
@@ -72,11 +78,16 @@ impl Table {
             return write_keys(text, &self.keys, "");
         }
 
+        let kept: &[&str] = if self.header == TUNNEL_HEADER {
+            &TUNNEL_MATCHING
+        } else {
+            &MATCHING
+        };
         let (matching, intended): (Keys, Keys) = self
             .keys
             .iter()
             .cloned()
-            .partition(|(key, _)| MATCHING.contains(key));
+            .partition(|(key, _)| kept.contains(key));
         write_keys(text, &[matching, instead.clone()].concat(), "");
         write_keys(text, &intended, "# ");
     }

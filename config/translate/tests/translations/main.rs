@@ -1,6 +1,7 @@
 //! Tests of the translations, through the public interface of the crate.
 
 mod envoy;
+mod nginx_stream;
 mod objects;
 
 #[path = "../../../../tests/support/inputs.rs"]

@@ -132,8 +132,10 @@ impl Converter<'_> {
 
         let protocols = route.texts("protocols");
         if !protocols.is_empty() && !protocols.iter().any(|protocol| is_over_http(protocol)) {
-            self.ledger
-                .lost(&route.origin("protocols"), "shoal only proxies HTTP");
+            self.ledger.lost(
+                &route.origin("protocols"),
+                "only HTTP routes are converted; for TCP and TLS, add a `[[tunnel]]`",
+            );
             return Vec::new();
         }
 

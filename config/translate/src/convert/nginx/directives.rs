@@ -11,6 +11,8 @@ pub(super) enum BlockKind {
     If,
     LimitExcept,
     Upstream,
+    Stream,
+    StreamServer,
 }
 
 impl BlockKind {
@@ -24,6 +26,8 @@ impl BlockKind {
             Self::If => 'i',
             Self::LimitExcept => 'x',
             Self::Upstream => 'u',
+            Self::Stream => 't',
+            Self::StreamServer => 'v',
         }
     }
 }
@@ -47,11 +51,11 @@ pub(super) enum Treatment {
 /// [`BlockKind::letter`] each), the minimum and maximum number of arguments, and their names.
 #[rustfmt::skip]
 const CONVERTED: &[(&str, usize, usize, &str)] = &[
-    ("m", 0, 0, "http"),
-    ("h", 0, 0, "server"),
-    ("h", 1, 1, "upstream"),
-    ("h", 2, 2, "map"),
-    ("h", 1, 2, "geo"),
+    ("m", 0, 0, "http stream"),
+    ("ht", 0, 0, "server"),
+    ("ht", 1, 1, "upstream"),
+    ("ht", 2, 2, "map"),
+    ("ht", 1, 2, "geo"),
     ("h", 2, MANY, "proxy_cache_path"),
     ("hsl", 1, 2, "client_body_timeout send_timeout keepalive_timeout"),
     (
@@ -61,7 +65,7 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
         "more_set_headers more_clear_headers more_set_input_headers more_clear_input_headers",
     ),
     ("h", 2, 4, "limit_req_zone limit_conn_zone"),
-    ("s", 1, MANY, "listen server_name"),
+    ("sv", 1, MANY, "listen server_name"),
     ("hsl", 0, 1, "types"),
     ("sl", 1, 2, "location"),
     ("sl", 1, MANY, "if"),
@@ -83,12 +87,12 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
          ssl_crl \
          ssl_reject_handshake underscores_in_headers",
     ),
-    ("hs", 1, MANY, "ssl_protocols"),
+    ("hstv", 1, MANY, "ssl_protocols"),
     ("hsli", 1, 1, "root gzip"),
     ("hsli", 1, 2, "expires"),
     ("hsli", 2, 3, "add_header"),
     ("hsli", 2, MANY, "error_page"),
-    ("hslix", 1, MANY, "access_log"),
+    ("hslixtv", 1, MANY, "access_log"),
     (
         "hsl",
         1,
@@ -112,6 +116,21 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
     ),
     ("u", 0, 2, "least_conn ip_hash hash random"),
     ("u", 1, MANY, "server keepalive_timeout"),
+    ("t", 2, 2, "limit_conn_zone"),
+    ("v", 1, 1, "proxy_pass"),
+    ("v", 2, 2, "set"),
+    ("tv", 2, 2, "limit_conn"),
+    (
+        "tv",
+        1,
+        1,
+        "allow deny set_real_ip_from proxy_connect_timeout proxy_next_upstream \
+         proxy_next_upstream_tries proxy_ssl_verify proxy_ssl_name proxy_ssl_trusted_certificate \
+         proxy_ssl_certificate proxy_ssl_certificate_key ssl_certificate ssl_certificate_key \
+         ssl_verify_client ssl_client_certificate ssl_crl ssl_reject_handshake \
+         limit_conn_dry_run proxy_timeout proxy_protocol proxy_ssl ssl_preread preread_timeout \
+         ssl_handshake_timeout",
+    ),
 ];
 
 const MANY: usize = usize::MAX;
@@ -224,7 +243,7 @@ const DIFFERENT: &[(&str, &str)] = &[
 /// The directives that are dropped, each with what shoal lacks.
 #[rustfmt::skip]
 const LOST: &[(&str, &str)] = &[
-    ("stream mail", "shoal only proxies HTTP"),
+    ("mail", "shoal has no mail proxy"),
     ("ssl_stapling ssl_stapling_verify", "OCSP stapling is not supported"),
     ("stub_status", "use shoal's metrics or `shoal requests` instead"),
     (
@@ -244,6 +263,11 @@ const LOST: &[(&str, &str)] = &[
 
 /// Decides what becomes of the directive `name` with these arguments in this kind of block.
 pub(super) fn treatment(name: &str, args: &[String], block: BlockKind) -> Treatment {
+    let is_in_stream = matches!(block, BlockKind::Stream | BlockKind::StreamServer);
+    if is_in_stream && let Some(treatment) = treatment_in_stream(name, args) {
+        return treatment;
+    }
+
     let mut forms = CONVERTED
         .iter()
         .filter(|(.., names)| is_listed(names, name))
@@ -283,6 +307,39 @@ pub(super) fn treatment(name: &str, args: &[String], block: BlockKind) -> Treatm
     }
 
     treatment_by_module(name)
+}
+
+/// Decides about the directives that are not converted, and that only `stream` has or that mean
+/// something else there.
+fn treatment_in_stream(name: &str, args: &[String]) -> Option<Treatment> {
+    let is_off = args == ["off"] || args == ["0"];
+
+    Some(match name {
+        "proxy_half_close" | "preread_buffer_size" | "proxy_requests" | "proxy_responses" => {
+            Treatment::Needless
+        }
+        "proxy_bind" | "proxy_download_rate" | "proxy_upload_rate" if is_off => Treatment::Needless,
+        "proxy_protocol_timeout" => Treatment::Differs("the listener's `bounds` apply instead"),
+        "proxy_download_rate" | "proxy_upload_rate" => {
+            Treatment::Lost("shoal does not limit bandwidth")
+        }
+        "ssl_alpn" | "proxy_ssl_alpn" => {
+            Treatment::Lost("tunnels do not negotiate a protocol by ALPN")
+        }
+        "health_check" | "health_check_timeout" | "match" => {
+            Treatment::Lost("set the service's `health` instead")
+        }
+        "status_zone" => Treatment::Lost("use shoal's metrics instead"),
+        "proxy_bind" => Treatment::Closes(
+            "shoal cannot choose its source address, by which endpoints may grant access",
+        ),
+        "return" => Treatment::Closes("a tunnel cannot send a response of its own"),
+        "pass" => Treatment::Closes(
+            "shoal cannot hand a connection to another listener; tunnels with `host` can share a \
+             listener with routes instead",
+        ),
+        _ => return None,
+    })
 }
 
 /// Decides about a directive that no table lists, by the nginx module that its name suggests.

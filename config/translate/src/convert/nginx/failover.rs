@@ -78,7 +78,10 @@ impl<'a> Converter<'a> {
             self.ledger.converted(&directive.origin);
         }
 
-        if let Some(next) = next {
+        // In `stream`, it is only `on` or `off`.
+        if let Some(next) = next
+            && !self.is_for_stream
+        {
             self.note_retry_differences(next);
         }
 

@@ -140,7 +140,11 @@ impl<'a> Converter<'a> {
 
     /// Converts `allow` and `deny` lines into at most one route key, `allow` or `deny`. Returns
     /// `None` if all callers are denied.
-    fn network_keys(&mut self, requests: &RequestSet<'a>, access: &[&Directive]) -> Option<Keys> {
+    pub(super) fn network_keys(
+        &mut self,
+        requests: &RequestSet<'a>,
+        access: &[&Directive],
+    ) -> Option<Keys> {
         let mut list = AccessList::default();
         for line in access.iter().filter(|line| line.arg(0) != "unix:") {
             let is_allow = line.name() == "allow";

@@ -44,13 +44,21 @@ impl<'a> Converter<'a> {
         let zone = *zones.iter().find(|zone| zone_name(zone) == Some(name))?;
         let mut keys = limit_size(requests, zone, limit)?;
         keys.extend(self.limit_key(requests, zone)?);
-        if is_rate && requests.scope.enabled("limit_req_dry_run").is_some() {
+        let dry_run = format!("{}_dry_run", limit.name());
+        if requests.scope.enabled(&dry_run).is_some() {
             keys.push(("mode", "shadow".into()));
         }
 
         self.ledger.converted(&zone.origin);
         self.ledger.converted(&limit.origin);
-        self.note_limit_differences(requests, zone, limit);
+
+        // The name keeps the connections of tunnels apart from the requests of an equal zone.
+        let name = if self.is_for_stream {
+            &format!("{name}-connections")
+        } else {
+            self.note_limit_differences(requests, zone, limit);
+            name
+        };
 
         // `define` adds a suffix to the name if this zone already has a limit with other settings,
         // such as another burst. The two then count separately.
@@ -120,6 +128,11 @@ impl<'a> Converter<'a> {
         } else {
             "all".into()
         };
+
+        // The `host` of a tunnel is whatever name the caller sends, unlike nginx's `$server_name`.
+        if self.is_for_stream && !["client_ip", "all"].contains(&key.as_str()) {
+            return None;
+        }
 
         // shoal removes a forwarding header that a caller has sent, so a limit by it would count
         // nothing.

@@ -4,6 +4,8 @@
 //! A server that cannot be converted is closed: its routes answer 503. The parameter
 //! `closing_reasons` collects why, with one list for each server.
 
+mod stream;
+
 use super::{
     Converter,
     scope::Scope,
@@ -57,7 +59,7 @@ pub(super) struct Listener {
     /// The index of the default server, which gets the hosts that no server names.
     pub(super) default: usize,
     pub(super) is_tls: bool,
-    port: String,
+    pub(super) port: String,
 }
 
 impl Listener {
@@ -156,7 +158,24 @@ impl<'a> Converter<'a> {
         closing_reasons: &mut [Vec<String>],
     ) -> Vec<Listener> {
         let trusted = self.trusted_proxies(servers);
-        let mut sockets = self.sockets(servers);
+        let sockets = self.sockets(servers);
+
+        self.joined_sockets(sockets, servers, closing_reasons)
+            .into_iter()
+            .map(|socket| self.listener(socket, servers, &trusted, closing_reasons))
+            .collect()
+    }
+
+    /// Returns one socket for each listener: those that differ only in their address are joined.
+    fn joined_sockets(
+        &mut self,
+        mut sockets: Vec<Socket<'a>>,
+        servers: &[Scope<'a>],
+        closing_reasons: &mut [Vec<String>],
+    ) -> Vec<Socket<'a>> {
+        for socket in &mut sockets {
+            socket.default = socket.default.or(socket.servers.first().copied());
+        }
 
         self.remove_covered_sockets(&mut sockets, servers, closing_reasons);
 
@@ -172,9 +191,6 @@ impl<'a> Converter<'a> {
         }
 
         joined
-            .into_iter()
-            .map(|socket| self.listener(socket, servers, &trusted, closing_reasons))
-            .collect()
     }
 
     /// Returns one socket for each address and port that any server listens on.
@@ -198,20 +214,10 @@ impl<'a> Converter<'a> {
                 self.ledger.converted(&listen.origin);
 
                 let (address, port) = address_and_port(&written);
-                let addresses = match address {
-                    "*" => vec!["0.0.0.0"],
-                    "localhost" => vec!["127.0.0.1"],
-                    "[::]" if listen.has_arg("ipv6only=off") => vec!["0.0.0.0", "[::]"],
-                    address => vec![address],
-                };
-                for address in addresses {
+                for address in bound_addresses(address, listen) {
                     socket_at(&mut sockets, address, port).add_server(index, server, Some(listen));
                 }
             }
-        }
-
-        for socket in &mut sockets {
-            socket.default = socket.default.or(socket.servers.first().copied());
         }
 
         sockets
@@ -256,17 +262,7 @@ impl<'a> Converter<'a> {
         closing_reasons: &mut [Vec<String>],
     ) -> Listener {
         let default = socket.default.unwrap_or_default();
-        let binds = socket
-            .addresses
-            .iter()
-            .map(|address| text(&format!("{address}:{}", socket.port)))
-            .collect();
-        let tls = if socket.is_tls {
-            self.tls(&socket, servers, closing_reasons)
-        } else {
-            "none".into()
-        };
-        let mut keys: Keys = vec![("bind", one_or_many(binds)), ("tls", tls)];
+        let mut keys = self.bind_and_tls(&socket, servers, closing_reasons);
 
         if let Some(listen) = socket.proxy_protocol {
             self.ledger.differs(
@@ -303,6 +299,26 @@ impl<'a> Converter<'a> {
             is_tls: socket.is_tls,
             port: socket.port,
         }
+    }
+
+    fn bind_and_tls(
+        &mut self,
+        socket: &Socket<'a>,
+        servers: &[Scope<'a>],
+        closing_reasons: &mut [Vec<String>],
+    ) -> Keys {
+        let binds = socket
+            .addresses
+            .iter()
+            .map(|address| text(&format!("{address}:{}", socket.port)))
+            .collect();
+        let tls = if socket.is_tls {
+            self.tls(socket, servers, closing_reasons)
+        } else {
+            "none".into()
+        };
+
+        vec![("bind", one_or_many(binds)), ("tls", tls)]
     }
 
     /// Returns the timeouts of a listener, each the longest that any of its locations has.
@@ -450,11 +466,16 @@ impl<'a> Converter<'a> {
             && let Some(mode) = mode
             && let Some(ca) = server.one("ssl_client_certificate")
         {
-            self.ledger.differs(
-                &verify.origin,
-                "callers without a valid client certificate fail the TLS handshake instead of \
-                 receiving a 400",
-            );
+            if self.is_for_stream {
+                self.ledger.converted(&verify.origin);
+            } else {
+                self.ledger.differs(
+                    &verify.origin,
+                    "callers without a valid client certificate fail the TLS handshake instead of \
+                     receiving a 400",
+                );
+            }
+
             tls["client_ca"] = file_of(ca);
             tls["client_auth"] = mode.into();
             if let Some(lists) = server.one("ssl_crl") {
@@ -477,6 +498,16 @@ fn address_and_port(written: &str) -> (&str, &str) {
         Some(both) if !written.ends_with(']') => both,
         _ if written.starts_with('$') || written.parse::<u16>().is_ok() => ("*", written),
         _ => (written, "80"),
+    }
+}
+
+/// Returns the addresses to bind for the `address` of a `listen`.
+fn bound_addresses<'t>(address: &'t str, listen: &Directive) -> Vec<&'t str> {
+    match address {
+        "*" => vec!["0.0.0.0"],
+        "localhost" => vec!["127.0.0.1"],
+        "[::]" if listen.has_arg("ipv6only=off") => vec!["0.0.0.0", "[::]"],
+        address => vec![address],
     }
 }
 

@@ -88,8 +88,9 @@ struct Hosts {
 }
 
 impl<'a> Converter<'a> {
-    /// Adds the listeners and the routes of all `server` blocks to the output.
-    pub(super) fn convert_servers(&mut self) {
+    /// Adds the listeners and the routes of all `server` blocks to the output. If the file also
+    /// `has_stream`, each route names its listeners, so that none is served on a tunnel's port.
+    pub(super) fn convert_servers(&mut self, has_stream: bool) {
         let mut servers = Vec::new();
         for directive in self.http.own_block().all("server").to_vec() {
             servers.push(self.read_server(directive));
@@ -112,13 +113,14 @@ impl<'a> Converter<'a> {
             .collect();
 
         let is_only_server = servers.len() == 1;
+        let listener_count = listeners.len() + usize::from(has_stream);
         for (index, server) in servers.iter().enumerate() {
             self.read_locations(&server.scope);
 
             let own_hosts = hosts_by_listener.iter().map(|hosts| &hosts[index]);
             let served = listeners.iter().zip(own_hosts);
             for audience in self.audiences(&server.scope, served, server.reads_host) {
-                self.add_audience_routes(server, audience, listeners.len(), is_only_server);
+                self.add_audience_routes(server, audience, listener_count, is_only_server);
             }
         }
     }
@@ -132,11 +134,7 @@ impl<'a> Converter<'a> {
             server.listen_problems = problems;
         }
 
-        // Comments on listeners belong to no route, so they go to the top of the file.
-        for comment in self.ledger.take_comments() {
-            self.output.head.push(comment.to_string());
-        }
-
+        self.move_comments_to_head();
         listeners
     }
 
@@ -403,7 +401,7 @@ impl<'a> Converter<'a> {
     }
 
     /// Returns the host names of `server`. `.example.com` counts as the domain and `*.example.com`.
-    fn server_names(&mut self, server: &Scope<'a>) -> Vec<String> {
+    pub(super) fn server_names(&mut self, server: &Scope<'a>) -> Vec<String> {
         let mut names = Vec::new();
         for directive in server.own_block().all("server_name") {
             self.ledger.converted(&directive.origin);
@@ -539,16 +537,19 @@ fn mark_as_default(
     default.needs_names = is_catch_all_closed || others_have_wildcard || wildcard_may_take_compared;
 }
 
-/// Returns the server whose wildcard name nginx chooses for `host`: the longest that begins with
-/// `*`, or else the longest that ends with `*`.
+/// Returns the server whose wildcard name nginx chooses for `host`.
 fn wildcard_owner(host: &str, owners: &BTreeMap<&str, usize>) -> Option<usize> {
+    wildcards_for(host).find_map(|pattern| owners.get(pattern.as_str()).copied())
+}
+
+/// Returns the wildcard names that match `host` in nginx's order: those that begin with `*`, then
+/// those that end with `*`, and the longest of each first.
+pub(super) fn wildcards_for(host: &str) -> impl Iterator<Item = String> {
     let leading = host
         .match_indices('.')
         .map(|(at, _)| format!("*{}", &host[at..]));
     let trailing = host
         .rmatch_indices('.')
         .map(|(at, _)| format!("{}*", &host[..=at]));
-    leading
-        .chain(trailing)
-        .find_map(|pattern| owners.get(pattern.as_str()).copied())
+    leading.chain(trailing)
 }

@@ -30,20 +30,9 @@ impl<'a> Converter<'a> {
         destination: &Destination<'_>,
         host: Option<String>,
     ) -> String {
-        let Endpoints {
-            mut keys,
-            servers,
-            has_dns_name,
-            default_host,
-        } = self.endpoints_of(destination);
-
-        let may_have_several_endpoints = has_dns_name || servers.len() > 1;
-        if may_have_several_endpoints {
-            if keys.iter().all(|(key, _)| *key != "balance") {
-                keys.push(("balance", "round_robin".into()));
-            }
-            keys.extend(self.failover(requests, &servers, has_dns_name));
-        }
+        let endpoints = self.endpoints_of(destination);
+        let default_host = endpoints.default_host;
+        let mut keys = self.balanced(requests, endpoints);
 
         // The keyword `keep`, for the caller's host, is shoal's default.
         let host = host.as_deref().unwrap_or(default_host);
@@ -60,6 +49,37 @@ impl<'a> Converter<'a> {
 
         let name = self.service_name(requests, destination.authority);
         self.output.define("service", &name, keys)
+    }
+
+    /// Returns the keys of a service that say which endpoints it has, and how it chooses one.
+    pub(super) fn endpoint_keys(
+        &mut self,
+        requests: &RequestSet<'a>,
+        destination: &Destination<'_>,
+    ) -> Keys {
+        let endpoints = self.endpoints_of(destination);
+        self.balanced(requests, endpoints)
+    }
+
+    /// Returns the keys of `endpoints`, with those for balancing and failover if there may be
+    /// several.
+    fn balanced(&mut self, requests: &RequestSet<'a>, endpoints: Endpoints<'a, '_>) -> Keys {
+        let Endpoints {
+            mut keys,
+            servers,
+            has_dns_name,
+            ..
+        } = endpoints;
+
+        let may_have_several_endpoints = has_dns_name || servers.len() > 1;
+        if may_have_several_endpoints {
+            if keys.iter().all(|(key, _)| *key != "balance") {
+                keys.push(("balance", "round_robin".into()));
+            }
+            keys.extend(self.failover(requests, &servers, has_dns_name));
+        }
+
+        keys
     }
 
     fn endpoints_of<'t>(&mut self, destination: &Destination<'t>) -> Endpoints<'a, 't> {
@@ -87,7 +107,11 @@ impl<'a> Converter<'a> {
         }
     }
 
-    fn service_tls(&mut self, requests: &RequestSet<'a>, pass: &Directive) -> Map<String, Value> {
+    pub(super) fn service_tls(
+        &mut self,
+        requests: &RequestSet<'a>,
+        pass: &Directive,
+    ) -> Map<String, Value> {
         if requests.scope.enabled("proxy_ssl_verify").is_none() {
             self.ledger.differs(
                 &pass.origin,
@@ -221,7 +245,7 @@ impl<'a> Converter<'a> {
     }
 }
 
-fn active_servers<'a>(upstream: &Block<'a>) -> Vec<&'a Directive> {
+pub(super) fn active_servers<'a>(upstream: &Block<'a>) -> Vec<&'a Directive> {
     let servers = upstream.all("server").iter().copied();
     servers.filter(|server| !server.has_arg("down")).collect()
 }
@@ -245,12 +269,12 @@ fn name_after_use<'r>(requests: &'r RequestSet<'_>) -> &'r str {
     domain.split('.').next().unwrap_or(domain)
 }
 
-fn without_port(address: &str) -> &str {
+pub(super) fn without_port(address: &str) -> &str {
     address.split(':').next().unwrap_or(address)
 }
 
 /// Whether an address has a name in DNS, which may stand for several servers.
-fn is_dns_name(address: &str) -> bool {
+pub(super) fn is_dns_name(address: &str) -> bool {
     let host = without_port(address);
     !["unix", "localhost"].contains(&host)
         && !host.starts_with('[')

@@ -47,6 +47,10 @@ pub enum ObjectKind {
     HttpRoute,
     #[strum(serialize = "GRPCRoute")]
     GrpcRoute,
+    #[strum(serialize = "TLSRoute")]
+    TlsRoute,
+    #[strum(serialize = "TCPRoute")]
+    TcpRoute,
     ReferenceGrant,
     #[strum(serialize = "BackendTLSPolicy")]
     BackendTlsPolicy,
@@ -73,9 +77,24 @@ impl ObjectKind {
             | Self::ListenerSet
             | Self::HttpRoute
             | Self::GrpcRoute
+            | Self::TlsRoute
+            | Self::TcpRoute
             | Self::BackendTlsPolicy => "gateway.networking.k8s.io/v1",
             // Definitions from before v1.5 have no later version of it.
             Self::ReferenceGrant => "gateway.networking.k8s.io/v1beta1",
+        }
+    }
+
+    /// Returns the versions in which only the CRDs of earlier releases of Gateway API serve this
+    /// kind, the newest first. The fields that shoal reads are the same in all.
+    pub fn older_api_versions(self) -> &'static [&'static str] {
+        const ALPHA_3: &str = "gateway.networking.k8s.io/v1alpha3";
+        const ALPHA_2: &str = "gateway.networking.k8s.io/v1alpha2";
+
+        match self {
+            Self::TlsRoute => &[ALPHA_3, ALPHA_2],
+            Self::TcpRoute => &[ALPHA_2],
+            _ => &[],
         }
     }
 
@@ -93,6 +112,8 @@ impl ObjectKind {
             Self::ListenerSet => "listenersets",
             Self::HttpRoute => "httproutes",
             Self::GrpcRoute => "grpcroutes",
+            Self::TlsRoute => "tlsroutes",
+            Self::TcpRoute => "tcproutes",
             Self::ReferenceGrant => "referencegrants",
             Self::BackendTlsPolicy => "backendtlspolicies",
             Self::Event => "events",
@@ -110,6 +131,11 @@ impl ObjectKind {
         matches!(self, Self::GatewayClass | Self::Gateway | Self::HttpRoute)
     }
 
+    /// Whether objects of this kind are routes that become tunnels.
+    pub fn is_tunnel_route(self) -> bool {
+        matches!(self, Self::TlsRoute | Self::TcpRoute)
+    }
+
     /// Whether the kind is Secret or ConfigMap. Only their names are watched; their data is fetched
     /// when another object names them.
     pub fn has_data(self) -> bool {
@@ -119,7 +145,11 @@ impl ObjectKind {
     /// Returns the Kubernetes API path that lists this kind in a namespace, or in all namespaces if
     /// that is empty.
     pub fn path(self, namespace: &str) -> String {
-        let version = self.api_version();
+        self.path_in(self.api_version(), namespace)
+    }
+
+    /// The same as [`Self::path`], for this version of the API.
+    pub fn path_in(self, version: &str, namespace: &str) -> String {
         let plural = self.plural();
         let root = if version == "v1" { "api" } else { "apis" };
         if namespace.is_empty() {

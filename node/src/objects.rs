@@ -501,6 +501,8 @@ impl Objects {
         for kind in [
             ObjectKind::HttpRoute,
             ObjectKind::GrpcRoute,
+            ObjectKind::TlsRoute,
+            ObjectKind::TcpRoute,
             ObjectKind::Ingress,
         ]
         .map(ObjectKind::name)

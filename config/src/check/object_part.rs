@@ -7,10 +7,10 @@ use super::{
     header_edits::editable, locks, route, route_ids,
 };
 use crate::{
-    Allowances, AuthProvider, CarriedFiles, ConfigProblem, ConfigSource, CorsOrigin, CorsPolicy,
-    Document, ErrorService, ForwardAction, HeaderEditValue, HeaderEdits, Limit, ObjectRules,
-    PathPattern, RedirectEdit, Route, RouteAction, RouteRefusal, ServiceConfig, ServiceName,
-    SourceLocation, SplitShare,
+    Allowances, AuthMethod, AuthProvider, CarriedFiles, ConfigProblem, ConfigSource, CorsOrigin,
+    CorsPolicy, Document, ErrorService, ForwardAction, HeaderEditValue, HeaderEdits, Limit,
+    ObjectRules, PathPattern, RedirectEdit, Route, RouteAction, RouteRefusal, ServiceConfig,
+    ServiceName, SourceLocation, SplitShare,
     documents::{ObjectFiles, document_path},
     file::{ConfigReader, Root, auth::AuthChoice, defaults::DefaultsTable},
     pattern::parse_value_template,
@@ -92,7 +92,9 @@ pub struct RouteExtras {
     /// Whether `[defaults]` and its locks apply to the route.
     pub takes_defaults: bool,
     pub is_of_ingress: bool,
-    /// Why the route refuses all requests, if it does.
+    /// Whether the listeners of a tunnel terminate its TLS and ask for client certificates.
+    pub sees_client_certificates: bool,
+    /// Why the route refuses all requests, or the tunnel all connections, if it does.
     pub refusal: Option<RouteRefusal>,
     /// The weighted backends of the Kubernetes route. If there are any, they replace its traffic
     /// split, whose services they name.
@@ -136,7 +138,7 @@ pub struct ShareDraft {
 }
 
 pub struct CheckedPart {
-    /// The routes that were built from each `[[route]]` table, in the order of the tables.
+    /// The routes that were built from each `[[route]]` table, and then from each `[[tunnel]]`.
     pub routes: Vec<Vec<Arc<Route>>>,
     pub services: Vec<Arc<ServiceConfig>>,
     pub limits: Vec<Arc<Limit>>,
@@ -165,8 +167,8 @@ impl PartValues<'_> {
 }
 
 /// Checks the tables that were generated from a Kubernetes object, and builds their routes,
-/// services, limits and providers. `extras` has one entry for each `[[route]]`. `finish_service`
-/// may change each service before routes refer to it.
+/// services, limits and providers. `extras` has one entry for each `[[route]]`, and then for each
+/// `[[tunnel]]`. `finish_service` may change each service before routes refer to it.
 pub fn check_object_part(
     values: PartValues<'_>,
     extras: &[&RouteExtras],
@@ -236,15 +238,24 @@ fn build_routes(
             are_all_valid &= defaults.meta.is_valid();
         }
 
-        // A table makes several routes if it has several matches.
+        // A tunnel that does not forward closes its connections. No key can say that.
         let at = table.at;
+        if extras.refusal.is_some() && table.is_tunnel() {
+            let value = r.read_empty_table(at);
+            table.value.respond = Some(Spanned { value, at });
+        }
+
+        // A table makes several routes if it has several matches.
         let mut checked = Vec::new();
         route::add_routes(&mut checked, table, id, defaults, known, r);
 
         let mut finished = Vec::with_capacity(checked.len());
         for checked in checked {
             match checked.route {
-                Some(route) => finished.push(with_extras(route, extras, at, r)),
+                Some(route) => {
+                    check_tunnel_providers(&route, extras, at, r);
+                    finished.push(with_extras(route, extras, at, r));
+                }
                 None => are_all_valid = false,
             }
         }
@@ -260,6 +271,24 @@ fn build_routes(
     }
 
     routes
+}
+
+/// Reports a tunnel whose provider would never get a certificate. Objects do not see the node's
+/// listeners, so the translation says what theirs can do.
+fn check_tunnel_providers(route: &Route, extras: &RouteExtras, at: Span, r: &mut ConfigReader<'_>) {
+    if route.is_tunnel()
+        && !extras.sees_client_certificates
+        && let Some(provider) = route.providers.first()
+        && matches!(provider.method, AuthMethod::Certificate(_))
+    {
+        let message = format!(
+            "provider `{}` needs client certificates, which this tunnel does not see",
+            provider.name
+        );
+        r.problems
+            .error(codes::NOT_FOR_TUNNELS, at, message)
+            .help("terminate TLS on a Gateway listener that validates them");
+    }
 }
 
 /// Reads the generated tables as if they were the main file of a document.

@@ -95,7 +95,8 @@ pub(super) enum WatchState {
     /// The Kubernetes API server is down or refuses the watch. A new shoal pod is unready, and
     /// nothing is written to the API server.
     Failing,
-    /// The CRD of the watched Kubernetes kind is not installed.
+    /// The CRD of the watched Kubernetes kind is not installed, or the kind is optional and the
+    /// node may not list it.
     Undefined,
     /// Kubernetes denies access to the watched namespace, as it does once the namespace has been
     /// deleted. Only that namespace's objects are lost.
@@ -253,7 +254,11 @@ impl Watch {
     fn state_after(&self, error: &ApiError, age: Duration) -> Option<WatchState> {
         let may_be_absent = self.kind.is_custom()
             && (!self.kind.is_core_of_gateway_api() || age >= DEFINITION_DOUBT);
-        if error.is_not_found() && may_be_absent {
+
+        // Roles that were written for a release without tunnels lack these kinds.
+        let is_withheld = error.is_forbidden() && self.kind.is_tunnel_route();
+
+        if (error.is_not_found() && may_be_absent) || is_withheld {
             Some(WatchState::Undefined)
         } else if error.is_forbidden() && !self.namespace.is_empty() {
             Some(WatchState::Forbidden)
@@ -274,7 +279,8 @@ impl Watch {
             has_turned,
         } = self.inbox.set_state(self.position, state);
 
-        let help = if error.is_some_and(ApiError::is_forbidden) {
+        let is_forbidden = error.is_some_and(ApiError::is_forbidden);
+        let help = if is_forbidden {
             "; grant shoal's service account the required permissions, as the Helm chart does"
         } else {
             ""
@@ -287,6 +293,13 @@ impl Watch {
                     LogLevel::Warn,
                     "api_away",
                     format!("cannot watch {kind}, serving the last known objects: {error}{help}"),
+                );
+            }
+            WatchState::Undefined if earlier != state && is_forbidden => {
+                self.log(
+                    LogLevel::Warn,
+                    "forbidden",
+                    format!("cannot watch {kind}, still serving other kinds: {error}{help}"),
                 );
             }
             WatchState::Undefined if earlier != state => {
@@ -338,12 +351,12 @@ impl Watch {
 
     /// Lists the Kubernetes objects of this kind, and then watches them until that fails.
     async fn follow(&self) -> Result<std::convert::Infallible, ApiError> {
-        let mut version = self.list().await?;
+        let (collection, mut version) = self.list_in_served_version().await?;
         loop {
             let begun = self.world.now();
             let mut events = self
                 .api
-                .watch(&self.collection(), &version, WATCH_DURATION)
+                .watch(&collection, &version, WATCH_DURATION)
                 .await?;
             self.enter(WatchState::Watching, None);
 
@@ -367,16 +380,31 @@ impl Watch {
             }
 
             if !may_resume(lasted, WATCH_DURATION) {
-                version = self.list().await?;
+                version = self.list(&collection).await?;
             } else if let Some(last) = events.version {
                 version = last;
             }
         }
     }
 
-    fn collection(&self) -> Collection {
+    /// Lists the objects in the newest version of their API that the server has. Returns that
+    /// collection and its resource version.
+    async fn list_in_served_version(&self) -> Result<(Collection, String), ApiError> {
+        let mut older = self.kind.older_api_versions().iter();
+        let mut collection = self.collection(self.kind.api_version());
+        loop {
+            match (self.list(&collection).await, older.next()) {
+                (Err(error), Some(next)) if error.is_not_found() => {
+                    collection = self.collection(next);
+                }
+                (listed, _) => return Ok((collection, listed?)),
+            }
+        }
+    }
+
+    fn collection(&self, api_version: &str) -> Collection {
         Collection {
-            path: self.kind.path(&self.namespace),
+            path: self.kind.path_in(api_version, &self.namespace),
             selector: None,
             only_metadata: self.kind.has_data(),
         }
@@ -384,8 +412,7 @@ impl Watch {
 
     /// Puts a list of all Kubernetes objects of this kind into the inbox, and returns its resource
     /// version.
-    async fn list(&self) -> Result<String, ApiError> {
-        let collection = self.collection();
+    async fn list(&self, collection: &Collection) -> Result<String, ApiError> {
         let mut session = ApiSession::new(self.api.clone());
         let mut objects = Vec::new();
         let mut next = None;

@@ -65,7 +65,7 @@ pub enum RouteRefusal {
     /// The route is a catch-all for a host, and answers the requests whose path no other route of
     /// that host matches.
     NoRoute,
-    /// A rule of an HTTPRoute or GRPCRoute cannot be served, for this reason.
+    /// A rule of a Gateway API route cannot be served, for this reason.
     InvalidRule(Arc<str>),
     /// An Ingress cannot be served, for this reason.
     InvalidIngress(Arc<str>),

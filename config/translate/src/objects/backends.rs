@@ -33,6 +33,8 @@ pub(super) struct Backend {
 pub(super) struct ServiceVariant {
     pub(super) is_h2: bool,
     pub(super) is_tls: bool,
+    /// Whether the service is for tunnels, and so speaks no HTTP.
+    pub(super) is_tcp: bool,
     /// Further keys for the table of the service, such as `tls.ca`.
     pub(super) keys: Table,
     pub(super) check: Option<CertificateCheck>,
@@ -44,7 +46,9 @@ pub(super) struct ServiceVariant {
 
 impl ServiceVariant {
     fn scheme(&self) -> &'static str {
-        if self.is_tls {
+        if self.is_tcp {
+            if self.is_tls { "tls" } else { "tcp" }
+        } else if self.is_tls {
             "https"
         } else if self.is_h2 {
             "h2c"
@@ -139,7 +143,7 @@ impl Backend {
             }
         };
 
-        if variant.is_tls {
+        if variant.is_tls && !variant.is_tcp {
             table.set("protocol", if variant.is_h2 { "h2" } else { "h1" });
         }
 

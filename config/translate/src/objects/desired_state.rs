@@ -2,10 +2,9 @@
 //! Gateways, the ConfigMap of host name owners, and Events.
 
 use super::{
-    ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator,
+    Object, ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator,
     context::{Context, Inputs},
     gateways::addresses_of,
-    object::Body,
     owners::{OwnerRecord, RecordTooLarge},
     problem::{Problem, Reason},
     routes, shortened,
@@ -65,7 +64,7 @@ impl Translator {
 
         for (key, problem) in self.problems() {
             if let Some(object) = store.get(&key) {
-                desired.push(event(&object.body, &problem));
+                desired.push(event(object, &problem));
             }
         }
 
@@ -153,7 +152,7 @@ impl Translator {
                      when a shoal pod starts: each is assigned to the namespace of the oldest \
                      object that claims it",
                 );
-                Some(event(&store.get(&key)?.body, &problem))
+                Some(event(store.get(&key)?, &problem))
             }
         }
     }
@@ -201,7 +200,8 @@ fn ingress_status(settings: &ObjectSettings, store: &ObjectStore) -> Option<Arc<
 
 /// Builds the Kubernetes Event for a problem. Its name derives from its content, so it exists once
 /// however many pods write it.
-fn event(about: &Body, Problem { reason, message }: &Problem) -> Desired {
+fn event(object: &Object, Problem { reason, message }: &Problem) -> Desired {
+    let about = &object.body;
     let ObjectKey {
         kind,
         namespace,
@@ -216,7 +216,7 @@ fn event(about: &Body, Problem { reason, message }: &Problem) -> Desired {
     let event = json!({
         "metadata": { "name": event_name },
         "involvedObject": {
-            "apiVersion": kind.api_version(),
+            "apiVersion": object.api_version(),
             "kind": kind.name(),
             "namespace": namespace,
             "name": name,

@@ -11,7 +11,7 @@ use super::{
     specs::Unreadable,
     table::Origin,
 };
-use config::{ConfigProblem, NotAllowed, spelling::closest_match};
+use config::{ConfigProblem, ListenerName, NotAllowed, spelling::closest_match};
 use std::{num::ParseIntError, str::Utf8Error, sync::Arc};
 
 /// Why the data of a Secret or ConfigMap cannot be used.
@@ -172,7 +172,7 @@ pub(super) enum BackendError {
     ClientCertificate(DataError),
 }
 
-/// Why a rule of an HTTPRoute or GRPCRoute is invalid.
+/// Why a rule of a Gateway API route is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RuleError {
     #[error("filter {filter} is not supported")]
@@ -188,6 +188,8 @@ pub(super) enum RuleError {
     PathModifier { modifier: String },
     #[error("`{written}` is not a valid duration")]
     InvalidDuration { written: String },
+    #[error("a TLSRoute or TCPRoute can have only one rule; list all backends in it")]
+    SeveralRules,
     #[error(transparent)]
     Part(#[from] PartError),
 }
@@ -202,6 +204,16 @@ pub(super) enum IngressError {
          on an Ingress"
     )]
     HostProtection { ingress: ObjectKey },
+    #[error("`ssl-passthrough` needs a `host` in each rule")]
+    PassthroughWithoutHost,
+    #[error("`ssl-passthrough` needs the path `/` or a default backend, because it sees no paths")]
+    PassthroughWithoutRoot,
+    #[error("`ssl-passthrough` would bypass the access restrictions of {ingress} on this host")]
+    PassthroughAroundIngress { ingress: ObjectKey },
+    #[error(
+        "listener `{listener}` requires client certificates, which `ssl-passthrough` would bypass"
+    )]
+    PassthroughAroundCertificates { listener: ListenerName },
     #[error(transparent)]
     Match(#[from] MatchError),
     /// All paths of an Ingress share an error from reading its annotations.
@@ -280,11 +292,10 @@ pub(super) enum AnnotationError {
     )]
     RewriteQuery,
     #[error(
-        "`ssl-passthrough` is not supported: shoal always terminates TLS; if the pods do not need \
-         the caller's own TLS connection (for client certificates, for example), remove the \
-         annotation and use `backend-protocol: HTTPS`"
+        "annotation `{domain}/{name}` may restrict access, and cannot apply to connections that \
+         are not decrypted; remove it, or remove `ssl-passthrough`"
     )]
-    SslPassthrough,
+    NeedsDecryption { domain: String, name: String },
     #[error("unsupported `backend-protocol` {protocol}: expected HTTP, HTTPS, GRPC or GRPCS")]
     BackendProtocol { protocol: String },
     #[error("`proxy-ssl-verify` requires `proxy-ssl-secret` and `proxy-ssl-name`")]

@@ -44,7 +44,7 @@ use std::{
 
 /// The Gateway API features that shoal supports, sorted as the specification requires.
 #[rustfmt::skip]
-const FEATURES: [&str; 38] = [
+const FEATURES: [&str; 42] = [
     "BackendTLSPolicy", "BackendTLSPolicySANValidation", "GRPCRoute", "GRPCRouteNamedRouteRule",
     "Gateway", "GatewayAddressEmpty", "GatewayBackendClientCertificate",
     "GatewayFrontendClientCertificateValidation", "GatewayHTTPListenerIsolation",
@@ -58,7 +58,8 @@ const FEATURES: [&str; 38] = [
     "HTTPRoutePortRedirect", "HTTPRouteQueryParamMatching", "HTTPRouteRequestMirror",
     "HTTPRouteRequestMultipleMirrors", "HTTPRouteRequestPercentageMirror",
     "HTTPRouteRequestTimeout", "HTTPRouteResponseHeaderModification", "HTTPRouteSchemeRedirect",
-    "ListenerSet", "ReferenceGrant",
+    "ListenerSet", "ReferenceGrant", "TCPRoute", "TLSRoute", "TLSRouteModeMixed",
+    "TLSRouteModeTerminate",
 ];
 
 /// A translated Kubernetes Gateway or ListenerSet, to which routes can attach.
@@ -91,7 +92,8 @@ pub(super) struct GatewayFacts {
 pub(super) struct Gateways {
     pub(super) parents: HashMap<ObjectKey, Parent>,
     pub(super) sockets: Vec<Arc<ListenerConfig>>,
-    /// The routes that answer 404 for unmatched requests to the hosts of listeners.
+    /// The routes that answer 404 for unmatched requests to the hosts of listeners, and the tunnels
+    /// that close unmatched connections.
     pub(super) parts: Vec<BuiltPart>,
     pub(super) files: ObjectFiles,
     /// The desired status of the GatewayClass, and the desired Services of the Gateways.
@@ -359,7 +361,8 @@ impl<'c> Resolver<'_, 'c> {
         accepted
     }
 
-    /// Adds the 404 routes of each port of a Gateway, and a socket if its Service has the port.
+    /// Adds what refuses unmatched callers on each port of a Gateway, and a socket if its Service
+    /// has the port.
     fn add_sockets(
         &mut self,
         gateway: &ObjectKey,
@@ -370,6 +373,9 @@ impl<'c> Resolver<'_, 'c> {
         for (port, indexes) in by_port {
             let listeners: Vec<&Listener> = indexes.iter().map(|index| index.get(groups)).collect();
             self.add_not_found_routes(gateway, *port, &listeners);
+            for listener in &listeners {
+                self.add_closing_tunnel(gateway, listener);
+            }
 
             if let Some(target) = service.targets.get(port) {
                 let socket = socket(gateway, &listeners, *target, &self.settings.listener);
@@ -399,6 +405,41 @@ impl<'c> Resolver<'_, 'c> {
             if let Ok(part) = PartDraft::of_routes(vec![route]).build(gateway, self.cx) {
                 self.result.parts.push(part);
             }
+        }
+    }
+
+    /// Adds a tunnel that closes the connections of a TLS or TCP listener which no route takes.
+    /// They would otherwise be answered by HTTP, or go to the route of a less specific listener.
+    fn add_closing_tunnel(&mut self, gateway: &ObjectKey, listener: &Listener) {
+        let Some(kind) = listener.tunnel_kind() else {
+            return;
+        };
+
+        if self.cx.is_unknown(kind, &gateway.namespace) {
+            let message = format!(
+                "listener `{}` gets no new routes: shoal cannot list {}s; install their CRD, and \
+                 grant shoal's service account the permissions that the Helm chart does",
+                listener.name,
+                kind.name()
+            );
+            let problem = Problem::new(Reason::NotAllowed, message);
+            self.result.notes.push((gateway.clone(), problem));
+        }
+
+        let Listener { port, hostname, .. } = listener;
+        if hostname.is_empty() && listener.is_beside_https {
+            return;
+        }
+
+        let id = format!("{port}-closed-{}", hostname.replace('*', "_"));
+        let id = gateway.part_name(id.trim_end_matches('-'));
+        let sockets = [listener.socket_name(gateway)];
+
+        // Passing through saves the handshake of a connection that is closed anyway.
+        let tunnel = RouteDraft::tunnel(id, &sockets, hostname, listener.is_tls);
+        let draft = PartDraft::of_routes(vec![tunnel.refusing(RouteRefusal::NoRoute)]);
+        if let Ok(part) = draft.build(gateway, self.cx) {
+            self.result.parts.push(part);
         }
     }
 }
@@ -440,7 +481,9 @@ impl GatewayState {
     }
 
     fn conditions(&self, listeners: &[Listener]) -> Vec<Value> {
-        let unserved = listeners.iter().find(|listener| listener.refused.is_some());
+        let unserved = listeners
+            .iter()
+            .find(|listener| listener.why_not_accepted().is_some());
         let accepted = match unserved {
             Some(listener) if self.refused.is_none() => {
                 let message = format!("listener `{}` is not being served", listener.name);

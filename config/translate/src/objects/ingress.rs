@@ -13,6 +13,7 @@ mod cors;
 mod errors;
 mod external;
 mod hosts;
+mod passthrough;
 mod path_routes;
 mod paths;
 mod service;
@@ -39,6 +40,7 @@ use crate::convert::nginx::ingress::SnippetRule;
 use annotations::Annotations;
 use behaviour::Behaviour;
 use config::{IngressSettings, RouteRefusal, check::RouteExtras};
+use passthrough::Passthrough;
 use path_routes::Placement;
 use paths::{IngressPath, PathMatch};
 use serde_json::{Value, json};
@@ -57,6 +59,8 @@ struct IngressTranslation<'a, 'c> {
     settings: &'a IngressSettings,
     /// What the annotations ask for, or why the paths of the Ingress have to answer 503.
     behaviour: &'a Result<Behaviour, Arc<AnnotationError>>,
+    /// Set if the Ingress has `ssl-passthrough`.
+    passthrough: Option<Passthrough>,
     outcome: Outcome,
     cx: &'a Context<'c>,
 }
@@ -130,6 +134,7 @@ pub(super) fn translate(
         paths: &paths,
         settings,
         behaviour: &behaviour,
+        passthrough: Passthrough::read(&annotations),
         outcome,
         cx,
     };
@@ -232,7 +237,14 @@ impl IngressTranslation<'_, '_> {
                 unused_aliases.retain(|alias| alias != name);
             }
 
-            for name in facts.names(host).chain(facts.redirected.as_deref()) {
+            let is_passed_through = self.passthrough.is_some();
+            if is_passed_through {
+                self.add_tunnel(number, host, facts);
+            }
+
+            // The pods present the certificate of a host that is passed through.
+            let names = facts.names(host).chain(facts.redirected.as_deref());
+            for name in names.filter(|name| !is_passed_through || name != host) {
                 certificates::add(key, name, &ingress.spec.tls, &mut self.outcome, cx);
             }
         }
@@ -267,6 +279,7 @@ impl IngressTranslation<'_, '_> {
                 is_of_ingress: true,
                 ..RouteExtras::default()
             },
+            is_tunnel: false,
         }
     }
 

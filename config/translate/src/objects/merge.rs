@@ -7,6 +7,7 @@
 use super::{
     ObjectKey,
     gateways::Gateways,
+    overlaps::{first_tunnels, places_of},
     owners::HostOwners,
     part::{BuiltPart, BuiltService},
     pods::Pods,
@@ -102,11 +103,14 @@ impl Merger {
             provider_names: HashSet::new(),
             files: gateways.files.clone(),
         };
-        for part in &gateways.parts {
+        let (closing, not_found): (Vec<_>, Vec<_>) =
+            gateways.parts.iter().partition(|part| part.has_tunnels());
+        for part in not_found {
             all.add_part(part, &[]);
         }
         let tenants = Tenants::new(&config.settings, owners, objects);
         let certificates = all.add_objects(objects, tenants);
+        all.add_closing_tunnels(&closing);
 
         self.update_listeners(
             base,
@@ -203,6 +207,23 @@ impl Accumulator<'_> {
         }
 
         certificates
+    }
+
+    /// Adds the tunnels that close the connections of Gateway listeners, except where the tunnel of
+    /// a route takes them all.
+    fn add_closing_tunnels(&mut self, parts: &[&BuiltPart]) {
+        if parts.is_empty() {
+            return;
+        }
+
+        let served = first_tunnels(&self.routes);
+        let needed: Vec<_> = parts
+            .iter()
+            .flat_map(|part| &part.routes)
+            .filter(|tunnel| places_of(tunnel).all(|place| !served.contains_key(&place)))
+            .cloned()
+            .collect();
+        self.routes.extend(needed);
     }
 
     /// Adds a fragment, without its routes for hosts that other namespaces own.

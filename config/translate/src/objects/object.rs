@@ -23,6 +23,10 @@ pub struct Object {
     pub(super) version: Arc<str>,
     /// The `status` as JSON. Empty for the kinds whose status shoal does not write.
     pub(super) status: Arc<str>,
+    /// The position of the object's `apiVersion` among the older ones of its kind, if it is one of
+    /// them. It is not saved, because nothing is written before the objects are listed again.
+    #[serde(skip)]
+    pub(super) older_api_version: Option<u8>,
 }
 
 /// The content of a Kubernetes object that a translation may depend on.
@@ -61,9 +65,10 @@ impl Body {
             ObjectKind::GatewayClass => self.spec::<gateway::ClassSpec>().map(drop),
             ObjectKind::Gateway => self.spec::<gateway::GatewaySpec>().map(drop),
             ObjectKind::ListenerSet => self.spec::<gateway::ListenerSetSpec>().map(drop),
-            ObjectKind::HttpRoute | ObjectKind::GrpcRoute => {
-                self.spec::<route::RouteSpec>().map(drop)
-            }
+            ObjectKind::HttpRoute
+            | ObjectKind::GrpcRoute
+            | ObjectKind::TlsRoute
+            | ObjectKind::TcpRoute => self.spec::<route::RouteSpec>().map(drop),
             ObjectKind::ReferenceGrant => self.spec::<gateway::GrantSpec>().map(drop),
             ObjectKind::BackendTlsPolicy => self.spec::<gateway::PolicySpec>().map(drop),
             ObjectKind::EndpointSlice
@@ -96,8 +101,12 @@ impl Object {
         let uid = text(&metadata["uid"]).into();
         let generation = metadata["generation"].as_u64().unwrap_or_default();
         let has_status = kind.is_custom() || kind == ObjectKind::Ingress;
+        let older_api_version = (0..)
+            .zip(kind.older_api_versions())
+            .find_map(|(position, older)| (object["apiVersion"] == *older).then_some(position));
 
         Self {
+            older_api_version,
             body: Arc::new(Body {
                 key: ObjectKey::of(kind, object),
                 uid,
@@ -126,6 +135,15 @@ impl Object {
 
     pub fn key(&self) -> &ObjectKey {
         &self.body.key
+    }
+
+    /// Returns the version of the API in which the server has sent the object.
+    pub(super) fn api_version(&self) -> &'static str {
+        let kind = self.key().kind;
+        match self.older_api_version {
+            Some(position) => kind.older_api_versions()[usize::from(position)],
+            None => kind.api_version(),
+        }
     }
 }
 

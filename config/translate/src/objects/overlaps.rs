@@ -5,10 +5,13 @@ use super::{
     ObjectKey,
     problem::{Problem, Reason},
 };
-use config::{GatewayConfig, HostPattern, PathSegment, Route, RouteMatcher, RouteRefusal};
+use config::{
+    GatewayConfig, HostPattern, ListenerName, PathSegment, Route, RouteMatcher, RouteRefusal,
+};
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
 };
 
 /// The most other routes that each route is checked against for overlapping matches, so that the
@@ -25,7 +28,9 @@ struct Findings(BTreeMap<(ObjectKey, Reason, String), String>);
 /// Returns the problems with overlapping routes, each with the object that it is reported to.
 pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
     let mut findings = Findings::default();
-    for route in merged.routes.iter() {
+    findings.add_tunnels(merged.routes.as_slice());
+
+    for route in merged.routes.iter().filter(|route| !route.is_tunnel()) {
         // A route of shoal's own configuration without a host is not reported for taking requests.
         let may_take =
             merged.is_of_object(route.id.as_str()) || route.matcher.host != HostPattern::Any;
@@ -44,6 +49,28 @@ pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
         .into_iter()
         .map(|((key, reason, _), message)| (key, Problem { reason, message }))
         .collect()
+}
+
+/// A listener with a host pattern. Only one tunnel gets its connections.
+type Place<'r> = (&'r ListenerName, &'r HostPattern);
+
+pub(super) fn places_of(route: &Route) -> impl Iterator<Item = Place<'_>> {
+    let RouteMatcher {
+        listeners, host, ..
+    } = &*route.matcher;
+    listeners.iter().map(move |listener| (listener, host))
+}
+
+/// Returns the tunnel that gets the connections of each place, which is the first to name it.
+pub(super) fn first_tunnels(routes: &[Arc<Route>]) -> HashMap<Place<'_>, &Route> {
+    let mut first = HashMap::new();
+    for tunnel in routes.iter().filter(|route| route.is_tunnel()) {
+        for place in places_of(tunnel) {
+            first.entry(place).or_insert(&**tunnel);
+        }
+    }
+
+    first
 }
 
 /// Returns the positions of the routes of other objects or files that overlap with `route` and have
@@ -80,6 +107,41 @@ fn shadowed_by(route: &Route, merged: &GatewayConfig) -> Vec<usize> {
 }
 
 impl Findings {
+    /// Reports the tunnels and routes whose connections the tunnel of another object gets.
+    fn add_tunnels(&mut self, routes: &[Arc<Route>]) {
+        let first = first_tunnels(routes);
+        if first.is_empty() {
+            return;
+        }
+
+        for loser in routes.iter().filter(|route| is_compared(route)) {
+            let winner = places_of(loser)
+                .filter_map(|place| first.get(&place))
+                .find(|winner| winner.place.file != loser.place.file);
+            if let Some(winner) = winner
+                && let Some(object) = loser.place.object_key()
+                && self.0.len() < FOUND_MAX
+            {
+                self.add_lost_connections(&object, loser, &source_name(winner));
+            }
+        }
+    }
+
+    fn add_lost_connections(&mut self, object: &ObjectKey, loser: &Route, winner: &str) {
+        let lost = match &loser.matcher.host {
+            HostPattern::Any => "the listener's connections".to_string(),
+            host => format!("TLS connections for `{host}`"),
+        };
+
+        if loser.is_tunnel() {
+            let message = format!("{lost} go to {winner}, which takes precedence");
+            self.add(object, Reason::NeverMatches, winner, message);
+        } else {
+            let message = format!("{lost} go to {winner}, so only plain HTTP reaches these paths");
+            self.add(object, Reason::RequestsTaken, winner, message);
+        }
+    }
+
     /// Reports to the objects of both routes that `winner` gets requests which `loser` matches too.
     fn add_overlap(&mut self, winner: &Route, loser: &Route) {
         let winner_object = winner.place.object_key();

@@ -32,6 +32,9 @@ const MATCH_KEYS: [&str; 7] = [
     "priority",
 ];
 
+/// The same for a tunnel and its connections.
+const TUNNEL_MATCH_KEYS: [&str; 4] = ["id", "listen", "host", "passthrough"];
+
 /// The priority of the catch-all route that refuses a host's requests when no other route matches.
 /// It is below the routes of all rules, which have no priority or a positive one.
 pub(super) const LAST_PRIORITY: i32 = -2;
@@ -45,6 +48,7 @@ pub(super) struct PartDraft {
     pub(super) services: BTreeMap<String, ServiceDraft>,
     /// The TOML tables of limits and authentication providers, by their section and name.
     pub(super) definitions: BTreeMap<(String, String), Table>,
+    /// Either routes or tunnels. The validator would reorder a mix, and so confuse their extras.
     pub(super) routes: Vec<RouteDraft>,
     pub(super) files: ObjectFiles,
     /// Whether this configuration fragment refers to a definition from the node's file or the
@@ -64,6 +68,8 @@ pub(super) struct ServiceDraft {
 pub(super) struct RouteDraft {
     pub(super) table: Table,
     pub(super) extras: RouteExtras,
+    /// Whether `table` is a `[[tunnel]]`.
+    pub(super) is_tunnel: bool,
 }
 
 /// A fragment that has passed validation, and is ready to be merged into the configuration.
@@ -100,6 +106,12 @@ pub(super) struct BuiltService {
     pub(super) pods: Option<PodSource>,
 }
 
+impl BuiltPart {
+    pub(super) fn has_tunnels(&self) -> bool {
+        self.routes.iter().any(|route| route.is_tunnel())
+    }
+}
+
 impl PartRest {
     fn has_configuration(&self) -> bool {
         !self.limits.is_empty() || !self.providers.is_empty() || !self.files.is_empty()
@@ -114,8 +126,24 @@ impl RouteDraft {
         }
     }
 
+    /// Returns a tunnel without a service. An empty `host` takes the whole listener.
+    pub(super) fn tunnel(id: String, listeners: &[String], host: &str, passthrough: bool) -> Self {
+        let mut table = Table::default().with("id", id).with("listen", listeners);
+        if !host.is_empty() {
+            table.set("host", host);
+        }
+        if passthrough {
+            table.set("passthrough", true);
+        }
+
+        Self {
+            is_tunnel: true,
+            ..Self::of_table(table)
+        }
+    }
+
     /// Returns a route with the same match that refuses all requests, so that no wider route gets
-    /// them.
+    /// them. A tunnel closes all connections.
     pub(super) fn refusing(&self, refusal: RouteRefusal) -> Self {
         let status = match refusal {
             RouteRefusal::NoRoute => 404,
@@ -129,13 +157,16 @@ impl RouteDraft {
             ..RouteExtras::default()
         };
 
+        let table = if self.is_tunnel {
+            self.table.only(&TUNNEL_MATCH_KEYS)
+        } else {
+            self.table.only(&MATCH_KEYS).with("respond.status", status)
+        };
+
         Self {
-            table: self
-                .table
-                .only(&MATCH_KEYS)
-                .with("auth", "none")
-                .with("respond.status", status),
+            table: table.with("auth", "none"),
             extras,
+            is_tunnel: self.is_tunnel,
         }
     }
 }
@@ -166,7 +197,7 @@ impl PartDraft {
         }
         for route in &self.routes {
             tables.push(PlacedTable {
-                kind: "route",
+                kind: if route.is_tunnel { "tunnel" } else { "route" },
                 name: None,
                 table: &route.table,
             });

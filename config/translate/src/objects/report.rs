@@ -10,7 +10,7 @@ use super::{
     GATEWAY_GROUP, Object, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator,
     items, members,
     problem::{Consequence, Problem, Reason},
-    text, text_or,
+    stable_hash, text, text_or,
     translator::Translated,
 };
 use crate::convert::{ConvertError, toml_text::write_comment};
@@ -70,10 +70,9 @@ pub fn is_kubernetes(document: &Value) -> bool {
 }
 
 fn defines_routing(kind: ObjectKind) -> bool {
-    matches!(
-        kind,
-        ObjectKind::Ingress | ObjectKind::HttpRoute | ObjectKind::GrpcRoute | ObjectKind::Gateway
-    )
+    use ObjectKind::{Gateway, GrpcRoute, HttpRoute, Ingress};
+
+    kind.is_tunnel_route() || matches!(kind, Ingress | HttpRoute | GrpcRoute | Gateway)
 }
 
 /// Returns the Kubernetes objects in YAML documents, including those in lists as `kubectl get`
@@ -238,7 +237,7 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
             ObjectKind::Gateway => object["spec"]["gatewayClassName"] = "shoal".into(),
             _ => {}
         }
-        assume_missing_gateways(&mut object, &key.namespace, &keys, &mut store);
+        assume_missing_gateways(&mut object, &key, &keys, &mut store);
 
         if let Err(why) = Object::read(kind, &object).body.check() {
             return Err(ConvertError::syntax(
@@ -272,7 +271,7 @@ fn is_dns_label(label: &str) -> bool {
 /// The route's reference loses its section and port, which the stand-in does not have.
 fn assume_missing_gateways(
     route: &mut Value,
-    namespace: &str,
+    route_key: &ObjectKey,
     known: &BTreeSet<ObjectKey>,
     store: &mut ObjectStore,
 ) {
@@ -282,17 +281,30 @@ fn assume_missing_gateways(
 
     for parent in parents {
         let is_gateway = parent.is_object() && text_or(&parent["kind"], "Gateway") == "Gateway";
-        let namespace = text_or(&parent["namespace"], namespace);
-        let key = ObjectKey::new(ObjectKind::Gateway, namespace, text(&parent["name"]));
+        let namespace = text_or(&parent["namespace"], &route_key.namespace);
+        let mut key = ObjectKey::new(ObjectKind::Gateway, namespace, text(&parent["name"]));
         if !is_gateway || known.contains(&key) {
             continue;
+        }
+
+        let protocol = match route_key.kind {
+            ObjectKind::TlsRoute => "TLS",
+            ObjectKind::TcpRoute => "TCP",
+            _ => "HTTP",
+        };
+
+        // Tunnels on different listeners do not compete, so each listener gets its own stand-in.
+        if route_key.kind.is_tunnel_route() {
+            let section = format!("{protocol} {} {}", parent["sectionName"], parent["port"]);
+            key.name = format!("{}-{:08x}", key.name, stable_hash(&section) >> 32).into();
         }
 
         *parent = json!({ "namespace": key.namespace, "name": key.name });
         let listener = json!({
             "name": "any",
             "port": 80,
-            "protocol": "HTTP",
+            "protocol": protocol,
+            "tls": { "mode": "Passthrough" },
             "allowedRoutes": { "namespaces": { "from": "All" } },
         });
         let stand_in = json!({

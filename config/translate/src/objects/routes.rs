@@ -1,12 +1,12 @@
-//! Translates HTTPRoutes and GRPCRoutes: attaches them to Gateway listeners, turns their rules into
-//! routes, and computes their status.
+//! Translates Gateway API routes: attaches them to Gateway listeners, turns their rules into routes
+//! or tunnels, and computes their status.
 
 mod filters;
 pub(super) mod matches;
 mod rule;
 
 use super::{
-    GATEWAY_GROUP, ObjectKey,
+    GATEWAY_GROUP, ObjectKey, ObjectKind,
     context::Context,
     gateways::{GatewayFacts, Listener, Parent, covers, is_admitted, scope_of},
     object::Body,
@@ -32,9 +32,20 @@ struct SocketGroup<'a> {
     /// redirect has one group for each socket.
     port: u16,
     is_tls: bool,
+    tunnel_tls: TunnelTls,
     /// The hosts that the route has on these sockets. An empty string stands for all hosts.
     hosts: BTreeSet<String>,
 }
+
+/// What a listener does with the TLS of a tunnel's connections.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct TunnelTls {
+    is_passthrough: bool,
+    sees_client_certificates: bool,
+}
+
+/// A socket by its name. Listeners that treat TLS differently count as separate sockets.
+type Socket<'a> = (&'a str, TunnelTls);
 
 /// The hosts that a route has on one listening socket, through all listeners that share it.
 struct SocketHosts<'a> {
@@ -81,19 +92,24 @@ struct Parents<'a> {
     has_unknown: bool,
 }
 
-/// Translates an HTTPRoute or GRPCRoute. `controller` is the name under which shoal writes its
-/// status.
+/// Translates a Gateway API route. `controller` is the name under which shoal writes its status.
 pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Outcome {
     let mut outcome = Outcome::default();
     let Some(spec) = cx.readable(route.spec::<RouteSpec>()) else {
         return outcome;
     };
     let any_path = [Rule::default()];
-    let rules = spec.rules.as_deref().unwrap_or(&any_path);
+    let rules = match spec.rules.as_deref() {
+        // A tunnel without backends still has to keep its hosts from other routes.
+        Some([]) if route.key.kind.is_tunnel_route() => &any_path,
+        written => written.unwrap_or(&any_path),
+    };
 
     let parents = Parents::find(&route.key, &spec, cx);
     outcome.attached = parents.attached_listeners();
-    if !cx.inputs.settings.shared_hosts {
+
+    // A TCPRoute has no hosts. Its listener goes to the oldest route.
+    if !cx.inputs.settings.shared_hosts && route.key.kind != ObjectKind::TcpRoute {
         outcome.claims = host_claims(&route.key, rules, &parents.attachments);
     }
 
@@ -141,7 +157,12 @@ fn translate_rules<'a>(
                 outcome,
                 cx,
             };
-            translation.run(&mut route_counts[position]);
+
+            if route.kind.is_tunnel_route() {
+                translation.run_as_tunnel(rules.len(), &mut route_counts[position]);
+            } else {
+                translation.run(&mut route_counts[position]);
+            }
         }
     }
 
@@ -318,6 +339,15 @@ fn attach<'a>(
         return Err(Problem::new(Reason::NotAllowedByListeners, message));
     }
 
+    if route.kind == ObjectKind::TlsRoute && spec.hostnames.is_empty() {
+        listeners
+            .retain(|(_, listener)| !listener.hostname.is_empty() || !listener.is_beside_https);
+        if listeners.is_empty() {
+            let message = "a TLSRoute needs `hostnames` on a port that it shares with HTTPS";
+            return Err(Problem::new(Reason::NoMatchingListenerHostname, message));
+        }
+    }
+
     let mut attachments = Vec::new();
     for (position, listener) in listeners {
         let hosts = common_hosts(&spec.hostnames, &listener.hostname);
@@ -381,11 +411,14 @@ fn socket_groups<'a>(parents: &Parents<'a>, rules: &[Rule]) -> Vec<SocketGroup<'
             continue;
         }
 
-        let alike = groups
-            .iter_mut()
-            .find(|group| group.gateway.key == served.gateway.key && group.hosts == served.hosts);
+        let (name, tunnel_tls) = socket;
+        let alike = groups.iter_mut().find(|group| {
+            group.gateway.key == served.gateway.key
+                && group.hosts == served.hosts
+                && group.tunnel_tls == tunnel_tls
+        });
         match alike {
-            Some(group) if !redirects => group.sockets.push(socket.into()),
+            Some(group) if !redirects => group.sockets.push(name.into()),
             _ => groups.push(SocketGroup::of_socket(socket, served)),
         }
     }
@@ -401,7 +434,7 @@ fn socket_groups<'a>(parents: &Parents<'a>, rules: &[Rule]) -> Vec<SocketGroup<'
 
 /// Returns the hosts that a route has on each socket: those of its attachments, except the ones
 /// that a more specific listener has.
-fn hosts_by_socket<'a>(attachments: &[Attachment<'a>]) -> BTreeMap<&'a str, SocketHosts<'a>> {
+fn hosts_by_socket<'a>(attachments: &[Attachment<'a>]) -> BTreeMap<Socket<'a>, SocketHosts<'a>> {
     let mut by_socket = BTreeMap::new();
     for attachment in attachments {
         let listener = attachment.listener;
@@ -409,6 +442,7 @@ fn hosts_by_socket<'a>(attachments: &[Attachment<'a>]) -> BTreeMap<&'a str, Sock
             continue;
         };
 
+        let socket = (socket, TunnelTls::of(listener));
         let served = by_socket.entry(socket).or_insert_with(|| SocketHosts {
             gateway: attachment.gateway,
             port: listener.port,
@@ -425,11 +459,23 @@ fn hosts_by_socket<'a>(attachments: &[Attachment<'a>]) -> BTreeMap<&'a str, Sock
     by_socket
 }
 
+impl TunnelTls {
+    /// Returns the default for a listener of HTTP, so that its routes are shared between sockets.
+    fn of(listener: &Listener) -> Self {
+        let has_tunnels = listener.tunnel_kind().is_some();
+        Self {
+            is_passthrough: listener.is_passthrough,
+            sees_client_certificates: has_tunnels && listener.sees_client_certificates(),
+        }
+    }
+}
+
 impl<'a> SocketGroup<'a> {
-    fn of_socket(socket: &str, served: SocketHosts<'a>) -> Self {
+    fn of_socket((name, tunnel_tls): Socket<'_>, served: SocketHosts<'a>) -> Self {
         Self {
             gateway: served.gateway,
-            sockets: vec![socket.into()],
+            sockets: vec![name.into()],
+            tunnel_tls,
             port: served.port,
             is_tls: served.is_tls,
             hosts: served.hosts,
@@ -445,6 +491,7 @@ impl<'a> SocketGroup<'a> {
             sockets: Vec::new(),
             port: 0,
             is_tls: false,
+            tunnel_tls: TunnelTls::default(),
             hosts: BTreeSet::new(),
         }
     }

@@ -44,6 +44,14 @@ const TRANSPARENT_KEYS: [&str; 6] = [
     "double_slash",
     "double_escape",
 ];
+/// The route keys that apply to a tunnel. `roles` and `claims` cannot work there, and are kept so
+/// that the tunnel is refused instead of being served without them.
+#[rustfmt::skip]
+const TUNNEL_KEYS: [&str; 9] = [
+    "auth", "scopes", "roles", "claims", "require", "allow", "deny", "limit", "access_log",
+];
+/// The route keys that inspect requests. If they are locked, no tunnel may go around them.
+const INSPECTING_KEYS: [&str; 2] = ["validate", "openapi"];
 /// The keys that the settings ConfigMap of a Kubernetes Service may have.
 const SERVICE_KEYS: &[&str] = &[
     "overload",
@@ -279,6 +287,16 @@ impl Settings {
         if !self.locked.iter().any(|key| key == "auth") {
             self.keys.take(&["auth", "scopes", "roles", "claims"]);
         }
+        self
+    }
+
+    /// Removes the keys that only concern HTTP requests.
+    pub(super) fn for_tunnel(mut self) -> Self {
+        self.keys.entries.retain(|entry| {
+            let key = entry.top_key();
+            let is_locked = self.locked.iter().any(|locked| locked == key);
+            TUNNEL_KEYS.contains(&key) || (is_locked && INSPECTING_KEYS.contains(&key))
+        });
         self
     }
 

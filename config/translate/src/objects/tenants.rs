@@ -87,12 +87,12 @@ pub(super) struct Tenants<'a> {
 }
 
 /// Whether a Kubernetes object has access restrictions of its own on its routes. If it were
-/// dropped, a less specific route without restrictions could get its requests.
+/// dropped, a less specific route without restrictions could get its requests. A tunnel counts too,
+/// because its names could then be terminated or relayed by another.
 fn protects(outcome: &Outcome) -> bool {
-    outcome.has_own_guards
-        && outcome
-            .routes()
-            .any(|route| route.protection().has_guards())
+    outcome.routes().any(|route| {
+        route.is_tunnel() || (outcome.has_own_guards && route.protection().has_guards())
+    })
 }
 
 impl<'a> Tenants<'a> {

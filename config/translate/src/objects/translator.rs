@@ -566,6 +566,8 @@ fn bodies_by_age(inputs: Inputs<'_>) -> Vec<&Arc<Body>> {
     if inputs.settings.gateway.is_some() {
         bodies.extend(inputs.store.all(ObjectKind::HttpRoute, ""));
         bodies.extend(inputs.store.all(ObjectKind::GrpcRoute, ""));
+        bodies.extend(inputs.store.all(ObjectKind::TlsRoute, ""));
+        bodies.extend(inputs.store.all(ObjectKind::TcpRoute, ""));
     }
     if inputs.settings.ingress.is_some() {
         bodies.extend(inputs.store.all(ObjectKind::Ingress, ""));

@@ -62,18 +62,24 @@ impl<'t> Values<'t> {
     pub(super) fn root(&mut self, tables: &[PlacedTable<'t>]) -> DeTable<'t> {
         let mut root = DeTable::new();
         let mut routes = DeArray::new();
+        let mut tunnels = DeArray::new();
         for PlacedTable { kind, name, table } in tables {
             let origin = table.origin();
             let keys = self.table(table);
             let keys = self.spanned(DeValue::Table(keys), origin);
             match name {
                 Some(name) => self.insert(&mut root, &[kind, name], keys, origin),
+                None if *kind == "tunnel" => tunnels.push(keys),
                 None => routes.push(keys),
             }
         }
 
         let routes = self.spanned(DeValue::Array(routes), None);
         self.insert(&mut root, &["route"], routes, None);
+        if !tunnels.is_empty() {
+            let tunnels = self.spanned(DeValue::Array(tunnels), None);
+            self.insert(&mut root, &["tunnel"], tunnels, None);
+        }
 
         root
     }

@@ -379,9 +379,11 @@ impl Comparison<'_> {
             return None;
         }
 
+        let key = self.key;
+        let collection = key.kind.path_in(present.api_version(), &key.namespace);
         Some(Request {
             method: WriteMethod::Patch,
-            path: format!("{}/status", self.key.path()),
+            path: format!("{collection}/{}/status", key.name),
             body: json!({ "metadata": { "resourceVersion": present.version }, "status": status }),
             difference,
         })

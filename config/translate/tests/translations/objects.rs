@@ -3,14 +3,16 @@
 
 mod drawn;
 mod ingresses;
+mod passthrough;
 mod routes;
 mod snippets;
+mod tunnels;
 mod writes;
 
 use crate::Files;
 use config::{
     AuthProvider, CarriedFiles, ConfigSource, Endpoint, GatewayConfig, Route, RouteAction,
-    RouteRefusal, RoutingRequest, ServiceConfig,
+    RouteRefusal, RoutingRequest, ServiceConfig, TunnelKind,
 };
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
@@ -96,16 +98,22 @@ impl Site {
 
     /// Creates the test setup, with the TOML in `own` appended to the `[kubernetes]` table at the
     /// end of the node's configuration.
-    #[expect(clippy::disallowed_methods, reason = "any moment will do")]
     fn with(own: &str) -> Self {
+        Self::on(OWN, own)
+    }
+
+    /// The same, with `start` in place of the usual listeners and controllers.
+    #[expect(clippy::disallowed_methods, reason = "any moment will do")]
+    fn on(start: &str, own: &str) -> Self {
         let (top, tables) = own.split_at(own.find("\n[").unwrap_or(own.len()));
         let text = format!(
-            "{OWN}[kubernetes]\nserver = \"http://127.0.0.1:8001\"\ntoken = \"/token\"\n{top}\n\
+            "{start}[kubernetes]\nserver = \"http://127.0.0.1:8001\"\ntoken = \"/token\"\n{top}\n\
              {tables}"
         );
         let files = Files::new(&[
             ("shoal.toml", &text),
             ("/token", "t"),
+            ("/any.pem", "x"),
             ("/etc/shoal/users", "admin:x"),
         ]);
 
@@ -303,6 +311,41 @@ impl Site {
                 .replace("Service ", ""),
             (None, RouteAction::Redirect(_)) => "redirect".into(),
             (None, _) => "respond".into(),
+        }
+    }
+
+    /// Returns what becomes of a connection for a server name: `passes to SERVICE`, `relays to
+    /// SERVICE`, `closed`, or `no tunnel`. `listener` is the end of a listener's name.
+    fn connection(&mut self, listener: &str, name: &str) -> String {
+        let Some(tunnel) = self.tunnel(listener, name) else {
+            return "no tunnel".into();
+        };
+        let RouteAction::Forward(forward) = &tunnel.action else {
+            return "closed".into();
+        };
+
+        let service = forward.split[0].0.place.object().expect("an object");
+        match tunnel.matcher.tunnel {
+            Some(TunnelKind::Passthrough) => service.replace("Service", "passes to"),
+            _ => service.replace("Service", "relays to"),
+        }
+    }
+
+    fn tunnel(&mut self, listener: &str, name: &str) -> Option<Arc<Route>> {
+        let served = self.served();
+        let mut listeners = served.listeners.iter();
+        let listener = listeners.find(|it| it.name.as_str().ends_with(listener));
+        let found = served
+            .routes
+            .find_tunnel(listener.expect("a listener"), name);
+        found.cloned()
+    }
+
+    #[track_caller]
+    fn check_connections(&mut self, listener: &str, cases: &[(&str, &str)]) {
+        for (name, expected) in cases {
+            let found = self.connection(listener, name);
+            assert_eq!(found, *expected, "{name}: {:#?}", self.translator.notes());
         }
     }
 

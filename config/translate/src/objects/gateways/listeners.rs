@@ -26,7 +26,12 @@ pub(in crate::objects) struct Listener {
     /// The listener's host name. Empty means all hosts.
     pub(in crate::objects) hostname: String,
     protocol: String,
+    /// Whether callers use TLS, be it terminated or passed through.
     pub(in crate::objects) is_tls: bool,
+    pub(in crate::objects) is_passthrough: bool,
+    /// Whether the listener's port has an HTTPS listener, whose names a tunnel for all hosts would
+    /// take.
+    pub(in crate::objects) is_beside_https: bool,
     /// The kinds of routes that may attach.
     pub(in crate::objects) kinds: Vec<ObjectKind>,
     /// The namespaces whose routes may attach, from `allowedRoutes.namespaces`.
@@ -49,6 +54,9 @@ pub(in crate::objects) struct Listener {
     pub(super) client_ca: Option<PathBuf>,
     /// Why the condition `Accepted` is false.
     pub(in crate::objects) refused: Option<Problem>,
+    /// Another cause for that, with which the listener still holds its port and host, so that no
+    /// other listener terminates its connections.
+    blocked: Option<Problem>,
     /// Why the condition `ResolvedRefs` is false.
     unresolved: Option<Problem>,
     /// Set while the Gateway's Service lacks the listener's port.
@@ -95,7 +103,9 @@ impl<'a> ListenerGroup<'a> {
         for spec in specs {
             let mut listener = Listener::new(spec);
             if listener.is_tls && listener.refused.is_none() {
-                listener.read_certificates(owner, &spec.tls.certificate_refs, files, cx);
+                if !listener.is_passthrough {
+                    listener.read_certificates(owner, &spec.tls.certificate_refs, files, cx);
+                }
                 listener.read_client_authorities(gateway, gateway_spec, files, cx);
             }
             listeners.push(listener);
@@ -108,23 +118,27 @@ impl<'a> ListenerGroup<'a> {
 impl Listener {
     /// Returns a listener without its certificates. It is refused if shoal lacks its protocol.
     fn new(spec: &ListenerSpec) -> Self {
+        let tls_mode = spec.tls.mode.as_deref().unwrap_or("Terminate");
         let mut listener = Self {
             name: spec.name.clone(),
             port: spec.port,
-            hostname: spec.hostname.clone(),
+            hostname: match &*spec.protocol {
+                "TCP" => String::new(),
+                _ => spec.hostname.clone(),
+            },
             protocol: spec.protocol.clone(),
-            is_tls: spec.protocol == "HTTPS",
+            is_tls: matches!(&*spec.protocol, "HTTPS" | "TLS"),
+            is_passthrough: spec.protocol == "TLS" && tls_mode == "Passthrough",
             namespaces: spec.allowed_routes.namespaces.clone(),
             ..Self::default()
         };
         listener.read_kinds(&spec.allowed_routes.kinds);
 
-        let tls_mode = spec.tls.mode.as_deref().unwrap_or("Terminate");
-        let is_passthrough = listener.is_tls && tls_mode != "Terminate";
-        if !listener.is_http() || is_passthrough || listener.port == 0 {
+        let has_known_mode = !listener.is_tls || listener.is_passthrough || tls_mode == "Terminate";
+        if listener.served_kinds().is_empty() || !has_known_mode || listener.port == 0 {
             let message = format!(
-                "unsupported listener protocol or mode ({}): only HTTP, and HTTPS with TLS \
-                 termination, are supported",
+                "unsupported listener protocol or mode ({}): expected HTTP, HTTPS with TLS \
+                 termination, TLS or TCP",
                 listener.protocol
             );
             listener.refused = Some(Problem::new(Reason::UnsupportedProtocol, message));
@@ -133,17 +147,28 @@ impl Listener {
         listener
     }
 
-    fn is_http(&self) -> bool {
-        self.is_tls || self.protocol == "HTTP"
+    /// Returns the kinds of routes for the listener's protocol, or none if shoal lacks it.
+    fn served_kinds(&self) -> &'static [ObjectKind] {
+        match &*self.protocol {
+            "HTTP" | "HTTPS" => &[ObjectKind::HttpRoute, ObjectKind::GrpcRoute],
+            "TLS" => &[ObjectKind::TlsRoute],
+            "TCP" => &[ObjectKind::TcpRoute],
+            _ => &[],
+        }
+    }
+
+    /// Returns the kind of the listener's routes, if they become tunnels.
+    pub(in crate::objects) fn tunnel_kind(&self) -> Option<ObjectKind> {
+        let kind = self.served_kinds().first().copied();
+        kind.filter(|kind| kind.is_tunnel_route())
+    }
+
+    pub(in crate::objects) fn sees_client_certificates(&self) -> bool {
+        self.client_ca.is_some() && !self.is_passthrough
     }
 
     fn read_kinds(&mut self, written: &[RouteKind]) {
-        let served: &[ObjectKind] = if self.is_http() {
-            &[ObjectKind::HttpRoute, ObjectKind::GrpcRoute]
-        } else {
-            &[]
-        };
-
+        let served = self.served_kinds();
         if written.is_empty() {
             self.kinds = served.to_vec();
         }
@@ -169,7 +194,7 @@ impl Listener {
         cx: &Context<'_>,
     ) {
         if references.is_empty() {
-            let message = "an HTTPS listener requires a Secret in `tls.certificateRefs`";
+            let message = "terminating TLS requires a Secret in `tls.certificateRefs`";
             self.unresolved = Some(Problem::new(Reason::InvalidCertificateRef, message));
         }
 
@@ -223,20 +248,32 @@ impl Listener {
                 self.unresolved = Some(problem);
             }
         }
+
+        if self.is_passthrough {
+            let message = "`tls.frontend` requires client certificates on this port, which \
+                           Passthrough would bypass; use a port that `perPort` exempts";
+            self.blocked = Some(Problem::new(Reason::UnsupportedValue, message));
+        }
+    }
+
+    /// Returns why the condition `Accepted` is false.
+    pub(super) fn why_not_accepted(&self) -> Option<&Problem> {
+        self.refused.as_ref().or(self.blocked.as_ref())
     }
 
     /// Whether the listener's routes can be served.
     pub(super) fn is_valid(&self) -> bool {
-        self.refused.is_none()
-            && !self.kinds.is_empty()
-            && (!self.is_tls || !self.certificates.is_empty())
+        let lacks_certificate = self.is_tls && !self.is_passthrough && self.certificates.is_empty();
+        self.why_not_accepted().is_none() && !self.kinds.is_empty() && !lacks_certificate
     }
 
     /// Returns the name of the shoal listener (socket) that serves this Gateway listener. It
     /// includes the TLS mode, so that connections opened before a change of mode cannot reach the
-    /// routes.
+    /// routes. The socket of a Passthrough listener has TLS too, without certificates for its host,
+    /// so that HTTPS listeners can join and leave the port without ending its connections.
     pub(super) fn socket_name(&self, gateway: &ObjectKey) -> String {
         let mode = match (self.is_tls, &self.client_ca) {
+            (false, _) if self.protocol == "TCP" => "-tcp",
             (false, _) => "",
             (true, None) => "-tls",
             (true, Some(_)) => "-mtls",
@@ -257,7 +294,7 @@ impl Listener {
             &self.name,
             self.port,
             &self.hostname,
-            self.is_tls,
+            (self.is_tls, self.is_passthrough, self.is_beside_https),
             &self.kinds,
             &self.namespaces,
             &self.socket,
@@ -267,8 +304,7 @@ impl Listener {
     }
 
     pub(super) fn first_problem(&self) -> Option<&Problem> {
-        self.refused
-            .as_ref()
+        self.why_not_accepted()
             .or(self.unresolved.as_ref())
             .or(self.broken_renewal.as_ref())
     }
@@ -291,7 +327,7 @@ impl Listener {
             "attachedRoutes": attached,
             "supportedKinds": kinds,
             "conditions": [
-                holds_unless("Accepted", self.refused.as_ref()),
+                holds_unless("Accepted", self.why_not_accepted()),
                 holds_unless("ResolvedRefs", self.unresolved.as_ref()),
                 holds_unless("Programmed", self.why_not_programmed().as_ref()),
                 conflicted,
@@ -318,7 +354,7 @@ impl Listener {
 
         // An unresolved reference alone is not enough: one of two certificates may be missing.
         if !self.is_valid()
-            && let Some(cause) = self.refused.as_ref().or(self.unresolved.as_ref())
+            && let Some(cause) = self.why_not_accepted().or(self.unresolved.as_ref())
         {
             return Some(cause.with_reason(Reason::Invalid));
         }
@@ -329,12 +365,12 @@ impl Listener {
     /// Whether this listener's protocol can be on the same port as that of an `earlier` listener.
     /// UDP does not compete for a TCP port, and Gateway API lets TLS share a port with HTTPS.
     ///
-    /// The test is one-sided, because `earlier` holds a port, and so is HTTP or HTTPS. A UDP or TLS
-    /// listener is refused in any case; this only keeps its status from naming a false conflict.
+    /// The test is one-sided, because `earlier` holds a port, and so is not UDP. A UDP listener is
+    /// refused in any case; this only keeps its status from naming a false conflict.
     fn can_share_port(&self, earlier: &Self) -> bool {
         self.protocol == earlier.protocol
             || self.protocol == "UDP"
-            || (self.protocol == "TLS" && earlier.is_tls)
+            || (self.is_tls && earlier.is_tls)
     }
 }
 
@@ -404,13 +440,18 @@ pub(super) fn assign_sockets(
 
     for on_port in by_port.values() {
         record_narrower_hosts(on_port, groups);
+
+        let has_https = on_port.iter().any(|it| it.get(groups).protocol == "HTTPS");
+        for index in on_port {
+            index.get_mut(groups).is_beside_https = has_https;
+        }
     }
 
     by_port
 }
 
 /// Returns why `listener` cannot join those that its port already has. A conflict of protocols is
-/// reported in preference to one of host names. Only HTTP and HTTPS listeners compete for hosts.
+/// reported in preference to one of host names. Only supported protocols compete for hosts.
 fn find_conflict(
     listener: &Listener,
     by_port: &ListenersByPort,
@@ -427,7 +468,7 @@ fn find_conflict(
     let (reason, winner) = if let Some(winner) = other_protocol {
         (Reason::ProtocolConflict, winner)
     } else if let Some(winner) = same_host
-        && listener.is_http()
+        && !listener.served_kinds().is_empty()
     {
         (Reason::HostnameConflict, winner)
     } else {

@@ -21,6 +21,14 @@ const RESTRICTING: [&str; 14] = [
     "waf", "jwt", "passthrough", "global-rate-limit", "app-protect", "policies",
 ];
 
+/// Those of them that work on a connection which is not decrypted.
+const FOR_TUNNELS: [&str; 4] = [
+    "ssl-passthrough",
+    "whitelist-source-range",
+    "allowlist-source-range",
+    "denylist-source-range",
+];
+
 /// The annotations that shoal does not need, or that ingress-nginx itself ignores. An entry that
 /// ends in `-` is a name prefix.
 #[rustfmt::skip]
@@ -129,6 +137,38 @@ impl<'a> Annotations<'a> {
             || self
                 .of_any_nginx()
                 .any(|NginxAnnotation { name, .. }| restricts(name) || name.starts_with("limit-"))
+    }
+
+    /// Whether the Ingress may refuse callers that a tunnel of another Ingress would let in.
+    pub(super) fn may_refuse_callers(&self) -> bool {
+        self.settings().is_some()
+            || self.of_any_nginx().any(|annotation| {
+                let NginxAnnotation { name, value, .. } = annotation;
+                let is_harmless = name == "ssl-passthrough"
+                    || matches!(value, "false" | "off")
+                    || annotation.is_needless();
+                restricts(name) && !is_harmless
+            })
+    }
+
+    /// Fails if an annotation may restrict access and cannot work on a tunnel.
+    pub(super) fn check_for_tunnel(&self) -> Result<(), AnnotationError> {
+        for annotation in self.of_any_nginx() {
+            let NginxAnnotation { domain, name, .. } = annotation;
+            let works =
+                FOR_TUNNELS.contains(&name) && self.all.contains_key(&format!("{PREFIX}{name}"));
+            let asks_nothing =
+                annotation.is_needless() || annotation.is_off() || annotation.admits_all();
+
+            if restricts(name) && !works && !asks_nothing {
+                return Err(AnnotationError::NeedsDecryption {
+                    domain: domain.into(),
+                    name: name.into(),
+                });
+            }
+        }
+
+        Ok(())
     }
 
     pub(super) fn asks_for_certificates(&self) -> bool {

@@ -51,7 +51,8 @@ const PROXY_SETTINGS: [(&str, SetKeys); 7] = [
 
 /// The annotations that are read outside of [`Behaviour`], for a whole host or its snippets, and
 /// that therefore count as handled.
-const READ_FOR_HOST: [&str; 6] = [
+const READ_FOR_HOST: [&str; 7] = [
+    "ssl-passthrough",
     "use-regex",
     "server-alias",
     "canary",
@@ -76,10 +77,29 @@ pub(super) struct Behaviour {
     pub(super) cookie: Option<AffinityCookie>,
     proxy_redirect: Option<ProxyRedirect>,
     pub(super) app_root: Option<String>,
-    /// Whether HTTP is redirected to HTTPS on hosts that have TLS (`ssl-redirect`).
-    pub(super) wants_https: bool,
-    /// Whether HTTP is redirected to HTTPS on all hosts (`force-ssl-redirect`).
-    pub(super) forces_https: bool,
+    pub(super) https: HttpsRedirect,
+}
+
+/// When HTTP is redirected to HTTPS.
+#[derive(Clone, Copy)]
+pub(super) struct HttpsRedirect {
+    /// On hosts that have TLS (`ssl-redirect`).
+    is_wanted: bool,
+    /// On all hosts (`force-ssl-redirect`).
+    is_forced: bool,
+}
+
+impl HttpsRedirect {
+    pub(super) fn read(annotations: &Annotations<'_>) -> Self {
+        Self {
+            is_wanted: annotations.switch("ssl-redirect").unwrap_or(true),
+            is_forced: annotations.is_on("force-ssl-redirect"),
+        }
+    }
+
+    pub(super) fn applies(self, has_tls: bool) -> bool {
+        self.is_forced || (self.is_wanted && has_tls)
+    }
 }
 
 /// One of [`HEADERS`] that the Ingress has.
@@ -109,10 +129,6 @@ impl Behaviour {
         settings: &IngressSettings,
         cx: &Context<'_>,
     ) -> Result<Self, AnnotationError> {
-        if annotations.is_on("ssl-passthrough") {
-            return Err(AnnotationError::SslPassthrough);
-        }
-
         // The fields are read in the order in which their problems are reported.
         let behaviour = Self {
             headers: read_headers(annotations),
@@ -130,8 +146,7 @@ impl Behaviour {
                 .get("app-root")
                 .filter(|root| *root != "/")
                 .map(paths::literal),
-            wants_https: annotations.switch("ssl-redirect").unwrap_or(true),
-            forces_https: annotations.is_on("force-ssl-redirect"),
+            https: HttpsRedirect::read(annotations),
             service: ServiceAnnotations::read(ingress, annotations, settings, cx)?,
             keys: read_route_keys(annotations, cx),
         };
@@ -304,11 +319,8 @@ impl Behaviour {
         self.check_snippet_access(&access, of_snippets, cx)?;
         access.overlay(&of_snippets.take(&["allow", "deny"]));
 
-        let access_keys = ["auth", "allow", "deny", "limit"];
-        match common_key(&access_keys, &access, &self.config_map.keys) {
-            Some(key) => Err(AnnotationError::SettingsConflict { key }),
-            None => Ok(access),
-        }
+        check_settings_conflict(&access, &self.config_map)?;
+        Ok(access)
     }
 
     /// Reports where the restrictions of a snippet cannot be combined with `access`, the route keys
@@ -472,6 +484,18 @@ fn rewrite_keys(target: &str, path_match: &PathMatch) -> Result<Table, Annotatio
 
     keys.mark_origin(&Origin::required("rewrite-target"));
     Ok(keys)
+}
+
+/// Fails if the ConfigMap of an Ingress would replace one of the restrictions in `access`.
+pub(super) fn check_settings_conflict(
+    access: &Table,
+    config_map: &Settings,
+) -> Result<(), AnnotationError> {
+    let access_keys = ["auth", "allow", "deny", "limit"];
+    match common_key(&access_keys, access, &config_map.keys) {
+        Some(key) => Err(AnnotationError::SettingsConflict { key }),
+        None => Ok(()),
+    }
 }
 
 /// Returns the first of `keys` that both tables have.

@@ -12,7 +12,9 @@ use crate::objects::{
     owners::{Claim, ClaimKind, HostOwners, OwnerRecord},
     specs::ingress::Ingress,
 };
-use config::{GatewayConfig, HostPattern, IngressSettings, ListenerName, ObjectSettings};
+use config::{
+    ClientAuth, GatewayConfig, HostPattern, IngressSettings, ListenerName, ObjectSettings,
+};
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
@@ -31,6 +33,8 @@ pub(in crate::objects) struct IngressHosts {
     pub(in crate::objects) owners: HostOwners,
     /// The listeners for Ingresses that have TLS.
     pub(super) tls_listeners: Vec<ListenerName>,
+    /// One of them that requires client certificates.
+    pub(super) demanding_listener: Option<ListenerName>,
     /// The summary of each Ingress, with the body that it was made from.
     summaries: HashMap<ObjectKey, (Arc<Body>, Arc<Summary>)>,
 }
@@ -56,6 +60,9 @@ pub(in crate::objects) struct HostFacts {
     /// The Ingresses that ask for client certificates. In ingress-nginx that protects the whole
     /// host. shoal does not support it, so the paths of other Ingresses may have to answer 503 too.
     pub(super) asking_for_certificates: Vec<ObjectKey>,
+    /// Up to two Ingresses in the namespace of the oldest that may refuse callers. A tunnel only
+    /// asks whether it would bypass another one.
+    pub(super) refusing_callers: Vec<ObjectKey>,
     pub(super) canaries: Vec<Arc<Body>>,
     pub(super) snippets: ServerSnippets,
     /// The rules for the whole host, if one of its snippets depends on the request path.
@@ -87,6 +94,8 @@ struct Summary {
     is_regex: bool,
     has_tls: bool,
     may_restrict: bool,
+    may_refuse_callers: bool,
+    is_passthrough: bool,
     asks_for_certificates: bool,
     server_snippet: Option<String>,
     snippets_depend_on_path: bool,
@@ -152,7 +161,7 @@ impl IngressHosts {
             );
         }
 
-        let to_convert = self.add_ingresses(&all, settings);
+        let to_convert = self.add_ingresses(&all, settings, base);
         self.add_further_names(&all);
         for host in to_convert {
             let earlier_facts = earlier.facts.get(host);
@@ -166,8 +175,13 @@ impl IngressHosts {
             .collect();
 
         for listener in &base.listeners {
-            if listener.tls.is_some() && ingress_settings.listeners.contains(&listener.name) {
+            if let Some(tls) = &listener.tls
+                && ingress_settings.listeners.contains(&listener.name)
+            {
                 self.tls_listeners.push(listener.name.clone());
+                if tls.client_auth == ClientAuth::Required {
+                    self.demanding_listener = Some(listener.name.clone());
+                }
             }
         }
     }
@@ -200,11 +214,17 @@ impl IngressHosts {
         &mut self,
         all: &'s Summaries<'_>,
         settings: &ObjectSettings,
+        base: &GatewayConfig,
     ) -> HashSet<&'s String> {
         let mut to_convert = HashSet::new();
         for (body, summary) in all {
             for host in &summary.hosts {
-                let rival = self.rival(host, &body.key.namespace, summary.role, settings);
+                let namespace = &body.key.namespace;
+                let mut rival = self.rival(host, namespace, summary.role, settings);
+                if rival.is_none() && summary.is_passthrough && summary.role == Role::Main {
+                    rival = self.rival_of_tunnel(host, namespace, settings, base);
+                }
+
                 let facts = self.facts.entry(host.clone()).or_default();
                 if let Some(owner) = rival {
                     facts.refused.push((body.key.clone(), owner));
@@ -249,6 +269,38 @@ impl IngressHosts {
         };
 
         self.owners.rival(&claim(host, namespace, kind)).cloned()
+    }
+
+    /// Returns who has `host` already: the node's own configuration, as an empty namespace, or the
+    /// namespace of an older Ingress. A tunnel takes all paths of its host, so it cannot share one
+    /// even where routes may.
+    fn rival_of_tunnel(
+        &self,
+        host: &str,
+        namespace: &Arc<str>,
+        settings: &ObjectSettings,
+        base: &GatewayConfig,
+    ) -> Option<Arc<str>> {
+        if host.is_empty() {
+            return None;
+        }
+
+        let listeners = &settings.ingress.as_ref()?.listeners;
+        let is_of_node = base.routes.iter().any(|route| {
+            let matcher = &route.matcher;
+            let shares_listener = matcher.listeners.is_empty()
+                || matcher.listeners.iter().any(|own| listeners.contains(own));
+
+            // A route without a host only gets what others leave.
+            let is_fallback = matcher.host == HostPattern::Any && !route.is_tunnel();
+            shares_listener && !is_fallback && matcher.host.covers(host)
+        });
+        if is_of_node {
+            return Some(Arc::default());
+        }
+
+        let oldest = self.facts.get(host)?.oldest.as_ref()?;
+        (oldest.namespace != *namespace).then(|| Arc::clone(&oldest.namespace))
     }
 
     /// Assigns the aliases of all hosts, and then the names that redirect to them with or without
@@ -325,12 +377,16 @@ impl IngressHosts {
 impl HostFacts {
     /// Adds what an ordinary Ingress means for the whole host. The oldest has to be added first.
     fn add_main(&mut self, ingress: &ObjectKey, summary: &Summary) {
-        self.oldest.get_or_insert_with(|| ingress.clone());
+        let oldest = self.oldest.get_or_insert_with(|| ingress.clone());
+        let is_of_first_namespace = oldest.namespace == ingress.namespace;
         self.is_regex |= summary.is_regex;
         self.has_tls |= summary.has_tls;
 
         if summary.may_restrict && self.restricting_ingresses < 2 {
             self.restricting_ingresses += 1;
+        }
+        if summary.may_refuse_callers && is_of_first_namespace && self.refusing_callers.len() < 2 {
+            self.refusing_callers.push(ingress.clone());
         }
         if summary.asks_for_certificates {
             self.asking_for_certificates.push(ingress.clone());
@@ -390,9 +446,11 @@ impl Summary {
 
         let annotations = Annotations::of(ingress);
         let paths = IngressPath::all_of(ingress);
+        let is_passthrough = annotations.is_on("ssl-passthrough");
+        let only_solves = !paths.is_empty() && paths.iter().all(IngressPath::is_challenge);
         let role = if annotations.is_on("canary") {
             Role::Canary
-        } else if !paths.is_empty() && paths.iter().all(IngressPath::is_challenge) {
+        } else if only_solves && !is_passthrough {
             Role::Solver
         } else {
             Role::Main
@@ -417,6 +475,8 @@ impl Summary {
             is_regex: annotations.is_on("use-regex") || rewrites,
             has_tls: !ingress.spec.tls.is_empty(),
             may_restrict: annotations.may_restrict(),
+            may_refuse_callers: annotations.may_refuse_callers(),
+            is_passthrough,
             asks_for_certificates: annotations.asks_for_certificates(),
             server_snippet: annotations.get("server-snippet").map(String::from),
             snippets_depend_on_path: snippets::depend_on_path(&annotations),

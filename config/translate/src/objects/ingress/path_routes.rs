@@ -3,7 +3,7 @@
 
 use super::{
     FALLBACK_PRIORITY, HostFacts, IngressTranslation, ServedHost,
-    behaviour::{Behaviour, ProxyRedirect},
+    behaviour::{Behaviour, HttpsRedirect, ProxyRedirect},
     canary::Canary,
     find_backend,
     paths::{self, IngressPath, PathMatch},
@@ -61,8 +61,10 @@ impl IngressTranslation<'_, '_> {
 
         let why = match self.build(placement) {
             Ok(built) => return self.outcome.parts.push(built),
-            Err(why) => why.to_string(),
+            Err(why) => why,
         };
+        let is_only_redirected = self.add_redirect_to_tunnel(placement, &why);
+        let why = why.to_string();
 
         let route = self.route(&placement.id, &placement.path_match.keys);
         let refusing = build_refusing(&[route], &why, self.key, self.cx);
@@ -74,6 +76,7 @@ impl IngressTranslation<'_, '_> {
                     format!("path `{path}` can never match a request: {why}"),
                 );
             }
+            None if is_only_redirected => {}
             None => self.cx.note(Reason::Closed, why),
         }
 
@@ -96,6 +99,10 @@ impl IngressTranslation<'_, '_> {
     /// Returns an error if a snippet, another Ingress or the path itself keeps these requests from
     /// being served.
     fn check_servable(&self, placement: &Placement<'_>) -> Result<(), IngressError> {
+        if self.passthrough.is_some() && placement.host.written.is_empty() {
+            return Err(IngressError::PassthroughWithoutHost);
+        }
+
         if let Some(rule) = placement.rule
             && let Some(why) = &rule.closed
         {
@@ -263,20 +270,9 @@ impl IngressTranslation<'_, '_> {
         behaviour: &Behaviour,
         part: &mut PartDraft,
     ) {
-        let Placement {
-            id,
-            path_match,
-            host,
-            ..
-        } = placement;
-        let wants_https = behaviour.forces_https || (behaviour.wants_https && host.facts.has_tls);
-        if wants_https && !path.path.starts_with(challenges::DIRECTORY) {
-            part.routes.push(self.redirect(
-                &format!("{id}-https"),
-                &path_match.keys,
-                json!({ "scheme": "https" }),
-            ));
-        }
+        let Placement { id, path_match, .. } = placement;
+        part.routes
+            .extend(self.https_redirect(placement, path, behaviour.https));
 
         if let Some(keys) = &path_match.without_slash {
             let keys = keys.clone().with("priority", FALLBACK_PRIORITY);
@@ -286,6 +282,25 @@ impl IngressTranslation<'_, '_> {
                 json!({ "path": paths::literal(&path.path), "status": 301 }),
             ));
         }
+    }
+
+    /// Returns the route that redirects an Ingress path to https, if it needs one.
+    pub(super) fn https_redirect(
+        &self,
+        placement: &Placement<'_>,
+        path: &IngressPath,
+        https: HttpsRedirect,
+    ) -> Option<RouteDraft> {
+        let has_tls = placement.host.facts.has_tls;
+        if !https.applies(has_tls) || path.path.starts_with(challenges::DIRECTORY) {
+            return None;
+        }
+
+        Some(self.redirect(
+            &format!("{}-https", placement.id),
+            &placement.path_match.keys,
+            json!({ "scheme": "https" }),
+        ))
     }
 
     /// Returns a route with the behaviour that ingress-nginx gives every location. With

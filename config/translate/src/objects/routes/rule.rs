@@ -2,6 +2,8 @@
 //! listening sockets of a Gateway. A rule that cannot be served as written answers 500, so that no
 //! less specific rule gets its requests.
 
+mod tunnel;
+
 use super::{
     RuleProblems, SocketGroup, filters,
     matches::{self, Match},
@@ -140,10 +142,25 @@ impl RuleTranslation<'_, '_> {
             Err(refusal) => self.refuse_requests(refusal, &routes, draft),
         };
 
+        self.add_parts(parts);
+    }
+
+    fn add_parts(&mut self, parts: Vec<BuiltPart>) {
         for mut part in parts {
             part.gateway = Some(self.group.gateway.key.clone());
             self.outcome.parts.push(part);
         }
+    }
+
+    /// Returns the id for the next route that is made from the rule.
+    fn next_id(&self, route_count: &mut usize) -> String {
+        let suffix = match *route_count {
+            0 => self.position.to_string(),
+            count => format!("{}-{count}", self.position),
+        };
+        *route_count += 1;
+
+        self.route.part_name(&suffix)
     }
 
     /// Returns a route without an action for each match, or none if the group has no sockets.
@@ -154,14 +171,8 @@ impl RuleTranslation<'_, '_> {
 
         let mut routes = Vec::new();
         for rule_match in matches {
-            let suffix = match *route_count {
-                0 => self.position.to_string(),
-                count => format!("{}-{count}", self.position),
-            };
-            *route_count += 1;
-
             let mut table = Table::default()
-                .with("id", self.route.part_name(&suffix))
+                .with("id", self.next_id(route_count))
                 .with("listen", self.group.sockets.clone());
             table.overlay(&rule_match.table(&self.group.hosts));
             routes.push(RouteDraft::of_table(table));
@@ -195,6 +206,7 @@ impl RuleTranslation<'_, '_> {
             draft.routes.push(RouteDraft {
                 table,
                 extras: action.extras.clone(),
+                is_tunnel: false,
             });
         }
 
@@ -464,12 +476,17 @@ impl RuleTranslation<'_, '_> {
             .and_then(|service| Backend::find(service, reference.port.map(Port::Number), self.cx))
             .map_err(|problem| BackendError::Unresolved(self.record_unresolved(problem)))?;
 
+        let is_tcp = self.route.kind.is_tunnel_route();
         let mut variant = ServiceVariant {
-            is_h2: backend.speaks_h2 || self.route.kind == ObjectKind::GrpcRoute,
+            is_h2: !is_tcp && (backend.speaks_h2 || self.route.kind == ObjectKind::GrpcRoute),
+            is_tcp,
             ..ServiceVariant::default()
         };
 
-        if let Err(why) = self.apply_tls(&backend, &mut variant, part) {
+        // What is passed through has the caller's own TLS, so no BackendTLSPolicy applies.
+        if !self.group.tunnel_tls.is_passthrough
+            && let Err(why) = self.apply_tls(&backend, &mut variant, part)
+        {
             self.cx.note(Reason::InvalidBackendTLS, why.to_string());
             return Err(why);
         }

@@ -1,4 +1,5 @@
-//! The fields that shoal reads from HTTPRoutes and GRPCRoutes.
+//! The fields that shoal reads from Gateway API routes. TLSRoutes and TCPRoutes have a subset of
+//! those of HTTPRoutes.
 
 use super::Reference;
 use crate::objects::{GATEWAY_GROUP, ObjectKey, ObjectKind};

@@ -122,7 +122,6 @@ fn what_may_restrict_access_and_is_not_understood_closes_its_ingress_and_no_othe
         ("auth-secret", "users"),
         ("auth-url", "http://$http_x_server/check"),
         ("enable-modsecurity", "true"),
-        ("ssl-passthrough", "true"),
         ("whitelist-source-range", "10.0.0.0/8, office"),
         ("whitelist-source-range", ","),
         ("limit-rps", "many"),
@@ -347,7 +346,7 @@ fn convert_says_of_a_list_which_will_not_work() {
         ),
         ingress(
             "shop/vault",
-            &[("ssl-passthrough", "true")],
+            &[("enable-modsecurity", "true")],
             &[("vault.test/", "Prefix", "vault")],
         ),
     ];
@@ -361,8 +360,7 @@ fn convert_says_of_a_list_which_will_not_work() {
     assert_eq!((report.all, report.working), (2, 1));
     assert_has(
         &report.lines.join("\n"),
-        "Ingress shop/vault: does not work without changes\n  Closed: `ssl-passthrough` is not \
-         supported",
+        "Ingress shop/vault: does not work without changes\n  Closed: unsupported annotation",
     );
     assert_has(&report.text, "8MiB");
 }

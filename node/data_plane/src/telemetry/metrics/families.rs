@@ -260,10 +260,10 @@ families! {
     /// 1 if the audit log had no space for the last admin command. That command is then recorded
     /// only in the access log.
     AUDIT_FULL: Gauge, Count, "shoal_audit_full" {};
-    /// Kubernetes HTTPRoutes, GRPCRoutes and Ingresses that this node is responsible for.
+    /// Gateway API routes and Ingresses that this node is responsible for.
     KUBERNETES_OBJECTS: Gauge, Count, "shoal_kubernetes_objects" { kind: Fixed };
-    /// Kubernetes HTTPRoutes, GRPCRoutes and Ingresses that this node is responsible for but does
-    /// not serve as written. Their status or their Events give the reason.
+    /// Gateway API routes and Ingresses that this node is responsible for but does not serve as
+    /// written. Their status or their Events give the reason.
     KUBERNETES_FAULTY: Gauge, Count, "shoal_kubernetes_objects_faulty" { kind: Fixed };
     /// 1 while the node cannot watch Kubernetes objects. It keeps serving the objects that it
     /// already knows, and does not update their status.

@@ -12,7 +12,7 @@ function parse({ file }) {
 }
 
 /** @type {Record<string, string>} */
-const KINDS = { httproute: "HTTPRoute", grpcroute: "GRPCRoute", ingress: "Ingress", gateway: "Gateway", service: "Service" };
+const KINDS = { httproute: "HTTPRoute", grpcroute: "GRPCRoute", tlsroute: "TLSRoute", tcproute: "TCPRoute", ingress: "Ingress", gateway: "Gateway", service: "Service" };
 
 /**
  * A link to the line of a document, or the name of one of the node's own files or of an object of Kubernetes.

@@ -176,6 +176,17 @@ service:
   # Further ports, for listeners of your own: {name: partners, port: 9000, targetPort: 9000}
   extraPorts: []
 
+# TCP ports of the Service that are relayed to the pods of another Service, as with the tcp-services of ingress-nginx.
+# A change restarts the pods one by one. Not with `documents`.
+#   port                 the port that callers connect to
+#   service              NAMESPACE/NAME:PORT, with a number or a name as the port; list the namespace in `endpointNamespaces`
+#   allow, deny, limit   lists, as in [[tunnel]]; default: those of [defaults]. Its `auth` does not apply
+#   acceptProxyProtocol  networks of the load balancers that send a PROXY header
+#   sendProxyProtocol    v1 or v2: the PROXY header that the Service's pods get
+#   targetPort           the port in shoal's pods; default: 10000 for the first entry, 10001 for the second, and so on
+#   - {port: 5432, service: "db/postgres:5432", allow: [10.0.0.0/8]}
+tcpPorts: []
+
 # Ingress in front of the Service, for clusters whose load balancer is an ingress controller. Name the controller's addresses in
 # `settings.node`, as trusted_proxies = ["10.0.0.0/8"], or all callers count as one.
 ingress:

@@ -819,6 +819,18 @@ async fn kubernetes_takes_what_the_chart_makes_of_every_setting() {
             "'file' not allowed",
         ),
         ("region=eu,documents.trial={10s}", "/documents/trial"),
+        (
+            "region=eu,tcpPorts[0].port=5432,tcpPorts[0].service=db/postgres:5432",
+            "endpointNamespaces={db}",
+        ),
+        (
+            "region=eu,tcpPorts[0].port=80,tcpPorts[0].service=db/postgres:5432",
+            "already uses",
+        ),
+        (
+            "region=eu,tcpPorts[0].port=5432,tcpPorts[0].service=db/postgres:5432:PROXY",
+            "/tcpPorts/0/service",
+        ),
         ("region=eu,restore.file=latest", "backup.claim"),
         ("region=eu,backup.claim=backups", "backup.passphraseSecret"),
         (

@@ -35,6 +35,7 @@ old kind exists, and no pod of the new one is ready. */}}
 
 {{- /* Values that are right one by one, and wrong together. */}}
 {{- define "shoal.mistakes" -}}
+{{- include "shoal.tcpMistakes" . }}
 {{- if and (regexMatch `(?m)^[^#\n]*(k8s://|kind *= *"kubernetes")` .Values.config) (not .Values.endpointNamespaces) }}
 {{- fail "config has pods of a Service as endpoints, and pods of the gateway may not read them: add the namespace, as in --set 'endpointNamespaces={shop}'" }}
 {{- end }}
@@ -248,6 +249,7 @@ token = { env = "SHOAL_TOKEN" }
 {{- with .Values.settings.admin }}
 {{ . | trim }}
 {{- end }}
+{{- include "shoal.tcpTables" . }}
 {{- if include "shoal.servesObjects" . }}
 {{- include "shoal.objectTables" . }}
 {{- end }}

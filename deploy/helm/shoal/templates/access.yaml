@@ -77,6 +77,9 @@ spec:
         {{- if ($.Values.gatewayApi).enabled }}
         - {port: 20000, endPort: 20999}
         {{- end }}
+        {{- range $.Values.tcpPorts }}
+        - port: tcp-{{ int .port }}
+        {{- end }}
         {{- range $.Values.service.extraPorts }}
         - port: {{ .targetPort | default .port }}
         {{- end }}

@@ -77,6 +77,9 @@ spec:
             {{- if include "shoal.hasHttps" . }}
             - {name: https, containerPort: 8443}
             {{- end }}
+            {{- range $position, $entry := .Values.tcpPorts }}
+            - {name: tcp-{{ int .port }}, containerPort: {{ include "shoal.tcpTarget" (list $position $entry) }}}
+            {{- end }}
             - {name: internal, containerPort: 8081}
             - {name: peers, containerPort: 7900}
           startupProbe:

@@ -19,6 +19,9 @@ spec:
     {{- if include "shoal.hasHttps" . }}
     - {name: https, port: {{ .Values.service.tlsPort }}, targetPort: https}
     {{- end }}
+    {{- range .Values.tcpPorts }}
+    - {name: tcp-{{ int .port }}, port: {{ int .port }}, targetPort: tcp-{{ int .port }}}
+    {{- end }}
     {{- with .Values.service.extraPorts }}
     {{- toYaml . | nindent 4 }}
     {{- end }}

@@ -1,6 +1,8 @@
 //! Gateways, routes and Ingresses in a real API server. Its definitions keep unknown fields and set
 //! no defaults. Pods are origins on loopback.
 
+mod tunnels;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use node::lifecycle::reload::{ConfigFiles, ReloadOutcome};
 use serde_json::{Value, json};
@@ -28,6 +30,40 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices";
 const INGRESSES: &str = "/apis/networking.k8s.io/v1/namespaces/shop/ingresses";
 const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
 
+/// Installs a CRD that serves one version.
+async fn define(api: &KubernetesCluster, kind: &str, plural: &str, version: &str) {
+    let schema = json!({
+        "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true },
+    });
+    let definition = json!({
+        "metadata": {
+            "name": format!("{plural}.{GROUP}"),
+            "annotations": { "api-approved.kubernetes.io": "unapproved, for a test" },
+        },
+        "spec": {
+            "group": GROUP,
+            "names": { "kind": kind, "plural": plural },
+            "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
+            "versions": [
+                {
+                    "name": version,
+                    "served": true,
+                    "storage": true,
+                    "schema": schema,
+                    "subresources": { "status": {} },
+                },
+            ],
+        },
+    });
+
+    api.send(
+        "POST",
+        "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+        &definition,
+    )
+    .await;
+}
+
 /// A cluster with the rights that the chart gives, and with the namespace `shop`. The nodes' file
 /// for it follows.
 async fn shop() -> (KubernetesCluster, String) {
@@ -37,36 +73,7 @@ async fn shop() -> (KubernetesCluster, String) {
         ("Gateway", "gateways"),
         ("HTTPRoute", "httproutes"),
     ] {
-        let schema = json!({
-            "openAPIV3Schema": { "type": "object", "x-kubernetes-preserve-unknown-fields": true },
-        });
-        let definition = json!({
-            "metadata": {
-                "name": format!("{plural}.{GROUP}"),
-                "annotations": { "api-approved.kubernetes.io": "unapproved, for a test" },
-            },
-            "spec": {
-                "group": GROUP,
-                "names": { "kind": kind, "plural": plural },
-                "scope": if kind == "GatewayClass" { "Cluster" } else { "Namespaced" },
-                "versions": [
-                    {
-                        "name": "v1",
-                        "served": true,
-                        "storage": true,
-                        "schema": schema,
-                        "subresources": { "status": {} },
-                    },
-                ],
-            },
-        });
-
-        api.send(
-            "POST",
-            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
-            &definition,
-        )
-        .await;
+        define(&api, kind, plural, "v1").await;
     }
 
     for name in ["shop", "shoal"] {

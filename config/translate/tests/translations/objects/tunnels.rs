@@ -276,9 +276,10 @@ fn the_settings_of_a_gateway_protect_its_tunnels_or_close_them() {
 #[test]
 fn a_provider_of_certificates_works_only_where_a_listener_asks_for_them() {
     let validation = json!({ "caCertificateRefs": [{ "kind": "Secret", "name": "tls" }] });
+    let of_port = json!({ "port": 443, "tls": { "validation": validation } });
     let spec = json!({
         "listeners": [listener("asks", 443, "TLS", ""), listener("open", 8443, "TLS", "")],
-        "tls": { "frontend": { "perPort": [{ "port": 443, "tls": { "validation": validation } }] } },
+        "tls": { "frontend": { "perPort": [of_port] } },
         "infrastructure": { "parametersRef": { "kind": "ConfigMap", "name": "all" } },
     });
     let mut site = site_with("", spec);

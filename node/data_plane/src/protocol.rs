@@ -14,5 +14,6 @@ pub mod json;
 pub(crate) mod message_splitter;
 pub mod problem_document;
 pub mod request_target;
+pub(crate) mod stream_layers;
 pub mod tls;
 pub mod transcoding;

@@ -197,6 +197,59 @@ async fn the_endpoint_may_speak_first_and_answers_after_a_half_close() {
     );
 }
 
+/// Starts a tunnel over the kernel's sockets, and returns the caller's and the endpoint's end.
+async fn joined(keys: &str) -> (Rig, tokio::net::TcpStream, tokio::net::TcpStream) {
+    let socket = tokio::net::TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("a port");
+    let address = socket.local_addr().expect("an address");
+    let service = format!("[service.own]\nendpoints = ['tcp://{address}']\n");
+    let text = [
+        listener("main", ""),
+        service,
+        tunnel(&format!("service = 'own'\n{keys}")),
+    ];
+    let rig = Rig::start(&text.concat()).await;
+
+    let caller = tokio::net::TcpStream::connect(rig.gateway.main()).await;
+    let (endpoint, _) = within("a connection", socket.accept())
+        .await
+        .expect("it comes");
+    (rig, caller.expect("it listens"), endpoint)
+}
+
+#[tokio::test]
+async fn a_stream_that_is_reset_does_not_look_complete() {
+    for is_by_caller in [true, false] {
+        let (_rig, mut sender, mut receiver) = joined("").await;
+        if !is_by_caller {
+            std::mem::swap(&mut sender, &mut receiver);
+        }
+
+        sender.write_all(b"a part").await.expect("it is open");
+        expect(&mut receiver, "a part").await;
+        sender.set_zero_linger().expect("an option");
+        drop(sender);
+
+        let end = within("the end", receiver.read(&mut [0])).await;
+        assert_eq!(
+            end.map_err(|error| error.kind()),
+            Err(std::io::ErrorKind::ConnectionReset)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_caller_that_breaks_after_its_half_close_ends_the_connection() {
+    let (rig, mut caller, mut endpoint) = joined("deadlines.idle = '4s'").await;
+    caller.shutdown().await.expect("it is open");
+    assert_eq!(rest(&mut endpoint).await, "");
+
+    caller.set_zero_linger().expect("an option");
+    drop(caller);
+    assert_eq!(rig.logged(0).await["tunnel_end"], "caller_reset");
+}
+
 #[tokio::test]
 async fn a_side_that_does_not_read_slows_the_other_and_loses_no_byte() {
     let echo = Echo::start("", None).await;

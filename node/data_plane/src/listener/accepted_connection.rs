@@ -5,7 +5,7 @@ mod tunnels;
 
 use super::{
     FIRST_BYTE_WAIT,
-    guarded_stream::{GuardedStream, PrefixedStream},
+    guarded_stream::GuardedStream,
     h1, h2,
     proxy_protocol::{ProxyHeaderDecoder, ProxyHeaderProgress},
 };
@@ -19,6 +19,7 @@ use crate::{
     },
     protocol::{
         caller_address::address_text,
+        stream_layers::PrefixedStream,
         tls::{ServerTls, describe_caller_handshake_error},
     },
     request::{

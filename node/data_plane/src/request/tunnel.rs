@@ -43,6 +43,10 @@ use tokio::time::sleep;
 /// How often an open connection is checked against bans, revocations and its timeouts.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How long the last bytes of a side that has broken may wait for the other to take them.
+const STALL_MAX: Duration = Duration::from_secs(30);
+const UNSENT_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Decides whether a connection may use its tunnel. `parts` is its [`tunnel_head`]. The steps and
 /// their order are those of [`super::admit`], and `explain` runs them, too.
 pub async fn admit_tunnel<'a>(
@@ -193,8 +197,11 @@ impl OpenTunnel {
     /// Relays until the connection ends.
     pub(crate) async fn run(&mut self) {
         let end = self.relay_until_end().await;
-        if !matches!(end, TunnelEnd::CallerReset | TunnelEnd::EndpointReset) {
-            self.relay.close();
+        match end {
+            TunnelEnd::CallerClosed | TunnelEnd::EndpointClosed => {}
+            TunnelEnd::CallerReset => self.reset(Side::Endpoint).await,
+            TunnelEnd::EndpointReset => self.reset(Side::Caller).await,
+            _ => self.relay.close(),
         }
 
         let report = &mut self.context.report;
@@ -202,6 +209,18 @@ impl OpenTunnel {
             report.error_code = Some(ErrorCode::CutByShutdown);
         }
         report.rules.get_or_insert_default().tunnel_end = Some(end.into());
+    }
+
+    /// Passes a reset on. Many servers end a connection by one, so the bytes before it get time to
+    /// leave.
+    async fn reset(&mut self, side: Side) {
+        for _ in 0..STALL_MAX.div_duration_f32(UNSENT_INTERVAL) as u32 {
+            if !self.relay.has_unsent(side) {
+                break;
+            }
+            sleep(UNSENT_INTERVAL).await;
+        }
+        self.relay.reset(side);
     }
 
     async fn relay_until_end(&mut self) -> TunnelEnd {
@@ -234,6 +253,10 @@ impl OpenTunnel {
                 last_active = world.now();
             } else if world.now() - last_active >= self.idle_max {
                 return TunnelEnd::IdleTimeout;
+            } else if let Some(broken) = self.relay.find_broken()
+                && (!broken.has_more || world.now() - last_active >= STALL_MAX)
+            {
+                return self.judge(RelayEnd::Failed(broken.side, broken.kind.into()));
             }
 
             if let Err(why) = self.check_access() {

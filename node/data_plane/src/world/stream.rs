@@ -12,6 +12,7 @@ use super::{
     workers::{WorkerId, own_worker},
 };
 use cluster::BoxStream;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::{
     any::Any,
     io,
@@ -20,6 +21,7 @@ use std::{
     os::fd::{AsFd as _, BorrowedFd},
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
@@ -233,16 +235,38 @@ impl<S: Socket> AsyncWrite for RealStream<S> {
     }
 }
 
-/// Turns TCP keep-alive on for an accepted connection that may be silent for long.
-pub(crate) fn keep_alive(stream: &BoxStream) {
-    let stream: &dyn Any = &**stream;
-    if let Some(RealStream::<TcpStream> {
-        socket: Some(socket),
-        ..
-    }) = stream.downcast_ref()
-    {
-        // Without it, a caller that has vanished is only noticed at the idle timeout.
-        let _ = socket2::SockRef::from(socket).set_tcp_keepalive(&TUNNEL_KEEPALIVE);
+/// The TCP socket of one side of a tunnel.
+pub(crate) struct TunnelSocket<'a>(socket2::SockRef<'a>);
+
+impl<'a> TunnelSocket<'a> {
+    /// `None` if the stream is no TCP socket, or has layers above it.
+    pub(crate) fn of(stream: &'a BoxStream) -> Option<Self> {
+        let stream: &dyn Any = &**stream;
+        let real: &RealStream<TcpStream> = stream.downcast_ref()?;
+        Some(Self(real.socket.as_ref()?.into()))
+    }
+
+    /// Without keep-alive, a caller that has vanished is only noticed at the idle timeout.
+    pub(crate) fn keep_alive(&self) {
+        let _ = self.0.set_tcp_keepalive(&TUNNEL_KEEPALIVE);
+    }
+
+    /// Takes the error that the next read or write would get.
+    pub(crate) fn take_error(&self) -> Option<io::Error> {
+        self.0.take_error().ok()?
+    }
+
+    /// Makes closing the socket reset the connection, which drops what it has not sent yet.
+    pub(crate) fn reset_at_close(&self) {
+        let _ = self.0.set_linger(Some(Duration::ZERO));
+    }
+
+    /// Whether written bytes still wait for room at the other side.
+    pub(crate) fn has_unsent(&self) -> bool {
+        // With this limit, the socket counts as writable only if nothing waits.
+        limit_unsent(&self.0, 1);
+        let mut polled = [PollFd::new(&*self.0, PollFlags::OUT)];
+        poll(&mut polled, Some(&Timespec::default())) == Ok(0)
     }
 }
 

@@ -5,16 +5,18 @@
 
 use super::{AcceptedConnection, Opening, Purpose};
 use crate::{
-    listener::guarded_stream::PrefixedStream,
     live::drain::DrainStage,
-    protocol::client_hello::{Hello, HelloReader, normal_name},
+    protocol::{
+        client_hello::{Hello, HelloReader, normal_name},
+        stream_layers::PrefixedStream,
+    },
     request::{
         boxed,
         connection::timer::ConnectionTimer,
         tunnel::{self, OpenTunnel},
     },
     telemetry::metrics::ConnectionRefusal,
-    world::keep_alive,
+    world::TunnelSocket,
 };
 use cluster::BoxStream;
 use config::TunnelKind;
@@ -164,7 +166,9 @@ impl AcceptedConnection {
             address,
             mut received,
         } = opening;
-        keep_alive(&stream);
+        if let Some(socket) = TunnelSocket::of(&stream) {
+            socket.keep_alive();
+        }
 
         let mut server_name = server_name.to_string();
         let mut tls = None;

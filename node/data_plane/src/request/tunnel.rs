@@ -13,7 +13,7 @@ use super::{
         tunnel::{self, tunnel_head},
     },
     connection::ConnectionContext,
-    rejection::{Rejection, TUNNEL_OPENED},
+    rejection::{CredentialRefusal, Rejection, TUNNEL_OPENED},
     send::{
         forward,
         relay::{Relay, RelayEnd, Side},
@@ -32,9 +32,10 @@ use crate::{
     outbound::upstream::{Tunnel, UpstreamPermit},
     telemetry::metrics::{GaugeGuard, TUNNEL_CONNECTIONS},
 };
+use actors::credentials::client_link;
 use bytes::Bytes;
 use cluster::BoxStream;
-use config::{Deadlines, ErrorCode};
+use config::{Deadlines, ErrorCode, LimitMode};
 use http::{Method, request::Parts};
 use std::{future::poll_fn, sync::Arc, time::Duration};
 use strum::IntoStaticStr;
@@ -106,7 +107,7 @@ enum TunnelEnd {
     EndpointReset,
     IdleTimeout,
     TotalTimeout,
-    /// The caller was banned, or its certificate is no longer valid.
+    /// The caller was banned, or its certificate or its client is no longer valid.
     AccessEnded,
     EndpointRemoved,
     Shutdown,
@@ -285,15 +286,28 @@ impl OpenTunnel {
         }
     }
 
-    /// Refuses what would refuse the next request on a connection of HTTP: a ban, or a certificate
-    /// that has expired or was revoked.
+    /// Refuses what would refuse the next request on a connection of HTTP: a ban, a certificate
+    /// that has expired or was revoked, or a client that was revoked or disabled.
     fn check_access(&self) -> Result<(), Rejection> {
         let RequestContext {
-            connection, report, ..
+            connection,
+            report,
+            accepted_by,
+            ..
         } = &*self.context;
         let environment = &connection.environment;
         if let Some(session) = &connection.tls {
             connection.check_certificate(session, environment.world.wall_time())?;
+        }
+
+        let providers = report.route.iter().flat_map(|live| &live.providers);
+        let mut accepting = providers.filter(|live| Some(live.index) == *accepted_by);
+        if let (Some(identity), Some(live)) = (&report.identity, accepting.next())
+            && live.provider.mode == LimitMode::Enforce
+        {
+            client_link::admit(identity.clone(), &live.provider, Some(&environment.keys)).map_err(
+                |refused| Rejection::of_open_connection(CredentialRefusal::Key(refused.why)),
+            )?;
         }
 
         bans::check_open_connection(report, environment)

@@ -114,9 +114,15 @@ impl Rejection {
             ChainRefusal::Untrusted => CertificateRefusal::Untrusted,
         };
 
+        Self::of_open_connection(CredentialRefusal::Certificate(why))
+    }
+
+    /// Refuses a caller whose certificate was accepted when its connection began.
+    #[cold]
+    pub(in crate::request) fn of_open_connection(why: CredentialRefusal) -> Self {
         let challenges = vec![HeaderValue::from_static("Certificate realm=\"shoal\"")];
         Self::Unidentified(AuthenticationRejection {
-            why: Some(CredentialRefusal::Certificate(why)),
+            why: Some(why),
             challenges,
         })
     }

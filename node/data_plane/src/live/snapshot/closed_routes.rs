@@ -2,7 +2,7 @@
 //! it is currently written.
 
 use arc_swap::ArcSwapOption;
-use config::{GatewayConfig, NewerProtection, Route, RoutingRequest, RoutingTable};
+use config::{GatewayConfig, ListenerConfig, NewerProtection, Route, RoutingRequest, RoutingTable};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
@@ -45,8 +45,12 @@ impl ClosedRoutes {
         gateway: &GatewayConfig,
         route: &Route,
         request: &RoutingRequest<'_>,
+        (listener, server_name): (&ListenerConfig, &str),
     ) -> bool {
-        self.refuse(gateway, route, |table| table.find(request, &mut ()))
+        self.refuse(gateway, route, |table| {
+            let tunnel = table.find_tunnel(listener, server_name);
+            tunnel.or_else(|| table.find(request, &mut ()))
+        })
     }
 
     /// The same for a request or a connection, which `find` looks up in the current documents.

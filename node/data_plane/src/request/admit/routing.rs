@@ -6,6 +6,7 @@ use super::{
     hooks::{BanHooks, RoutingHooks},
     limits,
     sampling::RoutedRequest,
+    tunnel,
 };
 use crate::{
     live::snapshot::{LiveAction, LiveRoute},
@@ -91,11 +92,7 @@ pub(in crate::request) fn find_route<'a>(
 
     // A route is closed while the node cannot serve the current version of a configuration document
     // that concerns the request.
-    if snapshot.closed.are_possible()
-        && snapshot
-            .closed
-            .refuse_request(&snapshot.gateway, route, &routing)
-    {
+    if snapshot.closed.are_possible() && is_closed(route, &routing, checked, arrival) {
         return Err(Rejection::Closed.into());
     }
 
@@ -110,6 +107,29 @@ pub(in crate::request) fn find_route<'a>(
     }
 
     Ok(live)
+}
+
+#[cold]
+fn is_closed(
+    route: &Route,
+    routing: &RoutingRequest<'_>,
+    checked: &CheckedRequest<'_>,
+    arrival: &Arrival<'_, '_>,
+) -> bool {
+    // `routing` has no host if no served route names one, but a current route may.
+    let request = RoutingRequest {
+        host: checked.head.host(),
+        ..*routing
+    };
+
+    let snapshot = arrival.snapshot;
+    let connection = (
+        arrival.connection.listener,
+        tunnel::server_name(checked, arrival),
+    );
+    snapshot
+        .closed
+        .refuse_request(&snapshot.gateway, route, &request, connection)
 }
 
 /// Makes `route` that of the request: keeps it alive in `kept`, and reports it to `hooks`.

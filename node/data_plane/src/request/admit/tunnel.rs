@@ -71,16 +71,21 @@ pub(in crate::request) fn refuse_request(
     checked: &CheckedRequest<'_>,
     arrival: &Arrival<'_, '_>,
 ) -> Result<(), Rejection> {
-    let connection = &arrival.connection;
-    let name = if connection.tls.is_some() {
+    let table = arrival.snapshot.routing_table();
+    match table.find_tunnel(arrival.connection.listener, server_name(checked, arrival)) {
+        Some(_) => Err(Rejection::Misdirected),
+        None => Ok(()),
+    }
+}
+
+/// Returns the server name that a new connection for this request would have.
+pub(super) fn server_name<'c>(
+    checked: &'c CheckedRequest<'_>,
+    arrival: &Arrival<'_, '_>,
+) -> &'c str {
+    if arrival.connection.facts.tls {
         checked.head.host()
     } else {
         ""
-    };
-
-    let table = arrival.snapshot.routing_table();
-    match table.find_tunnel(connection.listener, name) {
-        Some(_) => Err(Rejection::Misdirected),
-        None => Ok(()),
     }
 }

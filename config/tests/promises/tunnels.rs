@@ -186,3 +186,41 @@ fn a_tunnel_to_the_endpoints_of_a_protected_route_opens_it() {
     let [closed, open] = [office, ""].map(|keys| gateway(&format!("{BASE}{}", tunnel("db", keys))));
     assert_eq!(diff_of_change(&closed, &open).opened.join(", "), "t");
 }
+
+#[test]
+fn another_way_to_what_is_protected_opens_it() {
+    let office = "allow = ['10.0.0.0/8']";
+    let srv = |scheme| {
+        format!("discovery = {{ kind = 'srv', name = '_a._tcp.a.test', scheme = '{scheme}' }}")
+    };
+    let old = format!(
+        "{BASE}[listen.free]\nbind = '127.0.0.1:8081'\n\
+         [service.web]\nendpoints = ['http://127.0.0.1:3000']\n[service.found]\n{}\n\
+         [[route]]\nid = 'admin'\nmatch = '/admin/**'\nservice = 'web'\n{office}\n\
+         [[route]]\nid = 'found'\nmatch = '/found/**'\nservice = 'found'\n{office}\n{}",
+        srv("http"),
+        tunnel("db", office)
+    );
+
+    let route = "[[route]]\nmatch = '/users'";
+    let tunnel = "[[tunnel]]\nlisten = 'free'";
+    for (service, user, opened) in [
+        (
+            "endpoints = ['tcp://localhost:3000']",
+            tunnel,
+            "admin (by new)",
+        ),
+        (&srv("tcp"), tunnel, "found (by new)"),
+        (
+            "endpoints = ['http://127.0.0.1:3000']\nbase_path = '/admin'",
+            route,
+            "admin (by new)",
+        ),
+        ("endpoints = ['http://127.0.0.1:5432']", route, "t (by new)"),
+        ("endpoints = ['http://127.0.0.1:3000']", route, ""),
+    ] {
+        let new = format!("{old}[service.new]\n{service}\n{user}\nid = 'new'\nservice = 'new'");
+        let found = diff_of_change(&gateway(&old), &gateway(&new)).opened;
+        assert_eq!(found.join(", "), opened, "{service}");
+    }
+}

@@ -1,21 +1,24 @@
-//! Finds new routes that reach what a protected route serves by rewriting the path, and new tunnels
-//! that reach it by going around the route.
+//! Finds new routes and tunnels that reach what a protected one serves, where at least one of the
+//! two does not pass the caller's path on as it is.
 //!
 //! The two routes need not match any request in common: `/public/**` without its prefix reaches
 //! the `/admin/**` of the same service. So they are compared by the paths that they send.
 
 use super::{TooManyComparisons, judge::Judge, moved_requests::Move};
 use crate::{
-    CatchAll, GatewayConfig, PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart,
-    Route, RouteMatcher, gateway::common_requests::CommonRequests, trespass::COMPARISONS_MAX,
+    CatchAll, GatewayConfig, KubernetesService, PathPattern, PathRewrite, PathSegment,
+    PathTemplate, PathTemplatePart, Route, RouteMatcher, gateway::common_requests::CommonRequests,
+    trespass::COMPARISONS_MAX,
 };
-use std::{collections::HashMap, path::Component, sync::Arc};
+use std::{cell::LazyCell, collections::HashMap, path::Component, sync::Arc};
 
 /// What answers a route's requests. Two routes can expose each other only if they share one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Target<'g> {
     Service(&'g str),
     Endpoint(&'g str, u16),
+    Pods(&'g KubernetesService),
+    Srv(&'g str),
     Files,
 }
 
@@ -27,14 +30,23 @@ struct Reach<'g> {
     sent: RouteMatcher,
 }
 
+#[derive(Default)]
+struct OldReaches<'g> {
+    all: Vec<Reach<'g>>,
+    /// The positions of those that are protected and have other paths than their callers send.
+    moved: Vec<usize>,
+}
+
 /// Returns the pairs of an old route and a new, less protected one that sends requests to the same
 /// place under another path.
 pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooManyComparisons> {
     let (_, new_routes) = crate::diff::routes_that_may_differ(judge.old, judge.new);
     let mut new_reaches = Vec::new();
+    let is_moved_and_guarded = |route: &Route| moves_paths(route) && judge.can_lose(route);
+    let has_any_moved =
+        LazyCell::new(|| judge.old.routes.iter().any(|it| is_moved_and_guarded(it)));
     for route in new_routes {
-        let may_reach_other_paths = route.request.path.is_some() || route.is_tunnel();
-        if may_reach_other_paths && judge.can_expose(route) {
+        if judge.can_expose(route) && (moves_paths(route) || *has_any_moved) {
             let reaches = reaches_of(route).into_iter();
             new_reaches.extend(reaches.filter(|reach| !was_reached(reach, judge.old)));
         }
@@ -43,18 +55,30 @@ pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooM
         return Ok(Vec::new());
     }
 
-    let mut old_reaches = HashMap::<Target<'_>, Vec<Reach<'_>>>::new();
+    let mut old_reaches = HashMap::<Target<'_>, OldReaches<'_>>::new();
     for reach in judge.old.routes.iter().flat_map(|route| reaches_of(route)) {
-        old_reaches.entry(reach.target).or_default().push(reach);
+        let of_target = old_reaches.entry(reach.target).or_default();
+        if is_moved_and_guarded(reach.route) {
+            of_target.moved.push(of_target.all.len());
+        }
+        of_target.all.push(reach);
     }
 
     let mut moves = Vec::new();
     let mut steps = 0;
     for after in &new_reaches {
-        let of_target = old_reaches.get(&after.target).map_or(&[][..], |all| all);
-        for before in of_target {
+        let Some(OldReaches { all, moved }) = old_reaches.get(&after.target) else {
+            continue;
+        };
+        let candidates: Vec<&Reach<'_>> = if moves_paths(after.route) {
+            all.iter().collect()
+        } else {
+            moved.iter().map(|position| &all[*position]).collect()
+        };
+
+        for before in candidates {
             steps += 1;
-            if exposes(after, before, of_target, judge, &mut steps) {
+            if exposes(after, before, all, judge, &mut steps) {
                 moves.push((before.route, after.route));
             }
         }
@@ -65,6 +89,15 @@ pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooM
     }
 
     Ok(moves)
+}
+
+/// Whether the route's target may get another path than the caller has sent. Two routes for which
+/// that does not hold are compared by their matches.
+fn moves_paths(route: &Route) -> bool {
+    route.request.path.is_some()
+        || route.is_tunnel()
+        || route.files.is_some()
+        || route.services().iter().any(|it| it.base_path.is_some())
 }
 
 /// Whether the route had the same reach before the change.
@@ -139,10 +172,14 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
         let base = literal_segments(service.base_path.as_deref().unwrap_or_default());
         reaches.push(reach(Target::Service(service.name.as_str()), &base));
         for endpoint in &service.endpoints {
-            reaches.push(reach(
-                Target::Endpoint(&endpoint.host, endpoint.port),
-                &base,
-            ));
+            let target = Target::Endpoint(same_for_loopback(&endpoint.host), endpoint.port);
+            reaches.push(reach(target, &base));
+        }
+        for pods in &service.pods {
+            reaches.push(reach(Target::Pods(&pods.service), &base));
+        }
+        if let Some(srv) = &service.discovery.srv {
+            reaches.push(reach(Target::Srv(&srv.name), &base));
         }
     }
 
@@ -155,6 +192,14 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
     }
 
     reaches
+}
+
+/// Returns one name for the spellings of this machine's own address.
+fn same_for_loopback(host: &str) -> &str {
+    match host.trim_matches(['[', ']']) {
+        "127.0.0.1" | "::1" | "0.0.0.0" | "::" => "localhost",
+        _ => host,
+    }
 }
 
 fn literal_segments(path: &str) -> Vec<PathSegment> {

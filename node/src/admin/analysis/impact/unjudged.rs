@@ -80,6 +80,8 @@ pub(super) fn changes(served: &GatewayConfig, draft: &GatewayConfig) -> Vec<Stri
 
 fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
     let parts = [
+        // Only requests are sampled.
+        ("connections", was.is_tunnel() || is.is_tunnel()),
         (
             "headers",
             (&was.request.headers, &was.request.keep) != (&is.request.headers, &is.request.keep)

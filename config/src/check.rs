@@ -182,7 +182,7 @@ pub(crate) fn build_gateway(
     let routes = RoutingTable::new(routes, route::unrouted_answers(defaults.as_deref(), r));
     tokens::check_use(&tokens, &known.listeners, &known.providers, &node, r);
     tokens::check_routes(&tokens, &known.listeners, &routes, r);
-    tunnel::check_listeners(&drafts, &routes, &known, r);
+    tunnel::check_listeners(&drafts, &routes, &known, &node, r);
     loops::report(&routes, &known.listeners, &known.services, r);
     if let Some(bind) = known.admin {
         console_route::warn(&routes, bind, &known, r);

@@ -3,11 +3,11 @@
 //!
 //! Everything else about a tunnel is checked as for a route.
 
-use super::{ConfigDefinitions, loops, span_of};
+use super::{ConfigDefinitions, loops, route::with_inner_routes, span_of};
 use crate::{
     AuthMethod, BalancePolicy, ClientAuth, EndpointProtocol, Expression, HostPattern, Input,
-    KeyPart, Limit, ListenerConfig, RequestVariable, Route, RouteAction, RoutingTable,
-    ServiceConfig, TunnelKind,
+    KeyPart, Limit, ListenerConfig, NetworkRules, NodeConfig, RequestVariable, Route, RouteAction,
+    RoutingTable, ServiceConfig, TunnelKind,
     check::overlap::RouteDraft,
     file::{ConfigReader, RouteTable, ServiceTable, defaults::DefaultsTable},
     problem::codes,
@@ -272,6 +272,7 @@ pub(super) fn check_listeners(
     drafts: &[RouteDraft],
     table: &RoutingTable,
     known: &ConfigDefinitions,
+    node: &NodeConfig,
     r: &mut ConfigReader<'_>,
 ) {
     let listeners: Vec<&Arc<ListenerConfig>> = known.listeners.values().collect();
@@ -288,6 +289,10 @@ pub(super) fn check_listeners(
             Some(kind) => {
                 for listener in own {
                     check_listener(draft, route, kind, listener, r);
+                    check_acme(draft, listener, &listeners, table, r);
+                }
+                for target in &listeners {
+                    check_way_back(draft, route, target, table, node, r);
                 }
             }
             None => warn_if_taken(draft, own.map(|it| &***it), table, r),
@@ -351,23 +356,100 @@ fn check_listener(
         let help = "terminate TLS on a listener with `client_ca`, or set `auth = \"none\"`";
         report(draft.at, message, help, r);
     }
+}
 
-    let leads_back = |service: &&Arc<ServiceConfig>| loops::reaches_socket_of(service, listener);
-    if (takes_all || kind == TunnelKind::Passthrough)
-        && let Some(service) = tunnel.sides().find(leads_back)
+/// Reports a tunnel that takes the last listener at which a CA could validate names.
+fn check_acme(
+    draft: &RouteDraft,
+    own: &ListenerConfig,
+    listeners: &[&Arc<ListenerConfig>],
+    table: &RoutingTable,
+    r: &mut ConfigReader<'_>,
+) {
+    let is_plain = |listener: &ListenerConfig| listener.tls.is_none() && listener.http1;
+    let mut all_tls = listeners.iter().filter_map(|it| it.tls.as_ref());
+    let mut plain = listeners.iter().filter(|it| is_plain(it));
+
+    if is_plain(own)
+        && draft.matcher.takes_whole_listener()
+        && all_tls.any(|tls| !tls.acme.is_empty())
+        && plain.all(|listener| table.find_tunnel(listener, "").is_some())
     {
-        let message = format!(
-            "service `{}` points back to listener `{name}`, where the tunnel takes the connection \
-             again",
-            service.name
-        );
+        let message = "tunnels take all plaintext listeners, so the CA cannot validate the names \
+                       in `acme`";
         report(
+            draft.at,
+            message.into(),
+            "add a listener for HTTP on port 80",
+            r,
+        );
+    }
+}
+
+/// Reports a tunnel to a listener of the same node, if its connections could go round for ever, or
+/// if its callers would gain by arriving from the node's own address.
+fn check_way_back(
+    draft: &RouteDraft,
+    tunnel: &Route,
+    target: &Arc<ListenerConfig>,
+    table: &RoutingTable,
+    node: &NodeConfig,
+    r: &mut ConfigReader<'_>,
+) {
+    let mut services = tunnel.sides();
+    let Some(service) = services.find(|service| loops::reaches_socket_of(service, target)) else {
+        return;
+    };
+    let leads = format!(
+        "service `{}` points back to listener `{}`",
+        service.name, target.name
+    );
+
+    if table.tunnels_at(&target.name).is_some() {
+        let message = format!("{leads}, where a tunnel may take the connection again");
+        return report(
             draft.at,
             message,
             "point the endpoints at the actual upstream",
             r,
         );
     }
+
+    let reads_header = !target.proxy_protocol.is_empty();
+    if reads_header && service.proxy_protocol.is_some() {
+        return;
+    }
+
+    let is_served = |route: &&Arc<Route>| {
+        let named = &route.matcher.listeners;
+        named.is_empty() || named.contains(&target.name)
+    };
+    let mut routes = table.iter().filter(is_served);
+    let judges_addresses = reads_header
+        || !node.trusted_proxies.is_empty()
+        || routes.any(|route| with_inner_routes(route).any(judges_address));
+
+    let message = format!("{leads}, where all its callers have the node's own address");
+    let help = "set `proxy_protocol` on the service and on that listener";
+    if judges_addresses {
+        report(
+            draft.at,
+            format!("{message} and would get past rules for networks"),
+            help,
+            r,
+        );
+    } else {
+        r.problems
+            .warning(codes::NO_EFFECT, draft.at, message)
+            .help(help);
+    }
+}
+
+fn judges_address(route: &Route) -> bool {
+    let mut reads = route.conditions().iter().flat_map(|it| it.reads());
+    *route.networks != NetworkRules::default()
+        || !route.access.exempt.is_empty()
+        || reads.any(|read| read.input == Input::Variable(RequestVariable::ClientIp))
 }
 
 fn answers_by_itself(listener: &ListenerConfig) -> bool {

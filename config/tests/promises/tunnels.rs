@@ -224,3 +224,22 @@ fn another_way_to_what_is_protected_opens_it() {
         assert_eq!(found.join(", "), opened, "{service}");
     }
 }
+
+#[test]
+fn a_tunnel_to_the_node_itself_gets_past_no_rule_for_networks() {
+    let back = |listener: &str, service: &str, rest: &str| {
+        problems(&load(&format!(
+            "[listen.inner]\nbind = '127.0.0.1:8081'\n{listener}\n\
+             [service.back]\nendpoints = ['tcp://127.0.0.1:8081']\n{service}\n\
+             [[tunnel]]\nlisten = 'db'\nservice = 'back'\n\
+             [[tunnel]]\nlisten = 'main'\nservice = 'db'\n{rest}"
+        )))
+    };
+    let local = "[[route]]\nmatch = '/**'\nrespond = {}\nallow = ['127.0.0.1']";
+    let reads = "proxy_protocol = ['127.0.0.1']";
+
+    assert!(back("", "", local).contains("would get past rules for networks"));
+    assert!(back(reads, "", "").contains("would get past rules for networks"));
+    assert!(back("", "", &tunnel("inner", "")).contains("may take the connection again"));
+    assert_eq!(back(reads, "proxy_protocol = 'v2'", local), "");
+}

@@ -97,7 +97,15 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
     let guarded = ["/secret.html", "/staff/index.html", "/short", "/board/"]
         .map(|path| route(path, &format!("{files}allow = ['10.0.0.0/8']")));
     let without_files = route("/app/", "respond.body = ''\nallow = ['10.0.0.0/8']");
-    let (node, _cluster) = node(&(guarded.concat() + &without_files + &route("/**", &files))).await;
+    let (node, _cluster) = node(
+        &(guarded.concat()
+            + &without_files
+            + &route(
+                "/**",
+                &files.replace("precompressed = true", "precompressed = false"),
+            )),
+    )
+    .await;
 
     for (path, status) in [
         ("/about", 200),

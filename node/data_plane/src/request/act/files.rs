@@ -236,7 +236,7 @@ fn is_allowed_by_all_paths(
         |path: &str| as_served::stricter_owner(route, path, checked, routes, sent_headers);
 
     let asked_path = checked.path.match_text();
-    let paths = as_served::paths_of_file(route, asked_path, suffix);
+    let paths = as_served::paths_of_file(asked_path, suffix);
     let is_allowed = |path: &String| {
         stricter_owner(path).is_none() && conditions::hold_for_path(admitted, path, parts, context)
     };

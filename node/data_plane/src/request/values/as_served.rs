@@ -122,18 +122,13 @@ pub(in crate::request) fn as_condition_writes<'p>(
 /// Returns the other paths under which a file's content is served. `added` is what shoal has
 /// appended to the caller's `path` to find the file, such as `index.html`. A precompressed file,
 /// such as `/app.js.gz`, also has the content of its original, `/app.js`.
-pub(in crate::request) fn paths_of_file(route: &Route, path: &str, added: &str) -> Vec<String> {
+pub(in crate::request) fn paths_of_file(path: &str, added: &str) -> Vec<String> {
     let full_path = [path, added].concat();
-    let is_precompressed = route
-        .files
-        .as_ref()
-        .is_some_and(|files| files.precompressed);
 
     let mut paths = Vec::new();
-    if is_precompressed
-        && let Some(original) = ContentCoding::VARIANTS
-            .iter()
-            .find_map(|coding| full_path.strip_suffix(coding.file_ending()))
+    if let Some(original) = ContentCoding::VARIANTS
+        .iter()
+        .find_map(|coding| full_path.strip_suffix(coding.file_ending()))
     {
         paths.push(original.to_string());
     }

@@ -2,7 +2,7 @@
 
 use super::{count, version::VERSION};
 use crate::lifecycle::running_node::RunningNode;
-use config::{ListenerConfig, TlsVersion};
+use config::{GatewayConfig, ListenerConfig, TlsVersion};
 use std::{collections::HashSet, fmt, net::SocketAddr};
 
 /// What a node prints once all its listeners are bound.
@@ -31,7 +31,7 @@ impl StartupBanner {
                 .iter()
                 .find(|listener| listener.name == name);
             let speaks = listener
-                .map(|listener| listening(address, listener))
+                .map(|listener| listening(address, listener, &gateway))
                 .unwrap_or_default();
             listeners.push((name.to_string(), speaks));
         }
@@ -53,7 +53,7 @@ impl StartupBanner {
             .chain(for_envoy);
         let limits = used.map(|limit| &limit.name).collect::<HashSet<_>>().len();
         let serves = [
-            count(gateway.routes.len(), "route"),
+            routes_and_tunnels(&gateway),
             count(gateway.services.len(), "service"),
             count(limits, "limit"),
         ];
@@ -120,10 +120,20 @@ fn url(address: SocketAddr, tls: bool) -> String {
 }
 
 /// The address of a listener and its protocols.
-fn listening(address: SocketAddr, listener: &ListenerConfig) -> String {
-    let mut speaks = vec![url(address, listener.tls.is_some())];
-    speaks.extend(listener.http1.then(|| "h1".to_string()));
-    speaks.extend(listener.http2.then(|| "h2".to_string()));
+fn listening(address: SocketAddr, listener: &ListenerConfig, gateway: &GatewayConfig) -> String {
+    let mut speaks = Vec::new();
+    if gateway.routes.find_tunnel(listener, "").is_some() {
+        let scheme = if listener.tls.is_some() { "tls" } else { "tcp" };
+        speaks.push(format!("{scheme}://{address}"));
+    } else {
+        speaks.push(url(address, listener.tls.is_some()));
+        speaks.extend(listener.http1.then(|| "h1".to_string()));
+        speaks.extend(listener.http2.then(|| "h2".to_string()));
+    }
+
+    if gateway.routes.tunnels_at(&listener.name).is_some() {
+        speaks.push("tunnel".into());
+    }
     if let Some(tls) = &listener.tls {
         speaks.push(match tls.version_min {
             TlsVersion::Tls12 => "tls 1.2+".to_string(),
@@ -152,13 +162,23 @@ fn listening(address: SocketAddr, listener: &ListenerConfig) -> String {
 }
 
 /// Like [`listening`], for all addresses of a listener in a configuration.
-pub(super) fn listens(listener: &ListenerConfig) -> String {
+pub(super) fn listens(listener: &ListenerConfig, gateway: &GatewayConfig) -> String {
     let all: Vec<_> = listener
         .bind
         .iter()
-        .map(|address| listening(*address, listener))
+        .map(|address| listening(*address, listener, gateway))
         .collect();
     all.join(", ")
+}
+
+/// Counts the routes, and the tunnels if there are any.
+pub(super) fn routes_and_tunnels(gateway: &GatewayConfig) -> String {
+    let tunnels = gateway.routes.iter().filter(|it| it.is_tunnel()).count();
+    let routes = count(gateway.routes.len() - tunnels, "route");
+    match tunnels {
+        0 => routes,
+        _ => format!("{routes}, {}", count(tunnels, "tunnel")),
+    }
 }
 
 #[cfg(test)]

@@ -196,6 +196,7 @@ struct ConfigSummary {
     services: usize,
     endpoints: usize,
     routes: usize,
+    routes_text: String,
     has_documents: bool,
     limits: Vec<(String, String)>,
     /// Each login provider with the base URLs of its pages.
@@ -211,10 +212,12 @@ impl ConfigSummary {
         let costs: Vec<_> = routes
             .filter_map(|route| route.reported_cost.as_deref())
             .collect();
-        let listeners = gateway
-            .listeners
-            .iter()
-            .map(|listener| (listener.name.to_string(), super::banner::listens(listener)));
+        let listeners = gateway.listeners.iter().map(|listener| {
+            (
+                listener.name.to_string(),
+                super::banner::listens(listener, gateway),
+            )
+        });
 
         Self {
             revision: gateway.revision.to_string(),
@@ -226,6 +229,7 @@ impl ConfigSummary {
                 .map(|service| service.endpoints.len())
                 .sum(),
             routes: gateway.routes.len(),
+            routes_text: super::banner::routes_and_tunnels(gateway),
             has_documents: gateway.config.source == ::config::ConfigOrigin::Cluster,
             limits: limits(gateway)
                 .map(|limit| {
@@ -267,7 +271,7 @@ impl ConfigSummary {
             count(self.services, "service"),
             count(self.endpoints, "endpoint")
         )?;
-        writeln!(out, "  {}", count(self.routes, "route"))?;
+        writeln!(out, "  {}", self.routes_text)?;
         named(&mut out, "limit", &self.limits)?;
 
         for (name, address) in &self.logins {

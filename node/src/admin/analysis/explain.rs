@@ -599,10 +599,14 @@ impl ExplainContext<'_> {
                 .take(OTHERS_MAX)
                 .collect(),
             panic: endpoints.balancer.shares().any_panicking(),
-            path: mask_parameters(
-                &service.path_below_base(&path),
-                &live.route.request.query_masked,
-            ),
+            path: if live.route.is_tunnel() {
+                "all bytes of the connection".into()
+            } else {
+                mask_parameters(
+                    &service.path_below_base(&path),
+                    &live.route.request.query_masked,
+                )
+            },
             method: (*method != parts.method).then(|| method.to_string()),
             queue: data_plane::request::features::queueing::of(live, &parts.headers)
                 .map(|enqueue| enqueue.queue.name.to_string()),

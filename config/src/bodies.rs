@@ -16,7 +16,9 @@ mod yaml;
 pub use formats::{FormatRules, Strictness};
 pub use openapi::*;
 pub use schema::{BodySchema, SchemaViolation};
-pub use template::{BodyFormat, BodyTemplate, JsonNumberText, TemplateFailure, TemplateRole};
+pub use template::{
+    BodyFormat, BodyTemplate, JsonNumberText, RenderedBody, TemplateFailure, TemplateRole,
+};
 pub use yaml::yaml_options;
 
 use fnv::FnvHasher;

@@ -38,6 +38,7 @@ mod limit;
 mod links;
 mod locks;
 mod login;
+mod lookup;
 mod loops;
 mod matcher;
 mod node;
@@ -151,6 +152,7 @@ pub(crate) fn build_gateway(
     let has_queues_in_redis = queue::use_redis(&known, redis.is_some(), is_cache_in_redis, r);
     let queues = queue::with_routes(&mut known, r);
     let processors = processor::with_routes(&mut known, r);
+    let lookups = lookup::with_routes(&mut known, r);
 
     // Kubernetes objects add routes later, and a route with errors is missing from `routes`.
     let are_all_routes_known = objects.is_none() && r.problems.errors() == 0;
@@ -217,6 +219,7 @@ pub(crate) fn build_gateway(
         apis,
         queues,
         processors,
+        lookups,
         bans,
         tokens,
         routes: Arc::new(routes),
@@ -283,6 +286,7 @@ fn join_definitions(
     let apis = parts.iter().flat_map(|part| &part.apis);
     let queues = parts.iter().flat_map(|part| &part.queues);
     let processors = parts.iter().flat_map(|part| &part.processors);
+    let lookups = parts.iter().flat_map(|part| &part.lookups);
 
     ConfigDefinitions {
         admin: None,
@@ -293,6 +297,7 @@ fn join_definitions(
         apis: Definitions::joined("api", "[api.NAME]", apis, r),
         queues: Definitions::joined("queue", "[queue.NAME]", queues, r),
         processors: Definitions::joined("processor", "[processor.NAME]", processors, r),
+        lookups: Definitions::joined("lookup", "[lookup.NAME]", lookups, r),
     }
 }
 
@@ -309,6 +314,7 @@ fn warn_of_ineffective_definitions(
     known.apis.report_unused(r);
     known.queues.report_unused(r);
     known.processors.report_unused(r);
+    known.lookups.report_unused(r);
 
     auth::check_plans(routes, known, r);
     oauth::warn_of_unknown_sources(known, r);

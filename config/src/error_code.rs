@@ -109,6 +109,10 @@ error_codes! {
         MissingTemplateValue = "E4008":
             "The route's `respond.template` uses a claim, header or parameter that is missing or \
              invalid. Add a fallback with `| default(…)`.",
+        UnusableRequestValue = "E4009":
+            "The route's `request.path` or one of its lookups needs a query parameter, header, \
+             cookie or part of the path that is missing, empty or sent more than once, or that is \
+             not a valid path segment, for example because it contains `/` or is `..`.",
         MissingCredentials = "E4010":
             "The route requires authentication, but the request has no credentials. The \
              `WWW-Authenticate` header shows which credentials are accepted and where to send \
@@ -335,6 +339,10 @@ error_codes! {
             "The route selects operations by claim, client or plan (`operations_by`), but the \
              caller's value is not listed in `operations`, and there is no `\"*\"` entry. Matching \
              is case-sensitive.",
+        RefusedByLookup = "E4305":
+            "The service of one of the route's lookups responded with a status that the lookup \
+             lists in `pass_statuses`, and the caller receives the same status. The `lookups` \
+             field of the access log names the lookup.",
         HeadTooLarge = "E4310":
             "The request has more headers than the listener's `bounds.head_count`, or its headers \
              are larger than `bounds.head_size`. The usual cause is cookies that keep growing.",
@@ -527,6 +535,11 @@ error_codes! {
              disk is failing. Accounts also cannot create keys once the cluster's storage for \
              clients and keys is half full; see the metric `shoal_records_fill_ratio`. If none of \
              these applies, too many account requests were waiting, and the caller should retry.",
+        LookupFailed = "E5316":
+            "One of the route's lookups failed: its service was unreachable, did not respond \
+             within `timeout`, responded with a status other than 2xx, or sent a body that is too \
+             large or is not valid JSON or XML. It also fails if it lacks a value of another \
+             lookup. The request was not forwarded. Run `shoal requests ID` to see the cause.",
     }
 }
 

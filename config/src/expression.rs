@@ -5,11 +5,13 @@
 //! fetches no others.
 
 mod compile;
+mod digests;
 mod evaluate;
 mod input;
 mod library;
 mod value_type;
 
+pub(crate) use digests::{HmacKey, KeyReference};
 pub use input::{Input, InputForm, InputRead, InputValue, RequestInputs};
 
 use crate::SourceLocation;
@@ -42,6 +44,9 @@ pub struct Expression {
     tree: IdedExpr,
     reads: Vec<InputRead>,
     patterns: Vec<Pattern>,
+    pub(crate) key_references: Vec<KeyReference>,
+    /// One key for each reference, which the reader of the configuration fills in.
+    pub(crate) keys: Vec<HmacKey>,
     pub place: SourceLocation,
 }
 
@@ -55,6 +60,24 @@ impl Expression {
     /// caller.
     pub fn reads_identity(&self) -> bool {
         self.reads.iter().any(|read| read.input.needs_identity())
+    }
+
+    /// Whether the expression has to wait for the route's lookups.
+    pub fn reads_lookups(&self) -> bool {
+        self.lookups().next().is_some()
+    }
+
+    /// Returns the names of the lookups that the expression reads.
+    pub fn lookups(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.reads.iter().filter_map(|read| match &read.input {
+            Input::Lookup(name) => Some(name),
+            _ => None,
+        })
+    }
+
+    /// Whether the result may be a signature, which must not be shown to operators.
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
     }
 
     /// Whether the CEL expression reads request values that are hidden from operators: token
@@ -163,7 +186,7 @@ impl Expression {
 /// Compares expressions without regard to their source location.
 impl PartialEq for Expression {
     fn eq(&self, other: &Self) -> bool {
-        (&self.text, self.is_masked) == (&other.text, other.is_masked)
+        (&self.text, self.is_masked, &self.keys) == (&other.text, other.is_masked, &other.keys)
     }
 }
 

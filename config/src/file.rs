@@ -28,6 +28,7 @@ pub(crate) mod key_vault;
 pub(crate) mod kubernetes;
 pub(crate) mod limit;
 pub(crate) mod listener;
+pub(crate) mod lookup;
 pub(crate) mod manual;
 pub(crate) mod mirror;
 mod node;
@@ -76,6 +77,7 @@ use key_vault::KeyVaultTable;
 use kubernetes::KubernetesTable;
 use limit::{LimitTable, RedisTable};
 use listener::ListenTable;
+use lookup::LookupTable;
 use node::DrillsTable;
 use processor::ProcessorTable;
 use queue::QueueTable;
@@ -122,6 +124,8 @@ section! {
         /// An external service, such as a web application firewall, that inspects the requests of
         /// routes with `process`.
         processor: SpannedMap<ProcessorTable> = {},
+        /// A request to a service whose response is read by the routes that name it in `lookup`.
+        lookup: SpannedMap<LookupTable> = {},
         /// An authentication provider. As soon as one is defined, every route requires
         /// authentication unless its `auth` says otherwise.
         auth: SpannedMap<ProviderTable> = {},

@@ -44,6 +44,7 @@ pub struct GatewayConfig {
     pub apis: Vec<Arc<ApiConfig>>,
     pub queues: Vec<QueueWithRoute>,
     pub processors: Vec<ProcessorWithRoute>,
+    pub lookups: Vec<crate::LookupWithRoute>,
     pub bans: Vec<Arc<BanRule>>,
     /// The settings for the tokens that this cluster issues.
     pub tokens: TokensConfig,

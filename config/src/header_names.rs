@@ -4,8 +4,8 @@
 //! Every header name in a file goes through [`HeaderNameLog::parse`]; a test checks that no other
 //! code in this crate parses one. A new configuration key therefore needs no registration: a header
 //! that it names is recorded for the enclosing table, and for each route that refers to that table.
-//! The request values that placeholders and expressions read, and all token claims that are read,
-//! are recorded in the same way.
+//! The request values that placeholders and expressions read, and all token claims and lookups that
+//! are read, are recorded in the same way.
 
 use crate::{
     SentValue, ValueTemplate, ValueTemplatePart,
@@ -23,6 +23,7 @@ struct NameLists {
     headers: Vec<HeaderName>,
     sent: Option<Arc<[SentValue]>>,
     claims: Box<[ClaimRead]>,
+    lookups: Box<[Arc<str>]>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -37,6 +38,7 @@ enum Named {
     Header(HeaderName),
     Sent(SentValue),
     Claim(ClaimRead),
+    Lookup(Arc<str>),
 }
 
 impl NamedHeaders {
@@ -48,6 +50,11 @@ impl NamedHeaders {
 
     pub(crate) fn claims(&self) -> &[ClaimRead] {
         self.0.as_ref().map_or(&[], |lists| &lists.claims)
+    }
+
+    /// Returns the names of the lookups whose results are read.
+    pub(crate) fn lookups(&self) -> &[Arc<str>] {
+        self.0.as_ref().map_or(&[], |lists| &lists.lookups)
     }
 
     /// Returns the distinct headers, cookies and query parameters that placeholders read, or `None`
@@ -107,15 +114,24 @@ impl HeaderNameLog {
         name
     }
 
-    /// Records the request values and claims that the placeholders of a template read.
+    /// Records the request values, claims and lookups that the placeholders of a template read.
     pub(crate) fn read_by(&mut self, template: &ValueTemplate) {
         for part in &template.0 {
-            match part {
-                ValueTemplatePart::Sent(sent) => self.read_of_request(sent),
-                ValueTemplatePart::Claim(name) => self.read_claim(ClaimRead::Named(name.clone())),
-                _ => {}
-            }
+            self.read_by_part(part);
         }
+    }
+
+    pub(crate) fn read_by_part(&mut self, part: &ValueTemplatePart) {
+        match part {
+            ValueTemplatePart::Sent(sent) => self.read_of_request(sent),
+            ValueTemplatePart::Claim(name) => self.read_claim(ClaimRead::Named(name.clone())),
+            ValueTemplatePart::Lookup(field) => self.read_lookup(&field.lookup),
+            _ => {}
+        }
+    }
+
+    pub(crate) fn read_lookup(&mut self, name: &Arc<str>) {
+        self.named.push(Named::Lookup(name.clone()));
     }
 
     pub(crate) fn read_claim(&mut self, claim: ClaimRead) {
@@ -145,6 +161,8 @@ impl HeaderNameLog {
         );
         self.named
             .extend(lists.claims.iter().cloned().map(Named::Claim));
+        self.named
+            .extend(lists.lookups.iter().cloned().map(Named::Lookup));
     }
 
     pub(crate) fn mark(&self) -> HeaderNameMark {
@@ -155,11 +173,13 @@ impl HeaderNameLog {
         let mut names = Vec::new();
         let mut sent = Vec::new();
         let mut claims = std::collections::BTreeSet::new();
+        let mut lookups = std::collections::BTreeSet::new();
         for named in &self.named[mark.0..] {
             match named {
                 Named::Header(name) => names.push(name.clone()),
                 Named::Sent(value) => sent.push(value.clone()),
                 Named::Claim(claim) => claims.extend([claim.clone()]),
+                Named::Lookup(name) => lookups.extend([name.clone()]),
             }
         }
 
@@ -170,12 +190,14 @@ impl HeaderNameLog {
         let sent = (!sent.is_empty()).then(|| sent.into());
 
         // Most tables name none.
-        let has_any = !names.is_empty() || sent.is_some() || !claims.is_empty();
+        let has_any =
+            !names.is_empty() || sent.is_some() || !claims.is_empty() || !lookups.is_empty();
         NamedHeaders(has_any.then(|| {
             Arc::new(NameLists {
                 headers: names,
                 sent,
                 claims: claims.into_iter().collect(),
+                lookups: lookups.into_iter().collect(),
             })
         }))
     }

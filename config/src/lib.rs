@@ -66,8 +66,8 @@ pub use assembly::{Assembler, Fallbacks, LoadResult, NewerProtection, load, load
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat,
     BodySchema, BodyTemplate, DocumentRules, FormatRules, JsonNumberText, MULTIPART_FORM,
-    ParameterPlace, ParameterStyle, SchemaViolation, Strictness, TemplateFailure, TemplateRole,
-    ValueShape, yaml_options,
+    ParameterPlace, ParameterStyle, RenderedBody, SchemaViolation, Strictness, TemplateFailure,
+    TemplateRole, ValueShape, yaml_options,
 };
 pub use check::{HOST_NAME_VARIABLE, NodeIdentity, OwnCluster, key_vault_access, node_identity};
 pub use descriptor_table::DescriptorTable;

@@ -6,9 +6,9 @@
 
 use crate::{
     AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth,
-    Expression, LimitMode, ListenerConfig, ListenerName, NetworkRules, ProcessorConfig,
-    ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues, Route, RouteAction,
-    RouteOperations, RouteRules,
+    Expression, LimitMode, ListenerConfig, ListenerName, LookupConfig, NetworkRules,
+    ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues, Route,
+    RouteAction, RouteOperations, RouteRules,
 };
 use std::{collections::HashSet, sync::Arc};
 
@@ -27,6 +27,7 @@ pub struct Protection<'r> {
     /// The definitions of the route's external processors. If they are not given, comparisons treat
     /// processors with the same name as equal.
     definitions: &'r [ProcessorWithRoute],
+    lookups: &'r [Arc<LookupConfig>],
     /// The listeners of the node, if they are given, and the names of those to which the route is
     /// limited.
     listeners: &'r [Arc<ListenerConfig>],
@@ -66,6 +67,8 @@ pub enum Guard {
     Deny,
     Conditions,
     Processors,
+    /// The lookups whose answers may refuse a request, by themselves or through a condition.
+    Lookups,
     /// The route refuses operations that it does not list, or has rules for some.
     Operations,
     /// The bounds of the keys that callers create for themselves.
@@ -139,6 +142,7 @@ impl Route {
                 processors,
                 object,
                 // These are read below.
+                lookups: _,
                 body_operations: _,
                 body_operation: _,
                 // These are among the route's destinations.
@@ -188,6 +192,7 @@ impl Route {
             of_defaults,
             processors,
             definitions: &[],
+            lookups: self.lookups(),
             listeners: &[],
             listens_on: &matcher.listeners,
             refuses_all,
@@ -242,6 +247,7 @@ impl<'r> Protection<'r> {
             conditions: &[],
             of_defaults: 0,
             processors: &[],
+            lookups: &[],
             definitions: &[],
             listeners: &[],
             listens_on: &[],
@@ -267,8 +273,8 @@ impl<'r> Protection<'r> {
     /// admits. A restriction that cannot be compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
         use Guard::{
-            Account, Allow, Claims, Conditions, Credentials, Deny, Operations, OwnPath, Processors,
-            Providers, Refusal, Revocations, Roles, Scopes,
+            Account, Allow, Claims, Conditions, Credentials, Deny, Lookups, Operations, OwnPath,
+            Processors, Providers, Refusal, Revocations, Roles, Scopes,
         };
 
         let all = [
@@ -282,6 +288,7 @@ impl<'r> Protection<'r> {
             Deny,
             Conditions,
             Processors,
+            Lookups,
             Operations,
             Account,
             Revocations,
@@ -389,6 +396,14 @@ impl<'r> Protection<'r> {
                 .conditions
                 .iter()
                 .all(|condition| self.conditions.contains(condition)),
+            Guard::Lookups => {
+                let are_read = other.conditions.iter().any(|it| it.reads_lookups());
+                let mut deciding = other
+                    .lookups
+                    .iter()
+                    .filter(|it| are_read || it.may_refuse());
+                deciding.all(|wanted| self.lookups.iter().any(|own| own.decides_like(wanted)))
+            }
             Guard::Processors => other.processors.iter().all(|name| {
                 match (self.processor(name), other.processor(name)) {
                     (_, Some(wanted)) if wanted.is_shadow() => true,
@@ -553,6 +568,7 @@ impl Guard {
             Self::Deny => "deny",
             Self::Conditions => "require",
             Self::Processors => "process",
+            Self::Lookups => "lookup",
             Self::Operations => "operations",
             Self::Account => "account",
             Self::OwnPath => "request.path",

@@ -28,11 +28,12 @@ pub(crate) const NODE_SECTIONS: [&str; 11] = [
 const MAIN_SECTIONS: [&str; 5] = ["defaults", "auth", "ban", "tokens", "redis"];
 /// The cluster-wide sections that any configuration document may have, and not only the one named
 /// `main`.
-const DOCUMENT_SECTIONS: [&str; 7] = [
+const DOCUMENT_SECTIONS: [&str; 8] = [
     "service",
     "api",
     "queue",
     "processor",
+    "lookup",
     "route",
     "tunnel",
     "limit",

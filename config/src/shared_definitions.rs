@@ -2,7 +2,7 @@
 //! can be checked against them later.
 
 use crate::{
-    AuthProvider, Limit, NamedHeaders, ProcessorConfig,
+    AuthProvider, Limit, LookupConfig, NamedHeaders, ProcessorConfig,
     file::defaults::DefaultsTable,
     source_text::{SourceTexts, Span, Spanned},
 };
@@ -33,6 +33,12 @@ impl<T> Clone for Definition<T> {
 /// later.
 pub(crate) struct ProcessorDefinition {
     pub(crate) config: Arc<ProcessorConfig>,
+    pub(crate) service: Spanned<Arc<str>>,
+}
+
+/// The checked definition of a lookup, with the name of its service, which is resolved later.
+pub(crate) struct LookupDefinition {
+    pub(crate) config: Arc<LookupConfig>,
     pub(crate) service: Spanned<Arc<str>>,
 }
 

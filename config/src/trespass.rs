@@ -324,10 +324,16 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
         .filter(|it| it.place.document() != Some(MAIN_DOCUMENT));
     let processors =
         processors.map(|processor| (("processor", &*processor.name), &processor.place));
+    let lookups = gateway
+        .lookups
+        .iter()
+        .map(|it| (("lookup", &*it.config.name), &it.config.place))
+        .filter(|(_, place)| place.document() != Some(MAIN_DOCUMENT));
     let foreign: HashMap<_, _> = services
         .chain(limits)
         .chain(queues)
         .chain(processors)
+        .chain(lookups)
         .filter(|(_, place)| !is_own(place))
         .collect();
 
@@ -384,6 +390,13 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
         });
     }
 
+    let lookups = gateway.lookups.iter().map(|it| &it.config);
+    for lookup in lookups.filter(|it| is_own(&it.place)) {
+        add(("service", lookup.service.as_str()), &|| {
+            format!("lookup `{}`", lookup.name)
+        });
+    }
+
     parts
 }
 
@@ -394,7 +407,8 @@ fn parts_of(route: &Arc<Route>) -> impl Iterator<Item = (&'static str, &str)> {
         .map(|enqueue| ("queue", &*enqueue.queue.name));
 
     let processors = route.processors().iter().map(|name| ("processor", &**name));
-    queue.into_iter().chain(processors).chain(
+    let lookups = route.lookups().iter().map(|it| ("lookup", &*it.name));
+    queue.into_iter().chain(processors).chain(lookups).chain(
         route
             .limits
             .iter()

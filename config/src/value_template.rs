@@ -1,7 +1,7 @@
 //! Values for headers and query parameters that a route sets. They are fixed or contain
 //! placeholders.
 
-use crate::{CertificateField, Expression, RequestVariable, SentValue};
+use crate::{CertificateField, Expression, LookupField, RequestVariable, SentValue};
 use http::HeaderValue;
 use std::{fmt, sync::Arc};
 
@@ -33,18 +33,21 @@ pub enum ValueTemplatePart {
     /// A field of the client certificate that an authentication provider has accepted.
     Certificate(CertificateField),
     Sent(SentValue),
+    /// A value in the JSON of a lookup, written `{lookup.NAME.FIELD}`.
+    Lookup(LookupField),
     /// The result of a CEL expression. It is always the only part of its template.
     Computed(Arc<Expression>),
 }
 
 impl ValueTemplate {
     /// The placeholders that have a prefix, such as `header.NAME`, as error messages list them.
-    pub(crate) const PREFIXED_NAMES: [&str; 6] = [
+    pub(crate) const PREFIXED_NAMES: [&str; 7] = [
         "header.NAME",
         "cookie.NAME",
         "query.NAME",
         "claim.NAME",
         "client.ATTRIBUTE",
+        "lookup.NAME.FIELD",
         "cert.subject|issuer|cn|dns|uri|email|serial|fingerprint|der",
     ];
 }
@@ -64,12 +67,18 @@ impl ValueTemplatePart {
         )
     }
 
+    /// Whether `request.path` may have this value as a segment.
+    pub(crate) fn may_be_in_path(&self) -> bool {
+        self.is_of_identity() || matches!(self, Self::Lookup(_) | Self::Sent(SentValue::Query(_)))
+    }
+
     /// Whether this part of a template reveals something about the caller.
     pub fn is_personal(&self) -> bool {
         match self {
             Self::Claim(_)
             | Self::Attribute(_)
             | Self::Certificate(_)
+            | Self::Lookup(_)
             | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_)) => true,
             Self::Variable(variable) => {
                 self.is_of_identity()
@@ -108,6 +117,7 @@ impl fmt::Display for ValueTemplatePart {
             Self::Sent(SentValue::Header(name)) => write!(f, "{{header.{name}}}"),
             Self::Sent(SentValue::Cookie(name)) => write!(f, "{{cookie.{name}}}"),
             Self::Sent(SentValue::Query(name)) => write!(f, "{{query.{name}}}"),
+            Self::Lookup(field) => write!(f, "{{{field}}}"),
             Self::Computed(expression) => write!(f, "{{ expr = {expression} }}"),
         }
     }

@@ -8,7 +8,7 @@ pub use escape::JsonNumberText;
 
 use super::hash;
 use crate::{PathPattern, percent, problem::FileMistake};
-use http::HeaderValue;
+use http::{HeaderValue, StatusCode};
 use minijinja::{
     AutoEscape, Environment, ErrorKind, State, UndefinedBehavior, Value, filters, value::Kwargs,
 };
@@ -17,6 +17,9 @@ use serde_json::json;
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 const NAME: &str = "body";
+
+/// The variable by which a template sets the status of its response.
+const STATUS: &str = "response_status";
 
 /// How deep macros may call each other.
 const RECURSION_MAX: usize = 100;
@@ -46,7 +49,16 @@ pub struct BodyTemplate {
     pub format: BodyFormat,
     source: Arc<str>,
     variables: BTreeSet<String>,
+    /// The lookups that the template names, as in `lookup.account`.
+    pub(crate) lookups: BTreeSet<Arc<str>>,
+    sets_status: bool,
     environment: Environment<'static>,
+}
+
+pub struct RenderedBody {
+    pub text: String,
+    /// The status that the template has set for its response.
+    pub status: Option<StatusCode>,
 }
 
 /// Why a template could not render a body. No variant contains a value from the body.
@@ -124,7 +136,15 @@ impl BodyTemplate {
             .map(|name| name.split('.').next().unwrap_or(name).to_string())
             .collect();
 
+        let lookups = names
+            .iter()
+            .filter_map(|name| name.strip_prefix("lookup.")?.split('.').next())
+            .map(Arc::from)
+            .collect();
+
         Ok(Self {
+            lookups,
+            sets_status: role != TemplateRole::Request && source.contains(STATUS),
             file,
             content_type,
             format,
@@ -139,22 +159,38 @@ impl BodyTemplate {
         self.variables.iter().map(|name| &**name)
     }
 
+    pub fn reads_lookups(&self) -> bool {
+        self.variables.contains("lookup")
+    }
+
     /// Returns the variables that the template reads and that describe the caller.
     pub fn personal_variables(&self) -> impl Iterator<Item = &str> {
-        self.variables()
-            .filter(|name| matches!(*name, "claim" | "key" | "plan") || name.starts_with("client"))
+        self.variables().filter(|name| {
+            matches!(*name, "claim" | "key" | "plan" | "lookup") || name.starts_with("client")
+        })
     }
 
     /// Renders the body, with at most `fuel` units of work. One unit is a step of the template, or
     /// 64 bytes of output.
-    pub fn render(&self, variables: Value, fuel: u64) -> Result<String, TemplateFailure> {
+    pub fn render(&self, variables: Value, fuel: u64) -> Result<RenderedBody, TemplateFailure> {
         let mut environment = self.environment.clone();
         environment.set_fuel(Some(fuel));
-        let marked = environment
-            .get_template(NAME)
-            .and_then(|template| template.render(variables))
-            .map_err(|error| self.failure(&error))?;
-        escape::resolve(&marked, self.format)
+        let template = environment.get_template(NAME).expect("it was added");
+
+        let rendered = if self.sets_status {
+            template.render_captured(variables).map(|captured| {
+                let status = captured.state().lookup(STATUS);
+                (captured.into_output(), status)
+            })
+        } else {
+            template.render(variables).map(|marked| (marked, None))
+        };
+        let (marked, status) = rendered.map_err(|error| self.failure(&error))?;
+
+        Ok(RenderedBody {
+            text: escape::resolve(&marked, self.format)?,
+            status: status.as_ref().map(status_with_body).transpose()?,
+        })
     }
 
     fn failure(&self, error: &minijinja::Error) -> TemplateFailure {
@@ -178,6 +214,15 @@ impl BodyTemplate {
             place: format!("{}:{}", self.file, error.line().unwrap_or(1)),
         }
     }
+}
+
+/// Reads the status that a template has set. It has to be one whose response has a whole body.
+fn status_with_body(value: &Value) -> Result<StatusCode, TemplateFailure> {
+    value
+        .as_i64()
+        .filter(|code| matches!(code, 200..=203 | 400..=599))
+        .and_then(|code| StatusCode::from_u16(code as u16).ok())
+        .ok_or(TemplateFailure::Malformed)
 }
 
 fn environment(format: BodyFormat) -> Environment<'static> {

@@ -1,12 +1,12 @@
-//! Checks `json` and `body` of a request or a response.
+//! Checks `xml`, `json` and `body` of a request or a response.
 
 use super::{header_edits::value_template, span_of, values_of};
 use crate::{
     BodyFormat, BodyStep, BodyTemplate, JsonEdits, JsonPath, JsonSetValue, JsonStep, PathPattern,
-    Route, RouteAction, Secret, TemplateRole,
+    Route, RouteAction, Secret, TemplateRole, XmlConversion, XmlList,
     file::{
         ConfigReader, RouteTable,
-        bodies::{JsonTable, TemplateFile, TemplateTable, WrittenJson},
+        bodies::{JsonTable, TemplateFile, TemplateTable, WrittenJson, XmlTable},
         unfilled::SentText,
     },
     header_names::ClaimRead,
@@ -18,9 +18,10 @@ use http::HeaderValue;
 use serde_json::json;
 use std::sync::Arc;
 
-/// Returns the steps that change the body of a request or of a response, in their order: JSON
-/// edits, then a template.
+/// Returns the steps that change the body of a request or of a response, in their order: the
+/// conversion of XML, JSON edits, and a template.
 pub(super) fn steps(
+    xml: &Option<Spanned<Box<XmlTable>>>,
     json: &Option<Spanned<Box<JsonTable>>>,
     body: &Option<Spanned<Box<TemplateTable>>>,
     is_for_response: bool,
@@ -28,6 +29,9 @@ pub(super) fn steps(
     r: &mut ConfigReader<'_>,
 ) -> Vec<BodyStep> {
     let mut steps = Vec::new();
+    if let Some(table) = xml {
+        steps.push(BodyStep::Xml(Arc::new(xml_conversion(table, r))));
+    }
     if let Some(table) = json
         && let Some(edits) = edits(table, path, r)
     {
@@ -42,6 +46,37 @@ pub(super) fn steps(
     // Every route keeps its steps, so spare capacity would add up.
     steps.shrink_to_fit();
     steps
+}
+
+pub(super) fn xml_conversion(table: &XmlTable, r: &mut ConfigReader<'_>) -> XmlConversion {
+    let mut lists = Vec::new();
+    for written in &table.lists.0 {
+        let (parent, item) = match written.split_once('.') {
+            Some((parent, item)) => (Some(parent), item),
+            None => (None, &*written.value),
+        };
+
+        let is_local_name = |name: &str| {
+            !name.is_empty()
+                && name
+                    .chars()
+                    .all(|c| c.is_alphanumeric() || "_-".contains(c))
+        };
+        if !is_local_name(item) || !parent.is_none_or(is_local_name) {
+            let message = format!("invalid element name `{}`", written.value);
+            r.problems.error(codes::BAD_TEXT, written.at, message).help(
+                "use a name without its namespace prefix, for example \"Order\" or \
+                 \"Orders.Order\"",
+            );
+        }
+
+        lists.push(XmlList {
+            parent: parent.map(Arc::from),
+            item: item.into(),
+        });
+    }
+
+    XmlConversion { lists }
 }
 
 /// Checks a `json` table and returns its edits of the body; `None` if it changes nothing.
@@ -308,6 +343,9 @@ fn compile(
     if template.variables().any(|name| name == "claim") {
         r.header_names.read_claim(ClaimRead::All);
     }
+    for name in &template.lookups {
+        r.header_names.read_lookup(name);
+    }
 
     warn_of_single_braces(file, path, r);
     Some(template)
@@ -347,6 +385,8 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
     }
 
     let body_settings = [
+        span_of(&table.request.xml),
+        span_of(&table.response.xml),
         span_of(&table.request.json),
         span_of(&table.response.json),
         span_of(&table.request.body),
@@ -383,6 +423,7 @@ pub(super) fn check_order(steps: &[BodyStep], at: Span, r: &mut ConfigReader<'_>
 fn second_cannot_read_first(pair: &[BodyStep]) -> bool {
     match pair {
         [BodyStep::Template(first), BodyStep::Json(_)] => first.format != BodyFormat::Json,
+        [BodyStep::Template(first), BodyStep::Xml(_)] => first.format == BodyFormat::Form,
         [BodyStep::Template(first), BodyStep::Template(_)] => first.format == BodyFormat::Xml,
         _ => false,
     }

@@ -1,10 +1,14 @@
-//! Checks `[cache]`, and `cache` and `purge` of a route.
+//! Checks `[cache]`, `cache` and `purge` of a route, and `cache` of a lookup.
 
 use super::{header_edits::value_template, header_name, span_of};
 use crate::{
     AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern,
     RegionTier, RequestRewrite, ValueTemplate, ValueTemplatePart,
-    file::{ConfigReader, RouteTable, cache::NodeCacheTable, expression::OrExpression},
+    file::{
+        ConfigReader, RouteTable,
+        cache::{CacheChoice, NodeCacheTable, RouteCacheTable},
+        expression::OrExpression,
+    },
     problem::codes,
     source_text::{Span, Spanned},
 };
@@ -106,13 +110,6 @@ pub(super) fn policy(
     }
     warn_of_no_store(route, r);
 
-    let ttl_by_status = table
-        .ttl_by_status
-        .0
-        .iter()
-        .filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0)))
-        .collect();
-
     let vary = table
         .vary
         .0
@@ -120,15 +117,51 @@ pub(super) fn policy(
         .filter_map(|name| varied_header(name, providers, r))
         .collect();
 
-    Some(Arc::new(CachePolicy {
+    Some(policy_of(table, per, vary, &matched.path, r))
+}
+
+/// Checks `cache` of a lookup. All that a lookup sends is in the key, so no setting is needed to
+/// keep callers apart.
+pub(super) fn lookup_policy(
+    written: &CacheChoice,
+    path: &PathPattern,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<CachePolicy>> {
+    let table = written.0.as_ref()?;
+    if let Some(at) = span_of(&table.per).or(table.vary.0.first().map(|name| name.at)) {
+        let message = "the cache of a lookup has no `per` or `vary`: callers share a response if \
+                       the lookup sends the same request for them";
+        r.problems
+            .error(codes::CONTRADICTION, at, message)
+            .help("remove this key");
+    }
+
+    Some(policy_of(table, CacheSharing::All, Vec::new(), path, r))
+}
+
+fn policy_of(
+    table: &RouteCacheTable,
+    per: CacheSharing,
+    vary: Vec<HeaderName>,
+    path: &PathPattern,
+    r: &mut ConfigReader<'_>,
+) -> Arc<CachePolicy> {
+    let ttl_by_status = table
+        .ttl_by_status
+        .0
+        .iter()
+        .filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0)))
+        .collect();
+
+    Arc::new(CachePolicy {
         ttl: table.ttl.map(|ttl| ttl.value),
         ttl_by_status,
         per,
         vary,
-        tags: tags(&table.tags.0, Some(&matched.path), r),
+        tags: tags(&table.tags.0, Some(path), r),
         stale_while_revalidate: table.stale_while_revalidate.0,
         stale_if_error: table.stale_if_error.0,
-    }))
+    })
 }
 
 /// Returns a message and a hint if `cache` has no effect on this route.

@@ -8,7 +8,7 @@ use crate::{
     names::is_valid_name,
     problem::codes,
     routing_table::SegmentHashBuilder,
-    shared_definitions::{Definition, ProcessorDefinition},
+    shared_definitions::{Definition, LookupDefinition, ProcessorDefinition},
     source_text::{Span, Spanned},
 };
 use std::{
@@ -25,6 +25,7 @@ pub(super) struct ConfigDefinitions {
     pub(super) apis: Definitions<ApiDefinition>,
     pub(super) queues: Definitions<QueueDefinition>,
     pub(super) processors: Definitions<ProcessorDefinition>,
+    pub(super) lookups: Definitions<LookupDefinition>,
     /// The address of the admin API.
     pub(super) admin: Option<std::net::SocketAddr>,
 }

@@ -117,7 +117,9 @@ fn edit_value(
     let written = match &value.value {
         OrExpression::Written(written) => written,
         OrExpression::Computed(expression) => {
-            let sensitive = is_credential || r.texts.is_external(expression.at);
+            let sensitive = is_credential
+                || r.texts.is_external(expression.at)
+                || expression.expression.has_keys();
             let template = computed_value(expression, path, r);
             return Some(HeaderEditValue::Template {
                 template,

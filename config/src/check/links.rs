@@ -90,7 +90,7 @@ impl Part {
         services.chain(limits)
     }
 
-    /// Returns the names of the services that queues and processors call.
+    /// Returns the names of the services that queues, processors and lookups call.
     fn services_of_definitions(&self) -> impl Iterator<Item = &Arc<str>> {
         let of_queues = self
             .queues
@@ -100,7 +100,11 @@ impl Part {
             .processors
             .iter()
             .filter_map(|processor| Some(&processor.value.as_ref()?.service.value));
-        of_queues.chain(of_processors)
+        let of_lookups = self
+            .lookups
+            .iter()
+            .filter_map(|lookup| Some(&lookup.value.as_ref()?.service.value));
+        of_queues.chain(of_processors).chain(of_lookups)
     }
 
     /// Whether a definition can affect documents that do not name it.
@@ -119,6 +123,7 @@ impl Part {
             || !self.apis.is_empty()
             || !self.queues.is_empty()
             || !self.processors.is_empty()
+            || !self.lookups.is_empty()
             || !self.bans.is_empty()
     }
 }

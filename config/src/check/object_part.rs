@@ -339,6 +339,7 @@ fn visible_definitions(
         ),
         apis: Definitions::joined("api", "[api.NAME]", [].iter(), r),
         queues: Definitions::joined("queue", "[queue.NAME]", [].iter(), r),
+        lookups: Definitions::joined("lookup", "[lookup.NAME]", [].iter(), r),
         processors: Definitions::joined(
             "processor",
             "[processor.NAME]",

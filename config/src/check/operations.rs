@@ -552,7 +552,7 @@ impl Reach {
                     break;
                 }
                 // `segments` reads a segment with a brace as a parameter, which can be anything.
-                PathTemplatePart::Capture(_) | PathTemplatePart::Identity(_) => text.push('{'),
+                PathTemplatePart::Capture(_) | PathTemplatePart::Value(_) => text.push('{'),
             }
         }
 

@@ -4,7 +4,7 @@
 use super::{
     Definitions, NamedTables,
     api::{self, ApiDefinition},
-    ban, limit, processor, provider,
+    ban, limit, lookup, processor, provider,
     queue::{self, QueueDefinition},
     route_ids::WantedId,
     route_reuse::{BuiltRoutes, DefaultsIdentity},
@@ -20,6 +20,7 @@ use crate::{
         ban::BanTable,
         defaults::DefaultsTable,
         limit::{LimitTable, RedisTable},
+        lookup::LookupTable,
         processor::ProcessorTable,
         queue::QueueTable,
         tokens::TokensTable,
@@ -27,7 +28,7 @@ use crate::{
     loader::FileLoader,
     recording_source::ExternalInputs,
     sections::FileRole,
-    shared_definitions::{Definition, ProcessorDefinition},
+    shared_definitions::{Definition, LookupDefinition, ProcessorDefinition},
     source_text::{Span, Spanned},
 };
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(crate) struct Part {
     pub(super) apis: Vec<Definition<ApiDefinition>>,
     pub(super) queues: Vec<Definition<QueueDefinition>>,
     pub(super) processors: Vec<Definition<ProcessorDefinition>>,
+    pub(super) lookups: Vec<Definition<LookupDefinition>>,
     pub(super) bans: Vec<Definition<crate::BanRule>>,
     pub(super) defaults: Vec<Spanned<DefaultsTable>>,
     pub(super) tokens: Vec<Spanned<TokensTable>>,
@@ -98,6 +100,7 @@ impl Part {
             r,
             processor::processor,
         );
+        let lookups = Definitions::new("lookup", "[lookup.NAME]", tables.lookup, r, lookup::lookup);
         let bans = Definitions::new("ban", "[ban.NAME]", tables.ban, r, ban::rule);
 
         Self {
@@ -107,6 +110,7 @@ impl Part {
             apis: apis.all,
             queues: queues.all,
             processors: processors.all,
+            lookups: lookups.all,
             bans: bans.all,
             defaults: tables.defaults,
             tokens: tables.tokens,
@@ -152,9 +156,10 @@ impl Part {
         share(&mut self.providers, &other.providers);
     }
 
-    /// Drops the services, APIs, queues and processors of a document that cannot be served, so that
-    /// the node prepares none of them. Its limits stay, so that they keep their counts. Its auth
-    /// providers stay, because they name the credentials that have to be removed from requests.
+    /// Drops the services, APIs, queues, processors and lookups of a document that cannot be
+    /// served, so that the node prepares none of them. Its limits stay, so that they keep their
+    /// counts. Its auth providers stay, because they name the credentials that have to be removed
+    /// from requests.
     pub(crate) fn close(&mut self) {
         for service in &mut self.services {
             service.value = None;
@@ -170,6 +175,10 @@ impl Part {
 
         for processor in &mut self.processors {
             processor.value = None;
+        }
+
+        for lookup in &mut self.lookups {
+            lookup.value = None;
         }
     }
 
@@ -211,6 +220,7 @@ pub(crate) struct SharedTables {
     api: NamedTables<ApiTable>,
     queue: NamedTables<QueueTable>,
     processor: NamedTables<ProcessorTable>,
+    lookup: NamedTables<LookupTable>,
     ban: NamedTables<BanTable>,
     route: Vec<Spanned<RouteTable>>,
     defaults: Vec<Spanned<DefaultsTable>>,
@@ -246,6 +256,7 @@ impl SharedTables {
         self.api.append(&mut root.api.value.0);
         self.queue.append(&mut root.queue.value.0);
         self.processor.append(&mut root.processor.value.0);
+        self.lookup.append(&mut root.lookup.value.0);
         self.ban.append(&mut root.ban.value.0);
 
         // The swap avoids a copy: ten thousand tables take tens of megabytes, and most of them are

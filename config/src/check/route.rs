@@ -4,7 +4,7 @@ mod action;
 mod answers;
 pub(super) mod cost;
 pub(super) mod fallbacks;
-mod identity;
+pub(super) mod identity;
 mod matches;
 mod mirrors;
 pub(super) mod passed_secrets;
@@ -14,7 +14,7 @@ mod settings;
 mod unset;
 
 pub(super) use answers::unrouted_answers;
-pub(super) use rewrites::{request, response};
+pub(super) use rewrites::{request, response, set_parameters};
 pub(super) use service_terms::Overrides;
 
 use self::settings::RouteSettings;
@@ -23,7 +23,7 @@ use super::{
     api::{self, ApiDefinition},
     bodies,
     closed::{self, RouteRemains},
-    locks,
+    locks, lookup,
     matcher::matcher,
     oauth, operations,
     overlap::RouteDraft,
@@ -163,6 +163,7 @@ fn route_as_written(
         }
 
         bodies::check_without_service(route, table, r);
+        lookup::check_route(route, table, span_of_match(table), r);
         locks::check_protection(route, table, defaults, r);
         tunnel::check(route, table, known, r);
     }
@@ -261,6 +262,7 @@ fn check_with_inner_routes(
     let at = span_of_match(table);
 
     fallbacks::check(route, at, r);
+    identity::check_query_in_path(route, at, r);
     if are_providers_known(table, known) {
         identity::check_paths_and_providers(route, at, r);
     }

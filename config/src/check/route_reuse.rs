@@ -13,7 +13,7 @@ use crate::{
     file::ConfigReader,
     findings::Findings,
     recording_source::ExternalInputs,
-    shared_definitions::{Definition, ProcessorDefinition},
+    shared_definitions::{Definition, LookupDefinition, ProcessorDefinition},
 };
 use std::sync::Arc;
 
@@ -37,6 +37,7 @@ pub(super) struct RouteInputs {
     apis: Uses<ApiDefinition>,
     queues: Uses<QueueDefinition>,
     processors: Uses<ProcessorDefinition>,
+    lookups: Uses<LookupDefinition>,
     /// Whether a limit named `none` exists. If so, `limit = "none"` refers to that limit.
     has_limit_none: bool,
 }
@@ -72,6 +73,7 @@ impl RouteInputs {
             apis: known.apis.take_uses(),
             queues: known.queues.take_uses(),
             processors: known.processors.take_uses(),
+            lookups: known.lookups.take_uses(),
             has_limit_none: known.limits.contains(limit::NONE),
         }
     }
@@ -103,6 +105,7 @@ impl BuiltRoutes {
             apis,
             queues,
             processors,
+            lookups,
             has_limit_none: _,
         } = &self.inputs;
 
@@ -115,6 +118,7 @@ impl BuiltRoutes {
             && are_valid(apis)
             && are_valid(queues)
             && are_valid(processors)
+            && are_valid(lookups)
     }
 
     /// Whether these cached routes can be reused in a new configuration: building them again would
@@ -133,6 +137,7 @@ impl BuiltRoutes {
             apis,
             queues,
             processors,
+            lookups,
             has_limit_none,
         } = &self.inputs;
 
@@ -164,6 +169,7 @@ impl BuiltRoutes {
             && has_same_apis
             && are_same(queues, &known.queues)
             && are_alike(processors, &known.processors, is_same_processor)
+            && are_same(lookups, &known.lookups)
     }
 
     /// Returns these cached routes for reuse in a compatible configuration, pointing at its
@@ -181,6 +187,7 @@ impl BuiltRoutes {
             apis,
             queues,
             processors,
+            lookups,
             ..
         } = &mut self.inputs;
 
@@ -201,6 +208,7 @@ impl BuiltRoutes {
         known.apis.use_again(apis);
         known.queues.use_again(queues);
         known.processors.use_again(processors);
+        known.lookups.use_again(lookups);
         self.inputs.defaults = defaults.clone();
         self.findings.add_to(r);
 

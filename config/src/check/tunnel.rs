@@ -213,8 +213,9 @@ fn reads_request(condition: &Expression) -> bool {
 
     condition.reads().iter().any(|read| match read.input {
         Input::Method | Input::Capture(_) | Input::Claim(_) | Input::Sent(_) => true,
+        Input::Version | Input::Lookup(_) => true,
         Input::Variable(variable) => matches!(variable, Path | RequestUri | Scheme),
-        Input::Plan | Input::Scopes | Input::Roles => false,
+        Input::Plan | Input::Scopes | Input::Roles | Input::Now => false,
         Input::Attribute(_) | Input::Certificate(_) => false,
     })
 }

@@ -90,6 +90,12 @@ fn policy_tests(route: &Route) -> Vec<String> {
         tests.push(format!("{name}={template}"));
     }
 
+    for value in route.request.values_in_path() {
+        if let crate::ValueTemplatePart::Sent(_) = value {
+            tests.push(format!("{value} {:?}", route.request.path));
+        }
+    }
+
     // So are the values of the caller's identity that choose the operation or the upstream path.
     let body_operation = route.body_operation().map(|operation| &operation.name);
     for value in route.choosing_values() {

@@ -6,6 +6,7 @@
 
 use super::{
     DEPTH_MAX, Expression, Input, InputForm, InputRead, LENGTH_MAX, Wanted,
+    digests::{self, Encoding, KeyReference},
     input::{GROUPS, PLAIN},
     library::{self, LIBRARY, Pattern, ROOT},
     value_type::{self, ValueType},
@@ -42,6 +43,10 @@ const COMMON_FUNCTIONS: [&str; 20] = [
     "containsIP", "has",
 ];
 
+/// The functions that say where the key of an HMAC is.
+const KEY_SOURCES: [&str; 3] = ["env", "file", "key_vault"];
+const KEY_HELP: &str = "use hmac.sha256(env('NAME'), text) or hmac.sha256(file('/path'), text)";
+
 type Checked = Result<ValueType, PatternError>;
 
 impl Expression {
@@ -74,6 +79,7 @@ impl Expression {
             source,
             reads: Vec::new(),
             patterns: Vec::new(),
+            keys: Vec::new(),
             locals: Vec::new(),
             depth: 0,
         };
@@ -116,6 +122,8 @@ impl Expression {
             tree,
             reads: compiler.reads,
             patterns: compiler.patterns,
+            key_references: compiler.keys,
+            keys: Vec::new(),
             place,
         })
     }
@@ -174,6 +182,7 @@ struct Compiler<'t> {
     source: SourceInfo,
     reads: Vec<InputRead>,
     patterns: Vec<Pattern>,
+    keys: Vec<KeyReference>,
     /// The variables of the loops around the current node, the innermost last.
     locals: Vec<(String, ValueType)>,
     depth: u16,
@@ -338,7 +347,8 @@ impl Compiler<'_> {
 
     fn read(&mut self, node: &mut IdedExpr, input: Input, form: InputForm, at: u64) -> ValueType {
         let found = match input {
-            Input::Claim(_) => ValueType::Any,
+            Input::Claim(_) | Input::Lookup(_) => ValueType::Any,
+            Input::Now => ValueType::named("int"),
             Input::Scopes | Input::Roles => ValueType::List(Box::new(ValueType::named("string"))),
             _ => ValueType::named("string"),
         };
@@ -452,10 +462,17 @@ impl Compiler<'_> {
             self.check_fixed_arguments(call, id)?;
         }
 
-        let all = call.target.as_deref_mut().into_iter().chain(&mut call.args);
-        let args = all
-            .map(|arg| self.check(arg))
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut args = Vec::new();
+        let mut unchecked = call.target.as_deref_mut().into_iter().chain(&mut call.args);
+        if digests::KEYED.contains(&&*name)
+            && let Some(key) = unchecked.next()
+        {
+            args.push(self.check_key(key)?);
+        }
+        for arg in unchecked {
+            args.push(self.check(arg)?);
+        }
+
         if !is_member && name.starts_with(['_', '!', '-', '@']) {
             return value_type::of_operator(&name, &args)
                 .map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
@@ -474,11 +491,20 @@ impl Compiler<'_> {
                 "concatenate strings with + instead",
             ),
             Ok(found) => {
-                if MULTIPLYING.contains(&&*name) || ["split", "strings.quote"].contains(&&*name) {
+                if MULTIPLYING.contains(&&*name)
+                    || digests::GROWING.contains(&&*name)
+                    || ["split", "strings.quote"].contains(&&*name)
+                {
                     count_size(node);
                 }
                 Ok(found)
             }
+            Err(_) if KEY_SOURCES.contains(&&*name) => self.error(
+                codes::EXPRESSION_NAME,
+                id,
+                format!("`{name}` can only name the key of `hmac.sha256` or `hmac.verify`"),
+                KEY_HELP,
+            ),
             Err(forms) if forms.is_empty() => {
                 let near = closest_match(&name, COMMON_FUNCTIONS)
                     .map(|near| format!("; did you mean `{near}`?"))
@@ -504,6 +530,39 @@ impl Compiler<'_> {
                 )
             }
         }
+    }
+
+    /// Replaces the first argument of a function of `hmac` by the identifier of its key.
+    fn check_key(&mut self, node: &mut IdedExpr) -> Checked {
+        let mut written = &*node;
+        let mut encoding = None;
+        if let Expr::Call(call) = &node.expr
+            && let ("decode", Some(target), [inner]) =
+                (&*call.func_name, &call.target, &call.args[..])
+            && let Expr::Ident(namespace) = &target.expr
+            && let Some(named) = Encoding::of_namespace(namespace)
+        {
+            (written, encoding) = (inner, Some(named));
+        }
+
+        if let Expr::Call(call) = &written.expr
+            && let (None, [name]) = (&call.target, &call.args[..])
+            && KEY_SOURCES.contains(&&*call.func_name)
+            && let Some(text) = literal_text(name)
+        {
+            self.keys.push(KeyReference {
+                source: call.func_name.clone(),
+                name: text.into(),
+                encoding,
+                range: self.range(name.id),
+            });
+            node.expr = Expr::Ident(format!("{}{}", library::KEY, self.keys.len() - 1));
+            return Ok(ValueType::Any);
+        }
+
+        let message = "the key of an HMAC is a secret and must not be stored inline in the \
+                       configuration";
+        self.error(codes::SECRET_IN_FILE, node.id, message.into(), KEY_HELP)
     }
 
     fn wrong_operands(&self, name: &str, args: &[ValueType], id: u64) -> Checked {

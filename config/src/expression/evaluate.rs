@@ -91,6 +91,10 @@ impl VariableResolver for Names<'_> {
         if name == library::WORK {
             return Some(CowVal::Borrowed(&self.work));
         }
+        if let Some(number) = name.strip_prefix(library::KEY) {
+            let key = self.expression.keys.get(number.parse::<usize>().ok()?)?;
+            return Some(CowVal::Borrowed(key));
+        }
 
         Some(CowVal::Borrowed(self.expression.patterns.get(
             name.strip_prefix(library::PATTERN)?.parse::<usize>().ok()?,
@@ -126,6 +130,7 @@ impl Names<'_> {
                     .iter()
                     .map(|text| Box::new(CelString::from(&**text)) as _),
             ),
+            (InputValue::Number(number), _) => Box::new(CelInt::from(number)),
             (InputValue::Json(json), _) => of_json(json),
         };
 

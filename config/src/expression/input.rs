@@ -16,6 +16,12 @@ pub enum Input {
     Attribute(Arc<str>),
     Certificate(CertificateField),
     Sent(SentValue),
+    /// The name of the request's API version.
+    Version,
+    /// The time at which the request arrived, in seconds since 1970.
+    Now,
+    /// The JSON that the lookup of this name has returned.
+    Lookup(Arc<str>),
 }
 
 /// One place in a CEL expression that reads a value of the request, such as `query.a`.
@@ -42,6 +48,7 @@ pub enum InputForm {
 pub enum InputValue<'a> {
     Text(Cow<'a, str>),
     Texts(&'a [Arc<str>]),
+    Number(i64),
     Json(&'a serde_json::Value),
     Missing,
     /// The CEL expression's input is present but has no single value. The string ends a sentence
@@ -57,11 +64,11 @@ pub trait RequestInputs: Sync {
 
 /// The top-level names in CEL expressions whose members are values of the request, such as `query`
 /// in `query.a`.
-pub(super) const GROUPS: [&str; 7] = [
-    "path", "query", "headers", "cookie", "claim", "client", "cert",
+pub(super) const GROUPS: [&str; 8] = [
+    "path", "query", "headers", "cookie", "claim", "client", "cert", "lookup",
 ];
 
-pub(super) const PLAIN: [(&str, Input); 13] = [
+pub(super) const PLAIN: [(&str, Input); 15] = [
     ("method", Input::Method),
     ("scheme", Input::Variable(RequestVariable::Scheme)),
     ("host", Input::Variable(RequestVariable::Host)),
@@ -75,6 +82,8 @@ pub(super) const PLAIN: [(&str, Input); 13] = [
     ("plan", Input::Plan),
     ("scopes", Input::Scopes),
     ("roles", Input::Roles),
+    ("version", Input::Version),
+    ("now", Input::Now),
 ];
 
 impl Input {
@@ -94,6 +103,7 @@ impl Input {
             "headers" => Self::Sent(SentValue::Header(name.to_ascii_lowercase().into())),
             "cookie" => Self::Sent(SentValue::Cookie(name.into())),
             "claim" => Self::Claim(name.into()),
+            "lookup" => Self::Lookup(name.into()),
             "client" if crate::is_attribute_name(name) => Self::Attribute(name.into()),
             "client" => {
                 return Err(
@@ -114,7 +124,7 @@ impl Input {
 
     /// Whether this input exists only after a provider has accepted the caller.
     pub fn needs_identity(&self) -> bool {
-        self.may_be_null()
+        self.is_name_of_identity()
             || matches!(
                 self,
                 Self::Scopes
@@ -128,6 +138,10 @@ impl Input {
     /// Whether this input is `null` when it has no value. CEL cannot test a plain name for
     /// presence.
     pub(super) fn may_be_null(&self) -> bool {
+        self.is_name_of_identity() || *self == Self::Version
+    }
+
+    fn is_name_of_identity(&self) -> bool {
         matches!(
             self,
             Self::Plan
@@ -143,6 +157,7 @@ impl Input {
             || matches!(
                 self,
                 Self::Variable(RequestVariable::ClientIp)
+                    | Self::Lookup(_)
                     | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_))
             )
     }
@@ -153,6 +168,7 @@ impl fmt::Display for Input {
         match self {
             Self::Capture(name) => write!(f, "capture `{name}`"),
             Self::Claim(name) => write!(f, "claim `{name}`"),
+            Self::Lookup(name) => write!(f, "lookup `{name}`"),
             Self::Attribute(name) => write!(f, "attribute `{name}`"),
             Self::Certificate(field) => write!(f, "`cert.{}`", field.as_str()),
             Self::Sent(SentValue::Header(name)) => write!(f, "header `{name}`"),

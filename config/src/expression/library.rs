@@ -1,7 +1,7 @@
 //! The functions available in CEL expressions: the standard ones, the string and network
-//! extensions, and two internal functions whose calls only `compile` generates.
+//! extensions, those of `digests`, and two internal functions whose calls only `compile` generates.
 
-use super::{TURNS_MAX, WORK_MAX};
+use super::{HmacKey, TURNS_MAX, WORK_MAX, digests};
 use cel::{
     Context, Env, ExecutionError, RuntimeOptions,
     common::{
@@ -31,6 +31,8 @@ pub(super) const WORK: &str = "@w";
 pub(super) const INPUT: &str = "@i";
 /// The prefix of the numbered CEL identifiers that are generated for regular expressions.
 pub(super) const PATTERN: &str = "@p";
+/// The prefix of the numbered CEL identifiers that are generated for the keys of HMACs.
+pub(super) const KEY: &str = "@k";
 
 /// The bytes that each entry of a list or map adds to the cost of a CEL evaluation, in addition to
 /// the size of its content.
@@ -50,6 +52,7 @@ pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
         added.iter().all(Result::is_ok),
         "no function is declared twice"
     );
+    digests::add_functions(&mut env);
 
     Arc::new(env)
 });
@@ -155,5 +158,6 @@ macro_rules! argument {
     };
 }
 
+argument!(HmacKey);
 argument!(Pattern);
 argument!(Work);

@@ -57,6 +57,15 @@ section! {
 }
 
 section! {
+    /// How XML is converted to JSON.
+    XmlTable {
+        /// Elements that always become a list, even if there is only one, by local name. With
+        /// `PARENT.NAME`, a parent without any gets an empty list.
+        lists: OneOrMany<SharedStr> = [],
+    }
+}
+
+section! {
     /// A template that generates a new body from a JSON or form body.
     TemplateTable {
         /// File with the Jinja template that generates the body.

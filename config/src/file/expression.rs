@@ -8,14 +8,15 @@ use super::{
     variables,
 };
 use crate::{
-    Expression, Input, SentValue,
-    expression::Wanted,
+    Expression, Input, Secret, SentValue,
+    expression::{HmacKey, KeyReference, Wanted},
     header_names::ClaimRead,
     is_identity_header,
     problem::codes,
     source_text::{Span, Spanned},
 };
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
+use toml::de::{DeTable, DeValue};
 
 /// An expression with its source text, which is needed to locate errors within it.
 #[derive(Clone, Debug)]
@@ -49,15 +50,26 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
             Wanted::Text
         };
 
-        let expression = match Expression::compile(
+        let mut expression = match Expression::compile(
             text,
             wanted,
             r.texts.is_external(node.at),
             r.texts.place(node.at),
         ) {
             Ok(expression) => expression,
-            Err(error) => return error.report(node.at, text, r),
+            Err(error) => {
+                // Messages must not quote a key that is written in the file.
+                if error.code == codes::SECRET_IN_FILE {
+                    r.texts.mark_secret(node.at);
+                }
+                return error.report(node.at, text, r);
+            }
         };
+
+        for reference in &expression.key_references {
+            let at = r.texts.subspan(node.at, text, reference.range.clone());
+            expression.keys.push(read_key(reference, at, r)?);
+        }
 
         if expression.has_backspace_in_pattern() {
             let message = "`\\b` is parsed as a backspace here, so the regular expression will not \
@@ -79,6 +91,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
         for read in written.expression.reads() {
             match &read.input {
                 Input::Claim(name) => r.header_names.read_claim(ClaimRead::Named(name.clone())),
+                Input::Lookup(name) => r.header_names.read_lookup(name),
                 Input::Roles => r.header_names.read_claim(ClaimRead::Roles),
                 _ => {}
             }
@@ -108,6 +121,29 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
     }
 }
 
+/// Reads the key of an HMAC like any other secret, as if `{ env = "NAME" }` were written at `at`.
+fn read_key(reference: &KeyReference, at: Span, r: &mut ConfigReader<'_>) -> Option<HmacKey> {
+    let spanned = |text: &str| toml::Spanned::new(0..0, Cow::Owned(text.to_string()));
+    let name = DeValue::String(Cow::Owned(reference.name.clone()));
+    let mut table = DeTable::new();
+    table.insert(spanned(&reference.source), toml::Spanned::new(0..0, name));
+
+    let secret: Secret = r.try_read_generated(&DeValue::Table(table), at)?;
+    // Without the node's variables and files, the text is only a stand-in.
+    if !r.has_external_values() {
+        return Some(HmacKey::new(&[]));
+    }
+
+    let key = reference.key(secret.reveal());
+    if key.is_none() {
+        let message = format!("the key in `{}` cannot be decoded", reference.name);
+        r.problems
+            .error(codes::BAD_TEXT, at, message)
+            .help("store the key in the encoding that the expression names, or remove `decode`");
+    }
+    key
+}
+
 section! {
     /// A value that is computed for each request.
     ExpressionTable {
@@ -129,6 +165,13 @@ pub(crate) type HeaderText = OrExpression<ExternalText>;
 pub(crate) type ParameterText = OrExpression<SharedStr>;
 
 impl<T> Spanned<OrExpression<T>> {
+    pub(crate) fn computed(&self) -> Option<&Expression> {
+        match &self.value {
+            OrExpression::Computed(written) => Some(&written.expression),
+            OrExpression::Written(_) => None,
+        }
+    }
+
     /// Returns the location of the string itself, which may come from a variable.
     pub(crate) fn text_at(&self) -> Span {
         if let OrExpression::Computed(written) = &self.value {

@@ -172,10 +172,20 @@ impl<'s> ConfigReader<'s> {
 
     /// Reads a valid value that no file has, as if it were written at `at`.
     pub(crate) fn read_generated<T: ConfigValue>(&mut self, value: &DeValue<'_>, at: Span) -> T {
+        self.try_read_generated(value, at)
+            .expect("a generated value is valid")
+    }
+
+    /// Like [`Self::read_generated`], for a value that may have errors.
+    pub(crate) fn try_read_generated<T: ConfigValue>(
+        &mut self,
+        value: &DeValue<'_>,
+        at: Span,
+    ) -> Option<T> {
         let outer = self.default_at.replace(at);
         let value = T::read(TomlNode { value, at }, self);
         self.default_at = outer;
-        value.expect("a generated value is valid")
+        value
     }
 
     pub(crate) fn span(&self, range: Range<usize>) -> Span {
@@ -225,7 +235,7 @@ impl<'s> ConfigReader<'s> {
         let (header, len) = match self.path.first().map(String::as_str) {
             None => return "the file".to_string(),
             Some(list @ ("route" | "tunnel")) => (format!("[[{list}]]"), 1),
-            Some(kind @ ("listen" | "service" | "limit")) if named(2) => {
+            Some(kind @ ("listen" | "service" | "limit" | "lookup")) if named(2) => {
                 (format!("[{kind}.{}]", self.path[1]), 2)
             }
             Some(section) => (format!("[{section}]"), 1),

@@ -3,7 +3,7 @@
 use super::{
     KIB,
     auth::{AccountTable, AuthChoice, ClaimChoice, RequiredValuesChoice},
-    bodies::{CostChoice, JsonTable, OpenApiChoice, OperationTable, TemplateTable},
+    bodies::{CostChoice, JsonTable, OpenApiChoice, OperationTable, TemplateTable, XmlTable},
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase},
     endpoint::ServerName,
@@ -126,6 +126,9 @@ section! {
         /// Names of the `[processor.NAME]` that [inspect the request](processors.md), in this
         /// order, after it has passed authentication and limits.
         process: OneOrMany<SharedStr> = [],
+        /// Names of the `[lookup.NAME]` whose JSON the route's conditions, placeholders and
+        /// templates [can read](lookups.md). They run after authentication and limits.
+        lookup: OneOrMany<SharedStr> = [],
         /// CORS settings: which web pages on other sites may call the route. shoal responds to
         /// preflight requests itself, without checking API keys or limits. If absent or `"none"`,
         /// preflight requests go to the endpoint; a route that requires an API key then rejects
@@ -286,12 +289,16 @@ section! {
         /// `false`, each replaces the default with the same name.
         inherit: bool = false,
         /// Rewrites the request path. The new path may contain captures from the route's `match`,
-        /// and [values of the caller](by-caller.md) such as `{claim.sub}`.
+        /// [values of the caller](by-caller.md) such as `{claim.sub}`, `{query.NAME}`, and values
+        /// of lookups.
         path: PathTemplateText,
         /// Prefix of whole segments to remove from the request path, such as `/api`.
         strip_prefix: PathPrefix,
         /// Changes to the request's query parameters.
         query: QueryTable = {},
+        /// [Converts an XML request body to JSON](xml.md), before `json` and `body`. `{}` turns it
+        /// on.
+        xml: Box<XmlTable>,
         /// Changes to a JSON request body. Requests with other bodies are refused.
         json: Box<JsonTable>,
         /// A template that generates a new request body. It is applied after `json`.
@@ -340,6 +347,9 @@ section! {
         links: LinkRule,
         /// Attributes to add to the cookies that the endpoint sets.
         cookies: CookiesChoice,
+        /// [Converts an XML response body to JSON](xml.md), before `json` and `body`. `{}` turns it
+        /// on.
+        xml: Box<XmlTable>,
         /// Changes to a JSON response body. Bodies that are not JSON are not forwarded to the
         /// caller.
         json: Box<JsonTable>,

@@ -91,7 +91,10 @@ pub(super) fn check_key(
     schema: fn() -> ValueSchema,
     r: &mut ConfigReader<'_>,
 ) {
-    if OWN_SYNTAX.contains(&key) || matches!((table, key), ("request" | "redirect", "path")) {
+    let is_of_lookup = r.current_keys().first().is_some_and(|it| it == "lookup");
+    let is_filled = matches!((table, key), ("request" | "redirect", "path"))
+        || (is_of_lookup && matches!(key, "path" | "query" | "headers"));
+    if is_filled || OWN_SYNTAX.contains(&key) {
         return;
     }
 

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ClientNames,
     ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol, FixedVerdict, Importance,
-    KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, ModelApi, OtlpProtocol,
+    KeyPart, LimitHeaderFormat, LimitMode, LookupFailure, MissingKeyPolicy, ModelApi, OtlpProtocol,
     PartitionPolicy, ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding,
     QueueKind, RegionTier, RequestDetail, SecretPlace, ShownPart, StrictScope, Strictness,
     TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
@@ -122,6 +122,7 @@ words!(BanKeyKind { ClientIp = "client_ip", Client = "client" });
 words!(ProcessorProtocol { Http = "http", ExtProc = "ext_proc" });
 words!(ShownPart { None = "none", Head = "head", Body = "body" });
 words!(ProcessorFailure { Refuse = "refuse", Pass = "pass" });
+words!(LookupFailure { Refuse = "refuse", Pass = "pass" });
 words!(QueueKind);
 words!(RegionTier);
 words!(ConfigOrigin { File = "file", Cluster = "cluster" });

@@ -19,8 +19,24 @@ pub const WHOLE_BODY_MAX: u64 = 64 << 20;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BodyStep {
+    /// Converts XML to JSON, for the steps after it.
+    Xml(Arc<XmlConversion>),
     Json(Arc<JsonEdits>),
     Template(Arc<BodyTemplate>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct XmlConversion {
+    /// The elements that become a list even if there is only one.
+    pub lists: Vec<XmlList>,
+}
+
+/// Local names of XML elements.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct XmlList {
+    /// With a parent, the list exists there even if it is empty, and nowhere else.
+    pub parent: Option<Arc<str>>,
+    pub item: Arc<str>,
 }
 
 /// Edits of a JSON body, applied in the order of this struct's fields.

@@ -270,6 +270,9 @@ impl Route {
         if !self.processors().is_empty() {
             route["process"] = json!(self.processors());
         }
+        if !self.lookups().is_empty() {
+            route["lookup"] = self.lookups().iter().map(|it| it.describe()).collect();
+        }
 
         if !self.fallbacks().is_empty() {
             let describe = |it: &crate::Fallback| {
@@ -661,6 +664,40 @@ pub(crate) fn describe_edits(HeaderEdits { remove, set, add }: &HeaderEdits) -> 
     })
 }
 
+impl crate::LookupConfig {
+    fn describe(&self) -> Value {
+        let request = &self.request;
+        let fixed = request
+            .query_set
+            .iter()
+            .map(|(name, it)| (name, it.to_string()));
+        let templates = request.query_templates.iter();
+
+        let mut query = Map::new();
+        for (name, value) in fixed.chain(templates.map(|(name, it)| (name, it.to_string()))) {
+            let is_masked = request.query_masked.contains(name);
+            query.insert(
+                name.to_string(),
+                json!(if is_masked { MASKED } else { &value }),
+            );
+        }
+
+        json!({
+            "name": self.name,
+            "service": self.service,
+            "path": self.path.to_string(),
+            "query": query,
+            "headers": describe_edits(&request.headers)["set"].take(),
+            "cache": self.cache,
+            "timeout": crate::format_duration(self.timeout),
+            "max_body": self.max_body,
+            "failure": self.failure,
+            "pass_statuses": self.pass_statuses,
+            "xml": self.xml,
+        })
+    }
+}
+
 const MASKED: &str = "••••";
 
 fn header_text(value: &HeaderValue) -> String {
@@ -687,7 +724,7 @@ impl fmt::Display for PathTemplate {
         self.0.iter().try_for_each(|part| match part {
             PathTemplatePart::Literal(literal) => f.write_str(literal),
             PathTemplatePart::Capture(name) => write!(f, "{{{name}}}"),
-            PathTemplatePart::Identity(value) => write!(f, "{value}"),
+            PathTemplatePart::Value(value) => write!(f, "{value}"),
         })
     }
 }

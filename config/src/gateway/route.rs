@@ -201,6 +201,10 @@ impl Route {
         self.rules.as_ref().map_or(&[], |rules| &rules.processors)
     }
 
+    pub fn lookups(&self) -> &[Arc<crate::LookupConfig>] {
+        self.rules.as_ref().map_or(&[], |rules| &rules.lookups)
+    }
+
     pub fn mirrors(&self) -> &[Mirror] {
         self.rules.as_ref().map_or(&[], |rules| &rules.mirrors)
     }
@@ -425,8 +429,9 @@ pub struct PathTemplate(pub Vec<PathTemplatePart>);
 pub enum PathTemplatePart {
     Literal(Arc<str>),
     Capture(Arc<str>),
-    /// A value of the caller's identity. Only `request.path` has them.
-    Identity(ValueTemplatePart),
+    /// A value that becomes one segment, such as a claim or a query parameter. Only `request.path`
+    /// and the path of a lookup have them.
+    Value(ValueTemplatePart),
 }
 
 /// The networks that may call a route. `deny` overrides `allow`. An empty `allow` allows all

@@ -128,6 +128,8 @@ pub enum LogField {
     ConditionError,
     Processors,
     ProcessorError,
+    Lookups,
+    LookupError,
     Login,
     TunnelEnd,
     Ban,

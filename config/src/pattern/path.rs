@@ -109,7 +109,7 @@ fn check_unique_capture(
     ))
 }
 
-pub(super) fn is_capture_name(name: &str) -> bool {
+pub(crate) fn is_capture_name(name: &str) -> bool {
     let mut bytes = name.bytes();
     bytes
         .next()

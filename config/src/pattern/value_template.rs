@@ -76,6 +76,7 @@ impl ValueTemplatePart {
             "cookie" if !name.contains(['=', ';', ',']) => {
                 Some(Self::Sent(SentValue::Cookie(name.into())))
             }
+            "lookup" => crate::LookupField::parse(name).map(Self::Lookup),
             "query" => Some(Self::Sent(SentValue::Query(name.into()))),
             _ => None,
         }

@@ -233,6 +233,11 @@ codes! {
     /// listener or `[defaults]` needs HTTP requests or a certificate that the tunnel does not see,
     /// or a route uses a service that is for tunnels.
     NOT_FOR_TUNNELS = "E2064";
+    /// A lookup is not defined as `[lookup.NAME]`, or is read by a route that does not name it in
+    /// `lookup`.
+    UNKNOWN_LOOKUP = "E2065";
+    /// Lookups read each other's results in a cycle, so none of them could run first.
+    LOOKUP_CYCLE = "E2066";
 
     /// A file that the configuration needs cannot be read. Relative paths are resolved from the
     /// directory of the file that contains them. For a Key Vault secret, the message includes the

@@ -116,6 +116,11 @@ pub struct RecentRequest {
     pub processors: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub processor_error: Option<String>,
+    /// The result of each lookup, such as `account=cached,offers=failed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lookups: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lookup_error: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub login: Option<String>,
     /// Why the connection of a tunnel has ended.

@@ -12,6 +12,7 @@ pub mod environment;
 mod failover;
 pub mod features;
 pub mod finish;
+mod lookups;
 pub mod pages;
 pub mod prepare;
 mod rejection;
@@ -238,6 +239,12 @@ async fn answer(
         return boxed_step(|| pages::respond(admission, parts, body, context)).await;
     };
 
+    // Lookups may refuse the caller, and complete the path, so all other steps follow them.
+    when(admitted.live_route.has_lookups, || {
+        lookups::run(admitted, parts, context)
+    })
+    .await?;
+
     // The exchange precedes all that waits for the body, during which the caller's token may expire.
     when(context.snapshot.exchanges_tokens, || {
         let may_be_cached = cache::takes(admitted.live_route, &parts.method);
@@ -311,7 +318,7 @@ async fn answer(
     // Act: gets the head of a response.
     let mut response = match &mut action {
         PreparedAction::Respond(respond) if respond.template.is_some() => {
-            own_response(respond, admitted, parts, context)?
+            boxed_step(|| own_response(respond, admitted, parts, context)).await?
         }
         PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),

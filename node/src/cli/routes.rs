@@ -307,6 +307,9 @@ fn target(route: &Route) -> String {
     let action = route.mirrors().iter().fold(action, |action, mirror| {
         format!("{action}; {} copied to {}", mirror.share, mirror.service)
     });
+    let action = route.lookups().iter().fold(action, |action, lookup| {
+        format!("{action}; looks up {} at {}", lookup.name, lookup.service)
+    });
     files.map_or(action.clone(), |files| format!("{files}, then {action}"))
 }
 

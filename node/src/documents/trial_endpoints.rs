@@ -80,6 +80,15 @@ pub(super) fn used_services<'g>(
                 services.extend(processor.route.services());
             }
         }
+        for lookup in &gateway.lookups {
+            if route
+                .lookups()
+                .iter()
+                .any(|it| it.name == lookup.config.name)
+            {
+                services.extend(lookup.route.services());
+            }
+        }
 
         for service in services {
             used.insert(&service.name, service);

@@ -8,7 +8,7 @@ use regex::Regex;
 use std::{collections::BTreeSet, sync::LazyLock};
 use strum::VariantNames;
 
-const VARIABLES: [&str; 5] = ["path", "query", "headers", "claim", "method"];
+const VARIABLES: [&str; 6] = ["path", "query", "headers", "claim", "lookup", "method"];
 
 /// Matches a template's comments, raw blocks and tags. Only tags that have code are captured.
 static TAGS: LazyLock<Regex> = LazyLock::new(|| {

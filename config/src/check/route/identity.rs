@@ -9,7 +9,6 @@ use crate::{
     PathTemplate, PathTemplatePart, RequestRewrite, RequestVariable, Route, ValueTemplatePart,
     check::{limit, oauth},
     file::{ConfigReader, text::PathTemplateText},
-    header_names::ClaimRead,
     pattern,
     problem::codes,
     source_text::{Span, Spanned},
@@ -32,12 +31,10 @@ pub(super) fn path_template(
 
     // The template was parsed with every name as a capture. `uses` has their locations, in order.
     for (part, (name, at)) in named.zip(&written.uses) {
-        match pattern::placeholder(name, path).filter(ValueTemplatePart::is_of_identity) {
+        match pattern::placeholder(name, path).filter(ValueTemplatePart::may_be_in_path) {
             Some(value) => {
-                if let ValueTemplatePart::Claim(name) = &value {
-                    r.header_names.read_claim(ClaimRead::Named(name.clone()));
-                }
-                *part = PathTemplatePart::Identity(value);
+                r.header_names.read_by_part(&value);
+                *part = PathTemplatePart::Value(value);
             }
             None => check_capture(name, *at, path, r),
         }
@@ -50,7 +47,11 @@ pub(super) fn path_template(
 
 /// Reports a segment such as `{claim.sub}{id}`, which is the same for the caller `ab` with the id
 /// `c` as for the caller `a` with the id `bc`.
-fn check_shared_segments(template: &PathTemplate, at: Span, r: &mut ConfigReader<'_>) {
+pub(in crate::check) fn check_shared_segments(
+    template: &PathTemplate,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) {
     let segments = template
         .0
         .split(|part| matches!(part, PathTemplatePart::Literal(text) if text.contains('/')));
@@ -93,7 +94,7 @@ fn check_identity_after_rest(
 }
 
 fn is_identity(part: &PathTemplatePart) -> bool {
-    matches!(part, PathTemplatePart::Identity(_))
+    matches!(part, PathTemplatePart::Value(_))
 }
 
 /// Reports a name in a path that is no capture.
@@ -103,7 +104,8 @@ pub(super) fn check_capture(name: &str, at: Span, path: &PathPattern, r: &mut Co
     }
 
     let help = "use a capture from `match`; `request.path` also accepts {claim.NAME}, {client}, \
-                {client.ATTRIBUTE}, {client_ref}, {plan} and {cert.FIELD}";
+                {client.ATTRIBUTE}, {client_ref}, {plan}, {cert.FIELD}, {query.NAME} and \
+                {lookup.NAME.FIELD}";
     r.problems
         .error(
             codes::BAD_CAPTURE,
@@ -111,6 +113,28 @@ pub(super) fn check_capture(name: &str, at: Span, path: &PathPattern, r: &mut Co
             format!("placeholder `{name}` is not allowed in this path"),
         )
         .help(help);
+}
+
+/// Reports a query parameter in the path of a route whose body names the operation. The parameter
+/// could name another one, such as another model, for an endpoint that reads it from the path.
+pub(super) fn check_query_in_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+    for inner in with_inner_routes(route).filter(|inner| inner.is_selected_by_body()) {
+        let of_fallbacks = inner.fallbacks().iter().map(|fallback| &fallback.request);
+        let mut values = of_fallbacks
+            .chain([&*inner.request])
+            .flat_map(RequestRewrite::values_in_path);
+
+        if let Some(value) = values.find(|it| matches!(it, ValueTemplatePart::Sent(_))) {
+            let message = format!(
+                "`request.path` cannot contain `{value}` on a route whose body selects the \
+                 operation"
+            );
+            r.problems
+                .error(codes::CONTRADICTION, at, message)
+                .help("use a capture from `match` instead");
+            return;
+        }
+    }
 }
 
 /// Runs both checks that need the route's providers to be known: whether each path keeps the values
@@ -126,7 +150,7 @@ fn warn_of_unfit_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     let innermost = with_inner_routes(route)
         .filter(|route| route.operations.is_none() && route.versions.is_none());
     for route in innermost {
-        for value in route.choosing_values() {
+        for value in route.choosing_values().filter(|it| it.is_of_identity()) {
             if let Some(warning) = warning_about_providers(route, value, r.has_only_some) {
                 r.problems
                     .warning(warning.code, at, warning.message)

@@ -7,7 +7,12 @@ use crate::{
         bodies,
         header_edits::{computed_value, header_edits, kept_headers, value_template},
     },
-    file::{ConfigReader, RequestTable, ResponseTable, expression::OrExpression, text::PathPrefix},
+    file::{
+        ConfigReader, RequestTable, ResponseTable,
+        expression::{OrExpression, ParameterText},
+        text::PathPrefix,
+        value::SpannedMap,
+    },
     path_pattern::literal,
     problem::codes,
     source_text::Spanned,
@@ -39,7 +44,14 @@ pub(in crate::check) fn request(
     request.keep = table.keep.as_ref().map(|names| kept_headers(names, r));
     request.method = table.method.as_ref().and_then(|written| method(written, r));
     let is_for_response = false;
-    request.body = bodies::steps(&table.json, &table.body, is_for_response, path, r);
+    request.body = bodies::steps(
+        &table.xml,
+        &table.json,
+        &table.body,
+        is_for_response,
+        path,
+        r,
+    );
 
     Some(request)
 }
@@ -70,10 +82,24 @@ fn add_query_edits(
     r: &mut ConfigReader<'_>,
 ) {
     let query = &table.query;
-    for (name, value) in &query.set.0 {
+    set_parameters(request, &query.set, path, r);
+    request.query_remove = parameter_names(&query.remove, r);
+    request.query_keep = query.keep.as_ref().map(|names| parameter_names(names, r));
+}
+
+/// Adds the query parameters that a route or a lookup sets.
+pub(in crate::check) fn set_parameters(
+    request: &mut RequestRewrite,
+    set: &SpannedMap<ParameterText>,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) {
+    for (name, value) in &set.0 {
         let name = Arc::clone(name);
-        // A value from the environment or a file may be a secret.
-        if r.texts.is_external(value.text_at()) {
+        // A signature is a secret, and a value from the environment or a file may be one.
+        let is_signed =
+            matches!(&value.value, OrExpression::Computed(it) if it.expression.has_keys());
+        if is_signed || r.texts.is_external(value.text_at()) {
             request.query_masked.push(Arc::clone(&name));
         }
 
@@ -91,9 +117,6 @@ fn add_query_edits(
             }
         }
     }
-
-    request.query_remove = parameter_names(&query.remove, r);
-    request.query_keep = query.keep.as_ref().map(|names| parameter_names(names, r));
 }
 
 fn parameter_names(written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>) -> Vec<Arc<str>> {
@@ -148,7 +171,14 @@ pub(in crate::check) fn response(
     ResponseRewrite {
         headers: header_edits(&table.set, &table.add, &table.remove, path, r),
         always: table.always.map(|always| always.value),
-        body: bodies::steps(&table.json, &table.body, is_for_response, path, r),
+        body: bodies::steps(
+            &table.xml,
+            &table.json,
+            &table.body,
+            is_for_response,
+            path,
+            r,
+        ),
         max_body: table.max_body.map(|size| size.value.0),
         on_success: table
             .on_success

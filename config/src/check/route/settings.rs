@@ -14,7 +14,7 @@ use crate::{
         ConfigDefinitions, auth, cache,
         closed::RouteRemains,
         conditions::{self, RouteInputs},
-        cors, limit,
+        cors, limit, lookup,
         overlap::RouteDraft,
         place, processor, queue,
     },
@@ -77,6 +77,7 @@ impl RouteSettings {
 
         let services = services_of(action.as_ref());
         rules.processors = processor::of_route(table, &services, known, r);
+        rules.lookups = lookup::of_route(table, known, r);
         rules.mirrors = mirrors::of_route(table, &services, known, r);
         rules.fallbacks = fallbacks::read(&table.fallback, path, known, r);
         rules.is_unlogged = !table.access_log.value;
@@ -144,6 +145,7 @@ impl RouteSettings {
             && table.allow.is_empty()
             && table.meta.has_valid(&["allow", "require"])
             && table.require.0.is_empty()
+            && table.lookup.0.is_empty()
             && table.operations.0.is_empty();
 
         RouteRemains {

@@ -253,7 +253,7 @@ fn pattern_of_template(template: &PathTemplate, matched: &PathPattern) -> PathPa
                 pattern.catch_all = Some(CatchAll(Arc::default()));
                 break;
             }
-            PathTemplatePart::Capture(_) | PathTemplatePart::Identity(_) => {
+            PathTemplatePart::Capture(_) | PathTemplatePart::Value(_) => {
                 pattern.segments.pop();
                 pattern.segments.push(any_segment());
             }

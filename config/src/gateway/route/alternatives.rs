@@ -130,7 +130,13 @@ impl BodyOperations {
 }
 
 impl RequestRewrite {
+    /// Returns the values in the path that the caller cannot choose.
     pub fn identity_in_path(&self) -> impl Iterator<Item = &ValueTemplatePart> {
+        self.values_in_path()
+            .filter(|value| !matches!(value, ValueTemplatePart::Sent(_)))
+    }
+
+    pub fn values_in_path(&self) -> impl Iterator<Item = &ValueTemplatePart> {
         let parts = if let Some(PathRewrite::To(template)) = &self.path {
             &template.0[..]
         } else {
@@ -138,7 +144,7 @@ impl RequestRewrite {
         };
 
         parts.iter().filter_map(|part| {
-            if let PathTemplatePart::Identity(value) = part {
+            if let PathTemplatePart::Value(value) = part {
                 Some(value)
             } else {
                 None

@@ -16,6 +16,7 @@ pub enum Way {
     Fallback,
     Mirror,
     ErrorPage,
+    Lookup,
 }
 
 #[derive(Clone, Copy)]
@@ -40,7 +41,7 @@ impl<'a> Destination<'a> {
     pub fn answering(self) -> Option<&'a Arc<ServiceConfig>> {
         match self.way {
             Way::Share(_) | Way::Fallback => self.service,
-            Way::Mirror | Way::ErrorPage => None,
+            Way::Mirror | Way::ErrorPage | Way::Lookup => None,
         }
     }
 
@@ -48,7 +49,7 @@ impl<'a> Destination<'a> {
     pub fn weight(self) -> Option<u32> {
         match self.way {
             Way::Share(weight) => Some(weight),
-            Way::Fallback | Way::Mirror | Way::ErrorPage => None,
+            Way::Fallback | Way::Mirror | Way::ErrorPage | Way::Lookup => None,
         }
     }
 
@@ -56,7 +57,7 @@ impl<'a> Destination<'a> {
     pub fn gets_request(self) -> bool {
         match self.way {
             Way::Share(_) | Way::Fallback | Way::Mirror => true,
-            Way::ErrorPage => false,
+            Way::ErrorPage | Way::Lookup => false,
         }
     }
 }
@@ -95,10 +96,15 @@ impl Route {
         let error_page = self
             .object_rules()
             .and_then(|rules| Some((Way::ErrorPage, &rules.error_service.as_ref()?.service)));
+        let lookups = self
+            .lookups()
+            .iter()
+            .map(|lookup| (Way::Lookup, &lookup.service));
+        let by_name = mirrors.chain(error_page).chain(lookups);
 
         shares
             .chain(fallbacks)
-            .chain(mirrors.chain(error_page).map(|(way, name)| Destination {
+            .chain(by_name.map(|(way, name)| Destination {
                 way,
                 name,
                 service: None,

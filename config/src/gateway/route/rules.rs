@@ -2,8 +2,8 @@
 //! requests, and turning off the access log.
 
 use crate::{
-    BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, RouteDocument,
-    ValueTemplate, ValueTemplatePart,
+    BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, LookupConfig, Mirror,
+    RouteDocument, ValueTemplate, ValueTemplatePart,
 };
 use regex::{Regex, RegexBuilder};
 use std::sync::Arc;
@@ -17,6 +17,8 @@ pub struct RouteRules {
     pub of_defaults: usize,
     /// The names of the route's processors, in the order in which they see a request.
     pub processors: Vec<Arc<str>>,
+    /// The lookups that the route names, and those that they read.
+    pub lookups: Vec<Arc<LookupConfig>>,
     pub mirrors: Vec<Mirror>,
     /// The services for failover, in the order in which they are tried.
     pub fallbacks: Vec<Fallback>,

@@ -67,10 +67,11 @@ impl Route {
         }
     }
 
-    /// Whether an external authorisation service or a processor is shown the path, and may decide
-    /// by it.
+    /// Whether an external authorisation service, a processor or a lookup is shown the path or a
+    /// part of it, and may decide by it.
     pub fn has_path_judged(&self) -> bool {
         !self.processors().is_empty()
+            || !self.lookups().is_empty()
             || self
                 .providers
                 .iter()

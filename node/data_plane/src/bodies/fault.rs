@@ -1,7 +1,10 @@
 //! The reasons for which a body or a parameter is refused. The error messages never contain a value
 //! from the request or the response.
 
-use super::json_edit::{DEPTH_MAX, JsonError};
+use super::{
+    json_edit::{DEPTH_MAX, JsonError},
+    xml::XmlError,
+};
 use config::TemplateFailure;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,6 +28,7 @@ pub enum BodyFault {
     TooLarge,
     TooManyValues,
     Json(JsonError),
+    Xml(XmlError),
     Form,
     Invalid(Vec<Violation>),
     Template(TemplateFailure),
@@ -128,6 +132,7 @@ impl fmt::Display for BodyFault {
             Self::Json(JsonError::Missing | JsonError::TooLarge) => {
                 f.write_str("the field to unwrap is missing from the body")
             }
+            Self::Xml(error) => error.fmt(f),
             Self::Form => f.write_str("the form data is malformed or not valid UTF-8"),
             Self::Invalid(violations) => match &violations[..] {
                 [first, _, ..] => write!(f, "{first} (and {} more)", violations.len() - 1),

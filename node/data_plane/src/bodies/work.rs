@@ -11,14 +11,15 @@ use super::{
     json_scanner::count_values,
     memory::{MemoryBudget, ReservedMemory},
     template_values,
+    xml::BoundedXml,
 };
 use crate::protocol::transcoding::FrameError;
 use bytes::Bytes;
 use config::{
     ApiForm, ApiOperation, BodyFormat, BodySchema, BodyStep, BodyTemplate, LimitMode,
-    MULTIPART_FORM, Route, TemplateFailure, WHOLE_BODY_MAX,
+    MULTIPART_FORM, RenderedBody, Route, TemplateFailure, WHOLE_BODY_MAX, XmlConversion,
 };
-use http::HeaderValue;
+use http::{HeaderValue, StatusCode};
 use minijinja::Value;
 use std::{borrow::Cow, sync::Arc};
 
@@ -44,7 +45,7 @@ const QUICK_FUEL: u64 = 20_000;
 const FUEL: [u64; 2] = [200_000, 1_000_000];
 
 /// The size limit of a transformed body, as a multiple of the limit for the original body.
-const GROWTH_MAX: usize = 4;
+pub(super) const GROWTH_MAX: usize = 4;
 
 const JSON: &str = "application/json in UTF-8";
 
@@ -103,6 +104,8 @@ pub(crate) struct WorkedBody {
     pub(crate) body: Option<Bytes>,
     /// The new content type. `None` if the type stays.
     pub(crate) content_type: Option<HeaderValue>,
+    /// The status that a template has set for its response.
+    pub(crate) status: Option<StatusCode>,
     /// The first fault that a check in shadow mode has found.
     pub(crate) shadow: Option<BodyFault>,
 }
@@ -245,6 +248,13 @@ impl BodyRules {
             && matches!(self.side, BodySide::Request { .. });
 
         match step {
+            BodyStep::Xml(_)
+                if head.format != Some(BodyFormat::Xml) && !head.is(BodyFormat::Json) =>
+            {
+                Err(BodyFault::MediaType(
+                    "application/xml, text/xml or application/json".into(),
+                ))
+            }
             BodyStep::Json(_) if !head.is(BodyFormat::Json) || is_patch => {
                 Err(BodyFault::MediaType(JSON.into()))
             }
@@ -326,6 +336,7 @@ impl BodyWork {
         let mut worked = WorkedBody {
             body: None,
             content_type: None,
+            status: None,
             shadow: None,
         };
         let only_observes = self.rules.steps().is_empty()
@@ -357,7 +368,9 @@ impl BodyWork {
                 )
                 .unwrap_or_default();
 
-            if let Some((bytes, content_type)) = self.change(step, values, fuel, &mut content)? {
+            if let Some((bytes, content_type)) =
+                self.change(step, values, fuel, &mut content, &mut worked.status)?
+            {
                 let head = content_type.as_ref().map_or(content.head, |it| {
                     ContentHead::of_type(it.to_str().unwrap_or_default())
                 });
@@ -418,16 +431,7 @@ impl BodyWork {
 
     /// Reserves memory for the parsed JSON values of a body.
     fn room_for(&self, content: &Content, values: usize) -> Result<ReservedMemory, BodyFault> {
-        if values > VALUES_MAX {
-            return Err(BodyFault::TooManyValues);
-        }
-
-        self.memory
-            .reserve_for_body(
-                values * VALUE_SIZE + content.bytes.len(),
-                content.bytes.len(),
-            )
-            .ok_or(BodyFault::NoMemory)
+        reserve_for_values(values, content.bytes.len(), &self.memory)
     }
 
     fn check_all(
@@ -527,12 +531,14 @@ impl BodyWork {
         values: &[Option<String>],
         fuel: &[u64],
         content: &mut Content,
+        status: &mut Option<StatusCode>,
     ) -> Result<Option<(Bytes, Option<HeaderValue>)>, BodyFault> {
         let is_empty = content.bytes.is_empty();
-        let writes_alone = !matches!(
-            step,
-            BodyStep::Json(edits) if edits.set.is_empty() || edits.unwrap.is_some()
-        );
+        let writes_alone = match step {
+            BodyStep::Xml(_) => false,
+            BodyStep::Json(edits) => !edits.set.is_empty() && edits.unwrap.is_none(),
+            BodyStep::Template(_) => true,
+        };
         if is_empty && !(writes_alone && self.rules.side == BodySide::Request { has_body: true }) {
             return Ok(None);
         } else if !is_empty {
@@ -541,6 +547,11 @@ impl BodyWork {
 
         let size_max = (GROWTH_MAX * self.rules.size_max()).max(QUICK_SIZE_MAX);
         let (text, content_type) = match step {
+            BodyStep::Xml(_) if content.head.format != Some(BodyFormat::Xml) => return Ok(None),
+            BodyStep::Xml(conversion) => (
+                xml_to_json(&content.bytes, conversion, size_max, &self.memory)?,
+                Some(HeaderValue::from_static("application/json")),
+            ),
             BodyStep::Json(edits) => {
                 // The endpoint could take the other of two members. A caller gets both, unless an
                 // edit names them.
@@ -570,10 +581,11 @@ impl BodyWork {
                     ),
                 }
             }
-            BodyStep::Template(template) => (
-                self.render(template, fuel, content)?,
-                Some(template.content_type.clone()),
-            ),
+            BodyStep::Template(template) => {
+                let rendered = self.render(template, fuel, content)?;
+                *status = rendered.status.or(*status);
+                (rendered.text, Some(template.content_type.clone()))
+            }
         };
 
         if text.len() > size_max {
@@ -588,7 +600,7 @@ impl BodyWork {
         template: &BodyTemplate,
         fuel: &[u64],
         content: &mut Content,
-    ) -> Result<String, BodyFault> {
+    ) -> Result<RenderedBody, BodyFault> {
         let is_form = content.head.format == Some(BodyFormat::Form);
         let values = if is_form || content.bytes.is_empty() {
             memchr::memchr_iter(b'&', &content.bytes).count()
@@ -613,46 +625,90 @@ impl BodyWork {
                 .chain([("body".to_string(), body)]),
         );
 
-        for fuel in fuel {
-            let _room = self
-                .memory
-                .reserve_for_body(
-                    *fuel as usize * 64,
-                    if *fuel > QUICK_FUEL { usize::MAX } else { 0 },
-                )
-                .ok_or(BodyFault::NoMemory)?;
-
-            match render_checked(template, variables.clone(), *fuel) {
-                Err(TemplateFailure::OutOfFuel) => {}
-                rendered => return rendered.map_err(BodyFault::Template),
-            }
-        }
-
-        Err(BodyFault::Template(TemplateFailure::OutOfFuel))
+        render_within(template, &variables, fuel, &self.memory)
     }
+}
+
+/// Reserves memory for the parsed values of a body of `length` bytes.
+pub(super) fn reserve_for_values(
+    values: usize,
+    length: usize,
+    memory: &MemoryBudget,
+) -> Result<ReservedMemory, BodyFault> {
+    if values > VALUES_MAX {
+        return Err(BodyFault::TooManyValues);
+    }
+
+    memory
+        .reserve_for_body(values * VALUE_SIZE + length, length)
+        .ok_or(BodyFault::NoMemory)
+}
+
+pub(super) fn xml_to_json(
+    body: &[u8],
+    conversion: &XmlConversion,
+    size_max: usize,
+    memory: &MemoryBudget,
+) -> Result<String, BodyFault> {
+    let xml = BoundedXml::new(body).map_err(BodyFault::Xml)?;
+    let _room = reserve_for_values(xml.nodes, body.len(), memory)?;
+    xml.to_json(conversion, size_max).map_err(BodyFault::Xml)
+}
+
+/// Renders a template with each of the budgets in turn, until one is enough.
+fn render_within(
+    template: &BodyTemplate,
+    variables: &Value,
+    fuel: &[u64],
+    memory: &MemoryBudget,
+) -> Result<RenderedBody, BodyFault> {
+    for fuel in fuel {
+        let _room = memory
+            .reserve_for_body(
+                *fuel as usize * 64,
+                if *fuel > QUICK_FUEL { usize::MAX } else { 0 },
+            )
+            .ok_or(BodyFault::NoMemory)?;
+
+        match render_checked(template, variables.clone(), *fuel) {
+            Err(TemplateFailure::OutOfFuel) => {}
+            rendered => return rendered.map_err(BodyFault::Template),
+        }
+    }
+
+    Err(BodyFault::Template(TemplateFailure::OutOfFuel))
 }
 
 /// Renders a template that reads no body, within the budget of a worker thread.
 pub(crate) fn render_quickly(
     template: &BodyTemplate,
     variables: Value,
-) -> Result<String, TemplateFailure> {
+) -> Result<RenderedBody, TemplateFailure> {
     render_checked(template, variables, QUICK_FUEL)
+}
+
+/// Renders a template that reads no body, within the budgets of another thread.
+pub(crate) fn render_slowly(
+    template: &BodyTemplate,
+    variables: &Value,
+    memory: &MemoryBudget,
+) -> Result<RenderedBody, BodyFault> {
+    render_within(template, variables, &FUEL, memory)
 }
 
 fn render_checked(
     template: &BodyTemplate,
     variables: Value,
     fuel: u64,
-) -> Result<String, TemplateFailure> {
-    let text = template.render(variables, fuel)?;
+) -> Result<RenderedBody, TemplateFailure> {
+    let rendered = template.render(variables, fuel)?;
     let is_malformed = template.format == BodyFormat::Json
-        && !text.trim().is_empty()
-        && count_values(&text).is_err();
+        && !rendered.text.trim().is_empty()
+        && count_values(&rendered.text).is_err();
     if is_malformed {
         Err(TemplateFailure::Malformed)
     } else {
-        Ok(text)
+        Ok(rendered)
     }
 }
 

@@ -17,6 +17,7 @@ mod live_destination;
 mod live_envoy;
 mod live_files;
 mod live_logins;
+mod live_lookup;
 mod live_mirror;
 mod live_processor;
 mod live_provider;
@@ -35,6 +36,7 @@ pub use live_envoy::EnvoyLimit;
 pub(crate) use live_envoy::EnvoyLimits;
 pub(crate) use live_files::{CheckedFile, LiveFiles};
 pub(crate) use live_logins::{LiveLogins, UsedLogin};
+pub(crate) use live_lookup::LiveLookup;
 pub(crate) use live_mirror::{LiveMirror, LiveMirrors};
 pub(crate) use live_processor::LiveProcessor;
 pub use live_provider::LiveProvider;
@@ -60,6 +62,7 @@ use config::{
     GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName,
 };
 use fnv::FnvHasher;
+use live_lookup::LiveLookups;
 use purge_scopes::PurgeScopes;
 use services_by_name::ServicesByName;
 use std::{
@@ -80,6 +83,7 @@ pub struct Snapshot {
     services_by_name: ServicesByName,
     pub(crate) queues: Vec<Arc<LiveQueue>>,
     processors: Vec<Arc<LiveProcessor>>,
+    lookups: LiveLookups,
     pub(crate) logins: Option<LiveLogins>,
     pub(crate) transparent: Option<TransparentRoutes>,
     pub envoy: EnvoyLimits,
@@ -372,6 +376,8 @@ impl Snapshot {
             .map(|it| Arc::new(LiveProcessor::prepare(it, &setup)))
             .collect();
 
+        let lookups = LiveLookup::prepare_all(&gateway.lookups, &setup);
+
         let collector = gateway.telemetry.otlp.as_ref();
         let log = access_log::AccessLogPolicy::new(
             &gateway.telemetry.access_log,
@@ -392,7 +398,7 @@ impl Snapshot {
         let uses_cache = any(
             |it| it.uses_cache,
             |live| live.route.cache.is_some() || !live.route.purge.is_empty(),
-        );
+        ) || gateway.lookups.iter().any(|it| it.route.has_cache());
 
         let exchanges_tokens = gateway
             .services
@@ -415,10 +421,11 @@ impl Snapshot {
         let uses_bodies = any(
             |it| it.uses_bodies,
             |live| live.bodies.is_some() || live.fallback.is_some() || live.has_body_operations,
-        ) || gateway
-            .processors
-            .iter()
-            .any(|processor| processor.config.protocol == config::ProcessorProtocol::ExtProc);
+        ) || !lookups.is_empty()
+            || gateway
+                .processors
+                .iter()
+                .any(|processor| processor.config.protocol == config::ProcessorProtocol::ExtProc);
 
         let files = Arc::new(LiveFiles::prepare(
             &gateway,
@@ -473,6 +480,7 @@ impl Snapshot {
             routes,
             queues,
             processors,
+            lookups,
             services: services.configured.clone(),
             services_by_name: services,
             providers,
@@ -625,6 +633,10 @@ impl Snapshot {
         self.processors
             .iter()
             .find(|processor| *processor.config.name == *name)
+    }
+
+    pub fn lookup(&self, name: &str) -> Option<&Arc<LiveLookup>> {
+        self.lookups.get(name)
     }
 
     pub fn service(&self, name: &ServiceName) -> Option<&Arc<LiveService>> {

@@ -204,7 +204,7 @@ pub fn render_template<'a>(
                     text
                 });
             }
-            PathTemplatePart::Identity(_) => return Err(TargetError::Capture),
+            PathTemplatePart::Value(_) => return Err(TargetError::Capture),
             PathTemplatePart::Capture(name) => {
                 let capture = lookup(name).ok_or(TargetError::Capture)?;
                 was_empty = capture.is_empty();

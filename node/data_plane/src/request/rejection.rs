@@ -90,6 +90,10 @@ pub enum Rejection {
     ProcessorFailed,
     /// A processor has failed on the response, or the response is too large to show to it.
     ResponseUnprocessed,
+    /// A lookup that the route needs has failed.
+    LookupFailed,
+    /// The service of a lookup has answered with this status, which is in its `pass_statuses`.
+    LookupStatus(StatusCode),
     /// The external authorisation service does not answer.
     ExternalUnavailable,
     /// The node has had no contact with a region for too long to know whether the credential is
@@ -249,7 +253,9 @@ impl Rejection {
                 None => "authentication is required; see the WWW-Authenticate header",
                 Some(why) => return why.detail(),
             },
-            Self::External(_) | Self::Processor(_) => "the request was rejected",
+            Self::External(_) | Self::Processor(_) | Self::LookupStatus(_) => {
+                "the request was rejected"
+            }
             Self::Forbidden(why) | Self::TokenForbidden(why, _) => denial_detail(*why),
             Self::Condition => "the request does not meet the route's access conditions",
             Self::HeadTooSlow => "the request headers were not received in time",
@@ -288,6 +294,7 @@ impl Rejection {
             | Self::NoMethods
             | Self::ExternalUnavailable
             | Self::ProcessorFailed
+            | Self::LookupFailed
             | Self::Stale
             | Self::Unconfigured
             | Self::Closed => "try again later",

@@ -1,5 +1,5 @@
-//! Collects the results of conditions, processors, logins, bans and mirrors for a request's access
-//! log line.
+//! Collects the results of conditions, lookups, processors, logins, bans and mirrors for a
+//! request's access log line.
 
 use super::{
     hints::Hint,
@@ -18,6 +18,11 @@ pub struct RuleNotes {
     processors: Vec<(Arc<str>, ProcessorResult)>,
     /// The error of the first processor that has failed.
     pub processor_error: Option<String>,
+    pub(crate) lookups: Vec<(Arc<str>, LookupResult)>,
+    /// The error of the lookup that has ended the request, or else of the first that has failed.
+    pub(crate) lookup_error: Option<String>,
+    /// The service of that lookup.
+    pub(crate) lookup_service: Option<ServiceName>,
     /// Why a browser login has failed, or why a login session was not accepted or not refreshed.
     pub login: Option<String>,
     /// Whether the reason in `login` comes from the `error` parameter of the callback URL, which
@@ -89,6 +94,23 @@ impl ProcessorResult {
     }
 }
 
+/// The values of `result` in `shoal_lookup_results_total`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum LookupResult {
+    Fetched,
+    Cached,
+    Refused,
+    Failed,
+    Skipped,
+}
+
+impl LookupResult {
+    pub(crate) fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
 impl RuleNotes {
     /// Returns where the condition is in the configuration. The log has only that, because the
     /// condition's text may have values that not all readers of the log should see.
@@ -101,6 +123,7 @@ impl RuleNotes {
     pub(crate) fn has_error(&self) -> bool {
         self.condition_error.is_some()
             || self.ban.is_some()
+            || self.lookup_error.is_some()
             || self.login.is_some()
             || self
                 .processors
@@ -146,6 +169,16 @@ impl RuleNotes {
         (!all.is_empty()).then(|| all.join(","))
     }
 
+    /// Formats the lookups' results for the log, such as `account=cached,offers=failed`.
+    pub(crate) fn lookups(&self) -> Option<String> {
+        let all: Vec<_> = self
+            .lookups
+            .iter()
+            .map(|(name, result)| format!("{name}={}", result.as_str()))
+            .collect();
+        (!all.is_empty()).then(|| all.join(","))
+    }
+
     /// Formats the mirrors' results for the log, such as `orders-next=copied`.
     pub(crate) fn mirrors(&self) -> Option<String> {
         let all: Vec<_> = self
@@ -164,6 +197,8 @@ impl RuleNotes {
             ("condition_error", self.condition_error.clone()),
             ("processors", self.processors()),
             ("processor_error", self.processor_error.clone()),
+            ("lookups", self.lookups()),
+            ("lookup_error", self.lookup_error.clone()),
             ("login", self.login.clone()),
             ("tunnel_end", self.tunnel_end.map(String::from)),
             ("ban", self.ban.clone()),

@@ -317,6 +317,10 @@ impl ExplainContext<'_> {
         } = hooks;
 
         if let Some(Ok(admitted)) = &decision {
+            trace
+                .rules
+                .extend(ExplainedRule::of_lookups(&admitted.live_route.route));
+
             let processors = admitted
                 .live_route
                 .route
@@ -792,6 +796,36 @@ impl ExplainedRule {
             result: result.into(),
             reason: Some(reason),
         }
+    }
+
+    /// Lists a route's lookups, which `explain` does not send, and the conditions that read them.
+    fn of_lookups(route: &Route) -> impl Iterator<Item = Self> {
+        let lookups = route.lookups().iter().map(|lookup| {
+            let mut reason = format!("GET {} at service `{}`", lookup.path, lookup.service);
+            if !lookup.needs.is_empty() {
+                reason += &format!(", after {}", lookup.needs.join(" and "));
+            }
+            if lookup.cache.is_some() {
+                reason += ", unless it is cached";
+            }
+
+            Self {
+                key: "lookup".into(),
+                text: lookup.name.to_string(),
+                place: lookup.place.to_string(),
+                result: "not_asked".into(),
+                reason: Some(reason),
+            }
+        });
+
+        let conditions = route.conditions().iter().filter(|it| it.reads_lookups());
+        lookups.chain(conditions.map(|condition| Self {
+            key: "require".into(),
+            text: condition.to_string(),
+            place: condition.place.to_string(),
+            result: "not_asked".into(),
+            reason: Some("may reject the request after the lookups".into()),
+        }))
     }
 
     fn of_processor(config: &config::ProcessorConfig) -> Self {

@@ -387,6 +387,7 @@ pub(crate) fn remove_stale_series(node: &Node, replaced: &Snapshot) {
                 .iter()
                 .any(|provider| provider.name.as_str() == name),
             ConfigObject::Queue => snapshot.queue(name).is_none(),
+            ConfigObject::Lookup => snapshot.lookup(name).is_none(),
             ConfigObject::Processor => snapshot.processor(name).is_none(),
             ConfigObject::Ban => {
                 name != OPERATOR_BAN && !gateway.bans.iter().any(|rule| *rule.name == *name)

@@ -34,7 +34,10 @@ pub(crate) fn lines(record: &RecentRequest) -> Vec<(&'static str, String)> {
     lines.extend(ban(record).map(|line| ("ban", line)));
     lines.extend(condition(record).map(|line| ("rule", line)));
     lines.extend(limit(record).map(|line| ("limit", line)));
-    lines.extend(processors(record).map(|line| ("process", line)));
+    lines.extend(with_error(&record.lookups, &record.lookup_error).map(|line| ("lookup", line)));
+    lines.extend(
+        with_error(&record.processors, &record.processor_error).map(|line| ("process", line)),
+    );
     lines.extend(cache(record).map(|line| ("cache", line)));
     lines.extend(
         endpoints(record)
@@ -183,13 +186,13 @@ fn ban(record: &RecentRequest) -> Option<String> {
     })
 }
 
-fn processors(record: &RecentRequest) -> Option<String> {
-    let error = record
-        .processor_error
+/// Formats the results of a request's lookups or processors, followed by their error.
+fn with_error(results: &Option<String>, error: &Option<String>) -> Option<String> {
+    let error = error
         .as_deref()
         .map(|error| format!(" ({})", printable(error)))
         .unwrap_or_default();
-    Some(outcomes(record.processors.as_deref()?) + &error)
+    Some(outcomes(results.as_deref()?) + &error)
 }
 
 /// Formats the recorded outcomes of a request's mirrors or external processors for display:

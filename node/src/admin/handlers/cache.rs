@@ -72,7 +72,14 @@ impl AdminRequest<'_> {
         self.query.expect_empty()?;
         let invalid = |detail: String| AdminError::InvalidBody { detail };
         let gateway = self.gateway();
-        let cached = || gateway.routes.iter().filter(|route| route.has_cache());
+        let cached = || {
+            let of_lookups = gateway.lookups.iter().map(|lookup| &lookup.route);
+            gateway
+                .routes
+                .iter()
+                .chain(of_lookups)
+                .filter(|route| route.has_cache())
+        };
 
         let own = || cached().filter(|route| self.operator.may_operate(&route.place));
         let is_for_all = self.operator.has(AdminRole::Operator);
@@ -128,6 +135,12 @@ impl AdminRequest<'_> {
         }
 
         for id in &order.routes {
+            // The route of a lookup, `lookup:NAME`, is in no routing table.
+            if own().any(|route| route.id.as_str() == id) {
+                tags.push(Tag::route(id));
+                continue;
+            }
+
             // A version of an API is written ROUTE@VERSION, and an operation ROUTE:OPERATION.
             let is_named = |route: &&Arc<Route>| {
                 [id.as_str(), id.split(['@', ':']).next().unwrap_or_default()]

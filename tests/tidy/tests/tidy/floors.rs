@@ -16,7 +16,7 @@ const BUILDINGS: [Building; 2] = [
         source: "node/data_plane/src/",
         module: "request",
         floors: &[
-            &["failover", "pages", "delivery", "tunnel"],
+            &["failover", "pages", "delivery", "lookups", "tunnel"],
             &["admit", "prepare", "act", "finish"],
             &["features"],
             &["send"],

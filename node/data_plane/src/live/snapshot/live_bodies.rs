@@ -43,6 +43,7 @@ impl LiveBodies {
         .then(|| Self {
             tag_suffix: (!response.is_empty()).then(|| entity_tags::suffix(response)),
             is_response_personal: response.iter().any(|step| match step {
+                BodyStep::Xml(_) => false,
                 BodyStep::Json(edits) => edits.set.iter().any(|(_, value)| value.is_personal()),
                 BodyStep::Template(template) => template.personal_variables().next().is_some(),
             }),

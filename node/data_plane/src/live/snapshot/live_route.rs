@@ -62,6 +62,9 @@ pub struct LiveRoute {
     /// computed value.
     pub(crate) has_expressions: bool,
     pub(crate) has_processors: bool,
+    pub(crate) has_lookups: bool,
+    /// Whether `request.path` has a value of the caller, its query or a lookup.
+    pub(crate) has_values_in_path: bool,
     /// Whether the route has `operations_by` or `mcp`.
     pub(crate) has_body_operations: bool,
     pub(crate) is_mcp: bool,
@@ -339,6 +342,7 @@ impl LiveRoute {
                 .sides()
                 .any(|service| matches!(service.balance, BalancePolicy::Cookie { .. }));
 
+        self.has_values_in_path = route.request.values_in_path().next().is_some();
         self.has_choice = self.sides().len() > 1
             || !route.fallbacks().is_empty()
             || self.is_fallback
@@ -413,6 +417,19 @@ impl LiveRoute {
             live.versions = routes.collect();
         }
 
+        live
+    }
+
+    /// Prepares the internal route of a lookup. `before` is that of the previous revision, whose
+    /// cached responses stay in use if its settings are the same.
+    pub(super) fn of_lookup(
+        route: &Arc<Route>,
+        before: Option<&Self>,
+        setup: &RouteSetup<'_>,
+    ) -> Self {
+        let mut live = Self::alone(route, setup);
+        let SharedState { metrics, now, .. } = *setup.shared;
+        live.cache = LiveCache::prepare(&live, route, before, metrics, now).map(Arc::new);
         live
     }
 
@@ -509,6 +526,7 @@ impl LiveRoute {
 
         let is_personal = route.choosing_values().next().is_some()
             || route.response_template().is_some()
+            || !route.lookups().is_empty()
             || bodies
                 .as_ref()
                 .is_some_and(|bodies| bodies.is_response_personal);
@@ -539,6 +557,8 @@ impl LiveRoute {
             metrics: setup.metrics(route),
             loop_marks: LoopMarks::new(node, &route.id),
             names_added_header: names_added_header(route),
+            has_lookups: !route.lookups().is_empty(),
+            has_values_in_path: false,
             has_processors: !route.processors().is_empty(),
             has_expressions: !route.conditions().is_empty()
                 || route.limits.iter().any(|limit| limit.when.is_some())

@@ -33,6 +33,7 @@ impl PurgeScopes {
             .routes
             .iter()
             .take_while(|_| uses_cache)
+            .chain(gateway.lookups.iter().map(|lookup| &lookup.route))
             .filter(|route| route.has_cache())
             .filter_map(|route| route.place.document())
             .collect::<BTreeSet<_>>();

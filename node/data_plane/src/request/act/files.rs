@@ -114,7 +114,7 @@ fn is_read(method: &Method) -> bool {
 pub fn wanted_file(admitted: &AdmittedRequest<'_>) -> Option<PathBuf> {
     let route = &admitted.live_route.route;
     let files = route.files.as_ref()?;
-    let owner = PathOwner::Caller(admitted.identity.as_deref());
+    let owner = PathOwner::Caller(admitted.identity.as_deref(), &admitted.checked);
     let path = transform::rewritten_path(route, &admitted.checked.path, owner).ok()?;
     lookup::wanted(files, &path)
 }
@@ -171,7 +171,7 @@ fn file_search(
         _ => Vec::new(),
     };
 
-    let owner = PathOwner::Caller(admitted.identity.as_deref());
+    let owner = PathOwner::Caller(admitted.identity.as_deref(), &admitted.checked);
     let rewritten_path = transform::rewritten_path(route, path, owner)?;
 
     // A request for a directory is redirected to its path with a final slash only if that path
@@ -183,7 +183,7 @@ fn file_search(
 
     let is_named_by_caller = matches!(
         &route.request.path,
-        Some(PathRewrite::To(template)) if matches!(template.0.last(), Some(PathTemplatePart::Identity(_)))
+        Some(PathRewrite::To(template)) if matches!(template.0.last(), Some(PathTemplatePart::Value(_)))
     );
 
     Ok(FileSearch {

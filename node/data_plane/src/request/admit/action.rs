@@ -61,8 +61,12 @@ pub(in crate::request) fn resolve<'a>(
         }
         LiveAction::Files => {
             // Refuses a caller whose values do not make a valid path.
-            if live.is_personal {
-                transform::rewritten_path(route, &checked.path, PathOwner::Caller(identity))?;
+            if live.has_values_in_path {
+                transform::rewritten_path(
+                    route,
+                    &checked.path,
+                    PathOwner::Caller(identity, checked),
+                )?;
             }
             ResolvedAction::Files
         }
@@ -145,8 +149,7 @@ pub(in crate::request) fn forward_target<'a>(
         request_id: hooks.request_id(),
     };
     let mut path = transform::upstream_path(&template, sent.uri)?;
-    if live.is_personal {
-        // The path may contain a value from the caller's identity, such as a claim.
+    if live.has_values_in_path {
         check_operation(route, checked, &path, parts)?;
         check_grpc_method(route, to, checked, &path, parts)?;
     }
@@ -234,7 +237,7 @@ fn check_operation(
     let Some(document) = openapi_document(route) else {
         return Ok(());
     };
-    let Some(value) = route.request.identity_in_path().next() else {
+    let Some(value) = route.request.values_in_path().next() else {
         return Ok(());
     };
     if !document.is_of_service {
@@ -273,8 +276,7 @@ fn check_grpc_method(
     path: &PathAndQuery,
     parts: &Parts,
 ) -> Result<(), Rejection> {
-    let (Some(methods), Some(value)) =
-        (&to.service.methods, route.request.identity_in_path().next())
+    let (Some(methods), Some(value)) = (&to.service.methods, route.request.values_in_path().next())
     else {
         return Ok(());
     };

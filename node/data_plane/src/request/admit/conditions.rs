@@ -5,6 +5,8 @@
 //! and the computed header is removed. Nor does an ambiguous path: `require` has to hold for every
 //! interpretation, and a limit applies if its condition holds for any. `values/as_served.rs` lists
 //! the interpretations.
+//!
+//! Expressions that read lookups are evaluated once those have returned.
 
 use super::identify::Identification;
 use crate::{
@@ -12,7 +14,10 @@ use crate::{
     request::{
         features::conditions::{ConditionHooks, ExpressionUse, Request},
         rejection::Rejection,
-        state::head::{CheckedRequest, Evaluated},
+        state::{
+            admitted::AdmittedRequest,
+            head::{CheckedRequest, Evaluated},
+        },
     },
 };
 use config::{Expression, LimitName};
@@ -49,7 +54,7 @@ fn evaluate_all(
         parts,
         identity: caller.identity(),
     };
-    if !caller.is_refused() && !meets_requirements(&request, hooks) {
+    if !caller.is_refused() && unmet_condition(&request, Moment::Admission, hooks).is_some() {
         *caller = Identification::Decided(Err(Rejection::Condition));
     }
 
@@ -64,20 +69,77 @@ fn evaluate_all(
     let values = if caller.is_refused() {
         Vec::new()
     } else {
-        computed_values(&request, hooks)
+        computed_values(&request, Moment::Admission, hooks)
     };
 
     if exempt.is_empty() && values.is_empty() {
         return None;
     }
-    Some(Box::new(Evaluated { exempt, values }))
+    Some(Box::new(Evaluated {
+        exempt,
+        values,
+        lookups: None,
+    }))
 }
 
-fn meets_requirements(request: &Request<'_>, hooks: &mut impl ConditionHooks) -> bool {
-    let conditions = request.live.route.conditions();
+/// Evaluates the conditions and values that read the route's lookups.
+pub(in crate::request) fn evaluate_after_lookups(
+    admitted: &mut AdmittedRequest<'_>,
+    parts: &Parts,
+    hooks: &mut impl ConditionHooks,
+) -> Result<(), Rejection> {
+    let request = Request {
+        live: admitted.live_route,
+        checked: &admitted.checked,
+        parts,
+        identity: admitted.identity.as_deref(),
+    };
+
+    if let Some((condition, holds)) = unmet_condition(&request, Moment::AfterLookups, hooks) {
+        // A condition that cannot do without a failed lookup says nothing about the caller.
+        let results = request.checked.lookups();
+        let is_missing = |name: &Arc<str>| results.and_then(|all| all.whole(name)).is_none();
+        return Err(if holds.is_none() && condition.lookups().any(is_missing) {
+            Rejection::LookupFailed
+        } else {
+            Rejection::Condition
+        });
+    }
+
+    let values = computed_values(&request, Moment::AfterLookups, hooks);
+    let evaluated = admitted.checked.evaluated.get_or_insert_default();
+    evaluated.values.extend(values);
+    Ok(())
+}
+
+/// When an expression is evaluated.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Moment {
+    Admission,
+    AfterLookups,
+}
+
+impl Moment {
+    fn of(expression: &Expression, live: &LiveRoute) -> Self {
+        if live.has_lookups && expression.reads_lookups() {
+            Self::AfterLookups
+        } else {
+            Self::Admission
+        }
+    }
+}
+
+/// Returns the first condition that does not hold, with `None` if its evaluation has failed.
+fn unmet_condition<'r>(
+    request: &Request<'r>,
+    moment: Moment,
+    hooks: &mut impl ConditionHooks,
+) -> Option<(&'r Expression, Option<bool>)> {
+    let conditions = request.live.route.conditions().iter();
     conditions
-        .iter()
-        .all(|condition| request.holds(condition, ExpressionUse::Require, hooks) == Some(true))
+        .filter(|condition| Moment::of(condition, request.live) == moment)
+        .map(|it| (&**it, request.holds(it, ExpressionUse::Require, hooks)))
+        .find(|(_, holds)| *holds != Some(true))
 }
 
 /// Returns the limits that do not count the request, because their `when` is false or a limit whose
@@ -121,10 +183,15 @@ fn exempt_limits(
 /// Returns the route's computed values, without those that fail or have no result.
 fn computed_values(
     request: &Request<'_>,
+    moment: Moment,
     hooks: &mut impl ConditionHooks,
 ) -> Vec<(Arc<Expression>, String)> {
     let mut values = Vec::new();
     for (key, expression) in request.live.route.computed_values() {
+        if Moment::of(expression, request.live) != moment {
+            continue;
+        }
+
         let result = request.run(expression, hooks, Expression::text);
         let has_value = result.as_ref().map(Option::is_some).map_err(String::as_str);
         hooks.expression_evaluated(expression, ExpressionUse::Value(key), has_value);

@@ -466,7 +466,7 @@ impl NamedOperation<'_> {
         method: &Method,
         checked: &CheckedRequest<'_>,
     ) -> bool {
-        let owner = PathOwner::Caller(self.identity);
+        let owner = PathOwner::Caller(self.identity, checked);
         let Ok(path) = transform::rewritten_path(&live.route, &checked.path, owner) else {
             return false;
         };
@@ -497,9 +497,11 @@ fn models_in_path(
     if field != "model" {
         return Vec::new();
     }
-    let Ok(sent) =
-        transform::rewritten_path(&live.route, &checked.path, PathOwner::Caller(identity))
-    else {
+    let Ok(sent) = transform::rewritten_path(
+        &live.route,
+        &checked.path,
+        PathOwner::Caller(identity, checked),
+    ) else {
         return Vec::new();
     };
 
@@ -534,7 +536,7 @@ fn is_written_by_route(model: &str, live: &LiveRoute) -> bool {
     let spellings = [format!("/{model}/"), format!("/{model}:")];
     template.0.iter().any(|part| match part {
         PathTemplatePart::Literal(text) => spellings.iter().any(|name| text.contains(name)),
-        PathTemplatePart::Capture(_) | PathTemplatePart::Identity(_) => false,
+        PathTemplatePart::Capture(_) | PathTemplatePart::Value(_) => false,
     })
 }
 

@@ -4,7 +4,8 @@
 //! `key` decides which requests share a response, `miss` decides what a request waits for if no
 //! fresh response is cached, and `fetch` sends the request to the endpoint. `respond` builds the
 //! caller's response from a cached one, and `invalidate` purges after a modifying request. `lookup`
-//! finds a stored response, and `explain` predicts all this for `shoal explain`.
+//! finds a stored response, and `explain` predicts all this for `shoal explain`. `of_lookup` does
+//! the same for the request of a `[lookup.NAME]`.
 
 mod explain;
 mod fetch;
@@ -12,21 +13,30 @@ mod invalidate;
 mod key;
 mod lookup;
 mod miss;
+mod of_lookup;
 mod respond;
 
 pub use explain::{CacheProspect, ExplainedCaller, prospect};
 pub(in crate::request) use invalidate::X_SHOAL_PURGE;
 
+pub(in crate::request) use of_lookup::answer_lookup;
 pub(in crate::request) use respond::{StoredBodyId, not_modified};
 
-use self::{invalidate::is_write, key::KeyedRequest, lookup::Lookup, miss::Miss};
+use self::{
+    invalidate::is_write,
+    key::{KeyedRequest, request_tags},
+    lookup::Lookup,
+    miss::{Miss, MissedRequest},
+};
 use super::{links::LinkMap, overload};
 use crate::{
     cache::{
         conditions::Conditions,
         directives::RequestDirectives,
+        fetches::FetchKey,
         outcome::{CacheOutcome, CacheResult, NotStored},
         reuse::{ResponseAge, Reuse},
+        tags::Tag,
     },
     live::snapshot::{LiveCache, LiveRoute, Snapshot},
     protocol::header_map,
@@ -44,7 +54,7 @@ use crate::{
         },
     },
 };
-use http::{Method, Response, request::Parts};
+use http::{HeaderMap, Method, Response, request::Parts};
 
 /// Whether the route may answer the request from the cache. Such a request may never reach the
 /// service, so the service's overload check is put off until a fetch is needed.
@@ -148,14 +158,29 @@ async fn find_or_fetch(
         Err(why) => return bypass(why, forward, admitted, route, context),
     };
 
+    let sent = |context: &RequestContext| miss::sent_headers(forward, admitted, context);
+    let tags = |context: &RequestContext| request_tags(admitted, route, context.request_id());
+    find_or_fetch_under(key, forward, admitted, route, sent, tags, context).await
+}
+
+/// Answers from the response that is cached under `key`, or fetches it. `sent` returns all headers
+/// that the endpoint gets, and `tags` the purge tags of the request; most hits need neither.
+async fn find_or_fetch_under(
+    key: FetchKey,
+    forward: &PreparedForward<'_>,
+    admitted: &AdmittedRequest<'_>,
+    route: &LiveCache,
+    sent: impl Fn(&RequestContext) -> HeaderMap,
+    tags: impl FnOnce(&RequestContext) -> Vec<Tag>,
+    context: &mut RequestContext,
+) -> Result<Option<Response<ResponseBody>>, Rejection> {
+    let request = &forward.request;
+    let environment = &context.connection.environment;
     let directives = RequestDirectives::of(&request.headers);
     let conditions = Conditions::of(&request.headers);
     let now = context.started();
-    let found = Lookup::new(&environment.cache, route, key).find(
-        &request.headers,
-        || miss::sent_headers(forward, admitted, context),
-        now,
-    );
+    let found =
+        Lookup::new(&environment.cache, route, key).find(&request.headers, || sent(context), now);
 
     if let Some(usable) = &found.usable
         && let age = ResponseAge::of(usable, now)
@@ -169,20 +194,22 @@ async fn find_or_fetch(
             &usable.response,
             age.age,
             &conditions,
-            admitted.live_route,
+            forward.to.route,
             &request.method,
         )
         .map(Some);
     }
 
+    let missed = MissedRequest {
+        key,
+        directives,
+        conditions,
+        headers: sent(context),
+        tags: tags(context),
+    };
+
     // Boxed, because the large future of a miss would otherwise be part of that of every hit.
-    Box::pin(
-        Miss::new(
-            forward, admitted, route, key, directives, conditions, context,
-        )
-        .resolve(),
-    )
-    .await
+    Box::pin(Miss::new(forward, admitted, route, missed, context).resolve()).await
 }
 
 /// Records why the request bypasses the cache, and makes the overload check that was put off.

@@ -24,7 +24,12 @@ use config::{
     Expression, Input, InputValue, LimitName, RequestInputs, RequestVariable, SentValue, percent,
 };
 use http::request::Parts;
-use std::{borrow::Cow, iter, sync::Arc};
+use std::{
+    borrow::Cow,
+    iter,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 /// The value of a claim that the issuer has left out of a token. The text completes an error
 /// message.
@@ -265,6 +270,7 @@ impl Request<'_> {
             parts,
             reading,
             url_path: checked.path.match_text(),
+            arrived: hooks.wall_time(),
         }
     }
 }
@@ -281,6 +287,7 @@ struct Inputs<'a> {
     /// The path in the normalised form that routes match, so that percent-encoding cannot evade a
     /// condition.
     url_path: &'a str,
+    arrived: SystemTime,
 }
 
 impl RequestInputs for Inputs<'_> {
@@ -307,6 +314,20 @@ impl RequestInputs for Inputs<'_> {
                 identity.map_or(&[], |identity| &identity.scopes),
             )),
             Input::Roles => Some(identity.map_or(InputValue::Texts(&[]), roles)),
+            Input::Version => self
+                .live
+                .version
+                .as_ref()
+                .map(|it| InputValue::Text((&*it.1).into())),
+            Input::Now => {
+                let since = self.arrived.duration_since(UNIX_EPOCH).unwrap_or_default();
+                Some(InputValue::Number(since.as_secs().cast_signed()))
+            }
+            Input::Lookup(name) => match checked.lookups() {
+                Some(all) if all.has_ended(name) => all.whole(name).map(InputValue::Json),
+                // The condition may be that of another route, for a file or a path that it shares.
+                _ => Some(InputValue::Unknown("has not run for this request")),
+            },
             Input::Capture(name) => self.capture(name),
             Input::Claim(name) => identity.and_then(|identity| claim(identity, name)),
             Input::Attribute(name) => identity

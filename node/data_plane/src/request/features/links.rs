@@ -55,7 +55,7 @@ impl<'a> LinkMap<'a> {
         let rewritten = transform::rewritten_path(
             route,
             &checked.path,
-            PathOwner::Caller(admitted.identity.as_deref()),
+            PathOwner::Caller(admitted.identity.as_deref(), checked),
         )
         .ok()?;
 

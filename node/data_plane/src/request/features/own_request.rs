@@ -4,6 +4,7 @@ use super::grpc_call;
 use crate::{
     live::snapshot::Snapshot,
     request::{
+        environment::RequestEnvironment,
         rejection::Rejection,
         send::{
             forward::{self, ForwardContext},
@@ -12,11 +13,16 @@ use crate::{
         state::{
             prepared::Outgoing,
             response_body::{ResponseBody, translated_body::CallContext},
+            upstream_request::UpstreamRequest,
         },
     },
-    telemetry::request_id::RequestId,
+    telemetry::{
+        outcomes::{Outcome, Unserved},
+        request_id::RequestId,
+    },
 };
-use http::{Extensions, Response};
+use api::outcomes::Reason;
+use http::{Extensions, Response, StatusCode, uri::PathAndQuery};
 
 impl Outgoing<'_> {
     /// Sends a request of the node's own. A service with `grpc` gets it as a gRPC call, whose
@@ -24,10 +30,19 @@ impl Outgoing<'_> {
     pub(in crate::request) async fn send(
         &self,
         own: OwnRequest<'_>,
+        of_request: (&Snapshot, &RequestId),
+        context: ForwardContext<'_>,
+    ) -> Result<Response<ResponseBody>, Rejection> {
+        self.send_built(self.build(own), of_request, context).await
+    }
+
+    /// Like [`Self::send`], for the result of [`Self::build`].
+    pub(in crate::request) async fn send_built(
+        &self,
+        mut request: UpstreamRequest,
         (snapshot, request_id): (&Snapshot, &RequestId),
         mut context: ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
-        let mut request = self.build(own);
         let call_context = CallContext {
             apis: &snapshot.gateway.apis,
             upload: None,
@@ -41,6 +56,39 @@ impl Outgoing<'_> {
         match call {
             Some(call) => call.finish(response, call_context).await,
             None => Ok(response),
+        }
+    }
+
+    /// Counts the outcome of such a request in the service's statistics. `what` names the request
+    /// for operators.
+    pub(in crate::request) fn count_outcome(
+        &self,
+        what: &str,
+        path: &PathAndQuery,
+        answer: Result<StatusCode, &Rejection>,
+        environment: &RequestEnvironment,
+    ) {
+        let counter = self.service().counter(&environment.telemetry.outcomes);
+        let status = answer.unwrap_or_else(Rejection::status).as_u16();
+        let reason = || Reason {
+            status: Some(status),
+            code: answer.err().map(|rejection| rejection.code().to_string()),
+            text: match answer {
+                Ok(_) => format!("the endpoint responded to {what} with status {status}"),
+                Err(rejection) => rejection.title().into(),
+            },
+            ..Reason::default()
+        };
+
+        match Outcome::of_status(status) {
+            Outcome::Served => counter.count_success(|| path.path()),
+            other => {
+                _ = counter.count(Unserved {
+                    path: Some(path.path()),
+                    route: Some(self.route.route.id.as_str()),
+                    ..Unserved::new(other, &reason)
+                })
+            }
         }
     }
 }

@@ -72,7 +72,7 @@ fn render_target(template: &PathTemplate, route: &Route, path: &str) -> Result<S
     for part in &template.0[index + 1..] {
         match part {
             PathTemplatePart::Literal(text) => target.push_str(text),
-            PathTemplatePart::Identity(_) => return Err(TargetError::Capture.into()),
+            PathTemplatePart::Value(_) => return Err(TargetError::Capture.into()),
             PathTemplatePart::Capture(name) => {
                 let capture = route
                     .matcher

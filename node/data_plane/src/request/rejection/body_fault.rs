@@ -43,6 +43,7 @@ pub(super) fn kind(fault: &BodyFault) -> RejectionKind {
         BodyFault::Damaged
         | BodyFault::Partial
         | BodyFault::Json(_)
+        | BodyFault::Xml(_)
         | BodyFault::Form
         | BodyFault::Template(_) => RejectionKind::new(
             StatusCode::BAD_REQUEST,

@@ -143,6 +143,23 @@ impl Rejection {
                 "external request processing failed",
                 GrpcCode::Unavailable,
             ),
+            Self::LookupFailed => RejectionKind::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::LookupFailed,
+                "lookup failed",
+                GrpcCode::Unavailable,
+            ),
+            Self::LookupStatus(status) => RejectionKind::new(
+                *status,
+                ErrorCode::RefusedByLookup,
+                "rejected by lookup",
+                match *status {
+                    StatusCode::UNAUTHORIZED => GrpcCode::Unauthenticated,
+                    StatusCode::NOT_FOUND => GrpcCode::NotFound,
+                    StatusCode::TOO_MANY_REQUESTS => GrpcCode::ResourceExhausted,
+                    _ => GrpcCode::PermissionDenied,
+                },
+            ),
             Self::ResponseUnprocessed => RejectionKind::new(
                 StatusCode::BAD_GATEWAY,
                 ErrorCode::ResponseNotProcessed,

@@ -11,11 +11,11 @@ use http::StatusCode;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ValueRefusal {
-    /// The caller's credential has no such value, or several.
-    #[error("this route requires a credential with exactly one value for {0}")]
+    /// The request has no such value, or the caller's credential has several.
+    #[error("{}", missing(.0))]
     Missing(ValueTemplatePart),
     /// An endpoint might not read the value as exactly one segment of a path.
-    #[error("the credential's {0} is not a valid path segment")]
+    #[error("{}", unusable(.0))]
     NoSegment(ValueTemplatePart),
     /// The route has no operation for the value.
     #[error("the credential's {0} is not allowed on this route")]
@@ -28,6 +28,16 @@ pub enum ValueRefusal {
 impl ValueRefusal {
     pub(super) fn kind(&self) -> RejectionKind {
         match self {
+            Self::Missing(ValueTemplatePart::Lookup(_))
+            | Self::NoSegment(ValueTemplatePart::Lookup(_)) => Rejection::LookupFailed.shape(),
+            Self::Missing(value) | Self::NoSegment(value) if !value.is_of_identity() => {
+                RejectionKind::new(
+                    StatusCode::BAD_REQUEST,
+                    ErrorCode::UnusableRequestValue,
+                    "missing or invalid value in request",
+                    GrpcCode::InvalidArgument,
+                )
+            }
             Self::Missing(_) | Self::NoSegment(_) => RejectionKind::new(
                 StatusCode::FORBIDDEN,
                 ErrorCode::UnusableCallerValue,
@@ -47,6 +57,26 @@ impl ValueRefusal {
                 GrpcCode::InvalidArgument,
             ),
         }
+    }
+}
+
+fn missing(value: &ValueTemplatePart) -> String {
+    match value {
+        ValueTemplatePart::Lookup(_) => format!("no value for {value}"),
+        _ if value.is_of_identity() => {
+            format!("this route requires a credential with exactly one value for {value}")
+        }
+        _ => format!("this route requires a value for {value}"),
+    }
+}
+
+fn unusable(value: &ValueTemplatePart) -> String {
+    match value {
+        ValueTemplatePart::Lookup(_) => format!("the value of {value} cannot be used in a request"),
+        _ if value.is_of_identity() => {
+            format!("the credential's {value} is not a valid path segment")
+        }
+        _ => format!("{value} must be sent once, and be a valid path segment or header value"),
     }
 }
 

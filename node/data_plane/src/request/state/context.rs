@@ -19,7 +19,7 @@ use super::{
     sampled::Sampled,
 };
 use crate::{
-    live::{auth::HeaderEdit, current_snapshot::RequestSnapshot},
+    live::{auth::HeaderEdit, current_snapshot::RequestSnapshot, snapshot::LiveRoute},
     outbound::added_headers::AddedHeaders,
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{connection::ConnectionContext, environment::RequestEnvironment, rejection},
@@ -79,6 +79,8 @@ pub struct RequestContext {
     /// Whether the caller has sent so many wrong API keys or passwords that its response is
     /// delayed, to slow down guessing.
     pub(crate) is_guessing: bool,
+    /// Whether this is only the state of a lookup, which its request reports.
+    is_of_lookup: bool,
 }
 
 impl RequestContext {
@@ -89,6 +91,44 @@ impl RequestContext {
     ) -> Box<Self> {
         connection.timer.request_started();
         connection.listener.metrics.active_requests.add(1);
+        Self::uncounted(connection, request, interims)
+    }
+
+    /// Returns the state for one lookup of this request. Lookups run at the same time, so each has
+    /// attempts, deadlines and a cache result of its own.
+    pub(in crate::request) fn for_lookup(
+        &self,
+        route: &Arc<LiveRoute>,
+        request: &Parts,
+    ) -> Box<Self> {
+        let mut own = Self::uncounted(&self.connection, request, None);
+        own.is_of_lookup = true;
+        own.report.request_id = self.request_id().clone();
+        own.report.route = Some(route.clone());
+        own.report.method = Method::GET;
+        own.report.tracing = None;
+        own
+    }
+
+    /// Ends the attempts of a lookup, and counts its response for the service.
+    #[cold]
+    fn end_lookup(&mut self, now: Instant) {
+        let status = self.report.status;
+        if let Some((service, status)) = self.attempts.service.as_ref().zip(status) {
+            service.metrics.count_response(status);
+        }
+
+        let has_failed = status.is_none_or(|status| status.is_server_error());
+        self.attempts
+            .end(now, has_failed, self.attempts.body_failure());
+    }
+
+    #[inline(always)]
+    fn uncounted(
+        connection: &Arc<ConnectionContext>,
+        request: &Parts,
+        interims: Option<Arc<InterimResponses>>,
+    ) -> Box<Self> {
         let snapshot = connection.environment.snapshot.load_for_request();
         let is_grpc = is_grpc(request.version, &request.method, &request.headers);
 
@@ -112,6 +152,7 @@ impl RequestContext {
                 service_edits: Vec::new(),
                 has_unread_body: false,
                 is_guessing: false,
+                is_of_lookup: false,
                 snapshot,
             },
         )
@@ -275,6 +316,10 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
+        if self.is_of_lookup {
+            return self.end_lookup(self.world().now());
+        }
+
         let Self {
             connection,
             snapshot,

@@ -1,6 +1,6 @@
 //! What is known of a request from its head, once that has been checked.
 
-use super::login_visit::LoginCookies;
+use super::{login_visit::LoginCookies, lookup_results::LookupResults};
 use crate::{
     cache::outcome::CacheResult,
     live::snapshot::Snapshot,
@@ -59,6 +59,10 @@ impl CheckedRequest<'_> {
             self.origin
                 .write_headers(headers, self.head.authority.as_ref());
         }
+    }
+
+    pub(in crate::request) fn lookups(&self) -> Option<&LookupResults> {
+        self.evaluated.as_ref()?.lookups.as_ref()
     }
 
     /// Whether the endpoint gets the path as the caller has spelled it, instead of its normalised
@@ -142,6 +146,8 @@ pub(crate) struct Evaluated {
     pub(in crate::request) exempt: Vec<LimitName>,
     /// The expressions in templates, each with its result.
     pub(in crate::request) values: Vec<(Arc<Expression>, String)>,
+    /// `None` until the route's lookups begin, which is after admission.
+    pub(in crate::request) lookups: Option<LookupResults>,
 }
 
 impl Evaluated {

@@ -3,14 +3,18 @@
 //! that each caller reaches only its own data. No value or capture may then lead to another
 //! caller's path.
 
+use super::sent_values;
 use crate::{
     protocol::request_target::{self, PathReadings},
-    request::rejection::{Rejection, ValueRefusal},
+    request::{
+        rejection::{Rejection, ValueRefusal},
+        state::head::CheckedRequest,
+    },
 };
 use actors::credentials::identity::{Identity, UNNAMED_CLIENT};
 use config::{
-    AuthMethod, AuthRule, CertificateField, PathTemplate, PathTemplatePart, RequestVariable, Route,
-    ValueTemplatePart, percent,
+    AuthMethod, AuthRule, CertificateField, InputValue, PathTemplate, PathTemplatePart,
+    RequestVariable, Route, ValueTemplatePart, percent,
 };
 use std::{borrow::Cow, sync::Arc};
 
@@ -20,8 +24,8 @@ const SEGMENT_MAX: usize = 1024;
 /// Whose values a path gets.
 #[derive(Clone, Copy)]
 pub(in crate::request) enum PathOwner<'i> {
-    /// The caller, with its identity if it has proven one.
-    Caller(Option<&'i Identity>),
+    /// The caller, with its identity if it has proven one, and its request.
+    Caller(Option<&'i Identity>, &'i CheckedRequest<'i>),
     /// The path only serves to find an operation or a gRPC method, before the caller is known. It
     /// is never sent.
     Anyone,
@@ -95,6 +99,32 @@ pub(in crate::request) fn single<'i>(
     }
 }
 
+/// Like [`single`], for any value that may choose what is asked of a service: also one that the
+/// caller has sent, or that a lookup has returned.
+pub(in crate::request) fn chosen<'r>(
+    value: &ValueTemplatePart,
+    identity: Option<&'r Identity>,
+    checked: &'r CheckedRequest<'_>,
+    route: &Route,
+) -> Result<Cow<'r, str>, Rejection> {
+    let text = match value {
+        ValueTemplatePart::Sent(name) if sent_values::is_of_service(name, &route.providers) => None,
+        ValueTemplatePart::Sent(name) => {
+            match checked.sent.as_ref().and_then(|sent| sent.input(name)) {
+                Some(InputValue::Text(text)) => Some(text),
+                // The route's endpoint might read another of several values.
+                Some(_) => return Err(ValueRefusal::NoSegment(value.clone()).into()),
+                None => None,
+            }
+        }
+        ValueTemplatePart::Lookup(field) => checked.lookups().and_then(|all| all.text(field)),
+        _ => return single(value, identity, route),
+    };
+
+    text.filter(|text| !text.is_empty())
+        .ok_or_else(|| ValueRefusal::Missing(value.clone()).into())
+}
+
 /// Whether a value is the caller's own and only one. A list of several is not, and neither is a
 /// default that stands in for a missing value, which many callers would share.
 fn is_own_and_single(
@@ -149,14 +179,14 @@ pub(in crate::request) fn fill(
     let last_value = template
         .0
         .iter()
-        .rposition(|part| matches!(part, PathTemplatePart::Identity(_)))
+        .rposition(|part| matches!(part, PathTemplatePart::Value(_)))
         .unwrap_or_default();
 
     let mut filled = Vec::with_capacity(template.0.len());
     for (index, part) in template.0.iter().enumerate() {
         match part {
             PathTemplatePart::Literal(_) => filled.push(part.clone()),
-            PathTemplatePart::Identity(value) => filled.push(owners_segment(value, owner, route)?),
+            PathTemplatePart::Value(value) => filled.push(owners_segment(value, owner, route)?),
             PathTemplatePart::Capture(name) => {
                 let capture = route.matcher.path.capture(path, name).unwrap_or_default();
                 let precedes_value = index < last_value;
@@ -179,12 +209,20 @@ fn owners_segment(
     owner: PathOwner<'_>,
     route: &Route,
 ) -> Result<PathTemplatePart, Rejection> {
-    let PathOwner::Caller(identity) = owner else {
+    let PathOwner::Caller(identity, checked) = owner else {
         // The path is never sent, so any valid segment will do.
         return Ok(PathTemplatePart::Literal("0".into()));
     };
 
-    match segment(&single(value, identity, route)?, route) {
+    // Admission precedes the lookups. The path is made again once they have returned.
+    if let ValueTemplatePart::Lookup(field) = value
+        && checked.lookups().is_none()
+    {
+        let name = percent::encode(&field.to_string());
+        return Ok(PathTemplatePart::Literal(name.into()));
+    }
+
+    match segment(&chosen(value, identity, checked, route)?, route) {
         Some(segment) => Ok(PathTemplatePart::Literal(segment.into())),
         None => Err(ValueRefusal::NoSegment(value.clone()).into()),
     }
@@ -193,7 +231,7 @@ fn owners_segment(
 /// Encodes a value as one segment. `None` if an endpoint may read it as none or as several. Many
 /// endpoints decode a path before they split it, so the route's rules for callers' paths hold here,
 /// too.
-fn segment(value: &str, route: &Route) -> Option<String> {
+pub(in crate::request) fn segment(value: &str, route: &Route) -> Option<String> {
     let decoded = percent::decode(value.as_bytes());
     // Refuse parts that are empty or only dots, as in `a//b` or `a/../b`. The `//` of a URL is
     // allowed.

@@ -133,6 +133,7 @@ impl TemplateContext<'_> {
             ValueTemplatePart::Sent(name) => {
                 self.checked.sent.as_ref()?.get(name).map(Cow::Borrowed)
             }
+            ValueTemplatePart::Lookup(field) => self.checked.lookups()?.text(field),
             ValueTemplatePart::Computed(expression) => self
                 .checked
                 .evaluated

@@ -93,9 +93,12 @@ pub(crate) fn upstream_path(
     let sent_path = checked.sent_path.as_ref();
     let mut text = match sent_path.and_then(|sent| sent.text.as_ref()) {
         Some(sent) => sent.clone(),
-        None => {
-            rewritten_path(route, &checked.path, PathOwner::Caller(template.identity))?.into_owned()
-        }
+        None => rewritten_path(
+            route,
+            &checked.path,
+            PathOwner::Caller(template.identity, checked),
+        )?
+        .into_owned(),
     };
 
     let edited;
@@ -123,7 +126,7 @@ pub(in crate::request) fn rewritten_path<'c>(
     let normalised = &*path.text;
     Ok(match &route.request.path {
         None => normalised.into(),
-        Some(PathRewrite::To(template)) if route.request.identity_in_path().next().is_some() => {
+        Some(PathRewrite::To(template)) if route.request.values_in_path().next().is_some() => {
             let filled = caller_values::fill(template, owner, route, normalised)?;
             render_path(&filled, route, normalised)?.into()
         }

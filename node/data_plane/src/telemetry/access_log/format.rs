@@ -314,6 +314,8 @@ fn request_field<'a>(
         LogField::ConditionError => text(line.rules?.condition_error.as_deref()?),
         LogField::Mirrors => text(line.rules?.mirrors()?),
         LogField::Processors => text(line.rules?.processors()?),
+        LogField::Lookups => text(line.rules?.lookups()?),
+        LogField::LookupError => text(line.rules?.lookup_error.as_deref()?),
         LogField::ProcessorError => text(line.rules?.processor_error.as_deref()?),
         LogField::Login => text(line.rules?.login.as_deref()?),
         LogField::TunnelEnd => text(line.rules?.tunnel_end?),

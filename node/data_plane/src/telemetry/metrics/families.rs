@@ -8,7 +8,7 @@
 //! number of series.
 
 use self::{
-    ConfigObject::{Ban, Certificate, Limit, Listener, Processor, Provider, Queue, Route, Service},
+    ConfigObject::{Ban, Certificate, Limit, Listener, Lookup, Processor, Provider, Queue, Route, Service},
     LabelValues::{Derived, Fixed, Named},
     MetricKind::{Counter, Gauge},
 };
@@ -69,6 +69,7 @@ pub enum ConfigObject {
     Certificate,
     Queue,
     Processor,
+    Lookup,
     Ban,
 }
 
@@ -476,6 +477,10 @@ families! {
     /// failed), or `unread` (the body was too large or incomplete).
     PROCESSOR_RESULTS: Counter, Count,
         "shoal_processor_results_total" { processor: Named(Processor), result: Fixed };
+    /// Lookups, by result: `fetched`, `cached`, `refused` (the service responded with one of
+    /// `pass_statuses`), `failed`, or `skipped` (a value for its request was missing or invalid).
+    LOOKUP_RESULTS: Counter, Count,
+        "shoal_lookup_results_total" { lookup: Named(Lookup), result: Fixed };
     /// Callers that are currently banned, by the name of the ban rule, or `operator` for manual
     /// bans.
     BANS: Gauge, Count, "shoal_bans" { ban: Named(Ban) };

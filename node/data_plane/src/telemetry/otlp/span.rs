@@ -90,6 +90,7 @@ pub(crate) struct CallSpan {
 pub(crate) enum CallPurpose {
     Authorize,
     Process,
+    Lookup,
     ErrorPage,
     Mirror,
     Enqueue,
@@ -102,6 +103,7 @@ impl CallSpan {
         let (verb, attribute, kind) = match self.purpose {
             CallPurpose::Authorize => ("authorize", "provider", CLIENT),
             CallPurpose::Process => ("process", "processor", CLIENT),
+            CallPurpose::Lookup => ("lookup", "lookup", CLIENT),
             CallPurpose::ErrorPage => ("error_page", "service", CLIENT),
             CallPurpose::Mirror => ("mirror", "service", CLIENT),
             CallPurpose::Enqueue => ("enqueue", "queue", PRODUCER),

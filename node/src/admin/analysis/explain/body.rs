@@ -133,6 +133,7 @@ impl ExplainedBody {
 
 fn changes(step: &BodyStep) -> Vec<String> {
     let edits = match step {
+        BodyStep::Xml(_) => return vec!["convert XML to JSON".into()],
         BodyStep::Json(edits) => edits,
         BodyStep::Template(template) => return vec![format!("template {}", template.file)],
     };

@@ -401,6 +401,7 @@ impl Comparison<'_> {
             );
             open.extend(self.conditions(route));
             open.extend(self.processors(route));
+            open.extend(self.lookups(route));
             open.extend(self.limits(route));
         }
 
@@ -685,6 +686,22 @@ impl Comparison<'_> {
         ));
 
         open
+    }
+
+    /// Says that a sampled request's outcome is unpredictable if it would get new or changed
+    /// lookups, or conditions that read them.
+    fn lookups(&self, route: &Route) -> Option<OpenQuestion> {
+        let mut reading = route.conditions().iter().filter(|it| it.reads_lookups());
+        let is_as_before = self.before.steps.route.as_deref().is_some_and(|old| {
+            old.lookups() == route.lookups() && reading.all(|it| old.conditions().contains(it))
+        });
+        if is_as_before || route.lookups().is_empty() || is_refused(self.after) {
+            return None;
+        }
+
+        let why = "new or changed lookups, or conditions that read them, may reject these \
+                   requests; the impact analysis does not send lookups";
+        Some(OpenQuestion(why.into(), &[400, 401, 403, 404, 503]))
     }
 
     /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced

@@ -96,6 +96,7 @@ fn route_parts(was: &Route, is: &Route) -> impl Iterator<Item = &'static str> {
             serde_json::json!(was.enqueue) != serde_json::json!(is.enqueue),
         ),
         ("processors", was.processors() != is.processors()),
+        ("lookups", was.lookups() != is.lookups()),
         ("mirrors", was.mirrors() != is.mirrors()),
         ("fallback", was.fallbacks() != is.fallbacks()),
         (

@@ -138,7 +138,7 @@ impl IncomingRequest<'_> {
             .iter()
             .filter_map(|step| match step {
                 BodyStep::Json(edits) => Some(&**edits),
-                BodyStep::Template(_) => None,
+                BodyStep::Xml(_) | BodyStep::Template(_) => None,
             })
     }
 

@@ -5,7 +5,7 @@ use super::{incoming::IncomingRequest, own_response, reading_for};
 use crate::{
     bodies::{
         memory::MemoryBudget,
-        work::{BodyReading, BodyRules, BodyWork},
+        work::{self, BodyReading, BodyRules, BodyWork},
     },
     request::{rejection::Rejection, state::admitted::AdmittedRequest},
     telemetry::request_id::RequestId,
@@ -35,9 +35,11 @@ pub fn predict_for_explain(
     body: Option<Bytes>,
 ) -> Result<BodyProspect, Rejection> {
     // A route's own response is rendered only to see whether that ends in a rejection.
-    if let Some(template) = admitted.live_route.route.response_template() {
-        own_response::render(template, admitted, parts, request_id)
-            .map_err(own_response::rejection)?;
+    if let Some(template) = admitted.live_route.route.response_template()
+        && !template.reads_lookups()
+    {
+        let variables = own_response::variables(template, admitted, parts, request_id);
+        work::render_quickly(template, variables).map_err(own_response::rejection)?;
     }
 
     let Some(incoming) = IncomingRequest::of(admitted, parts, request_id) else {
@@ -58,6 +60,12 @@ pub fn predict_for_explain(
     let (sent, body_shadow_violation) = match reading_for(&rules, body.is_empty()) {
         BodyReading::Refuse(fault) => return Err(fault.into()),
         BodyReading::Stream(shadow_violation) => ((body, content_type), shadow_violation),
+        BodyReading::Whole if needs_lookups(&rules) => {
+            return Ok(BodyProspect {
+                sent: None,
+                shadow: head_shadow_violation,
+            });
+        }
         BodyReading::Whole => {
             let work = work_with_masked_secrets(&incoming, rules, body.clone());
             let worked = work.run()?;
@@ -71,6 +79,11 @@ pub fn predict_for_explain(
         sent: Some(sent),
         shadow: head_shadow_violation.or(body_shadow_violation.map(|fault| fault.operator_text())),
     })
+}
+
+/// Whether the edited body may depend on lookups, which a prediction does not send.
+fn needs_lookups(rules: &BodyRules) -> bool {
+    !rules.route.lookups().is_empty() && !rules.steps().is_empty()
 }
 
 /// Prepares the checks and edits of a body for a prediction, which must not reveal secrets.
@@ -126,7 +139,7 @@ pub fn predict_for_diff(
         BodyReading::Stream(_) => None,
         // An empty body is the only one whose content is known, so its checks can run. They fail
         // if the route requires a body, for example.
-        BodyReading::Whole if is_empty => {
+        BodyReading::Whole if is_empty && !needs_lookups(&rules) => {
             let work = work_with_masked_secrets(&incoming, rules, Bytes::new());
             work.run().err()
         }

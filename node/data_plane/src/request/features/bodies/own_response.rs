@@ -1,6 +1,6 @@
 //! Writes the response of a route with `respond.template`.
 
-use super::variables::RequestValues;
+use super::{threads::run_on_thread, variables::RequestValues};
 use crate::{
     bodies::{fault::BodyFault, work},
     live::snapshot::LiveRoute,
@@ -15,8 +15,7 @@ use config::{BodyTemplate, DirectResponse, TemplateFailure};
 use http::{HeaderMap, HeaderValue, Response, header, request::Parts};
 use minijinja::Value;
 
-#[inline(never)]
-pub(in crate::request) fn own_response(
+pub(in crate::request) async fn own_response(
     respond: &DirectResponse,
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,
@@ -26,20 +25,40 @@ pub(in crate::request) fn own_response(
         .template
         .as_ref()
         .expect("only a route with a template comes here");
-    let body = match render(template, admitted, parts, context.request_id()) {
-        Ok(body) => body,
-        Err(failure) => {
-            let problem = BodyFault::Template(failure.clone()).operator_text();
-            context.report.body_problem = Some(problem.into());
-            return Err(rejection(failure));
+    let variables = variables(template, admitted, parts, context.request_id());
+
+    let rendered = match work::render_quickly(template, variables.clone()) {
+        // The responses of lookups may be as large as bodies, and get the same budget.
+        Err(TemplateFailure::OutOfFuel) if template.reads_lookups() => {
+            let template = template.clone();
+            let memory = context.environment().bodies.memory.clone();
+            let render = move || work::render_slowly(&template, &variables, &memory);
+            run_on_thread(render, context).await
+        }
+        rendered => rendered.map_err(BodyFault::Template),
+    };
+
+    let rendered = match rendered {
+        Ok(rendered) => rendered,
+        Err(fault) => {
+            context.report.body_problem = Some(fault.operator_text().into());
+            return Err(match fault {
+                // What is missing is most likely in a service's response, and not in the request.
+                BodyFault::Template(
+                    TemplateFailure::Values { .. } | TemplateFailure::Character,
+                ) if template.reads_lookups() => Rejection::ResponseBody,
+                BodyFault::Template(failure) => rejection(failure),
+                other => other.into(),
+            });
         }
     };
 
-    let rendered = DirectResponse {
-        body: body.into(),
+    let filled = DirectResponse {
+        status: rendered.status.map_or(respond.status, u16::from),
+        body: rendered.text.into(),
         ..respond.clone()
     };
-    let mut response = transform::fixed_response(&rendered, &parts.method);
+    let mut response = transform::fixed_response(&filled, &parts.method);
 
     // The template escapes values for the declared content type only, so a browser must not guess
     // another type.
@@ -51,12 +70,12 @@ pub(in crate::request) fn own_response(
     Ok(response)
 }
 
-pub(super) fn render(
+pub(super) fn variables(
     template: &BodyTemplate,
     admitted: &AdmittedRequest<'_>,
     parts: &Parts,
     request_id: &RequestId,
-) -> Result<String, TemplateFailure> {
+) -> Value {
     let AdmittedRequest {
         live_route: live,
         checked,
@@ -82,7 +101,7 @@ pub(super) fn render(
     let variables = template
         .variables()
         .filter_map(|name| Some((name, values.variable(name)?)));
-    work::render_quickly(template, Value::from_pairs(variables))
+    Value::from_pairs(variables)
 }
 
 /// Returns the headers that a template may read. The template could copy a header into the

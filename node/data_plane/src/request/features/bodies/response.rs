@@ -175,6 +175,9 @@ async fn change_body(
         worked.content_type,
     );
     *response.body_mut() = ResponseBody::whole(body);
+    if let Some(status) = worked.status {
+        *response.status_mut() = status;
+    }
 
     Ok(())
 }
@@ -203,10 +206,11 @@ async fn read_for_edits(
     editable_body(read, refusal)
 }
 
-/// The content type that the route's last template gives a body.
+/// The content type that the route's last template or conversion gives a body.
 fn rendered_type(rules: &BodyRules) -> Option<HeaderValue> {
     rules.steps().iter().rev().find_map(|step| match step {
         BodyStep::Template(template) => Some(template.content_type.clone()),
+        BodyStep::Xml(_) => Some(HeaderValue::from_static("application/json")),
         BodyStep::Json(_) => None,
     })
 }

@@ -41,6 +41,7 @@ impl RequestValues<'_> {
         let mut variables = Vec::new();
         for step in rules.steps() {
             match step {
+                BodyStep::Xml(_) => {}
                 BodyStep::Json(edits) => {
                     set_values.extend(edits.set.iter().map(|(_, value)| self.json(value)))
                 }
@@ -76,6 +77,7 @@ impl RequestValues<'_> {
 
     fn personal_values(&self, step: &BodyStep) -> Vec<Option<String>> {
         match step {
+            BodyStep::Xml(_) => Vec::new(),
             BodyStep::Json(edits) => edits
                 .set
                 .iter()
@@ -122,10 +124,14 @@ impl RequestValues<'_> {
         Some(json)
     }
 
-    /// Renders a template as a JSON string. A claim that stands alone keeps its own JSON type.
+    /// Renders a template as a JSON string. A claim or a value of a lookup that stands alone keeps
+    /// its own JSON type.
     fn template_json(&self, parts: &[ValueTemplatePart]) -> Option<String> {
         if let [ValueTemplatePart::Claim(name)] = parts {
             return Some(self.template.identity?.claims.get(name)?.to_string());
+        }
+        if let [ValueTemplatePart::Lookup(field)] = parts {
+            return Some(self.template.checked.lookups()?.json(field)?.to_string());
         }
 
         let text: Option<String> = parts.iter().map(|part| self.text(part)).collect();
@@ -171,6 +177,7 @@ impl RequestValues<'_> {
                 };
                 template_values::of_json(&claims.to_string()).ok()
             }
+            "lookup" => Some(checked.lookups()?.for_templates()),
             "method" => Some(self.method.as_str().into()),
             "status" => self.status.map(Value::from),
             _ => {

@@ -32,14 +32,9 @@ use crate::{
             upstream_request::AttemptBody,
         },
     },
-    telemetry::{
-        outcomes::{Outcome, Unserved},
-        request_id::RequestId,
-        traces::Trace,
-    },
+    telemetry::{request_id::RequestId, traces::Trace},
 };
 use actors::service::choice::Affinity;
-use api::outcomes::Reason;
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts,
@@ -163,7 +158,9 @@ impl Fetch {
         };
 
         attempts.is_of_cache = true;
-        self.count_for_service(answer.as_ref().map(Response::status));
+        let answered = answer.as_ref().map(Response::status);
+        self.outgoing()
+            .count_outcome("a cache fetch", &self.path, answered, &self.environment);
 
         let mut caller = WaitingCaller {
             reply: Some(reply),
@@ -224,11 +221,6 @@ impl Fetch {
             body: AttemptBody::Empty,
             made_for: Some(&self.to.service),
         };
-        let to = Outgoing {
-            route: &self.live,
-            destination: &self.to,
-            affinity: self.affinity,
-        };
 
         let context = ForwardContext {
             started: self.started,
@@ -237,37 +229,16 @@ impl Fetch {
             caller_tokens: self.caller_tokens.as_ref(),
             ..ForwardContext::own(&self.environment.world, attempts)
         };
-        to.send(request, (&snapshot, &self.request_id), context)
+        self.outgoing()
+            .send(request, (&snapshot, &self.request_id), context)
             .await
     }
 
-    /// Counts the outcome of the fetch in the service's statistics.
-    fn count_for_service(&self, answer: Result<StatusCode, &Rejection>) {
-        let counter = self
-            .to
-            .service
-            .counter(&self.environment.telemetry.outcomes);
-
-        let status = answer.unwrap_or_else(Rejection::status).as_u16();
-        let reason = || Reason {
-            status: Some(status),
-            code: answer.err().map(|rejection| rejection.code().to_string()),
-            text: match answer {
-                Ok(_) => format!("the endpoint responded to a cache fetch with status {status}"),
-                Err(rejection) => rejection.title().into(),
-            },
-            ..Reason::default()
-        };
-
-        match Outcome::of_status(status) {
-            Outcome::Served => counter.count_success(|| self.path.path()),
-            other => {
-                _ = counter.count(Unserved {
-                    path: Some(self.path.path()),
-                    route: Some(self.live.route.id.as_str()),
-                    ..Unserved::new(other, &reason)
-                })
-            }
+    fn outgoing(&self) -> Outgoing<'_> {
+        Outgoing {
+            route: &self.live,
+            destination: &self.to,
+            affinity: self.affinity,
         }
     }
 

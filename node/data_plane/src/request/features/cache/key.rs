@@ -102,10 +102,7 @@ impl KeyedRequest<'_> {
             return Err(NotStored::Request);
         }
 
-        // Purges from an unreachable region do not arrive, so the stored responses may be outdated.
-        if let Some(stale_ok) = self.gateway.cache.stale_ok
-            && silence() > stale_ok
-        {
+        if is_cut_off(self.gateway, silence) {
             return Err(NotStored::CutOff);
         }
 
@@ -247,6 +244,15 @@ impl KeyedRequest<'_> {
     }
 }
 
+/// Whether purges from an unreachable region have not arrived for so long that the stored responses
+/// are no longer used.
+pub(super) fn is_cut_off(gateway: &GatewayConfig, silence: impl FnOnce() -> Duration) -> bool {
+    gateway
+        .cache
+        .stale_ok
+        .is_some_and(|stale_ok| silence() > stale_ok)
+}
+
 pub(super) fn template_context<'a>(
     admitted: &'a AdmittedRequest<'a>,
     request_id: &'a RequestId,
@@ -296,16 +302,28 @@ pub(super) fn request_tags(
     }
 
     let template = template_context(admitted, request_id);
-    for name in route
+    tags.extend(named_tags(
+        route,
+        &template,
+        &host,
+        settings.place.document(),
+    ));
+    tags
+}
+
+/// Returns the tags that `cache.tags` names for a request, in all forms by which they are purged.
+pub(super) fn named_tags(
+    route: &LiveCache,
+    template: &TemplateContext<'_>,
+    host: &str,
+    document: Option<&str>,
+) -> impl Iterator<Item = Tag> {
+    let names = route
         .policy
         .tags
         .iter()
-        .filter_map(|tag| template.render(tag))
-    {
-        tags.extend(Tag::named(name).forms(&host, settings.place.document()));
-    }
-
-    tags
+        .filter_map(|tag| template.render(tag));
+    names.flat_map(move |name| Tag::named(name).forms(host, document))
 }
 
 /// The host by which callers know a URL: the one that a trusted proxy has named, or else that of
@@ -333,6 +351,7 @@ fn is_keyed(part: &ValueTemplatePart) -> bool {
     match part {
         ValueTemplatePart::Capture(_)
         | ValueTemplatePart::Claim(_)
+        | ValueTemplatePart::Lookup(_)
         | ValueTemplatePart::Computed(_) => true,
         ValueTemplatePart::Attribute(_)
         | ValueTemplatePart::Certificate(_)

@@ -7,7 +7,7 @@
 
 use super::{
     fetch::{Fetch, FetchReply, Fetched},
-    key::{public_host, request_tags},
+    key::public_host,
     lookup::{Found, Lookup},
     respond,
 };
@@ -30,9 +30,7 @@ use crate::{
         features::overload,
         rejection::Rejection,
         state::{
-            admitted::{AdmittedRequest, ResolvedAction},
-            context::RequestContext,
-            prepared::PreparedForward,
+            admitted::AdmittedRequest, context::RequestContext, prepared::PreparedForward,
             response_body::ResponseBody,
         },
     },
@@ -60,6 +58,7 @@ type Answer = Result<Option<Response<ResponseBody>>, Rejection>;
 /// A request for which no fresh response is cached.
 pub(super) struct Miss<'a> {
     forward: &'a PreparedForward<'a>,
+    /// The caller's request, of which `forward` may be only a lookup.
     admitted: &'a AdmittedRequest<'a>,
     route: &'a LiveCache,
     context: &'a mut RequestContext,
@@ -72,6 +71,15 @@ pub(super) struct Miss<'a> {
     headers: HeaderMap,
     /// The purge tags that follow from the request.
     tags: Vec<Tag>,
+}
+
+/// What the cache knows of the request that is sent after a miss, as in the fields of [`Miss`].
+pub(super) struct MissedRequest {
+    pub(super) key: FetchKey,
+    pub(super) directives: RequestDirectives,
+    pub(super) conditions: Conditions,
+    pub(super) headers: HeaderMap,
+    pub(super) tags: Vec<Tag>,
 }
 
 /// What was decided when a request began its own fetch.
@@ -153,13 +161,17 @@ impl<'a> Miss<'a> {
         forward: &'a PreparedForward<'a>,
         admitted: &'a AdmittedRequest<'a>,
         route: &'a LiveCache,
-        key: FetchKey,
-        directives: RequestDirectives,
-        conditions: Conditions,
+        request: MissedRequest,
         context: &'a mut RequestContext,
     ) -> Self {
-        let headers = sent_headers(forward, admitted, context);
-        let tags = request_tags(admitted, route, context.request_id());
+        let MissedRequest {
+            key,
+            directives,
+            conditions,
+            headers,
+            tags,
+        } = request;
+
         Self {
             forward,
             admitted,
@@ -595,17 +607,13 @@ impl<'a> Miss<'a> {
 
     /// Prepares a fetch of the whole response, for which no request waits yet.
     fn new_fetch(&self, found: &Found) -> Fetch {
-        let ResolvedAction::Forward(target) = &self.admitted.action else {
-            unreachable!("a route with a cache forwards")
-        };
-
         let live = self.context.report.route.clone();
         let stale = found.usable.as_ref();
 
         Fetch {
             environment: self.environment.clone(),
             live: live.expect("the request has a route"),
-            to: target.to.clone(),
+            to: self.forward.to.destination.clone(),
             affinity: self.forward.to.affinity,
             path: self.forward.request.path.clone(),
             raw_query: self.forward.request.query.clone(),
@@ -687,7 +695,7 @@ impl<'a> Miss<'a> {
             &usable.response,
             age.age,
             &self.conditions,
-            self.admitted.live_route,
+            self.forward.to.route,
             &self.forward.request.method,
         )
         .map(Some)
@@ -753,7 +761,7 @@ impl<'a> Miss<'a> {
 
     /// How long the route waits for the head of a response.
     fn fetch_time(&self) -> Duration {
-        let route = &self.admitted.live_route.route;
+        let route = &self.forward.to.route.route;
         let deadlines = route.deadlines_at(&self.forward.to.service().service);
         let total = deadlines.total.unwrap_or(Duration::MAX);
         (deadlines.connect + deadlines.first_byte).min(total)

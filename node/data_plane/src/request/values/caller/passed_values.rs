@@ -100,6 +100,7 @@ impl<'a> PassedValues<'a> {
 
         for step in &request.body {
             match step {
+                BodyStep::Xml(_) => {}
                 BodyStep::Json(edits) => {
                     for (_, value) in &edits.set {
                         passed.add_json(value);

@@ -270,6 +270,10 @@ impl RequestReport {
         let is_of_service = own_code.is_none() || outcome == Outcome::Failed;
         let service = match &attempts.service {
             Some(live) if is_of_service => Some(&live.service.name),
+            _ if own_code == Some(ErrorCode::LookupFailed) => self
+                .rules
+                .as_ref()
+                .and_then(|it| it.lookup_service.as_ref()),
             _ if own_code.is_some_and(is_about_service) => self.first_service(),
             _ => None,
         };

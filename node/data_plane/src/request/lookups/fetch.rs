@@ -1,0 +1,225 @@
+//! Gets the response of one lookup, from the cache or from its service, and parses it.
+
+use super::request::Values;
+use crate::{
+    bodies::{content_head::ContentHead, fault::BodyFault, looked_up::LookedUp},
+    cache::outcome::CacheResult,
+    live::{auth::HeaderEdit, snapshot::LiveLookup},
+    request::{
+        features::{bodies, cache, overload, whole_response},
+        rejection::{Rejection, ValueRefusal},
+        send::forward::ForwardContext,
+        state::{
+            admitted::AdmittedRequest,
+            context::RequestContext,
+            prepared::{Outgoing, PreparedForward},
+            response_body::ResponseBody,
+        },
+    },
+    telemetry::rule_notes::LookupResult,
+};
+use actors::service::choice::Affinity;
+use config::{BodyFormat, ValueTemplatePart};
+use http::{HeaderMap, Response, StatusCode, header, request::Parts};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How much later than its attempts a lookup times out. They end first, so that a timeout counts
+/// against the endpoint.
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(2);
+
+pub(super) enum Ended {
+    Answered {
+        value: LookedUp,
+        is_cached: bool,
+    },
+    /// The service has answered with one of `pass_statuses`.
+    Refused {
+        status: StatusCode,
+        /// What the caller needs to try again.
+        headers: Vec<HeaderEdit>,
+    },
+    Failed(Failure),
+}
+
+/// No variant contains a value of the request or the response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// A placeholder has no usable value. The rejection is for a lookup that the route needs.
+    #[error("{}", .0.detail())]
+    Value(Rejection),
+    #[error("an expression failed: {0}")]
+    Expression(String),
+    #[error("an expression has no value")]
+    NoValue,
+    #[error("{} ({})", .0.title(), .0.code())]
+    Forward(Rejection),
+    #[error("no complete response within `timeout`")]
+    TimedOut,
+    #[error("the service responded with status {}", .0.as_u16())]
+    Status(StatusCode),
+    #[error("the response is larger than `max_body`, or cannot be decompressed")]
+    TooLarge,
+    #[error("{0}")]
+    Body(BodyFault),
+}
+
+impl Ended {
+    pub(super) fn result(&self) -> LookupResult {
+        match self {
+            Self::Answered {
+                is_cached: true, ..
+            } => LookupResult::Cached,
+            Self::Answered { .. } => LookupResult::Fetched,
+            Self::Refused { .. } => LookupResult::Refused,
+            Self::Failed(Failure::Value(_) | Failure::NoValue) => LookupResult::Skipped,
+            Self::Failed(_) => LookupResult::Failed,
+        }
+    }
+}
+
+impl Failure {
+    fn refusal(&self) -> Option<&ValueRefusal> {
+        match self {
+            Self::Value(Rejection::Value(refusal)) => Some(refusal),
+            _ => None,
+        }
+    }
+
+    /// Whether the caller has sent no such value. A header is then left out, as on a route.
+    pub(super) fn is_missing_of_caller(&self) -> bool {
+        match self.refusal() {
+            Some(ValueRefusal::Missing(value)) => !matches!(value, ValueTemplatePart::Lookup(_)),
+            _ => matches!(self, Self::NoValue),
+        }
+    }
+
+    /// Whether the caller has sent a value that cannot be used. `failure = "pass"` does not apply
+    /// then, or anybody could get past the lookup.
+    pub(super) fn is_forced_by_caller(&self) -> bool {
+        match self.refusal() {
+            Some(ValueRefusal::NoSegment(value)) => !matches!(value, ValueTemplatePart::Lookup(_)),
+            Some(_) => false,
+            None => matches!(self, Self::Value(_)),
+        }
+    }
+}
+
+/// Runs a lookup for the request `admitted`. `context` is the lookup's own, and `trace` has the
+/// headers of its span.
+pub(super) async fn run(
+    lookup: &LiveLookup,
+    admitted: &AdmittedRequest<'_>,
+    parts: &Parts,
+    trace: HeaderMap,
+    context: &mut RequestContext,
+) -> Ended {
+    let within = lookup.config.timeout + TIMEOUT_MARGIN;
+    let fetching = async {
+        let response = response(lookup, admitted, parts, trace, context).await?;
+        judge(lookup, response, context).await
+    };
+
+    let ended = timeout(within, fetching).await;
+    ended
+        .unwrap_or(Err(Failure::TimedOut))
+        .unwrap_or_else(Ended::Failed)
+}
+
+async fn response(
+    lookup: &LiveLookup,
+    admitted: &AdmittedRequest<'_>,
+    parts: &Parts,
+    trace: HeaderMap,
+    context: &mut RequestContext,
+) -> Result<Response<ResponseBody>, Failure> {
+    let values = Values {
+        admitted,
+        parts,
+        context,
+    };
+    let to = Outgoing {
+        route: &lookup.route,
+        destination: lookup.destination(),
+        affinity: Affinity::None,
+    };
+    let forward = PreparedForward {
+        request: to.build(values.request(lookup, trace)?),
+        to,
+        call: None,
+        sent: None,
+    };
+
+    let answer = match cache::answer_lookup(&lookup.config, &forward, admitted, context).await {
+        Ok(Some(response)) => Ok(response),
+        Ok(None) => send(forward, admitted, context).await,
+        Err(rejection) => Err(rejection),
+    };
+
+    let status = answer
+        .as_ref()
+        .map_or_else(Rejection::status, Response::status);
+    context.report.status = Some(status);
+    answer.map_err(Failure::Forward)
+}
+
+async fn send(
+    forward: PreparedForward<'_>,
+    admitted: &AdmittedRequest<'_>,
+    context: &mut RequestContext,
+) -> Result<Response<ResponseBody>, Rejection> {
+    overload::check_before_fetch(&forward, admitted, context)?;
+
+    let PreparedForward { to, request, .. } = forward;
+    let path = request.path.clone();
+    let environment = &context.connection.environment;
+    let sending = ForwardContext::own(&environment.world, &mut context.attempts);
+    let of_request = (&**context.snapshot, &context.report.request_id);
+
+    let answer = to.send_built(request, of_request, sending).await;
+    let answered = answer.as_ref().map(Response::status);
+    to.count_outcome("a lookup", &path, answered, environment);
+    answer
+}
+
+async fn judge(
+    lookup: &LiveLookup,
+    mut response: Response<ResponseBody>,
+    context: &mut RequestContext,
+) -> Result<Ended, Failure> {
+    let config = &lookup.config;
+    let status = response.status();
+    let size_max = config.max_body.0;
+
+    // The body of an error is read too, so that its connection can be used again.
+    let body = whole_response::read(&mut response, size_max, context).await;
+    if config.pass_statuses.contains(&status.as_u16()) {
+        let mut headers = Vec::new();
+        for name in [header::WWW_AUTHENTICATE, header::RETRY_AFTER] {
+            let values = response.headers().get_all(&name).iter().cloned();
+            headers.extend(values.map(|value| HeaderEdit::Add(name.clone(), value)));
+        }
+        return Ok(Ended::Refused { status, headers });
+    }
+    if !status.is_success() {
+        return Err(Failure::Status(status));
+    }
+
+    let body = body.map_err(|why| match why {
+        Rejection::ResponseUnprocessed => Failure::TooLarge,
+        other => Failure::Forward(other),
+    })?;
+
+    let is_xml = ContentHead::of(response.headers()).format == Some(BodyFormat::Xml);
+    let conversion = is_xml.then(|| config.xml.clone());
+    let memory = context.environment().bodies.memory.clone();
+    let parse =
+        move |body: &[u8]| LookedUp::parse(body, conversion.as_deref(), size_max as usize, &memory);
+    let value = bodies::work_on(body.bytes, parse, context).await;
+
+    let cached = context.report.cache.map(|outcome| outcome.result);
+    Ok(Ended::Answered {
+        value: value.map_err(Failure::Body)?,
+        is_cached: cached.is_some_and(|result| result != CacheResult::Miss),
+    })
+}

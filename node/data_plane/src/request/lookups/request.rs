@@ -1,0 +1,188 @@
+//! Builds the request of a lookup. It has nothing of the caller's request but the values that the
+//! lookup names.
+
+use super::fetch::Failure;
+use crate::{
+    live::snapshot::LiveLookup,
+    outbound::added_headers::{AddedHeaders, CDN_LOOP},
+    protocol::request_target,
+    request::{
+        features::conditions::Request,
+        rejection::{Rejection, ValueRefusal},
+        send::outgoing::OwnRequest,
+        state::{
+            admitted::AdmittedRequest, context::RequestContext, upstream_request::AttemptBody,
+        },
+        values::{caller_values, template_context::TemplateContext},
+    },
+};
+use config::{
+    Expression, HeaderEditValue, PathTemplatePart, ValueTemplate, ValueTemplatePart, percent,
+};
+use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
+use std::borrow::Cow;
+
+const ACCEPTED: HeaderValue = HeaderValue::from_static("application/json, */*;q=0.1");
+
+/// The caller's request, as the source of a lookup's values.
+pub(super) struct Values<'a> {
+    pub(super) admitted: &'a AdmittedRequest<'a>,
+    pub(super) parts: &'a Parts,
+    pub(super) context: &'a RequestContext,
+}
+
+impl Values<'_> {
+    /// `headers` are those of the trace, to which the lookup's own are added.
+    pub(super) fn request(
+        &self,
+        lookup: &LiveLookup,
+        headers: HeaderMap,
+    ) -> Result<OwnRequest<'static>, Failure> {
+        Ok(OwnRequest {
+            method: Method::GET,
+            path: self.target(lookup)?,
+            raw_query: None,
+            headers: self.headers(lookup, headers)?,
+            body: AttemptBody::Empty,
+            made_for: None,
+        })
+    }
+
+    fn target(&self, lookup: &LiveLookup) -> Result<PathAndQuery, Failure> {
+        let mut target = String::new();
+        for part in &lookup.config.path.0 {
+            match part {
+                PathTemplatePart::Value(value) => {
+                    let segment = caller_values::segment(&self.part(value)?, &lookup.route.route);
+                    target.push_str(&segment.ok_or_else(|| unusable(value))?);
+                }
+                PathTemplatePart::Literal(text) => target.push_str(text),
+                PathTemplatePart::Capture(_) => unreachable!("a lookup's captures are values"),
+            }
+        }
+
+        let mut separator = '?';
+        let mut add = |name: &str, value: &str| {
+            target.push(std::mem::replace(&mut separator, '&'));
+            request_target::push_encoded(&mut target, name);
+            target.push('=');
+            request_target::push_encoded(&mut target, value);
+        };
+
+        let request = &lookup.config.request;
+        for (name, value) in &request.query_set {
+            add(name, value);
+        }
+        // A parameter is never left out: without `?user=`, a service may answer for all users.
+        for (name, template) in &request.query_templates {
+            add(name, &self.render(template)?);
+        }
+
+        PathAndQuery::try_from(target).or(Err(Failure::Value(Rejection::UriTooLong)))
+    }
+
+    fn headers(&self, lookup: &LiveLookup, mut headers: HeaderMap) -> Result<HeaderMap, Failure> {
+        headers.insert(header::ACCEPT, ACCEPTED);
+
+        // With the marks of loops, a lookup that leads back to its route ends there.
+        for mark in self.parts.headers.get_all(CDN_LOOP) {
+            headers.append(CDN_LOOP, mark.clone());
+        }
+        let listener = &self.context.connection.settings.listener.name;
+        let added = AddedHeaders {
+            host: None,
+            caller: None,
+            request_id: self.context.request_id(),
+            loop_mark: Some(self.admitted.live_route.loop_marks.of(listener)),
+        };
+        added.insert_into(&mut headers);
+
+        for (name, value) in &lookup.config.request.headers.set {
+            match self.header(value) {
+                Ok(value) => _ = headers.insert(name, value),
+                Err(failure) if failure.is_missing_of_caller() => _ = headers.remove(name),
+                Err(failure) => return Err(failure),
+            }
+        }
+
+        Ok(headers)
+    }
+
+    fn header(&self, value: &HeaderEditValue) -> Result<HeaderValue, Failure> {
+        let template = match value {
+            HeaderEditValue::Fixed(value) => return Ok(value.clone()),
+            HeaderEditValue::Template { template, .. } => template,
+        };
+
+        // A service would trim the value, and so take `"admin "` for `"admin"`.
+        let text = self.render(template)?;
+        let is_padded = text.trim_ascii().len() < text.len();
+        match HeaderValue::try_from(text.into_bytes()) {
+            Ok(mut value) if !is_padded => {
+                value.set_sensitive(true);
+                Ok(value)
+            }
+            _ => {
+                let mut parts = template.0.iter();
+                let value = parts.find(|part| !matches!(part, ValueTemplatePart::Literal(_)));
+                Err(unusable(value.unwrap_or(&template.0[0])))
+            }
+        }
+    }
+
+    fn render(&self, template: &ValueTemplate) -> Result<String, Failure> {
+        template.0.iter().map(|part| self.part(part)).collect()
+    }
+
+    fn part<'p>(&'p self, part: &'p ValueTemplatePart) -> Result<Cow<'p, str>, Failure> {
+        let AdmittedRequest {
+            live_route: live,
+            checked,
+            ..
+        } = self.admitted;
+        let identity = self.admitted.identity.as_deref();
+        let missing = || Failure::Value(ValueRefusal::Missing(part.clone()).into());
+
+        match part {
+            ValueTemplatePart::Literal(text) => Ok(Cow::Borrowed(text)),
+            ValueTemplatePart::Capture(name) => {
+                let capture = live.route.matcher.path.capture(&checked.path.text, name);
+                let decoded = percent::decode(capture.ok_or_else(missing)?.as_bytes());
+                let text = String::from_utf8(decoded.into_owned());
+                text.map(Cow::Owned).or(Err(unusable(part)))
+            }
+            ValueTemplatePart::Computed(expression) => {
+                let request = Request {
+                    live,
+                    checked,
+                    parts: self.parts,
+                    identity,
+                };
+                let text = request.run(expression, self.context, Expression::text);
+                text.map_err(Failure::Expression)?
+                    .map(Cow::Owned)
+                    .ok_or(Failure::NoValue)
+            }
+            ValueTemplatePart::Variable(variable) if !part.is_of_identity() => {
+                let template = TemplateContext {
+                    route: &live.route,
+                    checked,
+                    identity,
+                    request_id: self.context.request_id(),
+                };
+                let text = template.variable(*variable).ok_or_else(missing)?;
+                Ok(text.into_owned().into())
+            }
+            _ => {
+                caller_values::chosen(part, identity, checked, &live.route).map_err(Failure::Value)
+            }
+        }
+    }
+}
+
+fn unusable(value: &ValueTemplatePart) -> Failure {
+    match value {
+        ValueTemplatePart::Computed(_) => Failure::Expression("invalid header value".into()),
+        _ => Failure::Value(ValueRefusal::NoSegment(value.clone()).into()),
+    }
+}

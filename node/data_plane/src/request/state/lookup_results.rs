@@ -1,0 +1,63 @@
+//! What the lookups of a request have returned.
+
+use crate::bodies::looked_up::LookedUp;
+use config::{LookupConfig, LookupField};
+use serde_json::Value as Json;
+use std::{
+    borrow::Cow,
+    sync::{Arc, OnceLock},
+};
+
+/// One result for each lookup of the route. Each is set once, while other lookups read those that
+/// are there. It is `None` if the request goes on without the lookup.
+pub(crate) struct LookupResults(Box<[(Arc<str>, OnceLock<Option<LookedUp>>)]>);
+
+impl LookupResults {
+    pub(in crate::request) fn new(lookups: &[Arc<LookupConfig>]) -> Self {
+        let pending = lookups.iter().map(|it| (it.name.clone(), OnceLock::new()));
+        Self(pending.collect())
+    }
+
+    fn slot(&self, name: &str) -> Option<&OnceLock<Option<LookedUp>>> {
+        let (_, slot) = self.0.iter().find(|(own, _)| **own == *name)?;
+        Some(slot)
+    }
+
+    pub(in crate::request) fn set(&self, name: &str, result: Option<LookedUp>) {
+        if let Some(slot) = self.slot(name) {
+            slot.get_or_init(|| result);
+        }
+    }
+
+    pub(in crate::request) fn has_ended(&self, name: &str) -> bool {
+        self.slot(name).is_some_and(|slot| slot.get().is_some())
+    }
+
+    /// Returns the JSON of a lookup, if it has succeeded.
+    pub(in crate::request) fn whole(&self, name: &str) -> Option<&Json> {
+        Some(&self.slot(name)?.get()?.as_ref()?.json)
+    }
+
+    pub(in crate::request) fn json(&self, field: &LookupField) -> Option<&Json> {
+        field.find(self.whole(&field.lookup)?)
+    }
+
+    /// Returns a string, number or boolean as text. Lists and objects have none.
+    pub(in crate::request) fn text(&self, field: &LookupField) -> Option<Cow<'_, str>> {
+        match self.json(field)? {
+            Json::String(text) => Some(text.into()),
+            // A whole number beyond 64 bits has lost digits, and could name another record.
+            Json::Number(number) if number.is_f64() && number.as_f64()?.abs() >= 1e15 => None,
+            value @ (Json::Number(_) | Json::Bool(_)) => Some(value.to_string().into()),
+            Json::Null | Json::Array(_) | Json::Object(_) => None,
+        }
+    }
+
+    /// Returns the variable `lookup` of templates, which has the lookups that have succeeded.
+    pub(in crate::request) fn for_templates(&self) -> minijinja::Value {
+        let succeeded = self.0.iter().filter_map(|(name, slot)| {
+            Some((&**name, slot.get()?.as_ref()?.for_templates.clone()))
+        });
+        minijinja::Value::from_pairs(succeeded)
+    }
+}

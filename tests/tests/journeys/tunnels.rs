@@ -205,7 +205,7 @@ async fn joined(keys: &str) -> (Rig, tokio::net::TcpStream, tokio::net::TcpStrea
     let address = socket.local_addr().expect("an address");
     let service = format!("[service.own]\nendpoints = ['tcp://{address}']\n");
     let text = [
-        listener("main", ""),
+        listener(""),
         service,
         tunnel(&format!("service = 'own'\n{keys}")),
     ];

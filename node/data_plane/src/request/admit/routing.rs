@@ -109,8 +109,9 @@ pub(in crate::request) fn find_route<'a>(
     Ok(live)
 }
 
+/// Whether `route` has to refuse the request, because a current document may protect it better.
 #[cold]
-fn is_closed(
+pub(super) fn is_closed(
     route: &Route,
     routing: &RoutingRequest<'_>,
     checked: &CheckedRequest<'_>,

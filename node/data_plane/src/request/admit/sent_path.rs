@@ -422,11 +422,7 @@ impl AmbiguousRequest<'_> {
             return Ok(Some(format!("which matches route `{}`", route.id)));
         }
 
-        if snapshot.closed.are_possible()
-            && snapshot
-                .closed
-                .refuse_request(&snapshot.gateway, route, &asked)
-        {
+        if snapshot.closed.are_possible() && routing::is_closed(route, &asked, checked, arrival) {
             return Err(Rejection::Closed);
         }
 

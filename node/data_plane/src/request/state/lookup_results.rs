@@ -8,9 +8,12 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// One result for each lookup of the route. Each is set once, while other lookups read those that
-/// are there. It is `None` if the request goes on without the lookup.
-pub(crate) struct LookupResults(Box<[(Arc<str>, OnceLock<Option<LookedUp>>)]>);
+/// One result for each lookup of the route, by name.
+pub(crate) struct LookupResults(Box<[(Arc<str>, Slot)]>);
+
+/// Is set once, while other lookups read the results that are there. It has `None` if the request
+/// goes on without the lookup.
+type Slot = OnceLock<Option<LookedUp>>;
 
 impl LookupResults {
     pub(in crate::request) fn new(lookups: &[Arc<LookupConfig>]) -> Self {
@@ -18,7 +21,7 @@ impl LookupResults {
         Self(pending.collect())
     }
 
-    fn slot(&self, name: &str) -> Option<&OnceLock<Option<LookedUp>>> {
+    fn slot(&self, name: &str) -> Option<&Slot> {
         let (_, slot) = self.0.iter().find(|(own, _)| **own == *name)?;
         Some(slot)
     }

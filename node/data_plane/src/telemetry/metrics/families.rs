@@ -8,7 +8,9 @@
 //! number of series.
 
 use self::{
-    ConfigObject::{Ban, Certificate, Limit, Listener, Lookup, Processor, Provider, Queue, Route, Service},
+    ConfigObject::{
+        Ban, Certificate, Limit, Listener, Lookup, Processor, Provider, Queue, Route, Service,
+    },
     LabelValues::{Derived, Fixed, Named},
     MetricKind::{Counter, Gauge},
 };

@@ -6,6 +6,7 @@
 //! `endpoint`, `ext_proc`, `issuer` and `operator` carry out the run and record it in the `ledger`,
 //! which `promises` checks. `routes` is their simple model of the configuration. `known` lists
 //! failures that are not fixed yet, and `coverage` counts the combinations that were tested.
+//! `tunnels` has the tunnels of a run, with their callers and endpoints.
 
 mod caller;
 mod calls;
@@ -22,6 +23,7 @@ mod plan;
 mod promises;
 mod routes;
 mod texts;
+mod tunnels;
 
 use super::{
     cluster::{
@@ -47,6 +49,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tunnels::connections::keep_connecting;
 
 /// The names of the nodes. The third is in another region. The fourth runs only once an operator
 /// has added it.
@@ -68,6 +71,10 @@ pub(super) fn run(
 
     let ledger = SharedLedger::new(trace.clone(), plan.documents.clone());
     ledger.lock().denies_street = plan.defaults().has_locks;
+    if let Some(tunnels) = &plan.tunnels {
+        ledger.lock().offer_tunnels(&tunnels.first);
+    }
+
     let (played, logged) = shim::with_standard_error_kept(|| play(seed, &plan, &ledger, history));
     let mut ledger = ledger.lock();
     for line in logged.lines() {
@@ -103,12 +110,17 @@ fn play(
     let for_street = ledger.clone();
     let habits = plan.habits.clone();
     sim.host("street", move || {
-        caller::keep_calling(
+        let connecting = keep_connecting(for_street.clone(), seed, Place::Street);
+        let calling = caller::keep_calling(
             for_street.clone(),
             SeededRng::of(seed, "street"),
             Place::Street,
             habits.clone(),
-        )
+        );
+        async move {
+            tokio::task::spawn_local(connecting);
+            calling.await
+        }
     });
 
     let cluster_plan = Arc::new(ClusterPlan {
@@ -161,8 +173,10 @@ fn play(
         Place::Office,
         plan.habits.clone(),
     );
+    let connecting = keep_connecting(ledger.clone(), seed, Place::Office);
     sim.client("office", async move {
         tokio::task::spawn_local(callers);
+        tokio::task::spawn_local(connecting);
         Operator::new(machines, seed).work().await
     });
 
@@ -212,10 +226,13 @@ fn judge(ledger: &Ledger) -> (String, Vec<Violation>) {
     };
 
     let served = ledger.calls.iter().filter(|call| call.is_served()).count();
+    let connections = ledger.connections.iter();
+    let relayed = connections.filter(|it| it.endpoint.is_some()).count();
     (
         format!(
-            "served: {served} of {}, known failures: {}",
+            "served: {served} of {}, relayed: {relayed} of {}, known failures: {}",
             ledger.calls.len(),
+            ledger.connections.len(),
             known.len()
         ),
         new.into_values().map(violation).collect(),

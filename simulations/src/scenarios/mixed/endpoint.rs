@@ -7,6 +7,7 @@ use super::{
     issuer::{self, ISSUER_PORT},
     ledger::{Arrival, SharedLedger},
     routes::{Role, Site, TEAMS},
+    tunnels::connections,
 };
 use crate::{rng::SeededRng, shim, trace::content_hash};
 use bytes::Bytes;
@@ -107,6 +108,7 @@ pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
         });
     }
 
+    connections::start_endpoints(&ledger).await?;
     std::future::pending().await
 }
 

@@ -311,7 +311,13 @@ pub(super) fn without_features(features: &Names, removed: &Names) -> Names {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::texts, *};
+    use super::{
+        super::{
+            texts,
+            tunnels::{self, TUNNEL_FEATURES, TUNNELS, Tunnels},
+        },
+        *,
+    };
 
     /// Keys that every run has.
     const ALWAYS: &[(&str, &str)] = &[
@@ -345,6 +351,11 @@ mod tests {
             "callers of gRPC are drawn, and not its translation; the journeys have services of \
              grpc itself",
         ),
+        (
+            "tunnel",
+            "scopes",
+            "they need TLS that a node terminates, whose keys do not come from the seed",
+        ),
         ("queue", "length", BROKERS),
         ("queue", "url", BROKERS),
         ("queue", "tls", BROKERS),
@@ -372,12 +383,20 @@ mod tests {
             .collect()
     }
 
+    fn drawn_keys_of_tunnels() -> impl Iterator<Item = String> {
+        (0..TUNNELS.len())
+            .flat_map(|tunnel| TUNNEL_FEATURES.iter().map(move |(name, _)| (tunnel, *name)))
+            .flat_map(|(tunnel, name)| tunnels::keys(tunnel, &[name].into()))
+            .map(|(key, _)| key)
+    }
+
     #[test]
-    fn every_key_of_a_route_a_service_and_a_queue_is_drawn_or_listed_with_a_reason() {
+    fn every_key_of_a_route_a_service_a_queue_and_a_tunnel_is_drawn_or_listed_with_a_reason() {
         for (table, heading) in [
             ("route", "`[[route]]`"),
             ("service", "`[service.NAME]`"),
             ("queue", "`[queue.NAME]`"),
+            ("tunnel", "`[[tunnel]]`"),
         ] {
             let keys = |feature: &Feature| {
                 let text = [
@@ -390,8 +409,7 @@ mod tests {
                 let text = text
                     .iter()
                     .find(|(is_asked, _)| *is_asked)
-                    .expect("one of three")
-                    .1
+                    .map_or("", |(_, text)| text)
                     .replace("$PORT", "1");
                 text.parse::<toml::Table>()
                     .expect("it is TOML")
@@ -409,6 +427,7 @@ mod tests {
             let known: BTreeSet<String> = FEATURES
                 .iter()
                 .flat_map(keys)
+                .chain(drawn_keys_of_tunnels().filter(|_| table == "tunnel"))
                 .chain(listed.map(|(_, key)| key.to_owned()))
                 .collect();
             assert_eq!(
@@ -417,6 +436,16 @@ mod tests {
                 "left: drawn or listed; right: the keys of a {table}"
             );
         }
+    }
+
+    #[test]
+    fn all_features_of_a_tunnel_are_accepted_together() {
+        let all: Names = TUNNEL_FEATURES.iter().map(|(name, _)| *name).collect();
+        let tunnels = Tunnels(std::array::from_fn(|_| Some(all.clone())));
+        let text = format!("{}\n{}", tunnels.table(), tunnels::listeners());
+
+        let loaded = config::load_text(texts::FILE.as_ref(), &text, &texts::AnyNode);
+        assert!(loaded.gateway.is_some(), "{:?}", loaded.problems);
     }
 
     #[test]

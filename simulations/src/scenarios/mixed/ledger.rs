@@ -8,6 +8,7 @@ use super::{
     promises::{Finding, Promise},
     routes::{Document, Role, Route, Site, TEAMS},
     texts::SECRET_MARK,
+    tunnels::{Tunnels, connections::Connection},
 };
 use crate::{shim, trace::Trace};
 use cluster::lock;
@@ -31,7 +32,14 @@ pub(super) struct Ledger {
     /// For each team, the configuration document that the cluster confirmed last.
     pub(super) current: Vec<Document>,
     pub(super) is_ready: [bool; NODES.len()],
+    /// When each node was started for the first time.
+    pub(super) first_starts: BTreeMap<usize, Duration>,
     pub(super) are_callers_active: bool,
+    /// Whether callers open new connections to tunnels.
+    pub(super) are_tunnels_used: bool,
+    /// Empty in a run without tunnels.
+    pub(super) tunnel_versions: Vec<TunnelVersion>,
+    pub(super) connections: Vec<Connection>,
     /// Whether `[defaults]` has a locked `deny` for the caller host `street`.
     pub(super) denies_street: bool,
     /// How many more requests that count towards a ban the caller host `street` should send.
@@ -111,6 +119,13 @@ struct Window {
     node: usize,
     document: Arc<Document>,
     from: Duration,
+    until: Duration,
+}
+
+/// The time in which nodes may serve a version of the tunnels.
+pub(super) struct TunnelVersion {
+    tunnels: Tunnels,
+    pub(super) from: Duration,
     until: Duration,
 }
 
@@ -337,6 +352,40 @@ impl Ledger {
         self.documents_for(call)
             .map(|document| document.route_for(call))
             .collect()
+    }
+
+    /// From now on, every node may serve these tunnels.
+    pub(super) fn offer_tunnels(&mut self, tunnels: &Tunnels) {
+        self.trace
+            .line("operator", format_args!("next: {tunnels:?}"));
+        self.tunnel_versions.push(TunnelVersion {
+            tunnels: tunnels.clone(),
+            from: shim::elapsed(),
+            until: NEVER,
+        });
+    }
+
+    /// From now on, nodes may serve only the tunnels that were offered last.
+    pub(super) fn settle_tunnels(&mut self) {
+        for version in self.tunnel_versions.iter_mut().rev().skip(1) {
+            version.until = version.until.min(shim::elapsed());
+        }
+    }
+
+    pub(super) fn current_tunnels(&self) -> Option<Tunnels> {
+        Some(self.tunnel_versions.last()?.tunnels.clone())
+    }
+
+    /// The versions of the tunnels that nodes may have served in this time.
+    pub(super) fn tunnels_during(
+        &self,
+        from: Duration,
+        until: Duration,
+    ) -> impl Iterator<Item = &Tunnels> {
+        self.tunnel_versions
+            .iter()
+            .filter(move |version| version.from <= until && version.until >= from)
+            .map(|version| &version.tunnels)
     }
 
     /// Returns whether the node may accept the request's API key or session, and whether it must,

@@ -9,6 +9,7 @@ use super::{
     promises::Promise,
     routes::{Document, TEAMS},
     texts::{self, ACCESS_LOG, ADMIN_PORT, FILE, FOLDER, SIGNING_FILE, secret, secret_file},
+    tunnels,
 };
 use crate::{
     history::History,
@@ -176,19 +177,24 @@ impl Machines {
     /// Writes the node's configuration file, which includes the teams' routes unless the cluster
     /// stores them as documents.
     pub(super) fn write_own_file(&self, node: usize, documents: &[Document]) {
-        let own = texts::own_sections(
+        let mut own = texts::own_sections(
             &self.cluster_plan,
             node,
             self.plan.has_documents,
             self.plan.has_traces,
         );
+        let tunnels = self.ledger.lock().current_tunnels();
+        if tunnels.is_some() {
+            own += &tunnels::listeners();
+        }
+
         self.write(
             node,
             FILE,
             &if self.plan.has_documents {
                 own
             } else {
-                texts::whole_file(documents, self.plan.defaults(), &own)
+                texts::whole_file(documents, tunnels.as_ref(), self.plan.defaults(), &own)
             },
         );
     }
@@ -301,21 +307,26 @@ impl Machines {
         ledger.end(span);
     }
 
-    pub(super) fn read_access_log(&self, node: usize) {
+    pub(super) fn access_log(&self, node: usize) -> String {
         let log = self.hosts[node]
             .world
             .disk()
             .read(Path::new(ACCESS_LOG))
             .unwrap_or_default();
-        self.ledger
-            .lock()
-            .look_for_secrets("the access log", &String::from_utf8_lossy(&log));
+        String::from_utf8_lossy(&log).into_owned()
+    }
+
+    pub(super) fn read_access_log(&self, node: usize) {
+        let log = self.access_log(node);
+        self.ledger.lock().look_for_secrets("the access log", &log);
     }
 
     /// Starts the process, without waiting.
     pub(super) fn launch(&mut self, node: usize) {
         self.members.insert(node);
         self.running.insert(node);
+        let now = shim::elapsed();
+        self.ledger.lock().first_starts.entry(node).or_insert(now);
 
         let mut names = HostNames::from([(
             "store.internal".to_owned(),

@@ -3,7 +3,8 @@
 //!
 //! This file has the code that the steps share. `changes`, `folders` and `refusals` change the
 //! configuration, `accidents` disrupts nodes, `outages` endpoints, `bans` bans a caller, `logins`
-//! signs browsers in and out, and `inspection` has the read-only steps.
+//! signs browsers in and out, `tunnels` changes the tunnels, and `inspection` has the read-only
+//! steps.
 
 mod accidents;
 mod bans;
@@ -16,6 +17,7 @@ mod outages;
 mod partners;
 mod problems;
 mod refusals;
+mod tunnels;
 
 use super::{
     NODES,
@@ -66,22 +68,30 @@ impl Operator {
             seed: 0,
         });
 
-        for step in outage
+        for (number, step) in outage
             .into_iter()
             .chain(self.machines.plan.steps.clone())
             .chain([Step {
                 action: VIEW,
                 seed: 0,
             }])
+            .enumerate()
         {
             sleep(PAUSE).await;
             if self.ledger.lock().ready_nodes().len() < self.machines.members.len() {
                 // A node has not come back, which is noted.
                 return Ok(());
             }
+
+            if step.action == VIEW {
+                self.wind_down_tunnels().await;
+            } else {
+                self.change_tunnels_before(number).await;
+            }
             self.take(step).await;
         }
 
+        self.inspect_tunnels().await;
         self.close_books().await;
         self.expect_no_problem().await;
         self.fail_a_route().await;
@@ -130,6 +140,7 @@ impl Operator {
         sleep(PAUSE).await;
         self.sign_in().await?;
         self.ledger.lock().are_callers_active = true;
+        self.ledger.lock().are_tunnels_used = self.machines.plan.tunnels.is_some();
         for _ in 0..=QUOTA {
             self.shop(0).await;
         }

@@ -9,6 +9,7 @@ use super::{
     features::{FEATURES, Names, with_feature, without_features},
     routes::{Document, Route, SLOTS, TEAMS},
     texts::{self, Defaults},
+    tunnels::TunnelPlan,
 };
 use crate::{rng::SeededRng, trace::Trace};
 
@@ -62,6 +63,7 @@ pub(super) struct Plan {
     pub(super) habits: Names,
     pub(super) documents: Vec<Document>,
     pub(super) steps: Vec<Step>,
+    pub(super) tunnels: Option<TunnelPlan>,
 }
 
 #[derive(Clone, Copy)]
@@ -105,7 +107,11 @@ impl Plan {
                 .collect(),
             documents: draw_documents(&mut rng, &features),
             features,
+            tunnels: None,
         };
+
+        // `shoal check` refuses a tunnel if a condition in `[defaults]` reads the path.
+        plan.tunnels = (!plan.defaults().has_rule).then(|| TunnelPlan::draw(seed, STEPS));
         trace.planned(plan.leave_out(Elements { without, count: 0 }));
 
         plan
@@ -157,6 +163,11 @@ impl Plan {
         self.nodes = 1 + (1..self.nodes).filter(|_| elements.keeps_next()).count();
         self.has_traces = self.has_traces && elements.keeps_next();
 
+        if let Some(tunnels) = &mut self.tunnels {
+            tunnels.leave_out(|| elements.keeps_next());
+        }
+        self.tunnels.take_if(|_| !elements.keeps_next());
+
         elements.count
     }
 
@@ -170,6 +181,7 @@ impl Plan {
             }
         };
 
+        let tunnels = self.tunnels.as_ref().map(|plan| &plan.first);
         format!(
             "# nodes: {}, with {}\n# habits of callers: {}\n# operators: {}\n{}",
             self.nodes,
@@ -180,7 +192,7 @@ impl Plan {
             },
             list(self.habits.iter().copied().collect()),
             list(self.steps.iter().map(|step| step.action).collect()),
-            texts::whole_file(&self.documents, self.defaults(), ""),
+            texts::whole_file(&self.documents, tunnels, self.defaults(), ""),
         )
     }
 }

@@ -9,6 +9,7 @@ mod destinations;
 mod effects;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 
 use super::{
     caller::SESSION_COOKIE,
@@ -35,6 +36,8 @@ pub(super) enum Promise {
     Truth,
     Failover,
     Sessions,
+    Relay,
+    ConnectionLimits,
 }
 
 impl Promise {
@@ -84,6 +87,15 @@ impl Promise {
             Self::Sessions => (
                 189,
                 "sessions: a request of an MCP session reaches its replica or none",
+            ),
+            Self::Relay => (
+                210,
+                "relay: a tunnel passes all bytes and each half-close on, in order and to its own \
+                 service, until a documented cause ends the connection",
+            ),
+            Self::ConnectionLimits => (
+                211,
+                "connection limits: a tunnel's limits hold, and its slots and gauges return to zero",
             ),
         }
     }
@@ -178,7 +190,8 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
         accounts::messages(ledger)
             .into_iter()
             .chain(accounts::usage(ledger))
-            .chain(accounts::quotas(ledger)),
+            .chain(accounts::quotas(ledger))
+            .chain(tunnels::findings(ledger)),
     );
     found.sort_by_key(|finding| finding.at);
     found

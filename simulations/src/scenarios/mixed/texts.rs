@@ -6,6 +6,7 @@ use super::{
     features::{CACHE, FEATURES, Names, feature, has_any},
     issuer,
     routes::{Document, Role, Route, SLOTS, TEAMS},
+    tunnels::Tunnels,
 };
 use crate::scenarios::cluster::{loopback, node_sections, plan::ClusterPlan};
 use config::ConfigSource;
@@ -445,13 +446,13 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
     Ok(tables)
 }
 
-fn table(text: &str) -> Table {
+pub(super) fn table(text: &str) -> Table {
     text.parse()
         .unwrap_or_else(|error| panic!("{error} in {text}"))
 }
 
 /// Adds keys to a table, and entries to its lists of routes, limits, conditions and processors.
-fn merge(into: &mut Table, added: Table) -> Result<(), String> {
+pub(super) fn merge(into: &mut Table, added: Table) -> Result<(), String> {
     for (key, value) in added {
         match (into.get_mut(&key), value) {
             (None, value) => _ = into.insert(key, value),
@@ -468,11 +469,20 @@ fn merge(into: &mut Table, added: Table) -> Result<(), String> {
     Ok(())
 }
 
-/// One file with the providers and the routes of these documents. `own` follows them.
-pub(super) fn whole_file(documents: &[Document], defaults: Defaults, own: &str) -> String {
+/// One file with the providers, the routes of these documents, and the tunnels. `own` follows them.
+pub(super) fn whole_file(
+    documents: &[Document],
+    tunnels: Option<&Tunnels>,
+    defaults: Defaults,
+    own: &str,
+) -> String {
     let mut whole = table(&main_document(defaults));
     for document in documents {
         merge(&mut whole, table(&document_text(document))).expect("teams have names of their own");
+    }
+
+    if let Some(tunnels) = tunnels {
+        merge(&mut whole, tunnels.table()).expect("tunnels have names of their own");
     }
     format!("{whole}\n{own}")
 }
@@ -505,7 +515,7 @@ pub(super) fn check(slot: usize, features: &Names) -> Result<(), String> {
 
 /// A mock configuration source. It provides the first team's public files, and a secret for every
 /// other file and environment variable.
-struct AnyNode;
+pub(super) struct AnyNode;
 
 impl ConfigSource for AnyNode {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {

@@ -108,6 +108,13 @@ impl Operator {
             }
         }
 
+        if let Some(tunnels) = &self.machines.plan.tunnels {
+            let reply = self.apply_tunnels(0, &tunnels.first).await;
+            if !reply.is_success() {
+                return Err(format!("the tunnels are answered with {}", reply.summary()));
+            }
+        }
+
         Ok(())
     }
 
@@ -380,8 +387,8 @@ impl Operator {
             }
 
             self.probe(node).await;
-            self.machines
-                .write_own_file(node, &self.ledger.lock().current);
+            let documents = self.ledger.lock().current.clone();
+            self.machines.write_own_file(node, &documents);
             return;
         }
 

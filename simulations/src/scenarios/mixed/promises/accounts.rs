@@ -9,7 +9,7 @@ use super::{
         routes::TEAMS,
         texts::QUOTA,
     },
-    Finding, Promise,
+    Finding, Promise, tunnels,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,7 +114,7 @@ fn is_same_request(one: &Call, other: &Call) -> bool {
 }
 
 /// Checks that a usage report which claims to be complete counts all answered requests, and no more
-/// than were sent.
+/// than were sent. The connection of a tunnel counts as a request.
 pub(super) fn usage(ledger: &Ledger) -> Option<Finding> {
     let reported = ledger.usage?.saturating_sub(ledger.login_requests);
     let answered = ledger
@@ -123,14 +123,17 @@ pub(super) fn usage(ledger: &Ledger) -> Option<Finding> {
         .filter(|call| call.answer.is_some())
         .count() as u64;
 
+    let connections = tunnels::counted(ledger);
+    let expected = answered + connections.start()..=ledger.calls.len() as u64 + connections.end();
+
     let involved: Names = ledger.actions(Duration::ZERO, NEVER);
     let evidence = format!(
         "usage has {reported} requests and says that none is missing; {answered} of {} were \
-         answered",
+         answered, and tunnels have had {connections:?} connections",
         ledger.calls.len()
     );
 
-    (!(answered..=ledger.calls.len() as u64).contains(&reported)).then_some(Finding {
+    (!expected.contains(&reported)).then_some(Finding {
         promise: Promise::AccountedFor,
         symptom: "usage",
         involved,

@@ -47,6 +47,8 @@ seeds() {
     "$built/shoal-sim" sweep cuts --seeds 2..6 --once
     "$built/shoal-sim" sweep within-limit --seeds 6..300 --once
     "$built/shoal-sim" sweep concurrent --seeds 1..4
+    "$built/shoal-sim" sweep tunnels --seeds 1..1
+    "$built/shoal-sim" sweep tunnels --seeds 2..4 --once
     "$built/shoal-sim" sweep documents --seeds 1..1
     "$built/shoal-sim" sweep documents --seeds 5..10 --once
     "$built/shoal-sim" sweep crashing-change --seeds 1..4 --once

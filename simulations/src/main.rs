@@ -67,6 +67,8 @@ enum SimCommand {
     Quotas(OneSeedArgs),
     /// Run five nodes with a limit on requests at once, and kill one of them
     Concurrent(OneSeedArgs),
+    /// Run three nodes with limits on the connections of tunnels, through a partition
+    Tunnels(OneSeedArgs),
     /// Run three nodes with a queue, during power cuts, full disks and an outage of the service
     Queue(OneSeedArgs),
     /// Run three nodes that renew a certificate by ACME, through a cut and restarts
@@ -336,6 +338,7 @@ fn main() -> ExitCode {
         SimCommand::Churn(one) => run_and_print(&one, scenarios::churn),
         SimCommand::Years(one) => run_and_print(&one, scenarios::years),
         SimCommand::Concurrent(one) => run_and_print(&one, scenarios::concurrent),
+        SimCommand::Tunnels(one) => run_and_print(&one, scenarios::tunnels),
         SimCommand::Documents(one) => {
             let without = one.without.clone();
             run_and_print(&one, move |seed| scenarios::documents(seed, &without))

@@ -22,6 +22,7 @@ mod spike;
 #[cfg(test)]
 mod timing;
 mod trial;
+mod tunnels;
 mod upstreams;
 mod usage;
 
@@ -50,6 +51,8 @@ pub(crate) enum Scenario {
     Quotas,
     /// Five nodes with a limit on requests at once, of which one is killed.
     Concurrent,
+    /// Three nodes with limits on the connections of tunnels, through a partition.
+    Tunnels,
     /// Operators who change the cluster's documents during cuts and kills.
     Documents,
     /// Three nodes with a change that crashes them.
@@ -93,6 +96,7 @@ impl Scenario {
             Self::Cuts,
             Self::Quotas,
             Self::Concurrent,
+            Self::Tunnels,
             Self::Documents,
             Self::CrashingChange,
             Self::Cache,
@@ -120,6 +124,7 @@ impl Scenario {
             Self::Cuts => "cuts",
             Self::Quotas => "quotas",
             Self::Concurrent => "concurrent",
+            Self::Tunnels => "tunnels",
             Self::Documents => "documents",
             Self::CrashingChange => "crashing-change",
             Self::Cache => "cache",
@@ -173,6 +178,7 @@ impl Scenario {
                 Self::Cuts => cuts::run(seed, without, trace, history),
                 Self::Quotas
                 | Self::Concurrent
+                | Self::Tunnels
                 | Self::Documents
                 | Self::CrashingChange
                 | Self::Cache
@@ -287,6 +293,12 @@ pub(crate) fn quotas(seed: u64, without: &[usize]) -> RunResult {
 /// apply.
 pub(crate) fn concurrent(seed: u64) -> RunResult {
     run_alone(|trace, history| concurrent::run(seed, trace, history))
+}
+
+/// Runs callers beyond the limits of two tunnels, through a partition. Only the invariants of this
+/// scenario apply.
+pub(crate) fn tunnels(seed: u64) -> RunResult {
+    run_without_panics(|trace, history| tunnels::run(seed, trace, history))
 }
 
 /// Runs changes of documents during cuts and kills. Only the invariants of this scenario apply.

@@ -152,11 +152,17 @@ impl Operator {
             for node in &self.machines.running {
                 // Each method may be an operation of its own, and some routes take only writes.
                 for method in [Method::GET, Method::PUT, Method::POST] {
-                    is_served(Call {
+                    let call = Call {
                         method,
                         ..Call::aimed(*node, team, slot)
-                    })
-                    .await;
+                    };
+
+                    // Static files refuse every write, which would make the route really fail.
+                    let document = self.current(team);
+                    let route = document.route_for(&call);
+                    if !call.is_write() || !route.is_some_and(|route| route.has("files.only")) {
+                        is_served(call).await;
+                    }
                 }
             }
         }

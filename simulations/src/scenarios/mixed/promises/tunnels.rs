@@ -46,16 +46,15 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
 }
 
 /// Returns how many connections usage has to count, and how many it may. One counts when it ends,
-/// which a node that is killed does not see.
+/// which a node that is killed does not see. What ends with a drain is only on the node's own disk.
 pub(super) fn counted(ledger: &Ledger) -> RangeInclusive<u64> {
     let accepted = || ledger.connections.iter().filter(|it| it.address.is_some());
     let is_sure = |connection: &&Connection| {
-        let killed = SpanKind::Down {
-            node: connection.node,
-            is_killed: true,
-        };
-        let caller = connection.caller;
-        !ledger.had(caller.from, caller.until + TRANSIT, |kind| kind == killed)
+        let Connection { node, caller, .. } = **connection;
+        let had = |wanted| ledger.had(caller.from, caller.until + TRANSIT, |kind| kind == wanted);
+        let was_down = |is_killed| had(SpanKind::Down { node, is_killed });
+        let is_lost = was_down(true) || was_down(false) && had(SpanKind::Unwritten { node });
+        !is_lost
     };
 
     accepted().filter(is_sure).count() as u64..=accepted().count() as u64

@@ -157,6 +157,31 @@ fn a_ban_refuses_new_connections_and_ends_open_ones() {
 }
 
 #[test]
+fn usage_may_lack_a_connection_only_after_a_kill_or_a_stop_with_a_lost_disk() {
+    let down = |is_killed| SpanKind::Down { node: 0, is_killed };
+    let lost_disk = SpanKind::Unwritten { node: 0 };
+
+    for (kinds, expected) in [
+        (vec![down(false)], 1..=1),
+        (vec![lost_disk], 1..=1),
+        (vec![down(false), lost_disk], 0..=1),
+        (vec![down(true)], 0..=1),
+    ] {
+        let mut ledger = Ledger::default();
+        ledger.connections.push(Connection {
+            address: Some(([192, 168, 0, 3], 50_000).into()),
+            ..relayed(0.0, 2.0)
+        });
+        ledger.spans.extend(kinds.into_iter().map(|kind| Span {
+            kind,
+            from: s(1.0),
+            until: s(3.0),
+        }));
+        assert_eq!(counted(&ledger), expected);
+    }
+}
+
+#[test]
 fn limits_hold_for_the_cluster_and_during_a_partition_for_each_node() {
     let cut = Some(SpanKind::Cut);
     let spread = |count: usize| -> Vec<_> {

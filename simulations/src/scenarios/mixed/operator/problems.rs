@@ -173,8 +173,10 @@ impl Operator {
     fn provide_files(&self) {
         let documents = self.ledger.lock().current.clone();
         for document in &documents {
-            for (slot, route) in document.routes.iter().enumerate() {
-                if !route.as_ref().is_some_and(|route| route.has("files.only")) {
+            for slot in 0..SLOTS.len() {
+                // With `priority`, a wider route takes the paths of the others.
+                let route = document.route_for(&Call::aimed(0, document.team, slot));
+                if !route.is_some_and(|route| route.has("files.only")) {
                     continue;
                 }
 

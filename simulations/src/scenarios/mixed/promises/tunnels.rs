@@ -25,6 +25,9 @@ const TRANSIT: Duration = Duration::from_millis(500);
 /// The time within which a node closes the connections of a banned caller.
 const BAN_NOTICED_WITHIN: Duration = Duration::from_secs(5);
 
+/// How long after a key has asked for too many slots its bound holds for the whole cluster.
+const SLOTS_DIVIDED: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(5);
+
 /// The period over which new connections are compared with their rate.
 const RATE_PERIOD: Duration = Duration::from_secs(15);
 
@@ -306,9 +309,9 @@ fn ban(seen: Seen<'_>) -> Option<Breach> {
 }
 
 /// Checks that no connection is admitted beyond `concurrent + N − 1`. While nodes may not reach each
-/// other, that holds for each of them.
+/// other, or have not divided the slots yet, that holds for each of them.
 fn open_count(seen: Seen<'_>) -> Option<Breach> {
-    let are_united = seen.united_nodes(seen.decided()).is_some();
+    let are_united = seen.united_nodes(seen.decided()).is_some() && are_slots_divided(seen);
     let open = seen
         .sharing("limit.concurrent")
         .filter(|other| are_united || other.connection.node == seen.connection.node)
@@ -320,6 +323,34 @@ fn open_count(seen: Seen<'_>) -> Option<Breach> {
         let evidence = format!("is one of {open} open connections, and {max} are allowed");
         (Promise::ConnectionLimits, "too many open", evidence)
     })
+}
+
+/// Whether an earlier caller of the tunnel has found all slots taken, long enough ago and lately
+/// enough.
+fn are_slots_divided(seen: Seen<'_>) -> bool {
+    let Some((target, _)) = seen.connection.endpoint else {
+        return false;
+    };
+    let holders: Vec<_> = seen.sharing("limit.concurrent").collect();
+
+    let asks_for_too_many = |other: Seen<'_>| {
+        let asked = other.connection.caller.from;
+        let needs_slot = |version: &Tunnels| {
+            let (tunnel, _) = version.tunnel_for(other.connection.server_name);
+            tunnel == target.tunnel && other.is_admitted_by(version)
+        };
+        let taken = holders
+            .iter()
+            .filter(|it| it.decided() < asked && it.ends().0 > other.decided());
+
+        SLOTS_DIVIDED.contains(&seen.decided().saturating_sub(other.decided()))
+            && taken.count() >= OPEN_MAX
+            && other.versions().all(needs_slot)
+            && !other.is_disturbed()
+    };
+
+    let mut all = seen.ledger.connections.iter();
+    !holders.is_empty() && all.any(|connection| asks_for_too_many(Seen { connection, ..seen }))
 }
 
 /// Checks that a period has no more new connections than the rate and a burst for each node. While

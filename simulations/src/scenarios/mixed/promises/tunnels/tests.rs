@@ -182,18 +182,33 @@ fn usage_may_lack_a_connection_only_after_a_kill_or_a_stop_with_a_lost_disk() {
 }
 
 #[test]
-fn limits_hold_for_the_cluster_and_during_a_partition_for_each_node() {
+fn slots_are_bounded_for_the_cluster_from_a_second_after_the_first_excess() {
+    let with_fifth_at = |fifth: f64| {
+        let starts = [0.1, 0.2, 0.3, 0.4, fifth].into_iter().enumerate();
+        let connections = starts.map(|(number, from)| Connection {
+            node: number % 2,
+            ..relayed(from, 9.0)
+        });
+        symptoms(&["limit.concurrent"], &Vec::from_iter(connections))
+    };
+
+    assert_eq!(with_fifth_at(1.3), NONE);
+    assert_eq!(with_fifth_at(1.5), ["too many open"]);
+}
+
+#[test]
+fn limits_hold_for_each_node_and_a_rate_for_nodes_that_reach_each_other() {
     let cut = Some(SpanKind::Cut);
     let spread = |count: usize| -> Vec<_> {
         let at = |number| Connection {
             node: number % 2,
-            ..relayed(2.0, 3.0)
+            ..relayed(2.0 + 0.1 * number as f64, 9.0)
         };
         (0..count).map(at).collect()
     };
 
     for (limit, span, max, symptom) in [
-        ("limit.concurrent", None, 4, "too many open"),
+        ("limit.concurrent", None, 8, "too many open"),
         ("limit.concurrent", cut, 8, "too many open"),
         ("limit.rate", None, 11, "too many new"),
         ("limit.rate", cut, 16, "too many new"),

@@ -85,6 +85,7 @@ mod journeys {
     mod login_pages;
     mod login_refreshes;
     mod login_setups;
+    mod lookups;
     mod loops;
     mod mcp;
     mod mirrors;
@@ -119,6 +120,7 @@ mod journeys {
     mod route_choices;
     mod routing;
     mod rules;
+    mod signatures;
     mod slow;
     mod starting;
     mod streaming;

@@ -43,6 +43,7 @@ mod variables;
 
 #[path = "../../../tests/support/inputs.rs"]
 mod inputs;
+mod lookups;
 
 use shoal_config::{
     ConfigProblem, ConfigSource, Document, DocumentContent, GatewayConfig, LoadResult, load,

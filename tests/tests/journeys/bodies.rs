@@ -4,6 +4,7 @@
 mod openapi;
 mod templates;
 mod validation;
+mod xml;
 
 use http::Method;
 use serde_json::json;

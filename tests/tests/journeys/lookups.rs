@@ -1,0 +1,429 @@
+//! Lookups: what they send, how routes read them, and what a caller gets when they fail.
+
+use serde_json::json;
+use shoal_tests::{
+    Answer, Gateway, Origin,
+    cluster::Cluster,
+    get, listener,
+    manual::recipe,
+    setups::{
+        bodies::{ADMIN, admin},
+        cache::send,
+        cache_region::region,
+        together::write,
+    },
+    wait::eventually,
+};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+
+/// A service that answers by the first segment of the path.
+async fn facts() -> Origin {
+    Origin::start(|exchange| {
+        Box::pin(async move {
+            let target = exchange.request.target.clone();
+            let mut segments = target.split(['/', '?']).skip(1);
+            let (kind, last) = (segments.next().unwrap_or(""), segments.next().unwrap_or(""));
+
+            let (status, fields, body) = match kind {
+                "status" => (last, "retry-after: 7\r\n", "a secret".to_string()),
+                "large" => ("200", "", format!("[{}0]", "0,".repeat(600_000))),
+                "many" => ("200", "", format!("[{}0]", "0,".repeat(30_000))),
+                "deep" => ("200", "", "[".repeat(200) + &"]".repeat(200)),
+                "twice" => ("200", "", r#"{"allow":false,"allow":true}"#.into()),
+                "page" => ("200", "", "<html>".into()),
+                "xml" => (
+                    "200",
+                    "content-type: text/xml\r\n",
+                    "<a><b>1</b></a>".into(),
+                ),
+                "silent" => return exchange.silence().await,
+                _ => {
+                    if kind == "slow" {
+                        sleep(Duration::from_millis(100)).await;
+                    }
+                    let fact = json!({
+                        "name": last,
+                        "allow": last != "denied",
+                        "account": { "tier": last },
+                        "odd": "a\"b</c>\r\nx: y",
+                        "up": "..",
+                    });
+                    ("200", "", fact.to_string())
+                }
+            };
+            exchange
+                .answer(&format!("{status} Said"), fields, body)
+                .await
+        })
+    })
+    .await
+}
+
+struct Rig {
+    gateway: Gateway,
+    facts: Origin,
+    shop: Origin,
+    _folder: TempDir,
+}
+
+impl Rig {
+    /// `TEMPLATE` in `text` stands for the path of a file with `template`.
+    async fn start(text: &str, template: &str) -> Self {
+        let (facts, shop) = (facts().await, Origin::ok().await);
+        let folder = tempfile::tempdir().expect("a folder");
+        write(folder.path(), "page.json.j2", template);
+
+        let file = format!("{:?}", folder.path().join("page.json.j2"));
+        let text = format!(
+            "{ADMIN}{}{}",
+            services(&facts, &shop),
+            text.replace("TEMPLATE", &file)
+        );
+        Self {
+            gateway: Gateway::start(&text).await,
+            facts,
+            shop,
+            _folder: folder,
+        }
+    }
+
+    async fn get(&self, path: &str) -> Answer {
+        get(self.gateway.main(), path).await
+    }
+}
+
+fn services(facts: &Origin, shop: &Origin) -> String {
+    format!(
+        "[service.facts]\nendpoints = ['{}']\n[service.shop]\nendpoints = ['{}']\n",
+        facts.url(),
+        shop.url()
+    )
+}
+
+fn lookup(name: &str, path: &str, keys: &str) -> String {
+    format!("[lookup.{name}]\nservice = 'facts'\npath = '{path}'\n{keys}\n")
+}
+
+fn forwarding(pattern: &str, keys: &str) -> String {
+    format!("[[route]]\nmatch = '{pattern}'\nservice = 'shop'\n{keys}\n")
+}
+
+fn page(lookups: &str) -> String {
+    format!("[[route]]\nmatch = '/'\nlookup = {lookups}\nrespond.template = TEMPLATE\n")
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_authoriser_of_the_manual_decides_by_its_body_and_gets_only_what_is_named() {
+    let (facts, shop) = (facts().await, Origin::ok().await);
+    let text = recipe("lookups.md", "[lookup.verdict]")
+        .replace("127.0.0.1:8080", "127.0.0.1:0")
+        .replace("http://127.0.0.1:3000", &shop.url())
+        .replace("http://127.0.0.1:3001", &facts.url());
+    let gateway = Gateway::start(&text).await;
+
+    let fields = [
+        "authorization: Bearer a",
+        "cookie: private=1",
+        "x-tier: forged",
+    ];
+    let answer = send(gateway.main(), "GET /orders/gold", &fields).await;
+    assert_eq!(
+        (answer.status, answer.fields.get("cache-control")),
+        (200, Some("private"))
+    );
+    assert_eq!(shop.last().fields.all("x-tier"), ["gold"]);
+
+    let asked = facts.last();
+    assert_eq!(asked.target, "/orders/gold/access");
+    assert_eq!(asked.fields.get("authorization"), Some("Bearer a"));
+    assert_eq!(
+        asked.fields.get("x-request-id"),
+        shop.last().fields.get("x-request-id")
+    );
+    assert!(!asked.fields.has("cookie") && !asked.fields.has("x-tier"));
+
+    get(gateway.main(), "/orders/denied")
+        .await
+        .refuses(403, "E4038");
+    assert_eq!(shop.count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookups_run_at_once_unless_one_reads_another() {
+    let template = "[{{ lookup.a.name }}, {{ lookup.b.name }}, {{ lookup.c.name }}]";
+    for (third, millis, names) in [
+        ("/slow/c", 100, ["a", "b", "c"]),
+        ("/slow/{lookup.a.name}", 200, ["a", "b", "a"]),
+    ] {
+        let lookups = [("a", "/slow/a"), ("b", "/slow/b"), ("c", third)];
+        let text = lookups.map(|(name, path)| lookup(name, path, "")).concat();
+        let rig = Rig::start(&(text + &page("['c', 'b', 'a']")), template).await;
+
+        let began = Instant::now();
+        assert_eq!(rig.get("/").await.json(), json!(names));
+        let took = began.elapsed().as_millis();
+        assert!((millis..millis + 20).contains(&took), "{took} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_lookup_is_an_error_that_names_its_cause_to_operators_only() {
+    let keys = "timeout = '1s'\npass_statuses = [429]";
+    let text =
+        lookup("fact", "/{kind}/{id}", keys) + &forwarding("/{kind}/{id}", "lookup = 'fact'");
+    let rig = Rig::start(&text, "").await;
+
+    for (path, cause) in [
+        ("/status/404", "status 404"),
+        ("/status/302", "status 302"),
+        ("/large/1", "max_body"),
+        ("/deep/1", "nesting depth"),
+        ("/twice/1", "duplicate JSON key"),
+        ("/page/1", "not valid UTF-8 JSON"),
+        ("/silent/1", "E504"),
+    ] {
+        let answer = rig.get(path).await;
+        answer.refuses(503, "E5316");
+        assert!(!answer.text().contains(cause));
+
+        let id = answer.fields.get("x-request-id").expect("an id");
+        let told = admin(&rig.gateway, &format!("GET /v1/requests?id={id}"), "").await;
+        let told = &told.json()["items"][0];
+        assert_eq!(told["lookups"], "fact=failed", "{told}");
+        assert!(told["lookup_error"].to_string().contains(cause), "{told}");
+    }
+
+    let passed = rig.get("/status/429").await;
+    passed.refuses(429, "E4305");
+    assert_eq!(passed.fields.get("retry-after"), Some("7"));
+    assert!(!passed.text().contains("a secret"));
+    assert_eq!(rig.shop.count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_without_a_part_says_so_and_no_condition_passes_without_it() {
+    let text = [
+        lookup("a", "/status/500", "failure = 'pass'"),
+        lookup("b", "/of/{lookup.a.name}", "failure = 'pass'"),
+        page("['a', 'b']"),
+        forwarding("/needs", "lookup = 'a'\nrequire = '!lookup.a.banned'"),
+        forwarding(
+            "/may",
+            "lookup = 'a'\nrequire = '!has(lookup.a) || !lookup.a.banned'",
+        ),
+    ];
+    let rig = Rig::start(&text.concat(), "{{ lookup.b | default([]) }}").await;
+
+    let answer = rig.get("/").await;
+    assert_eq!(answer.json(), json!([]));
+    assert_eq!(answer.fields.all("x-shoal-incomplete"), ["a", "b"]);
+    rig.get("/needs").await.refuses(503, "E5316");
+    assert_eq!(rig.get("/may").await.status, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_value_leaves_its_segment_even_where_a_failure_would_pass() {
+    let text = [
+        lookup(
+            "fact",
+            "/of/{query.id}",
+            "query.q = '{query.q}'\nfailure = 'pass'",
+        ),
+        forwarding(
+            "/a",
+            "lookup = 'fact'\nrequest.path = '/to/{lookup.fact.name}'",
+        ),
+        forwarding(
+            "/up",
+            "lookup = 'fact'\nrequest.path = '/to/{lookup.fact.up}/x'",
+        ),
+        forwarding("/query", "request.path = '/to/{query.id}'"),
+    ];
+    let rig = Rig::start(&text.concat(), "").await;
+
+    assert_eq!(rig.get("/a?id=7&q=a%26b%3Dc").await.status, 200);
+    assert_eq!(rig.facts.last().target, "/of/7?q=a%26b%3Dc");
+    assert!(rig.shop.last().target.starts_with("/to/7?"));
+    assert_eq!(rig.get("/query?id=a%3Fb").await.status, 200);
+    assert!(rig.shop.last().target.starts_with("/to/a%3Fb?"));
+
+    for id in [
+        "..",
+        "%2e",
+        "a%2Fb",
+        "a%5Cb",
+        "a;b",
+        "%252e%252e",
+        "%00",
+        "1&id=2",
+    ] {
+        for route in ["a", "query"] {
+            rig.get(&format!("/{route}?q=1&id={id}"))
+                .await
+                .refuses(400, "E4009");
+        }
+    }
+    rig.get("/query").await.refuses(400, "E4009");
+    rig.get("/up?id=7&q=1").await.refuses(503, "E5316");
+    assert_eq!((rig.facts.count(), rig.shop.count()), (2, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_lookup_returns_stays_text() {
+    let edits = "lookup = 'fact'\nrequest.set.x-odd = '{lookup.fact.odd}'";
+    let text = [
+        lookup("fact", "/of/a", ""),
+        page("'fact'"),
+        forwarding("/header", edits),
+    ];
+    let rig = Rig::start(&text.concat(), r#"{"odd": "is {{ lookup.fact.odd }}"}"#).await;
+
+    assert_eq!(
+        rig.get("/").await.json(),
+        json!({ "odd": "is a\"b</c>\r\nx: y" })
+    );
+    assert_eq!(rig.get("/header").await.status, 200);
+    assert!(!rig.shop.last().fields.has("x-odd") && !rig.shop.last().fields.has("x"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_reads_xml_and_long_lists_and_blames_no_caller_for_a_missing_field() {
+    let lookups = lookup("a", "/xml/a", "xml.lists = 'b'") + &lookup("b", "/many/b", "");
+    let text = lookups + &page("['a', 'b']");
+
+    let whole = "[{{ lookup.a.a.b }}{% for n in lookup.b %},{{ n }}{% endfor %}]";
+    let answer = Rig::start(&text, whole).await.get("/").await.json();
+    assert_eq!((&answer[0], &answer[30_001]), (&json!(["1"]), &json!(0)));
+
+    let lacking = Rig::start(&text, "{{ lookup.a.c }}").await;
+    lacking.get("/").await.refuses(502, "E5024");
+}
+
+#[tokio::test(start_paused = true)]
+async fn limits_precede_lookups_and_the_routes_deadline_ends_them() {
+    let keys = "lookup = 'fact'\nlimit = '1/h per all'\ndeadlines.total = '2s'";
+    let text = lookup("fact", "/silent/a", "failure = 'pass'") + &forwarding("/", keys);
+    let rig = Rig::start(&text, "").await;
+
+    let began = Instant::now();
+    assert_eq!(rig.get("/").await.status, 504);
+    assert_eq!(began.elapsed().as_secs(), 2);
+    assert_eq!(rig.get("/").await.status, 429);
+    assert_eq!((rig.facts.count(), rig.shop.count()), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_is_sent_for_a_caller_keeps_its_cached_responses_apart() {
+    let cached = "cache.ttl = '1m'";
+    let edits = "lookup = 'fact'\nrequest.set.x-tier = '{lookup.fact.name}'";
+    let text = [
+        lookup(
+            "fact",
+            "/of/{header.x-user}",
+            &format!("headers.x-org = '{{cookie.org}}'\n{cached}"),
+        ),
+        forwarding("/", &format!("{edits}\nrequest.keep = []\n{cached}")),
+    ];
+    let rig = Rig::start(&text.concat(), "").await;
+
+    for (user, org, fetches) in [
+        ("ann", "a", (1, 1)),
+        ("ann", "a", (1, 1)),
+        ("ann", "b", (2, 1)),
+        ("bob", "b", (3, 2)),
+    ] {
+        let fields = [format!("x-user: {user}"), format!("cookie: org={org}")];
+        let answer = send(rig.gateway.main(), "GET /", &[&fields[0], &fields[1]]).await;
+        assert_eq!(answer.status, 200);
+        assert_eq!(
+            (rig.facts.count(), rig.shop.count()),
+            fetches,
+            "{user} {org}"
+        );
+    }
+
+    admin(
+        &rig.gateway,
+        "POST /v1/cache/purge",
+        r#"{"routes":["lookup:fact"]}"#,
+    )
+    .await;
+    send(
+        rig.gateway.main(),
+        "GET /",
+        &["x-user: bob", "cookie: org=b"],
+    )
+    .await;
+    assert_eq!(rig.facts.count(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_callers_at_three_nodes_cause_one_fetch_and_a_write_purges_it_everywhere() {
+    let (facts, shop) = (facts().await, Origin::ok().await);
+    let text = [
+        listener("") + "[cache]\nwait = '1s'\n" + &services(&facts, &shop),
+        lookup(
+            "fact",
+            "/slow/{id}",
+            "cache = { ttl = '1h', tags = 'account:{id}' }",
+        ),
+        "[[route]]\nmatch = 'GET /{id}'\nlookup = 'fact'\nrespond.body = ''\n".into(),
+        forwarding("PUT /accounts/{id}", "purge = 'account:{id}'"),
+    ];
+    let cluster = Cluster::new();
+    let nodes = region(&cluster, &text.concat(), |page| page["peers"] == 2).await;
+
+    let mut callers = JoinSet::new();
+    for node in nodes.iter().cycle().take(1000) {
+        callers.spawn(get(node.main(), "/ann"));
+    }
+    assert!(callers.join_all().await.iter().all(|it| it.status == 200));
+    assert_eq!(facts.count(), 1);
+
+    send(nodes[0].main(), "PUT /accounts/ann", &["content-length: 0"]).await;
+    eventually("a new fetch at another node", async || {
+        get(nodes[2].main(), "/ann").await;
+        (facts.count() == 2).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_that_leads_back_to_its_route_ends() {
+    let text = |url: &str| {
+        format!(
+            "[service.facts]\nendpoints = ['{url}']\n{}[[route]]\nmatch = '/'\nlookup = 'own'\nrespond.body = '1'\n",
+            lookup("own", "/", "")
+        )
+    };
+    let gateway = Gateway::start(&text("http://127.0.0.1:1")).await;
+    let own = format!("http://{}", gateway.main());
+    gateway.reload(&text(&own)).await.expect("it is valid");
+
+    let began = Instant::now();
+    get(gateway.main(), "/").await.refuses(503, "E5316");
+    assert!(began.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn explain_lists_lookups_and_their_conditions_without_sending_them() {
+    let keys = "lookup = 'fact'\nrequire = 'lookup.fact.allow'";
+    let rig = Rig::start(&(lookup("fact", "/of/a", "") + &forwarding("/", keys)), "").await;
+
+    let asked = r#"{"method":"GET","url":"/"}"#;
+    let explained = admin(&rig.gateway, "POST /v1/explain", asked).await.json();
+    let rules = explained["rules"].as_array().expect("a list").iter();
+    let rules: Vec<_> = rules
+        .map(|rule| json!([rule["key"], rule["result"]]))
+        .collect();
+    assert_eq!(
+        json!(rules),
+        json!([["lookup", "not_asked"], ["require", "not_asked"]])
+    );
+    assert_eq!(rig.facts.count(), 0);
+}

@@ -388,7 +388,7 @@ async fn a_thousand_callers_at_three_nodes_cause_one_fetch_and_a_write_purges_it
     send(nodes[0].main(), "PUT /accounts/ann", &["content-length: 0"]).await;
     eventually("a new fetch at another node", async || {
         get(nodes[2].main(), "/ann").await;
-        (facts.count() == 2).then_some(())
+        facts.count() == 2
     })
     .await;
 }

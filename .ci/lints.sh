@@ -73,7 +73,7 @@ python_checks() {
     done
     "$venv/bin/ruff" check --isolated "${new[@]}"
     # Scripts that are not checked stay so when a new one imports them. Those in these folders are tests.
-    printf '%s\n' "${new[@]}" | grep -v -e ^tests/applications/ -e ^tests/callers/ -e ^tests/frameworks/ -e ^tests/impact/ -e ^tests/installed/ -e ^tests/issuers/ -e ^tests/models/ -e ^tests/nginx/ |
+    printf '%s\n' "${new[@]}" | grep -v -e ^tests/applications/ -e ^tests/callers/ -e ^tests/frameworks/ -e ^tests/impact/ -e ^tests/installed/ -e ^tests/issuers/ -e ^tests/models/ -e ^tests/nginx/ -e ^tests/soap/ |
         MYPYPATH=tests/applications xargs "$venv/bin/mypy" --strict --follow-imports=silent
 }
 

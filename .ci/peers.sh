@@ -4,6 +4,7 @@ peers() {
     distribution_peers
     conda_peers
     authlib
+    soap
     models
     opentelemetry
     frameworks
@@ -78,6 +79,18 @@ with_npm_packages() {
 
 authlib() {
     from_pypi authlib --requirement tests/oauth_clients/requirements.txt
+}
+
+# spyne, a SOAP server, and zeep, a client. spyne cannot be imported by Python 3.12 or later, so they get a Python of their own.
+soap() {
+    local python=python=3.11 requirements=tests/soap/requirements.txt
+    kept soap "$python $(cat "$requirements")" with_own_python "$python" "$requirements"
+}
+
+# with_own_python PYTHON REQUIREMENTS FOLDER
+with_own_python() {
+    conda_install "$1" pip "$3"
+    "$3/bin/python" -m pip install --quiet --disable-pip-version-check --root-user-action ignore --requirement "$2"
 }
 
 # The clients of OpenAI and MCP for Python. Those for JavaScript come with `peers`.

@@ -69,6 +69,7 @@ mod system {
     mod requests;
     mod restarts;
     mod rotations;
+    mod soap;
     mod socket_activation;
     mod tls;
     mod together;

@@ -27,6 +27,13 @@ TENANTS = ["a", "b", ["a,b"], ["a", "b"]]
 WITH_CLAIMS = ["jwt", "opaque", "login"]
 KINDS = [*WITH_CLAIMS, "key", "password", "certificate", "authoriser"]
 
+# The ways in which a lookup tells its service of a tenant. The route passes on what that service answers.
+LOOKUPS = {
+    "lookup_header": 'path = "/directory"\nheaders.x-tenant = "{claim.tenant}"',
+    "lookup_query": 'path = "/directory"\nquery.tenant = "{claim.tenant}"',
+    "lookup_path": 'path = "/directory/{claim.tenant}"',
+}
+
 # The ways in which a route tells its endpoint of a tenant.
 TELLING = {
     "nothing": 'request.path = "/app"',
@@ -34,7 +41,11 @@ TELLING = {
     "query": 'request.path = "/app"\nrequest.query.set.tenant = "{claim.tenant}"',
     "path": 'request.path = "/app/{claim.tenant}"',
     "exchange": 'request.path = "/app"',
+    **dict.fromkeys(LOOKUPS, 'request.path = "/app"\nlookup = "$LOOKUP"\nrequest.set.x-tenant = "{lookup.$LOOKUP.told}"'),
 }
+
+# A message has no token, and a route with `enqueue` has no lookups.
+NOT_QUEUED = ["exchange", *LOOKUPS]
 
 FILE = """
 [node]
@@ -104,16 +115,26 @@ def ways_of(kind):
     return list(TELLING) if kind in WITH_CLAIMS else ["nothing"]
 
 
+def lookups():
+    """A direct route has a lookup without a cache, so that it shows what a caller should get."""
+    text = ""
+    for way, keys in LOOKUPS.items():
+        for name, cache in {"direct": "", "cached": 'cache.ttl = "10m"'}.items():
+            text += f'[lookup.{way}_{name}]\nservice = "app"\n{keys}\n{cache}\n'
+    return text
+
+
 def routes():
     text = ""
     for kind in KINDS:
         for way in ways_of(kind):
             service = f'service = "{"exchanging" if way == "exchange" else "app"}"'
             actions = {"direct": service, "cached": f"{service}\ncache = true"}
-            if way != "exchange":
+            if way not in NOT_QUEUED:
                 actions["queued"] = 'enqueue = "orders"'
             for name, action in actions.items():
-                text += f'[[route]]\nmatch = "/{kind}/{way}/{name}"\nauth = "{kind}"\n{action}\n{TELLING[way]}\n'
+                telling = TELLING[way].replace("$LOOKUP", f"{way}_{name}")
+                text += f'[[route]]\nmatch = "/{kind}/{way}/{name}"\nauth = "{kind}"\n{action}\n{telling}\n'
     return text
 
 
@@ -203,8 +224,9 @@ class Check:
         return self.send(caller.credential, f"/{caller.kind}/{way}/direct")
 
     def usable_ways(self, caller):
-        """A list of tenants is no segment of a path."""
-        return [way for way in ways_of(caller.kind) if way != "path" or isinstance(caller.tenant, str)]
+        """A list of tenants is no segment of a path, and a lookup's query needs a single value too."""
+        needs_single = ["path", "lookup_path", "lookup_query"]
+        return [way for way in ways_of(caller.kind) if way not in needs_single or isinstance(caller.tenant, str)]
 
     def begin(self):
         for caller in self.callers:
@@ -220,15 +242,27 @@ class Check:
                 cached = self.send(caller.credential, f"/{caller.kind}/{way}/cached")
                 self.expect(own.status == 200 and cached.text == own.text, f"cache: {caller} by {way} gets {cached.text}")
 
+    def callers_that_a_lookup_does_not_tell_apart_share_its_response(self):
+        """This runs while the cache is empty. Without it, lookups that are never cached would pass."""
+        for way in LOOKUPS:
+            callers = [caller for caller in self.callers if way in self.usable_ways(caller)]
+            self.mocks.looked_up.clear()
+            for caller in callers:
+                self.send(caller.credential, f"/{caller.kind}/{way}/cached")
+
+            tenants = {str(caller.tenant) for caller in callers}
+            self.expect(len(self.mocks.looked_up) == len(tenants), f"lookup: {tenants} by {way} are fetched as {self.mocks.looked_up}")
+
     def different_tenants_have_different_headers(self):
-        told = {}
-        for caller in self.callers:
-            if caller.kind in WITH_CLAIMS:
-                header = json.loads(self.direct(caller, "header").text)["tenant"]
-                self.expect(told.setdefault(header, caller.tenant) == caller.tenant, f"header: {caller} is told as {header}")
+        for way in ["header", *LOOKUPS]:
+            told = {}
+            for caller in self.callers:
+                if way in self.usable_ways(caller):
+                    header = json.loads(self.direct(caller, way).text)["tenant"]
+                    self.expect(told.setdefault(header, caller.tenant) == caller.tenant, f"{way}: {caller} is told as {header}")
 
     def each_message_arrives_once(self):
-        posts = [(caller, way) for caller in self.callers for way in self.usable_ways(caller) if way != "exchange"]
+        posts = [(caller, way) for caller in self.callers for way in self.usable_ways(caller) if way not in NOT_QUEUED]
         post = lambda caller, way: self.send(caller.credential, f"/{caller.kind}/{way}/queued", "POST", {"idempotency-key": f"{caller.kind} {way}"})
 
         stored = 0
@@ -305,7 +339,7 @@ def main(shoal, seed):
         (folder / "users").write_text("".join(f"{name}:{hashed}\n" for name in NAMES))
         (folder / "ca.pem").write_text(authority.pem)
         (folder / "token").write_text(ADMIN_TOKEN)
-        (folder / "shoal.toml").write_text(FILE.format(url=mocks.url, own=own, clients=clients, **ports) + routes())
+        (folder / "shoal.toml").write_text(FILE.format(url=mocks.url, own=own, clients=clients, **ports) + lookups() + routes())
 
         with serving([shoal, "run", "-c", "shoal.toml"], folder, ports["plain"]) as is_up:
             assert is_up, (folder / "servers.log").read_text()
@@ -313,6 +347,7 @@ def main(shoal, seed):
             until("the node is ready", lambda: check.send({}, "/readyz").status == 200)
 
             check.begin()
+            check.callers_that_a_lookup_does_not_tell_apart_share_its_response()
             check.no_caller_gets_the_cached_response_of_another()
             check.different_tenants_have_different_headers()
             check.each_message_arrives_once()

@@ -1,4 +1,4 @@
-"""One server that is the issuer, the authoriser and the endpoint of identities.py."""
+"""One server that is the issuer, the authoriser, the lookups' service and the endpoint of identities.py."""
 
 import base64
 import hashlib
@@ -28,7 +28,7 @@ class Mocks:
 
         # The claims of each token, authorisation code and authoriser's ticket.
         self.claims = {}
-        self.introspected, self.received = [], []
+        self.introspected, self.looked_up, self.received = [], [], []
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), self.handler())
         self.url = f"http://127.0.0.1:{self.server.server_port}"
         threading.Thread(target=self.server.serve_forever, daemon=True).start()
@@ -66,21 +66,31 @@ class Mocks:
         pages = {"authorization_endpoint": "authorize", "token_endpoint": "token", "jwks_uri": "keys", "introspection_endpoint": "introspect"}
         return {"issuer": self.url, **{name: f"{self.url}/{page}" for name, page in pages.items()}}
 
-    def as_endpoint(self, path, headers):
+    def told(self, path, headers):
         """Returns all that the request says about its caller, except for what a renewal changes."""
         of_token = self.claims.get(headers.get("authorization", "").removeprefix("Bearer "), {})
-        told = {
+        return {
             "path": path,
             "client": headers.get("x-shoal-client"),
             "tenant": headers.get("x-tenant"),
             "token": [of_token.get("sub"), of_token.get("tenant")],
         }
+
+    def as_directory(self, path, headers):
+        told = json.dumps(self.told(path, headers))
+        self.looked_up.append(told)
+        return {"told": told}
+
+    def as_endpoint(self, path, headers):
+        told = self.told(path, headers)
         self.received.append((headers.get("idempotency-key"), told))
         return told
 
     def answer(self, path, headers, body):
         if path.startswith("/app"):
             return {"cache-control": "max-age=600"}, self.as_endpoint(path, headers)
+        if path.startswith("/directory"):
+            return {}, self.as_directory(path, headers)
         if path == "/check":
             claims = self.claims[headers["x-ticket"]]
             return {"remote-user": claims["sub"], "x-tenant": json.dumps(claims["tenant"])}, {}

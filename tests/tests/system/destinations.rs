@@ -5,7 +5,9 @@
 use super::processors::python_processor;
 use serde_json::json;
 use shoal_tests::{
-    Origin, ask,
+    Gateway, Origin, ask,
+    gateway::TOKEN,
+    get,
     processes::{ProcessNode, Release},
     setups::{fallbacks::answering, together::write},
     wait::look_for,
@@ -574,6 +576,59 @@ async fn differences(
 async fn a_service_is_treated_alike_however_it_is_reached() {
     let found = differences(&Release::current(), 191, true).await;
     assert!(found.is_empty(), "{found:#?}");
+}
+
+/// Sends one request to a route with these keys, and returns each attempt that the service `facts`
+/// gets. All its endpoints fail, and there are more of them than attempts.
+async fn attempts_at_facts(keys: &str) -> Vec<String> {
+    let decoy = Origin::ok().await;
+    let mut origins = Vec::new();
+    for _ in 0..4 {
+        origins.push(answering("503 Failed", "").await);
+    }
+
+    let endpoints: Vec<_> = origins.iter().map(Origin::url).collect();
+    let lookup = "service = 'facts'\npath = '/a'\nfailure = 'pass'";
+    let gateway = Gateway::start(&format!(
+        "[service.decoy]\nendpoints = ['{}']\nbase_path = '/decoy'\n{DECOY}\n\
+         [service.facts]\nendpoints = {endpoints:?}\nhost = 'facts.test'\nbase_path = '/public'\n\
+         retry.max = 2\n\
+         credentials = {{ type = 'header', name = 'api-key', value.env = 'TOKEN' }}\n\
+         [lookup.fetched]\n{lookup}\n[lookup.cached]\n{lookup}\ncache.ttl = '1m'\n\
+         [[route]]\nmatch = '/'\n{keys}\n",
+        decoy.url()
+    ))
+    .await;
+    get(gateway.main(), "/").await;
+
+    for got in decoy.requests() {
+        assert!(!got.fields.has("api-key"), "{got:?}");
+    }
+
+    let attempts = origins.iter().flat_map(Origin::requests).map(|got| {
+        let fields = ["host", "api-key", "x-t-decoy", "x-t-route"]
+            .map(|name| got.fields.all(name).join(","));
+        format!("{} {} {fields:?}", got.method, got.target)
+    });
+    attempts.collect()
+}
+
+/// A lookup does not send the caller's request, so it is not among the `WAYS`.
+#[tokio::test]
+async fn a_lookup_has_the_settings_of_its_own_service_and_none_of_its_route() {
+    let plain = attempts_at_facts("service = 'facts'\nrequest.path = '/a'").await;
+    let attempt = format!("GET /public/a {:?}", ["facts.test", TOKEN, "", ""]);
+    assert_eq!(plain, vec![attempt; 3]);
+
+    for lookup in ["fetched", "cached"] {
+        for mode in ["", "transparent = true"] {
+            let keys = format!(
+                "service = 'decoy'\nlookup = '{lookup}'\nretry.max = 0\n\
+                 request.set.x-t-route = 'a'\n{mode}"
+            );
+            assert_eq!(attempts_at_facts(&keys).await, plain, "{keys}");
+        }
+    }
 }
 
 /// Its `explain` knows no drained service, which would differ with every setting.

@@ -251,6 +251,23 @@ async fn a_caller_that_breaks_after_its_half_close_ends_the_connection() {
 }
 
 #[tokio::test]
+async fn a_slow_caller_gets_all_that_an_endpoint_has_sent_before_closing_in_order() {
+    let (rig, mut caller, mut endpoint) = joined("deadlines.idle = '4s'").await;
+    let sent = "a".repeat(200_000);
+    endpoint
+        .write_all(sent.as_bytes())
+        .await
+        .expect("it is open");
+    drop(endpoint);
+
+    // The closed endpoint answers this with a reset.
+    expect(&mut caller, "a").await;
+    caller.write_all(b"late").await.expect("it is open");
+    rig.logged(0).await;
+    assert_eq!(rest(&mut caller).await.len(), sent.len() - 1);
+}
+
+#[tokio::test]
 async fn a_side_that_does_not_read_slows_the_other_and_loses_no_byte() {
     let echo = Echo::start("", None).await;
     let rig = Rig::start(&(echo.service("up") + &tunnel("service = 'up'"))).await;

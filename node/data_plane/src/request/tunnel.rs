@@ -215,6 +215,11 @@ impl OpenTunnel {
     /// Passes a reset on. Many servers end a connection by one, so the bytes before it get time to
     /// leave.
     async fn reset(&mut self, side: Side) {
+        // Its bytes are complete, and the kernel goes on sending them after the close.
+        if self.relay.has_got_end(side) {
+            return;
+        }
+
         for _ in 0..STALL_MAX.div_duration_f32(UNSENT_INTERVAL) as u32 {
             if !self.relay.has_unsent(side) {
                 break;

@@ -197,6 +197,11 @@ impl Relay<BoxStream, BoxStream> {
         }
     }
 
+    /// Whether a side has been told the end of the other's bytes, or takes none any more.
+    pub(crate) fn has_got_end(&mut self, side: Side) -> bool {
+        self.side(side.other()).1.stage == Stage::Done
+    }
+
     /// Whether a reset would drop bytes that were relayed to a side.
     pub(crate) fn has_unsent(&mut self, side: Side) -> bool {
         self.socket(side).is_some_and(|socket| socket.has_unsent())
@@ -212,10 +217,13 @@ impl Relay<BoxStream, BoxStream> {
                 direction.broken = error.map(|error| error.kind());
             }
 
-            Some(BrokenSide {
+            // A side that has closed in order may wait for a slow reader as long as any other.
+            let (kind, has_more) = (direction.broken?, direction.stage != Stage::Done);
+            let is_in_order = kind == ErrorKind::BrokenPipe;
+            (!has_more || !is_in_order).then_some(BrokenSide {
                 side,
-                kind: direction.broken?,
-                has_more: direction.stage != Stage::Done,
+                kind,
+                has_more,
             })
         })
     }

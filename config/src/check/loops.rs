@@ -13,7 +13,7 @@ use crate::{
 use http::{HeaderMap, HeaderValue, Method};
 use std::{
     collections::HashMap,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::Arc,
 };
 
@@ -131,7 +131,16 @@ fn target_listener<'l>(
 
 /// Whether an endpoint of the service is an address of the listener, with or without TLS.
 pub(super) fn reaches_socket_of(service: &ServiceConfig, listener: &ListenerConfig) -> bool {
-    let mut addresses = service.endpoints.iter().filter_map(address);
+    let addresses = service.endpoints.iter().filter_map(address);
+    let mut addresses = addresses.map(|address| {
+        // A connection to the unspecified address goes to loopback.
+        let ip = match address.ip().to_canonical() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        SocketAddr::new(ip, address.port())
+    });
     addresses.any(|address| listener.bind.iter().any(|bind| reaches(address, *bind)))
 }
 

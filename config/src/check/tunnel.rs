@@ -13,7 +13,11 @@ use crate::{
     problem::codes,
     source_text::{Span, Spanned},
 };
-use std::sync::Arc;
+use ipnet::IpNet;
+use std::{
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+};
 
 /// Returns the defaults that apply to a tunnel: those that decide who may connect. `process` is
 /// among them only if it is locked, and is then reported.
@@ -293,7 +297,7 @@ pub(super) fn check_listeners(
                     check_acme(draft, listener, &listeners, table, r);
                 }
                 for target in &listeners {
-                    check_way_back(draft, route, target, table, node, r);
+                    check_way_back(draft, route, (target, &listeners), table, node, r);
                 }
             }
             None => warn_if_taken(draft, own.map(|it| &***it), table, r),
@@ -392,7 +396,7 @@ fn check_acme(
 fn check_way_back(
     draft: &RouteDraft,
     tunnel: &Route,
-    target: &Arc<ListenerConfig>,
+    (target, listeners): (&Arc<ListenerConfig>, &[&Arc<ListenerConfig>]),
     table: &RoutingTable,
     node: &NodeConfig,
     r: &mut ConfigReader<'_>,
@@ -406,7 +410,7 @@ fn check_way_back(
         service.name, target.name
     );
 
-    if table.tunnels_at(&target.name).is_some() {
+    if leads_round(tunnel, target, listeners, table) {
         let message = format!("{leads}, where a tunnel may take the connection again");
         return report(
             draft.at,
@@ -425,9 +429,14 @@ fn check_way_back(
         let named = &route.matcher.listeners;
         named.is_empty() || named.contains(&target.name)
     };
+    let has_own_address = |network: &IpNet| {
+        let bound = target.bind.iter().map(SocketAddr::ip);
+        let mut own = bound.chain([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
+        own.any(|address| network.contains(&address))
+    };
     let mut routes = table.iter().filter(is_served);
     let judges_addresses = reads_header
-        || !node.trusted_proxies.is_empty()
+        || node.trusted_proxies.iter().any(has_own_address)
         || routes.any(|route| with_inner_routes(route).any(judges_address));
 
     let message = format!("{leads}, where all its callers have the node's own address");
@@ -444,6 +453,35 @@ fn check_way_back(
             .warning(codes::NO_EFFECT, draft.at, message)
             .help(help);
     }
+}
+
+/// Whether the tunnels of `start`, and of the listeners that they lead to, include `tunnel`.
+fn leads_round(
+    tunnel: &Route,
+    start: &ListenerConfig,
+    listeners: &[&Arc<ListenerConfig>],
+    table: &RoutingTable,
+) -> bool {
+    let mut reached = vec![&start.name];
+    let mut next = 0;
+    while let Some(name) = reached.get(next).copied() {
+        next += 1;
+        if tunnel.matcher.listeners.contains(name) {
+            return true;
+        }
+
+        let is_there = |it: &&Arc<Route>| it.is_tunnel() && it.matcher.listeners.contains(name);
+        for service in table.iter().filter(is_there).flat_map(|it| it.sides()) {
+            for listener in listeners {
+                if loops::reaches_socket_of(service, listener) && !reached.contains(&&listener.name)
+                {
+                    reached.push(&listener.name);
+                }
+            }
+        }
+    }
+
+    false
 }
 
 fn judges_address(route: &Route) -> bool {

@@ -240,6 +240,16 @@ fn a_tunnel_to_the_node_itself_gets_past_no_rule_for_networks() {
 
     assert!(back("", "", local).contains("would get past rules for networks"));
     assert!(back(reads, "", "").contains("would get past rules for networks"));
-    assert!(back("", "", &tunnel("inner", "")).contains("may take the connection again"));
+    assert!(!back("", "", &tunnel("inner", "")).contains("E2064"));
+    for host in ["127.0.0.1", "0.0.0.0", "[::ffff:127.0.0.1]"] {
+        let ring = format!(
+            "[service.ring]\nendpoints = ['tcp://{host}:5433']\n\
+             [[tunnel]]\nlisten = 'inner'\nservice = 'ring'"
+        );
+        assert!(
+            back("", "", &ring).contains("may take the connection again"),
+            "{host}"
+        );
+    }
     assert_eq!(back(reads, "proxy_protocol = 'v2'", local), "");
 }

@@ -38,7 +38,7 @@ impl Serialize for KubernetesService {
 }
 
 /// A port of a Service, which leads to a port of each pod.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
 #[serde(untagged)]
 pub enum KubernetesServicePort {
     Number(u16),

@@ -253,3 +253,18 @@ fn a_tunnel_to_the_node_itself_gets_past_no_rule_for_networks() {
     }
     assert_eq!(back(reads, "proxy_protocol = 'v2'", local), "");
 }
+
+#[test]
+fn an_open_route_beside_a_protected_one_under_the_same_base_path_opens_nothing() {
+    let old = format!(
+        "{BASE}[service.web]\nendpoints = ['http://127.0.0.1:3000']\nbase_path = '/app'\n\
+         [[route]]\nmatch = '/admin/**'\nservice = 'web'\nallow = ['10.0.0.0/8']\n"
+    );
+    let new = format!("{old}[[route]]\nmatch = '/**'\nservice = 'web'");
+    assert_eq!(
+        diff_of_change(&gateway(&old), &gateway(&new))
+            .opened
+            .join(", "),
+        ""
+    );
+}

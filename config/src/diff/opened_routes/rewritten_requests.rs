@@ -6,9 +6,9 @@
 
 use super::{TooManyComparisons, judge::Judge, moved_requests::Move};
 use crate::{
-    CatchAll, GatewayConfig, KubernetesService, PathPattern, PathRewrite, PathSegment,
-    PathTemplate, PathTemplatePart, Route, RouteMatcher, gateway::common_requests::CommonRequests,
-    trespass::COMPARISONS_MAX,
+    CatchAll, GatewayConfig, KubernetesService, KubernetesServicePort, PathPattern, PathRewrite,
+    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher,
+    gateway::common_requests::CommonRequests, trespass::COMPARISONS_MAX,
 };
 use std::{cell::LazyCell, collections::HashMap, path::Component, sync::Arc};
 
@@ -17,7 +17,7 @@ use std::{cell::LazyCell, collections::HashMap, path::Component, sync::Arc};
 enum Target<'g> {
     Service(&'g str),
     Endpoint(&'g str, u16),
-    Pods(&'g KubernetesService),
+    Pods(&'g KubernetesService, &'g KubernetesServicePort),
     Srv(&'g str),
     Files,
 }
@@ -28,6 +28,8 @@ struct Reach<'g> {
     target: Target<'g>,
     /// The methods and paths as the target gets them.
     sent: RouteMatcher,
+    /// What precedes the caller's path, if that is all that changes.
+    only_base: Option<Vec<PathSegment>>,
 }
 
 #[derive(Default)]
@@ -122,6 +124,10 @@ fn exposes(
     if before.route.id == after.route.id || !judge.can_lose(before.route) {
         return false;
     }
+    // Routes that put the same in front of the caller's path are compared by their matches.
+    if after.only_base.is_some() && after.only_base == before.only_base {
+        return false;
+    }
     let Some(common) = CommonRequests::of(&before.sent, &after.sent) else {
         return false;
     };
@@ -164,6 +170,7 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
             route,
             target,
             sent,
+            only_base: (route.request.path.is_none() && !route.is_tunnel()).then(|| base.to_vec()),
         }
     };
 
@@ -176,7 +183,7 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
             reaches.push(reach(target, &base));
         }
         for pods in &service.pods {
-            reaches.push(reach(Target::Pods(&pods.service), &base));
+            reaches.push(reach(Target::Pods(&pods.service, &pods.port), &base));
         }
         if let Some(srv) = &service.discovery.srv {
             reaches.push(reach(Target::Srv(&srv.name), &base));

@@ -113,5 +113,5 @@ pub use source_text::{SourceLocation, strip_bom};
 pub use trespass::{trespasses, trespasses_of_undo};
 pub use units::{ByteSize, NO_TIMEOUT, Rate, Ratio, UnitError, format_duration, parse_duration};
 pub use unix_time::{unix_millis, unix_seconds, unix_time};
-pub use value_template::{HeaderEditValue, ValueTemplate, ValueTemplatePart};
+pub use value_template::{HeaderEditValue, LookupField, ValueTemplate, ValueTemplatePart};
 pub use vault_secret::VaultSecret;

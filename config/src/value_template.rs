@@ -1,7 +1,7 @@
 //! Values for headers and query parameters that a route sets. They are fixed or contain
 //! placeholders.
 
-use crate::{CertificateField, Expression, LookupField, RequestVariable, SentValue};
+use crate::{CertificateField, Expression, RequestVariable, SentValue};
 use http::HeaderValue;
 use std::{fmt, sync::Arc};
 
@@ -37,6 +37,36 @@ pub enum ValueTemplatePart {
     Lookup(LookupField),
     /// The result of a CEL expression. It is always the only part of its template.
     Computed(Arc<Expression>),
+}
+
+/// A value within the JSON of a lookup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LookupField {
+    pub lookup: Arc<str>,
+    /// Names of fields and indexes of lists, from the outside in.
+    pub steps: Arc<[Box<str>]>,
+}
+
+impl LookupField {
+    /// Parses `NAME.FIELD.FIELD`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        if text.split('.').any(str::is_empty) {
+            return None;
+        }
+
+        let mut names = text.split('.');
+        Some(Self {
+            lookup: names.next()?.into(),
+            steps: names.map(Box::from).collect(),
+        })
+    }
+}
+
+impl fmt::Display for LookupField {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "lookup.{}", self.lookup)?;
+        self.steps.iter().try_for_each(|step| write!(f, ".{step}"))
+    }
 }
 
 impl ValueTemplate {

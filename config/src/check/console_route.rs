@@ -5,9 +5,10 @@
 
 use super::ConfigDefinitions;
 use crate::{
-    Route, RoutingTable, ServiceName, file::ConfigReader, problem::codes, source_text::Span,
+    LookupConfig, Route, RoutingTable, SentValue, ServiceName, ValueTemplatePart,
+    file::ConfigReader, problem::codes, source_text::Span,
 };
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
 pub(super) fn warn(
     routes: &RoutingTable,
@@ -102,6 +103,15 @@ fn other_receiver(route: &Route, console: &ServiceName) -> Option<String> {
         if let Some(service) = service {
             return Some(format!("service `{}`", service.name()));
         }
+    }
+
+    let sends_it = |lookup: &&Arc<LookupConfig>| {
+        let sent = ValueTemplatePart::Sent(SentValue::Header("authorization".into()));
+        let values = lookup.request.set_values();
+        values.iter().any(|(part, _)| **part == sent)
+    };
+    if let Some(lookup) = route.lookups().iter().find(sends_it) {
+        return Some(format!("lookup `{}`", lookup.name));
     }
 
     route

@@ -6,8 +6,9 @@ use super::{
     route,
 };
 use crate::{
-    Deadlines, EndpointProtocol, Input, LookupConfig, LookupWithRoute, PathPattern, PathTemplate,
-    PathTemplatePart, RequestRewrite, RequestVariable, Route, ServiceConfig, ServiceName,
+    Deadlines, EndpointProtocol, Expression, Input, LookupConfig, LookupWithRoute, PathPattern,
+    PathTemplate, PathTemplatePart, RequestRewrite, RequestVariable, Route, ServiceConfig,
+    ServiceName, SourceLocation,
     file::{
         ConfigReader, RouteTable, expression::OrExpression, lookup::LookupTable, value::SpannedMap,
     },
@@ -61,6 +62,13 @@ pub(super) fn lookup(
     let path = path(&table, &pattern, r)?;
     let cache = cache::lookup_policy(&table.cache, &pattern, r);
 
+    let mut reads = expressions(&table).flat_map(Expression::reads);
+    let reads_path = !captures.is_empty()
+        || variables
+            .iter()
+            .any(|name| matches!(&**name, "path" | "request_uri"))
+        || reads.any(|read| read.input == Input::Variable(RequestVariable::Path));
+
     let service = table.service.clone()?;
     let config = LookupConfig {
         name: Arc::clone(name),
@@ -68,6 +76,7 @@ pub(super) fn lookup(
         path,
         request: Arc::new(request),
         needs: r.header_names.since(mark).lookups().to_vec(),
+        reads_path,
         cache,
         timeout: table.timeout.value,
         max_body: table.max_body.0,
@@ -116,12 +125,14 @@ fn plain_names(table: &LookupTable) -> BTreeSet<Arc<str>> {
         .collect()
 }
 
-fn captures_of_expressions(table: &LookupTable) -> Vec<Arc<str>> {
+fn expressions(table: &LookupTable) -> impl Iterator<Item = &Expression> {
     let of_headers = table.headers.0.iter().map(|(_, it)| it.computed());
     let of_query = table.query.0.iter().map(|(_, it)| it.computed());
+    of_headers.chain(of_query).flatten()
+}
 
-    let reads = of_headers.chain(of_query).flatten();
-    reads
+fn captures_of_expressions(table: &LookupTable) -> Vec<Arc<str>> {
+    expressions(table)
         .flat_map(|expression| expression.reads())
         .filter_map(|read| match &read.input {
             Input::Capture(name) => Some(Arc::clone(name)),
@@ -226,7 +237,9 @@ pub(super) fn check_route(route: &Route, table: &RouteTable, at: Span, r: &mut C
     }
     for lookup in lookups {
         check_captures(lookup, &route.matcher.path, table.lookup.at, r);
+        warn_of_missing_identity(lookup, route, table.lookup.at, r);
     }
+    check_lookups_of_defaults(route, at, r);
 
     let mut limits = route::with_inner_routes(route).flat_map(|route| &route.limits);
     if let Some(limit) = limits.find(|it| it.when.as_ref().is_some_and(|it| it.reads_lookups())) {
@@ -246,6 +259,64 @@ pub(super) fn check_route(route: &Route, table: &RouteTable, at: Span, r: &mut C
         r.problems
             .error(codes::CONTRADICTION, table.lookup.at, message)
             .help("let the queue's consumer look the value up");
+    }
+}
+
+fn warn_of_missing_identity(
+    lookup: &LookupConfig,
+    route: &Route,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) {
+    let of_identity = lookup.path.0.iter().find_map(|part| match part {
+        PathTemplatePart::Value(value) if value.is_of_identity() => Some(value),
+        _ => None,
+    });
+
+    let mut routes = route::with_inner_routes(route);
+    if let Some(value) = of_identity
+        && !r.has_only_some
+        && routes.all(|route| route.providers.is_empty())
+    {
+        let message = format!(
+            "lookup `{}` needs `{value}`, but this route has no authentication",
+            lookup.name
+        );
+        r.problems
+            .warning(codes::NO_EFFECT, at, message)
+            .help("set `auth` on the route");
+    }
+}
+
+/// Reports a lookup that a condition of `[defaults]` depends on, and that another file or document
+/// defines. Its author could make the condition true.
+fn check_lookups_of_defaults(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+    let count = route.rules.as_ref().map_or(0, |rules| rules.of_defaults);
+    for condition in &route.conditions()[..count] {
+        let mut read: Vec<&Arc<str>> = condition.lookups().collect();
+        for _ in 0..LOOKUPS_MAX {
+            let known = route.lookups().iter().filter(|it| read.contains(&&it.name));
+            let needs = known
+                .flat_map(|it| &it.needs)
+                .filter(|it| !read.contains(it));
+            read.extend(needs.collect::<Vec<_>>());
+        }
+
+        let own = &condition.place;
+        let is_foreign = |place: &SourceLocation| match own.document() {
+            Some(document) => place.document() != Some(document),
+            None => place.file != own.file,
+        };
+        let mut lookups = route.lookups().iter();
+        if let Some(lookup) = lookups.find(|it| read.contains(&&it.name) && is_foreign(&it.place)) {
+            let message = format!(
+                "`require` in [defaults] depends on lookup `{}`, which is defined elsewhere",
+                lookup.name
+            );
+            r.problems
+                .error(codes::CONTRADICTION, at, message)
+                .help("define the lookup in the file or document that has [defaults]");
+        }
     }
 }
 

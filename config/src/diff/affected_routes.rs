@@ -66,7 +66,9 @@ impl<'a> ChangedResources<'a> {
     }
 
     fn are_used_by(&self, route: &Route) -> bool {
+        let mut looked_up = route.lookups().iter().map(|it| it.service.as_str());
         self.include_service_of(route)
+            || looked_up.any(|name| self.services.contains(name))
             || route
                 .limits
                 .iter()

@@ -151,6 +151,16 @@ impl Input {
         )
     }
 
+    /// Whether a caller can give this input any value, without a credential for it.
+    pub fn is_chosen_by_caller(&self) -> bool {
+        use RequestVariable::{Host, Path};
+
+        matches!(
+            self,
+            Self::Sent(_) | Self::Capture(_) | Self::Variable(Host | Path)
+        )
+    }
+
     /// Whether this input reveals something about the caller.
     pub(crate) fn is_personal(&self) -> bool {
         self.needs_identity()

@@ -37,7 +37,7 @@ section! {
         /// Maximum size of the response body.
         max_body: BoundedSize<KIB, { 16 * MIB }> = "1MiB",
         /// What happens if the lookup fails or gets a status other than 2xx: `refuse` returns 503,
-        /// and `pass` continues without it and names it in the `X-Shoal-Incomplete` header.
+        /// and `pass` continues without it and names it in the `X-Missing-Lookups` header.
         failure: LookupFailure = "refuse",
         /// Statuses of the service that end the caller's request with the same status, such as
         /// `[401, 403, 404]`.

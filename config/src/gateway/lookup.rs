@@ -2,12 +2,11 @@
 //! can use.
 
 use crate::{
-    ByteSize, CachePolicy, PathTemplate, RequestRewrite, Route, ServiceName, SourceLocation,
-    XmlConversion,
+    ByteSize, CachePolicy, HeaderEditValue, JsonSetValue, PathTemplate, RequestRewrite, Route,
+    ServiceName, SourceLocation, ValueTemplate, ValueTemplatePart, XmlConversion,
 };
 use serde::Serialize;
-use serde_json::Value;
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 #[derive(Clone, Debug)]
 pub struct LookupConfig {
@@ -19,6 +18,8 @@ pub struct LookupConfig {
     pub request: Arc<RequestRewrite>,
     /// The lookups whose results this one reads.
     pub needs: Vec<Arc<str>>,
+    /// Whether it is asked about the request's path, or a part of it.
+    pub reads_path: bool,
     pub cache: Option<Arc<CachePolicy>>,
     pub timeout: Duration,
     pub max_body: ByteSize,
@@ -47,14 +48,6 @@ pub enum LookupFailure {
     Pass,
 }
 
-/// A value within the JSON of a lookup.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LookupField {
-    pub lookup: Arc<str>,
-    /// Names of fields and indexes of lists, from the outside in.
-    steps: Arc<[Box<str>]>,
-}
-
 impl LookupConfig {
     /// Whether both ask the same of the same service, and treat its answer alike.
     pub(crate) fn decides_like(&self, other: &Self) -> bool {
@@ -78,37 +71,42 @@ impl PartialEq for LookupConfig {
     }
 }
 
-impl LookupField {
-    /// Parses `NAME.FIELD.FIELD`.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
-        if text.split('.').any(str::is_empty) {
-            return None;
+impl RequestRewrite {
+    /// Returns the placeholders and expressions in the headers, the query and the JSON fields that
+    /// are set.
+    pub fn set_values(&self) -> Vec<(&ValueTemplatePart, SetIn)> {
+        let mut templates: Vec<(&ValueTemplate, SetIn)> = Vec::new();
+        for (_, value) in self.headers.set.iter().chain(&self.headers.add) {
+            if let HeaderEditValue::Template { template, .. } = value {
+                templates.push((template, SetIn::Header));
+            }
+        }
+        templates.extend(self.query_templates.iter().map(|(_, it)| (it, SetIn::Text)));
+
+        let of_edits = self.json_edits().flat_map(|edits| &edits.set);
+        let mut values: Vec<&JsonSetValue> = of_edits.map(|(_, value)| value).collect();
+        while let Some(value) = values.pop() {
+            match value {
+                JsonSetValue::Template(it) if it.0.len() == 1 => templates.push((it, SetIn::Json)),
+                JsonSetValue::Template(it) => templates.push((it, SetIn::Text)),
+                JsonSetValue::List(items) => values.extend(items),
+                JsonSetValue::Object(members) => values.extend(members.iter().map(|(_, it)| it)),
+                JsonSetValue::Fixed(_) | JsonSetValue::External(_) => {}
+            }
         }
 
-        let mut names = text.split('.');
-        Some(Self {
-            lookup: names.next()?.into(),
-            steps: names.map(Box::from).collect(),
-        })
-    }
-
-    /// Finds the value in the lookup's JSON. `null` counts as missing.
-    pub fn find<'j>(&self, json: &'j Value) -> Option<&'j Value> {
-        let mut found = json;
-        for step in self.steps.iter() {
-            found = match found {
-                Value::Array(items) => items.get(step.parse::<usize>().ok()?)?,
-                other => other.get(&**step)?,
-            };
-        }
-
-        (!found.is_null()).then_some(found)
+        let parts = templates.into_iter();
+        parts
+            .flat_map(|(template, place)| template.0.iter().map(move |part| (part, place)))
+            .collect()
     }
 }
 
-impl fmt::Display for LookupField {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "lookup.{}", self.lookup)?;
-        self.steps.iter().try_for_each(|step| write!(f, ".{step}"))
-    }
+/// Where a placeholder stands, which decides what values it can have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SetIn {
+    Header,
+    Text,
+    /// Alone in a JSON field, where it keeps its type.
+    Json,
 }

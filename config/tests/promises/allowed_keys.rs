@@ -80,6 +80,12 @@ const PLAIN_KEYS: &str = "
     service.*.credentials.user service.*.endpoints.[].region service.*.endpoints.[].zone service.*.grpc.services service.*.health.body
     service.*.health.grpc_service service.*.health.host service.*.health.path service.*.health.statuses service.*.host
     service.*.tls.server_name
+    lookup.*.cache.per lookup.*.cache.tags lookup.*.cache.vary lookup.*.headers.* lookup.*.headers.*.expr lookup.*.path
+    lookup.*.query.* lookup.*.query.*.expr lookup.*.service lookup.*.xml.lists route.[].lookup
+    api.*.versions.*.request.xml.lists api.*.versions.*.response.xml.lists route.[].fallback.[].request.xml.lists
+    route.[].fallback.request.xml.lists route.[].operations.*.fallback.[].request.xml.lists
+    route.[].operations.*.fallback.request.xml.lists route.[].operations.*.request.xml.lists
+    route.[].operations.*.response.xml.lists route.[].request.xml.lists route.[].response.xml.lists
     tokens.audience tokens.issuer tokens.path
     tunnel.[].allow tunnel.[].auth tunnel.[].auth.all tunnel.[].auth.any tunnel.[].auth.except tunnel.[].auth.optional
     tunnel.[].deny tunnel.[].host tunnel.[].id tunnel.[].limit tunnel.[].listen tunnel.[].require tunnel.[].scopes

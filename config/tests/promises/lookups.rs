@@ -1,8 +1,8 @@
 //! Tests that mistakes in lookups and in keys for HMAC are found, and that lookups count as
 //! protection and as destinations.
 
-use crate::{Files, gateway};
-use shoal_config::diff_of_change;
+use crate::{Files, document, gateway};
+use shoal_config::{Assembler, diff_of_change};
 
 const BASE: &str = "
 [listen.main]
@@ -64,7 +64,10 @@ fn a_lookup_that_cannot_work_is_an_error() {
             "lookups run after limits",
         ),
         (
-            format!("[queue.q]\n{}enqueue = 'q'", used("/", "")),
+            format!(
+                "[node]\nstate_dir = '/state'\n[queue.q]\n{}enqueue = 'q'",
+                used("/", "")
+            ),
             "cannot be combined with `enqueue`",
         ),
         (
@@ -121,6 +124,26 @@ fn a_lookup_is_a_destination_and_a_protection_of_its_route() {
         assert_eq!(
             changed.is_at_least_as_strict_as(route.protection()),
             is_kept
+        );
+    }
+}
+
+#[test]
+fn a_team_cannot_define_the_lookup_that_a_rule_for_all_routes_reads() {
+    let named = |name, text: &str| document(name, &[("a.toml", &format!("version = 1\n{text}"))]);
+    let main = "[defaults]\nrequire = 'lookup.a.allow'\n\
+                [service.facts]\nendpoints = ['http://127.0.0.1:3000']\n";
+    let (defined, used) = (lookup("a", "/", ""), route("lookup = 'a'"));
+
+    for (main, team, is_refused) in [
+        (main.to_string(), format!("{defined}{used}"), true),
+        (format!("{main}{defined}"), used.clone(), false),
+    ] {
+        let documents = [named("main", &main), named("team", &team)];
+        let found = Assembler::default().check_documents(&documents).problems;
+        assert_eq!(
+            format!("{found:?}").contains("defined elsewhere"),
+            is_refused
         );
     }
 }

@@ -35,6 +35,11 @@ async fn facts() -> Origin {
                 "many" => ("200", "", format!("[{}0]", "0,".repeat(30_000))),
                 "deep" => ("200", "", "[".repeat(200) + &"]".repeat(200)),
                 "twice" => ("200", "", r#"{"allow":false,"allow":true}"#.into()),
+                "ids" => (
+                    "200",
+                    "",
+                    r#"{"a":18446744073709551616,"b":18446744073709551617}"#.into(),
+                ),
                 "page" => ("200", "", "<html>".into()),
                 "xml" => (
                     "200",
@@ -221,7 +226,8 @@ async fn a_response_without_a_part_says_so_and_no_condition_passes_without_it() 
 
     let answer = rig.get("/").await;
     assert_eq!(answer.json(), json!([]));
-    assert_eq!(answer.fields.all("x-shoal-incomplete"), ["a", "b"]);
+    assert_eq!(answer.fields.all("x-missing-lookups"), ["a", "b"]);
+    assert_eq!(answer.fields.get("cache-control"), Some("no-store"));
     rig.get("/needs").await.refuses(503, "E5316");
     assert_eq!(rig.get("/may").await.status, 200);
 }
@@ -287,8 +293,8 @@ async fn what_a_lookup_returns_stays_text() {
         rig.get("/").await.json(),
         json!({ "odd": "is a\"b</c>\r\nx: y" })
     );
-    assert_eq!(rig.get("/header").await.status, 200);
-    assert!(!rig.shop.last().fields.has("x-odd") && !rig.shop.last().fields.has("x"));
+    rig.get("/header").await.refuses(503, "E5316");
+    assert_eq!(rig.shop.count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -383,7 +389,12 @@ async fn a_thousand_callers_at_three_nodes_cause_one_fetch_and_a_write_purges_it
         callers.spawn(get(node.main(), "/ann"));
     }
     assert!(callers.join_all().await.iter().all(|it| it.status == 200));
-    assert_eq!(facts.count(), 1);
+    assert_eq!(
+        facts.count(),
+        1,
+        "{}",
+        nodes[1].get("/v1/cache").await.text()
+    );
 
     send(nodes[0].main(), "PUT /accounts/ann", &["content-length: 0"]).await;
     eventually("a new fetch at another node", async || {
@@ -415,9 +426,12 @@ async fn explain_lists_lookups_and_their_conditions_without_sending_them() {
     let keys = "lookup = 'fact'\nrequire = 'lookup.fact.allow'";
     let rig = Rig::start(&(lookup("fact", "/of/a", "") + &forwarding("/", keys)), "").await;
 
-    let asked = r#"{"method":"GET","url":"/"}"#;
+    let asked = r#"{"method":"GET","url":"http://shop.test/"}"#;
     let explained = admin(&rig.gateway, "POST /v1/explain", asked).await.json();
-    let rules = explained["rules"].as_array().expect("a list").iter();
+    let rules = explained["rules"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{explained}"))
+        .iter();
     let rules: Vec<_> = rules
         .map(|rule| json!([rule["key"], rule["result"]]))
         .collect();
@@ -426,4 +440,86 @@ async fn explain_lists_lookups_and_their_conditions_without_sending_them() {
         json!([["lookup", "not_asked"], ["require", "not_asked"]])
     );
     assert_eq!(rig.facts.count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
+    let edited = |name: &str, edit: &str| {
+        forwarding(&format!("/{name}"), &format!("lookup = 'fact'\n{edit}"))
+    };
+    let text = [
+        lookup("fact", "/of/a", ""),
+        edited("query", "request.query.set.tenant = '{lookup.fact.tenant}'"),
+        edited("header", "request.set.x-tenant.expr = 'lookup.fact.tenant'"),
+        edited("json", "request.json.set.a = ['{lookup.fact.tenant}']"),
+        edited(
+            "optional",
+            "request.set.x-tenant.expr = 'lookup.fact.?tenant'",
+        ),
+    ];
+    let rig = Rig::start(&text.concat(), "").await;
+
+    for path in ["/query", "/header", "/json"] {
+        rig.get(path).await.refuses(503, "E5316");
+    }
+    assert_eq!(
+        (rig.get("/optional").await.status, rig.shop.count()),
+        (200, 1)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_cannot_feign_the_outage_that_a_condition_allows_for() {
+    let keys = "headers.x-user.expr = 'query.user'\nfailure = 'pass'";
+    let allowing = "lookup = 'fact'\nrequire = '!has(lookup.fact) || lookup.fact.allow'";
+    let text = lookup("fact", "/of/{query.id}", keys) + &forwarding("/", allowing);
+    let rig = Rig::start(&text, "").await;
+
+    for (query, status) in [
+        ("id=denied&user=a", 403),
+        ("id=denied&user=a&user=b", 400),
+        ("id=denied&user=a%20", 400),
+        ("user=a", 400),
+        ("id=other&user=a", 200),
+    ] {
+        assert_eq!(
+            rig.get(&format!("/?{query}")).await.status,
+            status,
+            "{query}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_ids_keep_their_digits() {
+    let text = [
+        lookup("ids", "/ids/a", ""),
+        forwarding(
+            "/same",
+            "lookup = 'ids'\nrequire = 'lookup.ids.a == lookup.ids.b'",
+        ),
+        forwarding("/to", "lookup = 'ids'\nrequest.path = '/{lookup.ids.b}'"),
+    ];
+    let rig = Rig::start(&text.concat(), "").await;
+
+    rig.get("/same").await.refuses(403, "E4038");
+    rig.get("/to").await;
+    assert_eq!(rig.shop.last().target, "/18446744073709551617");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_is_served_only_under_the_name_that_a_lookup_was_asked_about() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for name in ["a.html", "a.tar.gz"] {
+        write(folder.path(), name, name);
+    }
+    let route = format!(
+        "[[route]]\nmatch = '/{{id}}'\nlookup = 'fact'\nfiles = {{ folder = {:?}, endings = '.html' }}",
+        folder.path()
+    );
+    let rig = Rig::start(&(lookup("fact", "/of/{id}", "") + &route), "").await;
+
+    for (path, status) in [("/a.html", 200), ("/a.tar.gz", 200), ("/a", 404)] {
+        assert_eq!(rig.get(path).await.status, status, "{path}");
+    }
 }

@@ -26,6 +26,8 @@ pub(crate) struct ContentHead {
     /// The body's format according to its media type.
     pub(crate) format: Option<BodyFormat>,
     pub(crate) has_usable_charset: bool,
+    /// The charset, if the body is XML and the head names one.
+    pub(super) xml_charset: Option<String>,
     /// The boundary between the parts of a multipart form.
     pub(super) boundary: Option<String>,
     /// The content encoding. `None` if it is not known, or there are several.
@@ -80,8 +82,17 @@ impl ContentHead {
         });
 
         let boundary = super::form::parameter(content_type, "boundary").map(String::from);
+        let format = BodyFormat::of_media_type(&media_type);
+        let xml_charset = match format {
+            Some(BodyFormat::Xml) => {
+                super::form::parameter(content_type, "charset").map(String::from)
+            }
+            _ => None,
+        };
+
         Self {
-            format: BodyFormat::of_media_type(&media_type),
+            format,
+            xml_charset,
             media_type,
             has_usable_charset,
             boundary,

@@ -549,7 +549,13 @@ impl BodyWork {
         let (text, content_type) = match step {
             BodyStep::Xml(_) if content.head.format != Some(BodyFormat::Xml) => return Ok(None),
             BodyStep::Xml(conversion) => (
-                xml_to_json(&content.bytes, conversion, size_max, &self.memory)?,
+                xml_to_json(
+                    &content.bytes,
+                    &content.head,
+                    conversion,
+                    size_max,
+                    &self.memory,
+                )?,
                 Some(HeaderValue::from_static("application/json")),
             ),
             BodyStep::Json(edits) => {
@@ -646,11 +652,12 @@ pub(super) fn reserve_for_values(
 
 pub(super) fn xml_to_json(
     body: &[u8],
+    head: &ContentHead,
     conversion: &XmlConversion,
     size_max: usize,
     memory: &MemoryBudget,
 ) -> Result<String, BodyFault> {
-    let xml = BoundedXml::new(body).map_err(BodyFault::Xml)?;
+    let xml = BoundedXml::new(body, head.xml_charset.as_deref()).map_err(BodyFault::Xml)?;
     let _room = reserve_for_values(xml.nodes, body.len(), memory)?;
     xml.to_json(conversion, size_max).map_err(BodyFault::Xml)
 }

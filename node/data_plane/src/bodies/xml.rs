@@ -15,6 +15,9 @@ const DEPTH_MAX: usize = 48;
 /// namespaces in pairs.
 const ATTRIBUTES_MAX: usize = 256;
 
+/// The longest name of a namespace, in bytes. The parser compares it again for each use.
+const NAMESPACE_MAX: usize = 512;
+
 const SCHEMA_INSTANCE: &str = "http://www.w3.org/2001/XMLSchema-instance";
 
 /// No variant contains text from the document.
@@ -30,6 +33,8 @@ pub enum XmlError {
     TooDeep,
     #[error("an XML element and its ancestors have more than {ATTRIBUTES_MAX} attributes")]
     TooManyAttributes,
+    #[error("the name of an XML namespace is longer than {NAMESPACE_MAX} bytes")]
+    LongNamespace,
     #[error("the XML exceeds the size limit after conversion to JSON")]
     TooLarge,
 }
@@ -43,8 +48,8 @@ pub(super) struct BoundedXml<'a> {
 
 impl<'a> BoundedXml<'a> {
     /// Checks the bounds before the document is parsed, because the parser recurses.
-    pub(super) fn new(bytes: &'a [u8]) -> Result<Self, XmlError> {
-        let text = decode(bytes).ok_or(XmlError::Encoding)?;
+    pub(super) fn new(bytes: &'a [u8], charset: Option<&str>) -> Result<Self, XmlError> {
+        let text = decode(bytes, charset).ok_or(XmlError::Encoding)?;
         let mut nodes = 0;
         // For each open element, its attributes and those of its ancestors.
         let mut open: Vec<usize> = Vec::new();
@@ -64,7 +69,7 @@ impl<'a> BoundedXml<'a> {
                 open.pop();
                 markup
             } else {
-                let tag = StartTag::read(markup);
+                let tag = StartTag::read(markup)?;
                 let attributes = open.last().unwrap_or(&0) + tag.attributes;
                 if attributes > ATTRIBUTES_MAX {
                     return Err(XmlError::TooManyAttributes);
@@ -119,7 +124,7 @@ struct StartTag<'t> {
 }
 
 impl<'t> StartTag<'t> {
-    fn read(markup: &'t str) -> Self {
+    fn read(markup: &'t str) -> Result<Self, XmlError> {
         let mut tag = Self {
             attributes: 0,
             is_empty: false,
@@ -134,40 +139,51 @@ impl<'t> StartTag<'t> {
                 break;
             }
 
+            let next = skip_past(after, sign);
+            if after.len() - next.len() > NAMESPACE_MAX + 1 && rest[..at].contains("xmlns") {
+                return Err(XmlError::LongNamespace);
+            }
             tag.attributes += 1;
-            rest = skip_past(after, sign);
+            rest = next;
         }
 
-        tag
+        Ok(tag)
     }
 }
 
-/// Decodes a document by its byte order mark or its declaration, and otherwise as UTF-8.
-fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
+/// Decodes a document by its byte order mark, the charset of its content type or its declaration, in
+/// this order (RFC 7303), and otherwise as UTF-8.
+fn decode<'b>(bytes: &'b [u8], charset: Option<&str>) -> Option<Cow<'b, str>> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.as_chunks().0.iter().copied().map(unit);
         let text: Result<String, _> = char::decode_utf16(units).collect();
         text.ok().map(Cow::Owned)
     };
 
+    let named = charset.or_else(|| declared_encoding(bytes));
+    let is = |names: [&str; 2]| {
+        named.is_some_and(|it| names.iter().any(|name| it.eq_ignore_ascii_case(name)))
+    };
+
     match bytes {
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ if declares_latin1(bytes) => Some(bytes.iter().copied().map(char::from).collect()),
-        _ => str::from_utf8(bytes.trim_ascii_start())
-            .ok()
-            .map(Cow::Borrowed),
+        [0xEF, 0xBB, 0xBF, rest @ ..] => str::from_utf8(rest).ok().map(Cow::Borrowed),
+        _ if named.is_none() || is(["utf-8", "utf8"]) || bytes.is_ascii() => {
+            str::from_utf8(bytes.trim_ascii_start())
+                .ok()
+                .map(Cow::Borrowed)
+        }
+        _ if is(["iso-8859-1", "latin1"]) => Some(bytes.iter().copied().map(char::from).collect()),
+        _ => None,
     }
 }
 
-fn declares_latin1(bytes: &[u8]) -> bool {
-    let start = bytes[..bytes.len().min(100)].to_ascii_lowercase();
-    let declaration = start.split(|byte| *byte == b'>').next().unwrap_or_default();
-
-    declaration.starts_with(b"<?xml")
-        && declaration
-            .split(|byte| matches!(byte, b'"' | b'\''))
-            .any(|value| value == b"iso-8859-1")
+fn declared_encoding(bytes: &[u8]) -> Option<&str> {
+    let rest = bytes.trim_ascii_start().strip_prefix(b"<?xml")?;
+    let declaration = str::from_utf8(rest.split(|byte| *byte == b'>').next()?).ok()?;
+    let (_, value) = declaration.split_once("encoding")?;
+    value.split(['"', '\'']).nth(1)
 }
 
 struct JsonWriter<'c> {
@@ -324,7 +340,7 @@ mod tests {
             lists: vec![list(None, "tag"), list(Some("orders"), "order")],
         };
 
-        BoundedXml::new(xml.as_ref())?.to_json(&conversion, 1 << 20)
+        BoundedXml::new(xml.as_ref(), None)?.to_json(&conversion, 1 << 20)
     }
 
     #[test]
@@ -374,7 +390,13 @@ mod tests {
             assert_eq!(converted(&bytes).as_deref(), Ok(r#"{"a":"é"}"#));
         }
 
+        assert_eq!(
+            decode("é".as_bytes(), Some("ISO-8859-1")).as_deref(),
+            Some("Ã©")
+        );
         assert_eq!(converted(b"<a>\xe9</a>"), Err(XmlError::Encoding));
+        let other = "<?xml version='1.0' encoding='windows-1252'?><a>é</a>";
+        assert_eq!(converted(other), Err(XmlError::Encoding));
     }
 
     #[test]
@@ -402,6 +424,9 @@ mod tests {
                 "{level}"
             );
         }
+
+        let namespace = format!("<a xmlns:b='{}'/>", "b".repeat(NAMESPACE_MAX + 1));
+        assert_eq!(converted(namespace), Err(XmlError::LongNamespace));
 
         let attributes: String = (0..=ATTRIBUTES_MAX).map(|n| format!(" a{n}=''")).collect();
         assert_eq!(

@@ -635,6 +635,10 @@ impl Snapshot {
             .find(|processor| *processor.config.name == *name)
     }
 
+    pub fn routes_of_lookups(&self) -> impl Iterator<Item = &Arc<LiveRoute>> {
+        self.lookups.values().map(|lookup| &lookup.route)
+    }
+
     pub fn lookup(&self, name: &str) -> Option<&Arc<LiveLookup>> {
         self.lookups.get(name)
     }

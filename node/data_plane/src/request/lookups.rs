@@ -15,6 +15,7 @@ use crate::{
             action::{self, ReceivedTarget},
             conditions,
         },
+        features::conditions::Request,
         rejection::Rejection,
         state::{
             admitted::{AdmittedRequest, ResolvedAction},
@@ -24,14 +25,14 @@ use crate::{
     },
     telemetry::{otlp::CallPurpose, rule_notes::LookupResult},
 };
-use config::LookupFailure;
+use config::{Expression, LookupFailure, RequestRewrite, SetIn, ValueTemplatePart};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use http::{HeaderName, HeaderValue, request::Parts};
+use http::{HeaderName, HeaderValue, header, request::Parts};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// Names the lookups without which a response was made.
-const X_SHOAL_INCOMPLETE: HeaderName = HeaderName::from_static("x-shoal-incomplete");
+const X_MISSING_LOOKUPS: HeaderName = HeaderName::from_static("x-missing-lookups");
 
 pub(super) async fn run(
     admitted: &mut AdmittedRequest<'_>,
@@ -55,7 +56,54 @@ pub(super) async fn run(
     ended?;
 
     conditions::evaluate_after_lookups(admitted, parts, context)?;
+    if let Some(value) = missing_value(admitted, parts, context) {
+        let notes = context.report.rules.get_or_insert_default();
+        notes.lookup_error = Some(format!("no usable value for {value}"));
+        return Err(Rejection::LookupFailed);
+    }
+
     resolve_target_again(admitted, parts, context)
+}
+
+/// Finds a value that the route would put into the request, and that a lookup has answered without.
+/// Leaving it out could, for example, take a filter by tenant off a query.
+fn missing_value<'a>(
+    admitted: &AdmittedRequest<'a>,
+    parts: &Parts,
+    context: &RequestContext,
+) -> Option<&'a ValueTemplatePart> {
+    let results = admitted.checked.lookups()?;
+    let has_answered = |name: &Arc<str>| results.whole(name).is_some();
+    let request = Request {
+        live: admitted.live_route,
+        checked: &admitted.checked,
+        parts,
+        identity: admitted.identity.as_deref(),
+    };
+
+    let is_missing = |part: &ValueTemplatePart, place: SetIn| {
+        let fits =
+            |text: &str| place != SetIn::Header || HeaderValue::from_bytes(text.as_bytes()).is_ok();
+        match part {
+            ValueTemplatePart::Lookup(field) if has_answered(&field.lookup) => match place {
+                SetIn::Json => results.json(field).is_none(),
+                _ => !results.text(field).is_some_and(|text| fits(&text)),
+            },
+            ValueTemplatePart::Computed(it)
+                if it.reads_lookups() && it.lookups().all(has_answered) =>
+            {
+                let text = request.run(it, context, Expression::text);
+                !text.is_ok_and(|text| text.is_none_or(|text| fits(&text)))
+            }
+            _ => false,
+        }
+    };
+
+    let route = &admitted.live_route.route;
+    let of_fallbacks = route.fallbacks().iter().map(|fallback| &fallback.request);
+    let rewrites = of_fallbacks.chain([&*route.request]);
+    let mut values = rewrites.flat_map(RequestRewrite::set_values);
+    Some(values.find(|(part, place)| is_missing(part, *place))?.0)
 }
 
 /// Returns what is left of the route's `total` deadline, if it has one.
@@ -101,7 +149,7 @@ async fn run_all(
         let Some((lookup, ended)) = running.next().await else {
             break;
         };
-        conclude(&lookup, ended, results, context)?;
+        conclude(&lookup, ended, admitted, context)?;
     }
 
     // `check` refuses cycles, so none can be left.
@@ -116,9 +164,10 @@ async fn run_all(
 fn conclude(
     lookup: &LiveLookup,
     ended: Ended,
-    results: &LookupResults,
+    admitted: &AdmittedRequest<'_>,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
+    let results = admitted.checked.lookups().expect("`run` has made them");
     let config = &lookup.config;
     let result = ended.result();
     lookup.count(result);
@@ -142,10 +191,15 @@ fn conclude(
         Ended::Failed(failure) => failure,
     };
 
-    let goes_on = config.failure == LookupFailure::Pass && !failure.is_forced_by_caller();
+    // A condition may allow for an outage, which a caller must not be able to feign.
+    let mut conditions = admitted.live_route.route.conditions().iter();
+    let is_evaded = failure.is_forced_by_caller()
+        || (failure.is_withheld_by_caller() && conditions.any(|it| it.reads_lookups()));
+
+    let goes_on = config.failure == LookupFailure::Pass && !is_evaded;
     if !goes_on || notes.lookup_error.is_none() {
         notes.lookup_error = Some(format!("{}: {failure}", config.name));
-        notes.lookup_service = Some(config.service.clone());
+        notes.lookup_service = (result == LookupResult::Failed).then(|| config.service.clone());
     }
 
     if !goes_on {
@@ -157,8 +211,10 @@ fn conclude(
 
     results.set(&config.name, None);
     if let Ok(name) = HeaderValue::from_str(&config.name) {
-        let edit = HeaderEdit::Add(X_SHOAL_INCOMPLETE, name);
-        context.service_edits.push(edit);
+        context.service_edits.extend([
+            HeaderEdit::Add(X_MISSING_LOOKUPS, name),
+            HeaderEdit::Set(header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+        ]);
     }
     Ok(())
 }

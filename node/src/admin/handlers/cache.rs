@@ -323,6 +323,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
     let mut routes = BTreeMap::new();
     for (live, own) in snapshot
         .served_routes()
+        .chain(snapshot.routes_of_lookups())
         .filter_map(|live| Some((live, live.cache.as_ref()?)))
     {
         let requests = CacheResult::VARIANTS

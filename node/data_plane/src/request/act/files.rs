@@ -237,6 +237,14 @@ fn is_allowed_by_all_paths(
 
     let asked_path = checked.path.match_text();
     let paths = as_served::paths_of_file(asked_path, suffix);
+
+    // A lookup has been asked only about the path of the request.
+    let is_precompressed = route.files.as_ref().is_some_and(|it| it.precompressed);
+    let has_other_name = !suffix.is_empty() || (is_precompressed && !paths.is_empty());
+    if has_other_name && route.lookups().iter().any(|it| it.reads_path) {
+        return false;
+    }
+
     let is_allowed = |path: &String| {
         stricter_owner(path).is_none() && conditions::hold_for_path(admitted, path, parts, context)
     };

@@ -306,11 +306,18 @@ impl BodySelection<'_> {
         }
     }
 
-    /// Returns the operations that a list shows to this caller: those that it may use.
+    /// Returns the operations that a list shows to this caller: those that it may use, unless a
+    /// lookup says otherwise when it does.
     fn shown_operations(&self, parts: &Parts, hooks: &impl RequestFacts) -> ShownOperations {
         let are_shown = self.route.operations.iter().map(|operation| {
+            let request = conditions::Request {
+                live: operation,
+                checked: self.checked,
+                parts,
+                identity: self.identity,
+            };
             check_caller(operation, self.identity, self.checked).is_ok()
-                && conditions::hold(operation, self.checked, parts, self.identity, hooks)
+                && conditions::may_hold(request, hooks)
         });
 
         ShownOperations {

@@ -109,6 +109,14 @@ pub(in crate::request) fn hold(
         .all(|condition| request.judge(condition, ExpressionUse::Require, hooks) == Ok(true))
 }
 
+/// Like [`hold`], but takes the conditions that read lookups as true.
+pub(in crate::request) fn may_hold(request: Request<'_>, hooks: &impl RequestFacts) -> bool {
+    let mut conditions = request.live.route.conditions().iter();
+    conditions.all(|it| {
+        it.reads_lookups() || request.judge(it, ExpressionUse::Require, hooks) == Ok(true)
+    })
+}
+
 /// Returns the route's limits that may turn out not to count the request once its caller is
 /// identified: those that another limit may replace (`yields_to`), and those whose `when` may be
 /// false.

@@ -94,6 +94,14 @@ impl Failure {
         }
     }
 
+    /// Whether the caller has left out a parameter, header or cookie that the lookup needs.
+    pub(super) fn is_withheld_by_caller(&self) -> bool {
+        matches!(
+            self.refusal(),
+            Some(ValueRefusal::Missing(ValueTemplatePart::Sent(_)))
+        )
+    }
+
     /// Whether the caller has sent a value that cannot be used. `failure = "pass"` does not apply
     /// then, or anybody could get past the lookup.
     pub(super) fn is_forced_by_caller(&self) -> bool {
@@ -210,11 +218,18 @@ async fn judge(
         other => Failure::Forward(other),
     })?;
 
-    let is_xml = ContentHead::of(response.headers()).format == Some(BodyFormat::Xml);
-    let conversion = is_xml.then(|| config.xml.clone());
+    let head = ContentHead::of(response.headers());
+    let conversion = (head.format == Some(BodyFormat::Xml)).then(|| config.xml.clone());
     let memory = context.environment().bodies.memory.clone();
-    let parse =
-        move |body: &[u8]| LookedUp::parse(body, conversion.as_deref(), size_max as usize, &memory);
+    let parse = move |body: &[u8]| {
+        LookedUp::parse(
+            body,
+            conversion.as_deref(),
+            &head,
+            size_max as usize,
+            &memory,
+        )
+    };
     let value = bodies::work_on(body.bytes, parse, context).await;
 
     let cached = context.report.cache.map(|outcome| outcome.result);

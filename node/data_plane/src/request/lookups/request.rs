@@ -17,10 +17,10 @@ use crate::{
     },
 };
 use config::{
-    Expression, HeaderEditValue, PathTemplatePart, ValueTemplate, ValueTemplatePart, percent,
+    Expression, HeaderEditValue, Input, PathTemplatePart, ValueTemplate, ValueTemplatePart, percent,
 };
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 const ACCEPTED: HeaderValue = HeaderValue::from_static("application/json, */*;q=0.1");
 
@@ -115,7 +115,8 @@ impl Values<'_> {
         };
 
         // A service would trim the value, and so take `"admin "` for `"admin"`.
-        let text = self.render(template)?;
+        let texts = template.0.iter().map(|part| self.part_of_header(part));
+        let text: String = texts.collect::<Result<_, _>>()?;
         let is_padded = text.trim_ascii().len() < text.len();
         match HeaderValue::try_from(text.into_bytes()) {
             Ok(mut value) if !is_padded => {
@@ -125,8 +126,41 @@ impl Values<'_> {
             _ => {
                 let mut parts = template.0.iter();
                 let value = parts.find(|part| !matches!(part, ValueTemplatePart::Literal(_)));
-                Err(unusable(value.unwrap_or(&template.0[0])))
+                Err(match value.unwrap_or(&template.0[0]) {
+                    part @ ValueTemplatePart::Computed(expression) => {
+                        self.failure_of(expression, part, "invalid header value".into())
+                    }
+                    part => unusable(part),
+                })
             }
+        }
+    }
+
+    /// A header has all values of a claim that is a list, as on a route.
+    fn part_of_header<'p>(&'p self, part: &'p ValueTemplatePart) -> Result<Cow<'p, str>, Failure> {
+        let route = &self.admitted.live_route.route;
+        let identity = self.admitted.identity.as_deref();
+        match identity.and_then(|identity| caller_values::text(part, identity, route)) {
+            Some(text) => Ok(text),
+            None => self.part(part),
+        }
+    }
+
+    /// Blames the caller for an expression that has failed, if its request may be the cause.
+    fn failure_of(
+        &self,
+        expression: &Expression,
+        part: &ValueTemplatePart,
+        why: String,
+    ) -> Failure {
+        let results = self.admitted.checked.lookups();
+        let has_result = |name: &Arc<str>| results.and_then(|all| all.whole(name)).is_some();
+        let mut inputs = expression.reads().iter().map(|read| &read.input);
+
+        if inputs.any(Input::is_chosen_by_caller) && expression.lookups().all(has_result) {
+            unusable(part)
+        } else {
+            Failure::Expression(why)
         }
     }
 
@@ -159,7 +193,7 @@ impl Values<'_> {
                     identity,
                 };
                 let text = request.run(expression, self.context, Expression::text);
-                text.map_err(Failure::Expression)?
+                text.map_err(|why| self.failure_of(expression, part, why))?
                     .map(Cow::Owned)
                     .ok_or(Failure::NoValue)
             }
@@ -181,8 +215,5 @@ impl Values<'_> {
 }
 
 fn unusable(value: &ValueTemplatePart) -> Failure {
-    match value {
-        ValueTemplatePart::Computed(_) => Failure::Expression("invalid header value".into()),
-        _ => Failure::Value(ValueRefusal::NoSegment(value.clone()).into()),
-    }
+    Failure::Value(ValueRefusal::NoSegment(value.clone()).into())
 }

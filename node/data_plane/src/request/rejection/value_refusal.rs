@@ -73,6 +73,10 @@ fn missing(value: &ValueTemplatePart) -> String {
 fn unusable(value: &ValueTemplatePart) -> String {
     match value {
         ValueTemplatePart::Lookup(_) => format!("the value of {value} cannot be used in a request"),
+        // Callers are not shown expressions.
+        ValueTemplatePart::Computed(_) => {
+            "a parameter, header or cookie is missing, repeated or invalid".into()
+        }
         _ if value.is_of_identity() => {
             format!("the credential's {value} is not a valid path segment")
         }

@@ -36,23 +36,27 @@ impl LookupResults {
         self.slot(name).is_some_and(|slot| slot.get().is_some())
     }
 
+    fn succeeded(&self, name: &str) -> Option<&LookedUp> {
+        self.slot(name)?.get()?.as_ref()
+    }
+
     /// Returns the JSON of a lookup, if it has succeeded.
     pub(in crate::request) fn whole(&self, name: &str) -> Option<&Json> {
-        Some(&self.slot(name)?.get()?.as_ref()?.json)
+        Some(&self.succeeded(name)?.json)
     }
 
-    pub(in crate::request) fn json(&self, field: &LookupField) -> Option<&Json> {
-        field.find(self.whole(&field.lookup)?)
+    /// Returns a value as JSON, byte for byte.
+    pub(in crate::request) fn json(&self, field: &LookupField) -> Option<&str> {
+        self.succeeded(&field.lookup)?.written(&field.steps)
     }
 
-    /// Returns a string, number or boolean as text. Lists and objects have none.
+    /// Returns a string, number or boolean as text. Other values have none.
     pub(in crate::request) fn text(&self, field: &LookupField) -> Option<Cow<'_, str>> {
-        match self.json(field)? {
-            Json::String(text) => Some(text.into()),
-            // A whole number beyond 64 bits has lost digits, and could name another record.
-            Json::Number(number) if number.is_f64() && number.as_f64()?.abs() >= 1e15 => None,
-            value @ (Json::Number(_) | Json::Bool(_)) => Some(value.to_string().into()),
-            Json::Null | Json::Array(_) | Json::Object(_) => None,
+        let written = self.json(field)?;
+        match written.bytes().next()? {
+            b'"' => serde_json::from_str::<String>(written).ok().map(Cow::Owned),
+            b'n' | b'[' | b'{' => None,
+            _ => Some(written.into()),
         }
     }
 

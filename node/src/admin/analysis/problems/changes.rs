@@ -169,7 +169,10 @@ fn services_of(route: &Route) -> impl Iterator<Item = &str> {
         .destinations()
         .into_iter()
         .filter_map(Destination::answering);
-    services.map(|service| service.name.as_str())
+    let looked_up = route.lookups().iter().map(|it| it.service.as_str());
+    services
+        .map(|service| service.name.as_str())
+        .chain(looked_up)
 }
 
 fn has(changes: &ResourceChanges, name: &str) -> bool {

@@ -176,6 +176,17 @@ async fn change_body(
     );
     *response.body_mut() = ResponseBody::whole(body);
     if let Some(status) = worked.status {
+        // The endpoint has meant these for its own status.
+        if status != response.status() && !status.is_success() {
+            for name in [
+                header::ETAG,
+                header::LAST_MODIFIED,
+                header::CACHE_CONTROL,
+                header::EXPIRES,
+            ] {
+                response.headers_mut().remove(name);
+            }
+        }
         *response.status_mut() = status;
     }
 

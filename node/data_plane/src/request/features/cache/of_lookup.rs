@@ -44,6 +44,14 @@ pub(in crate::request) async fn answer_lookup(
     for (name, _) in &lookup.request.headers.set {
         writer.add(name).add_list(request.headers.get_all(name));
     }
+
+    // Otherwise a response would have only the tags of its first caller, and outlast the purge of
+    // another's.
+    let template = template_context(admitted, context.request_id());
+    for tag in &route.policy.tags {
+        writer.add_optional(template.render(tag));
+    }
+
     let key = FetchKey {
         key: writer.finish(),
         needs_public: false,

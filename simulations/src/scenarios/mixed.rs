@@ -6,7 +6,7 @@
 //! `endpoint`, `ext_proc`, `issuer` and `operator` carry out the run and record it in the `ledger`,
 //! which `promises` checks. `routes` is their simple model of the configuration. `known` lists
 //! failures that are not fixed yet, and `coverage` counts the combinations that were tested.
-//! `tunnels` has the tunnels of a run, with their callers and endpoints.
+//! `tunnels` has the tunnels of a run, with their callers and endpoints, and `lookups` its lookups.
 
 mod caller;
 mod calls;
@@ -17,6 +17,7 @@ mod features;
 mod issuer;
 mod known;
 mod ledger;
+mod lookups;
 mod machines;
 mod operator;
 mod plan;

@@ -1,11 +1,12 @@
 //! The mock endpoints of both teams: a data store with a version for each path, whose responses
 //! identify the request and its caller. The same host runs faulty endpoints that a bad change may
-//! point to, a trace collector, a processor, a mirror, and the OIDC issuer.
+//! point to, a trace collector, a processor, a mirror, the OIDC issuer, and the service of lookups.
 
 use super::{
     ext_proc::{self, EXT_PROC_PORT},
     issuer::{self, ISSUER_PORT},
     ledger::{Arrival, SharedLedger},
+    lookups::{self, LOOKUP_PORT},
     routes::{Role, Site, TEAMS},
     tunnels::connections,
 };
@@ -74,7 +75,7 @@ struct Endpoint {
     seed: u64,
     port: u16,
     /// The team that this endpoint belongs to, and how it responds. `None` for the collector, the
-    /// processor, the mirror and the issuer.
+    /// processor, the mirror, the issuer and the service of lookups.
     of: Option<(usize, Site, Role)>,
     ledger: SharedLedger,
 }
@@ -91,6 +92,7 @@ pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
             EXT_PROC_PORT,
             MIRROR_PORT,
             ISSUER_PORT,
+            LOOKUP_PORT,
         ]
         .map(|port| (port, None)),
     ) {
@@ -162,6 +164,14 @@ impl Endpoint {
                 .status(if refuses { PROCESSOR_REFUSES } else { 200 })
                 .body(Full::default())
                 .map_err(io::Error::other);
+        }
+
+        if self.port == LOOKUP_PORT {
+            self.ledger
+                .lock()
+                .trace
+                .line("store", format_args!("lookup of {}", head.uri.path()));
+            return lookups::answer(&head).await.map_err(io::Error::other);
         }
 
         if self.port == ISSUER_PORT {

@@ -62,6 +62,7 @@ pub(super) const ENQUEUE: &[&str] = &["enqueue.prefer", "enqueue"];
 pub(super) const CACHE: &[&str] = &["cache", "cache.stale"];
 pub(super) const PROCESS: &[&str] = &["process", "ext_proc.request", "ext_proc.response"];
 pub(super) const BY_BODY: &[&str] = &["operations_by", "mcp"];
+pub(super) const LOOKUP: &[&str] = &["lookup.verdict", "lookup.account"];
 pub(super) const AUTH: &[&str] = &["auth", "auth.token", "auth.login"];
 
 pub(super) const FEATURES: &[Feature] = &[
@@ -277,9 +278,33 @@ pub(super) const FEATURES: &[Feature] = &[
     queue("queue.size", "size = '16MiB'"),
 ];
 
+/// The features that `lookups` adds to routes, once these have their other features.
+pub(super) const LOOKUP_FEATURES: &[Feature] = &[
+    route(
+        "lookup.verdict",
+        "lookup = ['$SERVICE-verdict']\nrequire = [\"lookup['$SERVICE-verdict'].allow == true\"]",
+    ),
+    route(
+        "lookup.ticket",
+        "request.set.x-ticket = '{lookup.$SERVICE-verdict.ticket}'",
+    )
+    .with(&["lookup.verdict"]),
+    route(
+        "lookup.account",
+        "lookup = ['$SERVICE-account']\n\
+         request.set.x-segment = '{lookup.$SERVICE-account.account.segment}'",
+    ),
+    route(
+        "lookup.offer",
+        "lookup = ['$SERVICE-offer']\nrequest.set.x-offer = '{lookup.$SERVICE-offer.name}'",
+    )
+    .with(&["lookup.account"]),
+];
+
 pub(super) fn feature(name: &str) -> &'static Feature {
     FEATURES
         .iter()
+        .chain(LOOKUP_FEATURES)
         .find(|feature| feature.name == name)
         .unwrap_or_else(|| panic!("no feature is called {name}"))
 }
@@ -426,6 +451,7 @@ mod tests {
 
             let known: BTreeSet<String> = FEATURES
                 .iter()
+                .chain(LOOKUP_FEATURES)
                 .flat_map(keys)
                 .chain(drawn_keys_of_tunnels().filter(|_| table == "tunnel"))
                 .chain(listed.map(|(_, key)| key.to_owned()))
@@ -450,7 +476,7 @@ mod tests {
 
     #[test]
     fn every_feature_is_accepted_by_itself() {
-        for feature in FEATURES {
+        for feature in FEATURES.iter().chain(LOOKUP_FEATURES) {
             assert_eq!(
                 texts::check(0, &with_feature(&Names::new(), feature.name)),
                 Ok(()),

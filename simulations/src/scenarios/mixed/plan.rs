@@ -7,6 +7,7 @@
 use super::{
     calls::{HABITS, HIDDEN_PATHS, LOCKS, SESSIONS},
     features::{FEATURES, Names, with_feature, without_features},
+    lookups,
     routes::{Document, Route, SLOTS, TEAMS},
     texts::{self, Defaults},
     tunnels::TunnelPlan,
@@ -110,6 +111,8 @@ impl Plan {
             tunnels: None,
         };
 
+        lookups::draw(seed, &mut plan.documents);
+
         // `shoal check` refuses a tunnel if a condition in `[defaults]` reads the path.
         plan.tunnels = (!plan.defaults().has_rule).then(|| TunnelPlan::draw(seed, STEPS));
         trace.planned(plan.leave_out(Elements { without, count: 0 }));
@@ -167,6 +170,7 @@ impl Plan {
             tunnels.leave_out(|| elements.keeps_next());
         }
         self.tunnels.take_if(|_| !elements.keeps_next());
+        lookups::leave_out(&mut self.documents, || elements.keeps_next());
 
         elements.count
     }

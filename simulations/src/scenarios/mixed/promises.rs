@@ -7,6 +7,7 @@ mod accounts;
 mod answers;
 mod destinations;
 mod effects;
+mod lookups;
 #[cfg(test)]
 mod tests;
 mod tunnels;
@@ -38,6 +39,7 @@ pub(super) enum Promise {
     Sessions,
     Relay,
     ConnectionLimits,
+    Lookups,
 }
 
 impl Promise {
@@ -97,6 +99,11 @@ impl Promise {
                 211,
                 "connection limits: a tunnel's limits hold, and its slots and gauges return to zero",
             ),
+            Self::Lookups => (
+                216,
+                "lookups: a request goes on with its own looked-up values, and its response tells \
+                 of a lookup that has failed",
+            ),
         }
     }
 }
@@ -152,6 +159,7 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
             effects::of_response,
             effects::of_balancer_cookie,
             effects::of_message_id,
+            lookups::of_response,
         ];
         found.extend(
             checks
@@ -168,6 +176,7 @@ pub(super) fn findings(ledger: &Ledger) -> Vec<Finding> {
             answers::own_request,
             destinations::passes_over,
             destinations::reaches_replica,
+            lookups::own_values,
         ];
         found.extend(checks.iter().filter_map(|check| check(ledger, arrival)));
     }

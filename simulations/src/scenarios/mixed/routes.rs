@@ -4,6 +4,7 @@
 use super::{
     calls::{Call, GRPC, Place, Who},
     features::{AUTH, BY_BODY, ENQUEUE, Names, has_any},
+    lookups,
 };
 
 pub(super) const TEAMS: [&str; 2] = ["orders", "billing"];
@@ -250,5 +251,6 @@ impl Route {
             && !(has_any(&self.features, BY_BODY) && call.habits.contains(GRPC))
             && !self.refuses_origin(call)
             && !self.is_hidden(call)
+            && !lookups::refuses(self, call)
     }
 }

@@ -3,8 +3,8 @@
 use super::{
     endpoint::{COLLECTOR_PORT, MIRROR_PORT, PROCESSOR_PORT, STORE, TENANT, port},
     ext_proc::EXT_PROC_PORT,
-    features::{CACHE, FEATURES, Names, feature, has_any},
-    issuer,
+    features::{CACHE, FEATURES, LOOKUP, Names, feature, has_any},
+    issuer, lookups,
     routes::{Document, Role, Route, SLOTS, TEAMS},
     tunnels::Tunnels,
 };
@@ -425,6 +425,10 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
         }
     }
 
+    if has_any(&route.features, LOOKUP) {
+        merge(&mut tables, fill(&lookups::definitions()))?;
+    }
+
     if route.has("mirror") {
         let service = |name: &str, port: u16| {
             format!("[service.$SERVICE-{name}]\nendpoints = ['http://{STORE}:{port}']\n")
@@ -451,14 +455,15 @@ pub(super) fn table(text: &str) -> Table {
         .unwrap_or_else(|error| panic!("{error} in {text}"))
 }
 
-/// Adds keys to a table, and entries to its lists of routes, limits, conditions and processors.
+/// Adds keys to a table, and entries to its lists of routes, limits, conditions, processors and
+/// lookups.
 pub(super) fn merge(into: &mut Table, added: Table) -> Result<(), String> {
     for (key, value) in added {
         match (into.get_mut(&key), value) {
             (None, value) => _ = into.insert(key, value),
             (Some(Value::Table(into)), Value::Table(added)) => merge(into, added)?,
             (Some(Value::Array(into)), Value::Array(added))
-                if ["route", "limit", "require", "process"].contains(&&*key) =>
+                if ["route", "limit", "require", "process", "lookup"].contains(&&*key) =>
             {
                 into.extend(added)
             }

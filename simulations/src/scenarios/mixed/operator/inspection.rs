@@ -8,6 +8,7 @@ use super::{
         endpoint::PROCESSOR_REFUSES,
         features::Names,
         ledger::NEVER,
+        lookups,
         promises::Promise,
         routes::{Document, TEAMS},
         texts::document_text,
@@ -89,7 +90,12 @@ impl Operator {
                     .await;
             }
 
-            if !agrees(&explained.body["verdict"], &call) {
+            // `explain` sends no lookups, so it cannot know their verdict.
+            let route = document.route_for(&call);
+            let is_refused_by_lookup = call.status() == Some(403)
+                && route.is_some_and(|route| lookups::refuses(route, &call));
+
+            if !is_refused_by_lookup && !agrees(&explained.body["verdict"], &call) {
                 let evidence = format!(
                     "`explain` says {} of {call}, which then gets {:?}",
                     explained.body["verdict"],

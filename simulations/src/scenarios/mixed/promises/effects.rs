@@ -14,7 +14,10 @@ use super::{
 };
 
 /// The answer to a call, and its route, if only one can have served it.
-fn with_route<'l>(ledger: &'l Ledger, call: &'l Call) -> Option<(&'l Answer, &'l Route)> {
+pub(super) fn with_route<'l>(
+    ledger: &'l Ledger,
+    call: &'l Call,
+) -> Option<(&'l Answer, &'l Route)> {
     let routes = ledger.routes_for(call);
     let route =
         (*routes.first()?).filter(|first| routes.iter().all(|other| *other == Some(first)))?;

@@ -340,3 +340,53 @@ fn a_session_must_not_reach_another_replica() {
         (vec![], vec!["other replica"])
     );
 }
+
+#[test]
+fn a_request_whose_verdict_is_no_must_not_reach_an_endpoint() {
+    let check = |case| {
+        symptoms(&["lookup.verdict"], |ledger| {
+            for _ in 0..2 {
+                answered(ledger, read(Who::Jorg), s(1), 404, Value::Null);
+            }
+            arrives(ledger, 0, Site::Right, ("x-case", case));
+        })
+    };
+    assert_eq!((check("0"), check("1")), (vec![], vec!["not admitted"]));
+}
+
+#[test]
+fn an_endpoint_must_get_the_value_that_was_looked_up_for_that_very_request() {
+    let check = |ticket: &str| {
+        symptoms(&["lookup.verdict", "lookup.ticket"], |ledger| {
+            answered(ledger, read(Who::Ann), s(1), 200, Value::Null);
+            arrives(ledger, 0, Site::Right, ("x-case", "0"));
+            let headers = &mut ledger.arrivals[0].headers;
+            headers.insert("x-ticket", ticket.parse().expect("a value"));
+        })
+    };
+    assert_eq!(
+        (check("ticket-0"), check("ticket-1")),
+        (vec![], vec!["other value"])
+    );
+}
+
+#[test]
+fn a_response_must_say_that_it_is_incomplete_exactly_if_a_lookup_has_failed() {
+    let check = |features, text: &str| {
+        symptoms(features, |ledger| {
+            answered(ledger, read(Who::Ann), s(1), 200, Value::Null).text = text.into()
+        })
+    };
+    let (failing, mark) = (
+        &["lookup.account", "lookup.offer"],
+        "\"x-shoal-incomplete\"",
+    );
+    assert_eq!(
+        (
+            check(&failing[..], mark),
+            check(failing, ""),
+            check(&failing[..1], mark)
+        ),
+        (vec![], vec!["failure not told"], vec!["failure made up"])
+    );
+}

@@ -7,7 +7,7 @@ use super::{
         calls::{Call, Who},
         ledger::NEVER,
         promises::Promise,
-        routes::{SLOTS, TEAMS},
+        routes::{Route, SLOTS, TEAMS},
     },
     Operator, PAUSE,
 };
@@ -157,10 +157,9 @@ impl Operator {
                         ..Call::aimed(*node, team, slot)
                     };
 
-                    // Static files refuse every write, which would make the route really fail.
                     let document = self.current(team);
                     let route = document.route_for(&call);
-                    if !call.is_write() || !route.is_some_and(|route| route.has("files.only")) {
+                    if !route.is_some_and(|route| always_refuses(route, &call)) {
                         is_served(call).await;
                     }
                 }
@@ -241,5 +240,15 @@ impl Operator {
                 Value::from(left)
             ),
         );
+    }
+}
+
+/// Whether such calls would make the route really fail: static files refuse every write, and a read
+/// that becomes a write has no body for the schema.
+fn always_refuses(route: &Route, call: &Call) -> bool {
+    if call.is_write() {
+        route.has("files.only")
+    } else {
+        route.has("request.method.write") && route.has("validate")
     }
 }

@@ -54,12 +54,12 @@ pub(super) fn own_values(ledger: &Ledger, arrival: &Arrival) -> Option<Finding> 
     ))
 }
 
-/// Checks `X-Shoal-Incomplete`, and that the route's cache shares a response only between requests
+/// Checks `X-Missing-Lookups`, and that the route's cache shares a response only between requests
 /// with the same looked-up values.
 pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
     let (answer, route) = with_route(ledger, call).filter(|_| call.is_served())?;
     let is_incomplete = route.has("lookup.offer") && !has_offer(call.case);
-    let is_marked = answer.text.contains("\"x-shoal-incomplete\"");
+    let is_marked = answer.text.contains("\"x-missing-lookups\"");
 
     let made_with = answer.made.map(|made| &ledger.arrivals[made]);
     let wrong = made_with
@@ -67,8 +67,8 @@ pub(super) fn of_response(ledger: &Ledger, call: &Call) -> Option<Finding> {
         .and_then(|arrival| wrong_value(arrival, call, route));
 
     let (symptom, evidence) = match (is_incomplete, is_marked) {
-        (true, false) => ("failure not told", "gets no X-Shoal-Incomplete".into()),
-        (false, true) => ("failure made up", "gets X-Shoal-Incomplete".into()),
+        (true, false) => ("failure not told", "gets no X-Missing-Lookups".into()),
+        (false, true) => ("failure made up", "gets X-Missing-Lookups".into()),
         _ => (
             "made for other values",
             format!("gets a response for which {}", wrong?),

@@ -377,10 +377,7 @@ fn a_response_must_say_that_it_is_incomplete_exactly_if_a_lookup_has_failed() {
             answered(ledger, read(Who::Ann), s(1), 200, Value::Null).text = text.into()
         })
     };
-    let (failing, mark) = (
-        &["lookup.account", "lookup.offer"],
-        "\"x-shoal-incomplete\"",
-    );
+    let (failing, mark) = (&["lookup.account", "lookup.offer"], "\"x-missing-lookups\"");
     assert_eq!(
         (
             check(&failing[..], mark),

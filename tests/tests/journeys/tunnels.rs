@@ -258,7 +258,16 @@ async fn a_slow_caller_gets_all_that_an_endpoint_has_sent_before_closing_in_orde
         .write_all(sent.as_bytes())
         .await
         .expect("it is open");
-    drop(endpoint);
+
+    // With a linger, closing waits until the node's socket has all bytes and their end.
+    #[expect(deprecated, reason = "the socket is closed on a thread that may block")]
+    endpoint
+        .set_linger(Some(Duration::from_secs(20)))
+        .expect("an option");
+    let endpoint = endpoint.into_std().expect("a socket");
+    tokio::task::spawn_blocking(|| drop(endpoint))
+        .await
+        .expect("it closes");
 
     // The closed endpoint answers this with a reset.
     expect(&mut caller, "a").await;

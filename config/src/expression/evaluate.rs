@@ -33,9 +33,24 @@ impl Expression {
 
     /// Evaluates the expression to a string. Returns `None` for `null` and for an empty optional.
     pub fn text(&self, request: &dyn RequestInputs) -> Result<Option<String>, String> {
+        Self::text_of(&self.evaluate(request)?)
+    }
+
+    /// Like [`Self::text`], but `null` and an empty string are errors unless they are optional.
+    pub fn required_text(&self, request: &dyn RequestInputs) -> Result<Option<String>, String> {
         let value = self.evaluate(request)?;
+        let text = Self::text_of(&value)?;
+
+        let is_optional = <&OptionalValue>::try_from(&value).is_ok();
+        if !is_optional && text.as_deref().is_none_or(str::is_empty) {
+            return Err("the expression has no value".into());
+        }
+        Ok(text)
+    }
+
+    fn text_of(value: &Value) -> Result<Option<String>, String> {
         Ok(
-            match <&OptionalValue>::try_from(&value).map_or(Some(&value), OptionalValue::value) {
+            match <&OptionalValue>::try_from(value).map_or(Some(value), OptionalValue::value) {
                 None | Some(Value::Null) => None,
                 Some(Value::String(text)) => Some(text.to_string()),
                 Some(Value::Int(number)) => Some(number.to_string()),

@@ -65,7 +65,7 @@ fn a_lookup_that_cannot_work_is_an_error() {
         ),
         (
             format!(
-                "[node]\nstate_dir = '/state'\n[queue.q]\n{}enqueue = 'q'",
+                "[node]\nstate_dir = '/state'\n[queue.q]\ndeliver.service = 'facts'\n{}enqueue = 'q'",
                 used("/", "")
             ),
             "cannot be combined with `enqueue`",

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use shoal_tests::{
-    Answer, Gateway, Origin,
+    Answer, Caller, Gateway, Origin,
     cluster::Cluster,
     get, listener,
     manual::recipe,
@@ -57,6 +57,9 @@ async fn facts() -> Origin {
                         "account": { "tier": last },
                         "odd": "a\"b</c>\r\nx: y",
                         "up": "..",
+                        "none": null,
+                        "empty": "",
+                        "padded": "admin ",
                     });
                     ("200", "", fact.to_string())
                 }
@@ -384,9 +387,15 @@ async fn a_thousand_callers_at_three_nodes_cause_one_fetch_and_a_write_purges_it
     let cluster = Cluster::new();
     let nodes = region(&cluster, &text.concat(), |page| page["peers"] == 2).await;
 
-    let mut callers = JoinSet::new();
+    // Connecting takes time on the paused clock, in which no node could answer another.
+    let mut connected = Vec::new();
     for node in nodes.iter().cycle().take(1000) {
-        callers.spawn(get(node.main(), "/ann"));
+        connected.push(Caller::connect(node.main()).await);
+    }
+
+    let mut callers = JoinSet::new();
+    for mut caller in connected {
+        callers.spawn(async move { caller.get("/ann").await });
     }
     assert!(callers.join_all().await.iter().all(|it| it.status == 200));
     assert_eq!(
@@ -449,6 +458,19 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
     };
     let text = [
         lookup("fact", "/of/a", ""),
+        lookup("gone", "/status/500", "failure = 'pass'"),
+        forwarding(
+            "/failed",
+            "lookup = 'gone'\nrequest.query.set.tenant = '{lookup.gone.tenant}'",
+        ),
+        forwarding(
+            "/default",
+            "lookup = 'gone'\nrequest.query.set.tenant.expr = \"has(lookup.gone) ? lookup.gone.tenant : 'none'\"",
+        ),
+        edited("null", "request.query.set.tenant.expr = 'lookup.fact.none'"),
+        edited("empty", "request.query.set.tenant = '{lookup.fact.empty}'"),
+        edited("padded", "request.set.x-user = '{lookup.fact.padded}'"),
+        edited("tag", "purge = 'of:{lookup.fact.tenant}'"),
         edited("query", "request.query.set.tenant = '{lookup.fact.tenant}'"),
         edited("header", "request.set.x-tenant.expr = 'lookup.fact.tenant'"),
         edited("json", "request.json.set.a = ['{lookup.fact.tenant}']"),
@@ -459,12 +481,35 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
     ];
     let rig = Rig::start(&text.concat(), "").await;
 
-    for path in ["/query", "/header", "/json"] {
+    for path in [
+        "/query", "/header", "/json", "/failed", "/null", "/empty", "/padded", "/tag",
+    ] {
         rig.get(path).await.refuses(503, "E5316");
     }
     assert_eq!(
         (rig.get("/optional").await.status, rig.shop.count()),
         (200, 1)
+    );
+
+    rig.get("/default").await;
+    assert_eq!(rig.shop.last().target, "/default?tenant=none");
+}
+
+#[tokio::test(start_paused = true)]
+async fn neither_a_rejected_lookup_nor_an_optional_parameter_counts_as_an_outage() {
+    let keys = "query.user.expr = 'query.?user'\nfailure = 'pass'";
+    let allowing = "lookup = 'fact'\nrequire = '!has(lookup.fact) || lookup.fact.allow'\n\
+                    response.set.cdn-cache-control = 'max-age=600'";
+    let text = lookup("fact", "/status/{status}", keys) + &forwarding("/{status}", allowing);
+    let rig = Rig::start(&text, "").await;
+
+    rig.get("/414?user=a").await.refuses(503, "E5316");
+    assert_eq!(rig.get("/500").await.status, 400);
+
+    let passed = rig.get("/500?user=a").await;
+    assert_eq!(
+        (passed.status, passed.fields.get("cdn-cache-control")),
+        (200, None)
     );
 }
 

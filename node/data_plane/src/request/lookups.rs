@@ -7,7 +7,10 @@
 mod fetch;
 mod request;
 
-use self::fetch::{Ended, Failure};
+use self::{
+    fetch::{Ended, Failure},
+    request::is_header_value,
+};
 use crate::{
     live::{auth::HeaderEdit, snapshot::LiveLookup},
     request::{
@@ -16,6 +19,7 @@ use crate::{
             conditions,
         },
         features::conditions::Request,
+        finish::privacy::FOR_CDNS,
         rejection::Rejection,
         state::{
             admitted::{AdmittedRequest, ResolvedAction},
@@ -65,8 +69,8 @@ pub(super) async fn run(
     resolve_target_again(admitted, parts, context)
 }
 
-/// Finds a value that the route would put into the request, and that a lookup has answered without.
-/// Leaving it out could, for example, take a filter by tenant off a query.
+/// Finds a value of a lookup that the route needs for the request or for a cache tag, and does not
+/// have. Leaving it out could, for example, take a filter by tenant off a query.
 fn missing_value<'a>(
     admitted: &AdmittedRequest<'a>,
     parts: &Parts,
@@ -82,17 +86,22 @@ fn missing_value<'a>(
     };
 
     let is_missing = |part: &ValueTemplatePart, place: SetIn| {
-        let fits =
-            |text: &str| place != SetIn::Header || HeaderValue::from_bytes(text.as_bytes()).is_ok();
+        let is_header = place == SetIn::Header;
+        let fits = |text: &str| !is_header || is_header_value(text);
+
+        // Only a header is left out for a lookup that has failed and may.
+        let is_needed = |lookup: &Arc<str>| !is_header || has_answered(lookup);
         match part {
-            ValueTemplatePart::Lookup(field) if has_answered(&field.lookup) => match place {
+            ValueTemplatePart::Lookup(field) if is_needed(&field.lookup) => match place {
                 SetIn::Json => results.json(field).is_none(),
-                _ => !results.text(field).is_some_and(|text| fits(&text)),
+                _ => results
+                    .text(field)
+                    .is_none_or(|it| it.is_empty() || !fits(&it)),
             },
             ValueTemplatePart::Computed(it)
-                if it.reads_lookups() && it.lookups().all(has_answered) =>
+                if it.reads_lookups() && it.lookups().all(is_needed) =>
             {
-                let text = request.run(it, context, Expression::text);
+                let text = request.run(it, context, Expression::required_text);
                 !text.is_ok_and(|text| text.is_none_or(|text| fits(&text)))
             }
             _ => false,
@@ -102,7 +111,12 @@ fn missing_value<'a>(
     let route = &admitted.live_route.route;
     let of_fallbacks = route.fallbacks().iter().map(|fallback| &fallback.request);
     let rewrites = of_fallbacks.chain([&*route.request]);
-    let mut values = rewrites.flat_map(RequestRewrite::set_values);
+    let of_cache = route.cache.iter().flat_map(|cache| &cache.tags);
+    let of_tags = route.purge.iter().chain(of_cache).flat_map(|tag| &tag.0);
+
+    let mut values = rewrites
+        .flat_map(RequestRewrite::set_values)
+        .chain(of_tags.map(|part| (part, SetIn::Text)));
     Some(values.find(|(part, place)| is_missing(part, *place))?.0)
 }
 
@@ -193,8 +207,9 @@ fn conclude(
 
     // A condition may allow for an outage, which a caller must not be able to feign.
     let mut conditions = admitted.live_route.route.conditions().iter();
+    let may_be_feigned = failure.is_withheld_by_caller() || failure.is_rejection_by_service();
     let is_evaded = failure.is_forced_by_caller()
-        || (failure.is_withheld_by_caller() && conditions.any(|it| it.reads_lookups()));
+        || (may_be_feigned && conditions.any(|it| it.reads_lookups()));
 
     let goes_on = config.failure == LookupFailure::Pass && !is_evaded;
     if !goes_on || notes.lookup_error.is_none() {
@@ -215,6 +230,9 @@ fn conclude(
             HeaderEdit::Add(X_MISSING_LOOKUPS, name),
             HeaderEdit::Set(header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
         ]);
+        context
+            .service_edits
+            .extend(FOR_CDNS.map(HeaderEdit::Remove));
     }
     Ok(())
 }

@@ -349,8 +349,7 @@ impl RequestInputs for Inputs<'_> {
                     "is set by an external service and is not available to expressions",
                 ))
             }
-            Input::Sent(name) => self
-                .grpc_field(name)
+            Input::Sent(name) => grpc_field(name, self.live, checked, self.parts)
                 .or_else(|| checked.sent.as_ref()?.input(name)),
         };
 
@@ -385,24 +384,28 @@ impl Inputs<'_> {
             .capture(&self.template.checked.path.text, name)
             .map(decoded)
     }
+}
 
-    /// Returns the value of a query parameter that gRPC transcoding maps to a message field, under
-    /// whichever of the field's names it is sent.
-    fn grpc_field(&self, name: &SentValue) -> Option<InputValue<'static>> {
-        let checked = self.template.checked;
-        let SentValue::Query(name) = name else {
-            return None;
-        };
+/// Returns the value of a query parameter that gRPC transcoding maps to a message field, under
+/// whichever of the field's names it is sent.
+pub(in crate::request) fn grpc_field(
+    name: &SentValue,
+    live: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+) -> Option<InputValue<'static>> {
+    let SentValue::Query(name) = name else {
+        return None;
+    };
 
-        let names = FieldNames::of(self.live, checked, &self.parts.method)?;
-        let mut values = names.values(&checked.query, name);
-        let value = values.next()?;
-        if values.next().is_some() {
-            return Some(InputValue::Unclear(sent_values::REPEATED));
-        }
-
-        Some(utf8_text(value))
+    let names = FieldNames::of(live, checked, &parts.method)?;
+    let mut values = names.values(&checked.query, name);
+    let value = values.next()?;
+    if values.next().is_some() {
+        return Some(InputValue::Unclear(sent_values::REPEATED));
     }
+
+    Some(utf8_text(value))
 }
 
 fn reads_path(condition: &Expression) -> bool {

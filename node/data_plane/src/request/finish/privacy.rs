@@ -12,7 +12,7 @@ use config::{AuthRule, CacheSharing, Route};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 
 /// The CDN-specific caching headers, which take precedence over `Cache-Control` at a CDN.
-const FOR_CDNS: [HeaderName; 5] = [
+pub(in crate::request) const FOR_CDNS: [HeaderName; 5] = [
     CDN_CACHE_CONTROL,
     SURROGATE_CONTROL,
     HeaderName::from_static("x-accel-expires"),

@@ -98,8 +98,21 @@ impl Failure {
     pub(super) fn is_withheld_by_caller(&self) -> bool {
         matches!(
             self.refusal(),
-            Some(ValueRefusal::Missing(ValueTemplatePart::Sent(_)))
+            Some(ValueRefusal::Missing(
+                ValueTemplatePart::Sent(_) | ValueTemplatePart::Computed(_)
+            ))
         )
+    }
+
+    /// Whether the service is up and has rejected this very request, for example for its length.
+    pub(super) fn is_rejection_by_service(&self) -> bool {
+        const NO_REJECTIONS: [StatusCode; 4] = [
+            StatusCode::NOT_FOUND,
+            StatusCode::GONE,
+            StatusCode::REQUEST_TIMEOUT,
+            StatusCode::TOO_MANY_REQUESTS,
+        ];
+        matches!(self, Self::Status(it) if it.is_client_error() && !NO_REJECTIONS.contains(it))
     }
 
     /// Whether the caller has sent a value that cannot be used. `failure = "pass"` does not apply

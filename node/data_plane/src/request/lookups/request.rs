@@ -7,7 +7,7 @@ use crate::{
     outbound::added_headers::{AddedHeaders, CDN_LOOP},
     protocol::request_target,
     request::{
-        features::conditions::Request,
+        features::conditions::{Request, grpc_field},
         rejection::{Rejection, ValueRefusal},
         send::outgoing::OwnRequest,
         state::{
@@ -17,7 +17,8 @@ use crate::{
     },
 };
 use config::{
-    Expression, HeaderEditValue, Input, PathTemplatePart, ValueTemplate, ValueTemplatePart, percent,
+    Expression, HeaderEditValue, Input, InputValue, PathTemplatePart, ValueTemplate,
+    ValueTemplatePart, percent,
 };
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
 use std::{borrow::Cow, sync::Arc};
@@ -114,12 +115,10 @@ impl Values<'_> {
             HeaderEditValue::Template { template, .. } => template,
         };
 
-        // A service would trim the value, and so take `"admin "` for `"admin"`.
         let texts = template.0.iter().map(|part| self.part_of_header(part));
         let text: String = texts.collect::<Result<_, _>>()?;
-        let is_padded = text.trim_ascii().len() < text.len();
-        match HeaderValue::try_from(text.into_bytes()) {
-            Ok(mut value) if !is_padded => {
+        match HeaderValue::from_bytes(text.as_bytes()) {
+            Ok(mut value) if is_header_value(&text) => {
                 value.set_sensitive(true);
                 Ok(value)
             }
@@ -153,15 +152,20 @@ impl Values<'_> {
         part: &ValueTemplatePart,
         why: String,
     ) -> Failure {
-        let results = self.admitted.checked.lookups();
-        let has_result = |name: &Arc<str>| results.and_then(|all| all.whole(name)).is_some();
-        let mut inputs = expression.reads().iter().map(|read| &read.input);
-
-        if inputs.any(Input::is_chosen_by_caller) && expression.lookups().all(has_result) {
+        if self.is_up_to_caller(expression) {
             unusable(part)
         } else {
             Failure::Expression(why)
         }
+    }
+
+    /// Whether the caller's request may be the cause if an expression has no usable value.
+    fn is_up_to_caller(&self, expression: &Expression) -> bool {
+        let results = self.admitted.checked.lookups();
+        let has_result = |name: &Arc<str>| results.and_then(|all| all.whole(name)).is_some();
+        let mut inputs = expression.reads().iter().map(|read| &read.input);
+
+        inputs.any(Input::is_chosen_by_caller) && expression.lookups().all(has_result)
     }
 
     fn render(&self, template: &ValueTemplate) -> Result<String, Failure> {
@@ -176,6 +180,16 @@ impl Values<'_> {
         } = self.admitted;
         let identity = self.admitted.identity.as_deref();
         let missing = || Failure::Value(ValueRefusal::Missing(part.clone()).into());
+
+        if let ValueTemplatePart::Sent(name) = part
+            && let Some(value) = grpc_field(name, live, checked, self.parts)
+        {
+            return match value {
+                InputValue::Text(text) if text.is_empty() => Err(missing()),
+                InputValue::Text(text) => Ok(text),
+                _ => Err(unusable(part)),
+            };
+        }
 
         match part {
             ValueTemplatePart::Literal(text) => Ok(Cow::Borrowed(text)),
@@ -193,9 +207,11 @@ impl Values<'_> {
                     identity,
                 };
                 let text = request.run(expression, self.context, Expression::text);
-                text.map_err(|why| self.failure_of(expression, part, why))?
-                    .map(Cow::Owned)
-                    .ok_or(Failure::NoValue)
+                match text.map_err(|why| self.failure_of(expression, part, why))? {
+                    Some(text) => Ok(text.into()),
+                    None if self.is_up_to_caller(expression) => Err(missing()),
+                    None => Err(Failure::NoValue),
+                }
             }
             ValueTemplatePart::Variable(variable) if !part.is_of_identity() => {
                 let template = TemplateContext {
@@ -212,6 +228,11 @@ impl Values<'_> {
             }
         }
     }
+}
+
+/// Whether a service gets this text unchanged in a header. It would take `"admin "` for `"admin"`.
+pub(super) fn is_header_value(text: &str) -> bool {
+    text.trim_ascii().len() == text.len() && HeaderValue::from_bytes(text.as_bytes()).is_ok()
 }
 
 fn unusable(value: &ValueTemplatePart) -> Failure {

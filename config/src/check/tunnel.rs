@@ -434,10 +434,13 @@ fn check_way_back(
         let mut own = bound.chain([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
         own.any(|address| network.contains(&address))
     };
+    let passes_address_on =
+        |route: &Route| route.is_tunnel() && route.sides().any(|to| to.proxy_protocol.is_some());
     let mut routes = table.iter().filter(is_served);
     let judges_addresses = reads_header
         || node.trusted_proxies.iter().any(has_own_address)
-        || routes.any(|route| with_inner_routes(route).any(judges_address));
+        || routes
+            .any(|route| passes_address_on(route) || with_inner_routes(route).any(judges_address));
 
     let message = format!("{leads}, where all its callers have the node's own address");
     let help = "set `proxy_protocol` on the service and on that listener";

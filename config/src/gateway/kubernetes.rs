@@ -38,11 +38,18 @@ impl Serialize for KubernetesService {
 }
 
 /// A port of a Service, which leads to a port of each pod.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(untagged)]
 pub enum KubernetesServicePort {
     Number(u16),
     Name(Arc<str>),
+}
+
+impl KubernetesServicePort {
+    /// Whether two ports are known to be different. A name may stand for any number.
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other) && self != other
+    }
 }
 
 /// Endpoints that are the pods of a Service.

@@ -17,7 +17,7 @@ use std::{cell::LazyCell, collections::HashMap, path::Component, sync::Arc};
 enum Target<'g> {
     Service(&'g str),
     Endpoint(&'g str, u16),
-    Pods(&'g KubernetesService, &'g KubernetesServicePort),
+    Pods(&'g KubernetesService),
     Srv(&'g str),
     Files,
 }
@@ -30,6 +30,8 @@ struct Reach<'g> {
     sent: RouteMatcher,
     /// What precedes the caller's path, if that is all that changes.
     only_base: Option<Vec<PathSegment>>,
+    /// The port, if the target is the pods of a Service.
+    port: Option<&'g KubernetesServicePort>,
 }
 
 #[derive(Default)]
@@ -124,6 +126,11 @@ fn exposes(
     if before.route.id == after.route.id || !judge.can_lose(before.route) {
         return false;
     }
+    if let Some((one, other)) = before.port.zip(after.port)
+        && one.differs_from(other)
+    {
+        return false;
+    }
     // Routes that put the same in front of the caller's path are compared by their matches.
     if after.only_base.is_some() && after.only_base == before.only_base {
         return false;
@@ -171,6 +178,7 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
             target,
             sent,
             only_base: (route.request.path.is_none() && !route.is_tunnel()).then(|| base.to_vec()),
+            port: None,
         }
     };
 
@@ -183,7 +191,10 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
             reaches.push(reach(target, &base));
         }
         for pods in &service.pods {
-            reaches.push(reach(Target::Pods(&pods.service, &pods.port), &base));
+            reaches.push(Reach {
+                port: Some(&pods.port),
+                ..reach(Target::Pods(&pods.service), &base)
+            });
         }
         if let Some(srv) = &service.discovery.srv {
             reaches.push(reach(Target::Srv(&srv.name), &base));

@@ -211,7 +211,10 @@ async fn joined(keys: &str) -> (Rig, tokio::net::TcpStream, tokio::net::TcpStrea
     ];
     let rig = Rig::start(&text.concat()).await;
 
-    let caller = tokio::net::TcpStream::connect(rig.gateway.main()).await;
+    // With a small buffer, what the caller has not read waits in the node's socket.
+    let caller = tokio::net::TcpSocket::new_v4().expect("a socket");
+    caller.set_recv_buffer_size(4096).expect("an option");
+    let caller = caller.connect(rig.gateway.main()).await;
     let (endpoint, _) = within("a connection", socket.accept())
         .await
         .expect("it comes");
@@ -253,21 +256,12 @@ async fn a_caller_that_breaks_after_its_half_close_ends_the_connection() {
 #[tokio::test]
 async fn a_slow_caller_gets_all_that_an_endpoint_has_sent_before_closing_in_order() {
     let (rig, mut caller, mut endpoint) = joined("deadlines.idle = '4s'").await;
-    let sent = "a".repeat(200_000);
+    let sent = "a".repeat(30_000);
     endpoint
         .write_all(sent.as_bytes())
         .await
         .expect("it is open");
-
-    // With a linger, closing waits until the node's socket has all bytes and their end.
-    #[expect(deprecated, reason = "the socket is closed on a thread that may block")]
-    endpoint
-        .set_linger(Some(Duration::from_secs(20)))
-        .expect("an option");
-    let endpoint = endpoint.into_std().expect("a socket");
-    tokio::task::spawn_blocking(|| drop(endpoint))
-        .await
-        .expect("it closes");
+    drop(endpoint);
 
     // The closed endpoint answers this with a reset.
     expect(&mut caller, "a").await;

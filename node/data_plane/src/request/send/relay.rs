@@ -259,6 +259,8 @@ impl Direction {
     ) -> Poll<io::Result<()>> {
         let mut after_write = |written: io::Result<()>, next| match written {
             Ok(()) => next,
+            // A half-close fails like this, and leaves the real error to the next read.
+            Err(error) if error.kind() == ErrorKind::NotConnected => Stage::Done,
             Err(error) => {
                 writer_broken.get_or_insert(error.kind());
                 Stage::Done
@@ -279,15 +281,12 @@ impl Direction {
                         read => self.stage_at_end(read)?,
                     }
                 }
-                // If these fail, the other direction finds that out, too.
+                // Writing the alert of TLS may take the error that reading would have got.
                 Stage::Closing => {
-                    let _ = ready!(Pin::new(&mut *to).poll_shutdown(cx));
-                    Stage::Done
+                    let closed = ready!(Pin::new(&mut *to).poll_shutdown(cx));
+                    after_write(closed, Stage::Done)
                 }
-                Stage::Cutting => {
-                    let _ = ready!(to.poll_cut(cx));
-                    Stage::Done
-                }
+                Stage::Cutting => after_write(ready!(to.poll_cut(cx)), Stage::Done),
                 Stage::Done => return Poll::Ready(Ok(())),
             };
         }

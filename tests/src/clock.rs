@@ -53,7 +53,7 @@ pub(crate) fn spend(time: Duration) {
     let _ = tokio::time::advance(time).now_or_never();
 }
 
-/// Moves a paused clock by a millisecond, except within [`takes_ms`]. Nodes order purges and
+/// Moves a paused clock by a millisecond, except within [`at_once`]. Nodes order purges and
 /// changes by their time, so two steps of a test must not have the same one.
 pub(crate) fn begin_step() {
     if !IS_MEASURING.get() {
@@ -67,6 +67,14 @@ pub async fn pace_ms(pause: u64) {
     if is_paused() {
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
+}
+
+/// Runs `work` without a millisecond between its steps, so that many callers come at one time.
+pub async fn at_once<T>(work: impl Future<Output = T>) -> T {
+    IS_MEASURING.set(true);
+    let result = work.await;
+    IS_MEASURING.set(false);
+    result
 }
 
 /// Returns the result of `work`, and asserts that it has taken exactly so many milliseconds.
@@ -84,9 +92,7 @@ pub fn takes_ms<T>(expected: u64, work: impl Future<Output = T>) -> impl Future<
         };
 
         let begun = Instant::now();
-        IS_MEASURING.set(true);
-        let result = work.await;
-        IS_MEASURING.set(false);
+        let result = at_once(work).await;
         assert!(
             allowed.contains(&begun.elapsed()),
             "{location} has taken {:?} instead of {expected:?}",

@@ -241,12 +241,21 @@ fn set_value(
         WrittenJson::List(items) => {
             JsonSetValue::List(items.iter().map(|item| set_value(item, path, r)).collect())
         }
-        WrittenJson::Object(members) => JsonSetValue::Object(
-            members
-                .iter()
-                .map(|(name, value)| (Arc::clone(name), set_value(value, path, r)))
-                .collect(),
-        ),
+        WrittenJson::Object(members) => {
+            if matches!(&members[..], [(name, _)] if &**name == "expr") {
+                let message = "`expr` is not evaluated in `json.set`, and is sent as it is written";
+                r.problems
+                    .warning(codes::NO_EFFECT, written.at, message)
+                    .help("use a placeholder or a template");
+            }
+
+            let members = members.iter();
+            JsonSetValue::Object(
+                members
+                    .map(|(name, value)| (Arc::clone(name), set_value(value, path, r)))
+                    .collect(),
+            )
+        }
     }
 }
 

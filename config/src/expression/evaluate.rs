@@ -8,6 +8,7 @@ use super::{
 use cel::{
     ExecutionError, Value,
     common::{
+        ast::{Expr, operators},
         types::{
             CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelOptional,
             CelString, CelUInt,
@@ -36,13 +37,19 @@ impl Expression {
         Self::text_of(&self.evaluate(request)?)
     }
 
-    /// Like [`Self::text`], but `null` and an empty string are errors unless they are optional.
+    /// Like [`Self::text`], but a field that is `null` or empty is an error, if the expression only
+    /// reads it and does not make it optional.
     pub fn required_text(&self, request: &dyn RequestInputs) -> Result<Option<String>, String> {
         let value = self.evaluate(request)?;
         let text = Self::text_of(&value)?;
 
         let is_optional = <&OptionalValue>::try_from(&value).is_ok();
-        if !is_optional && text.as_deref().is_none_or(str::is_empty) {
+        let only_reads = match &self.tree.expr {
+            Expr::Select(_) => true,
+            Expr::Call(call) => call.func_name == operators::INDEX,
+            _ => false,
+        };
+        if only_reads && !is_optional && text.as_deref().is_none_or(str::is_empty) {
             return Err("the expression has no value".into());
         }
         Ok(text)

@@ -2,7 +2,8 @@
 
 use serde_json::json;
 use shoal_tests::{
-    Answer, Caller, Gateway, Origin,
+    Answer, Gateway, Origin,
+    clock::at_once,
     cluster::Cluster,
     get, listener,
     manual::recipe,
@@ -387,17 +388,12 @@ async fn a_thousand_callers_at_three_nodes_cause_one_fetch_and_a_write_purges_it
     let cluster = Cluster::new();
     let nodes = region(&cluster, &text.concat(), |page| page["peers"] == 2).await;
 
-    // Connecting takes time on the paused clock, in which no node could answer another.
-    let mut connected = Vec::new();
-    for node in nodes.iter().cycle().take(1000) {
-        connected.push(Caller::connect(node.main()).await);
-    }
-
     let mut callers = JoinSet::new();
-    for mut caller in connected {
-        callers.spawn(async move { caller.get("/ann").await });
+    for node in nodes.iter().cycle().take(1000) {
+        callers.spawn(get(node.main(), "/ann"));
     }
-    assert!(callers.join_all().await.iter().all(|it| it.status == 200));
+    let answers = at_once(callers.join_all()).await;
+    assert!(answers.iter().all(|it| it.status == 200));
     assert_eq!(
         facts.count(),
         1,
@@ -532,6 +528,28 @@ async fn a_caller_cannot_feign_the_outage_that_a_condition_allows_for() {
             status,
             "{query}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_cannot_leave_out_what_a_verdict_by_status_needs() {
+    let keys = "query.user = '{query.user}'\nfailure = 'pass'\npass_statuses = [403]";
+    let text = lookup("ban", "/status/403", keys) + &forwarding("/", "lookup = 'ban'");
+    let rig = Rig::start(&text, "").await;
+
+    rig.get("/?user=a").await.refuses(403, "E4305");
+    assert_eq!((rig.get("/").await.status, rig.shop.count()), (400, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lookup_is_not_cached_without_a_tag_that_should_purge_it() {
+    let keys = "cache = { ttl = '1h', tags = 'of:{query.user}' }";
+    let text = lookup("fact", "/of/a", keys) + &forwarding("/", "lookup = 'fact'");
+    let rig = Rig::start(&text, "").await;
+
+    for (path, fetches) in [("/", 1), ("/", 2), ("/?user=a", 3), ("/?user=a", 3)] {
+        rig.get(path).await;
+        assert_eq!(rig.facts.count(), fetches, "{path}");
     }
 }
 

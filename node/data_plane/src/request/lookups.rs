@@ -29,7 +29,9 @@ use crate::{
     },
     telemetry::{otlp::CallPurpose, rule_notes::LookupResult},
 };
-use config::{Expression, LookupFailure, RequestRewrite, SetIn, ValueTemplatePart};
+use config::{
+    Expression, LookupConfig, LookupFailure, RequestRewrite, Route, SetIn, ValueTemplatePart,
+};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{HeaderName, HeaderValue, header, request::Parts};
 use std::{sync::Arc, time::Duration};
@@ -205,11 +207,13 @@ fn conclude(
         Ended::Failed(failure) => failure,
     };
 
-    // A condition may allow for an outage, which a caller must not be able to feign.
-    let mut conditions = admitted.live_route.route.conditions().iter();
-    let may_be_feigned = failure.is_withheld_by_caller() || failure.is_rejection_by_service();
+    // A route may allow for the outage of a guard, which a caller must not be able to feign.
+    let has_needs = config.needs.iter().all(|it| results.whole(it).is_some());
+    let may_be_feigned = failure.is_withheld_by_caller()
+        || (failure.is_of_expression() && has_needs)
+        || failure.is_rejection_by_service();
     let is_evaded = failure.is_forced_by_caller()
-        || (may_be_feigned && conditions.any(|it| it.reads_lookups()));
+        || (may_be_feigned && is_guard(config, &admitted.live_route.route));
 
     let goes_on = config.failure == LookupFailure::Pass && !is_evaded;
     if !goes_on || notes.lookup_error.is_none() {
@@ -235,6 +239,17 @@ fn conclude(
             .extend(FOR_CDNS.map(HeaderEdit::Remove));
     }
     Ok(())
+}
+
+/// Whether a lookup's answer may refuse a request: by its status, through a condition, or through
+/// another lookup that reads it.
+fn is_guard(lookup: &LookupConfig, route: &Route) -> bool {
+    let mut read_by_conditions = route.conditions().iter().flat_map(|it| it.lookups());
+    let mut others = route.lookups().iter();
+
+    !lookup.pass_statuses.is_empty()
+        || read_by_conditions.any(|name| *name == lookup.name)
+        || others.any(|other| other.needs.contains(&lookup.name) && is_guard(other, route))
 }
 
 /// Makes the path and query for the route's service again, now with the values of the lookups.

@@ -94,25 +94,23 @@ impl Failure {
         }
     }
 
-    /// Whether the caller has left out a parameter, header or cookie that the lookup needs.
+    /// Whether the caller's request or credential lacks a value that the lookup needs.
     pub(super) fn is_withheld_by_caller(&self) -> bool {
-        matches!(
-            self.refusal(),
-            Some(ValueRefusal::Missing(
-                ValueTemplatePart::Sent(_) | ValueTemplatePart::Computed(_)
-            ))
-        )
+        self.refusal().is_some() && self.is_missing_of_caller()
+    }
+
+    pub(super) fn is_of_expression(&self) -> bool {
+        matches!(self, Self::Expression(_) | Self::NoValue)
     }
 
     /// Whether the service is up and has rejected this very request, for example for its length.
     pub(super) fn is_rejection_by_service(&self) -> bool {
-        const NO_REJECTIONS: [StatusCode; 4] = [
-            StatusCode::NOT_FOUND,
-            StatusCode::GONE,
-            StatusCode::REQUEST_TIMEOUT,
-            StatusCode::TOO_MANY_REQUESTS,
-        ];
-        matches!(self, Self::Status(it) if it.is_client_error() && !NO_REJECTIONS.contains(it))
+        let Self::Status(status) = self else {
+            return false;
+        };
+
+        // These say that there is no such thing, or that the service is busy.
+        status.is_client_error() && ![404, 410, 408, 429].contains(&status.as_u16())
     }
 
     /// Whether the caller has sent a value that cannot be used. `failure = "pass"` does not apply

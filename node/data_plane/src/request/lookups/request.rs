@@ -206,11 +206,11 @@ impl Values<'_> {
                     parts: self.parts,
                     identity,
                 };
-                let text = request.run(expression, self.context, Expression::text);
+                let text = request.run(expression, self.context, Expression::required_text);
                 match text.map_err(|why| self.failure_of(expression, part, why))? {
-                    Some(text) => Ok(text.into()),
-                    None if self.is_up_to_caller(expression) => Err(missing()),
-                    None => Err(Failure::NoValue),
+                    Some(text) if !text.is_empty() => Ok(text.into()),
+                    _ if self.is_up_to_caller(expression) => Err(missing()),
+                    _ => Err(Failure::NoValue),
                 }
             }
             ValueTemplatePart::Variable(variable) if !part.is_of_identity() => {

@@ -49,7 +49,11 @@ pub(in crate::request) async fn answer_lookup(
     // another's.
     let template = template_context(admitted, context.request_id());
     for tag in &route.policy.tags {
-        writer.add_optional(template.render(tag));
+        let Some(tag) = template.render(tag) else {
+            // No purge would find a response that lacks a tag.
+            return Ok(None);
+        };
+        writer.add(tag);
     }
 
     let key = FetchKey {

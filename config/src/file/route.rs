@@ -67,9 +67,9 @@ section! {
         /// Key that keeps each caller on the same service of a `split`, such as `client_ip`.
         /// Default: each request is assigned at random.
         sticky: KeyPart,
-        /// Services for [failover](models.md#failover-to-a-fallback-service): a name or a table, or
-        /// a list of up to four. They are tried in order when the previous service is unreachable
-        /// or returns 429 or 5xx. POST requests are also sent again.
+        /// Services for [failover](fallback.md): a name or a table, or a list of up to four. They
+        /// are tried in order when the previous service is unreachable or returns 429 or 5xx. POST
+        /// requests are also sent again.
         fallback: OneOrMany<FallbackChoice> = [],
         /// Services that receive [copies of the requests](releasing.md#traffic-mirroring-shadowing)
         /// (traffic mirroring or shadowing): a name or a table, or a list of them.

@@ -1,6 +1,10 @@
-//! The tutorial, pasted into a shell as it is written, with an address of loopback to itself.
+//! Commands of the manual, pasted into a shell as they are written. Each test has an address of
+//! loopback to itself.
 
-use shoal_tests::{manual::blocks, setups::readme::Reader};
+use shoal_tests::{
+    manual::{blocks, recipe},
+    setups::readme::Reader,
+};
 
 #[tokio::test]
 async fn the_tutorial_prints_what_it_shows() {
@@ -22,4 +26,16 @@ async fn the_tutorial_prints_what_it_shows() {
         rest.contains("\ntwo ") && !printed.contains("the shell has ended"),
         "{printed}"
     );
+}
+
+#[tokio::test]
+async fn a_transparent_proxy_without_a_file_passes_an_encoded_slash() {
+    let reader = Reader::new(214);
+    let service = recipe("tutorial.md", "http.server");
+    let proxy = recipe("applications.md", "shoal proxy");
+
+    let (printed, failed) = reader.paste(&(service + &proxy)).await;
+
+    assert!(failed.is_empty(), "{failed:?}: {printed}");
+    assert!(printed.contains("transparent: 200"), "{printed}");
 }

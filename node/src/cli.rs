@@ -177,7 +177,7 @@ enum Verb {
     /// Create a cluster, issue join tokens and manage its secrets.
     #[command(subcommand)]
     Cluster(cluster::Verb),
-    /// Create a cluster's Kubernetes Secrets (run by the Helm chart).
+    /// Run the jobs of the Helm chart: create Secrets, check a rollback.
     #[command(subcommand)]
     Kubernetes(kubernetes::Verb),
     /// Manage admin API tokens and show the audit log.

@@ -213,6 +213,7 @@ joinToken:
   schedule: "17 3 * * *"
 
 # The Job that runs before each install and upgrade. It checks the configuration and creates the Secrets that are missing.
+# Another runs before a rollback, and stops one that would lose the API keys.
 init:
   enabled: true
   resources: {}

@@ -281,9 +281,9 @@ const TABLE: &[(&str, &str)] = &[
     ),
     (
         KUBERNETES,
-        "`shoal kubernetes` could not read or create a Secret, or found an unusable one. See the \
-         error message for its name. Existing Secrets were not changed, and it is safe to retry \
-         the command.",
+        "`shoal kubernetes` could not read or create a Secret, found an unusable one, or stopped \
+         a rollback that would lose API keys. See the error message for details. Existing Secrets \
+         were not changed, and it is safe to retry the command.",
     ),
     (
         NO_REQUEST,

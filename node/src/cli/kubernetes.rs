@@ -1,8 +1,13 @@
-//! `shoal kubernetes`: makes and renews the Secrets with which a cluster runs in Kubernetes.
+//! `shoal kubernetes`: makes and renews the Secrets with which a cluster runs in Kubernetes, and
+//! checks a rollback.
 //!
-//! Both commands run in a pod, as jobs of the Helm chart, and are safe to repeat: they do not
+//! All commands run in a pod, as jobs of the Helm chart, and are safe to repeat: they do not
 //! change existing Secrets that are still usable.
 
+mod namespace;
+mod rollback;
+
+use self::namespace::{Namespace, NamespaceArgs};
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     backup::{
@@ -15,7 +20,7 @@ use super::{
 };
 use ::{
     cluster::join_token::{JoinRole, JoinToken},
-    config::{Secret, format_duration, is_dns_label},
+    config::{Secret, format_duration},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use data_plane::{
@@ -23,7 +28,7 @@ use data_plane::{
         authority::{CertificateSigner, RootAuthority},
         region_secret::RegionSecret,
     },
-    outbound::kubernetes::{ApiError, ApiServer, KubernetesApi, SERVICE_ACCOUNT},
+    outbound::kubernetes::{ApiError, KubernetesApi},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -44,6 +49,8 @@ pub(super) enum Verb {
     Init(InitArgs),
     /// Store a join token for nodes outside Kubernetes in a Secret, and renew it before it expires.
     JoinToken(JoinTokenArgs),
+    /// Fail if a Helm rollback would replace all pods at once, and so lose the cluster's API keys.
+    CheckRollback(rollback::Args),
 }
 
 #[derive(clap::Args, Debug)]
@@ -89,26 +96,8 @@ struct RegionArgs {
     /// PREFIX-join.
     #[arg(long, value_name = "PREFIX")]
     prefix: String,
-    /// Namespace for the Secrets. Default: the pod's namespace.
-    #[arg(long, value_name = "NAMESPACE")]
-    namespace: Option<String>,
-    /// Kubernetes API server URL. Default: the in-cluster API server.
-    #[arg(long, value_name = "URL")]
-    server: Option<String>,
-    /// Service account token file.
-    #[arg(
-        long,
-        value_name = "FILE",
-        default_value = "/var/run/secrets/kubernetes.io/serviceaccount/token"
-    )]
-    token_file: PathBuf,
-    /// PEM file with the API server's CA certificate.
-    #[arg(
-        long,
-        value_name = "FILE",
-        default_value = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"
-    )]
-    ca_file: PathBuf,
+    #[command(flatten)]
+    namespace: NamespaceArgs,
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
 }
@@ -147,6 +136,7 @@ pub(super) fn perform(
             block_on(renew_join_token(&args, &secrets, context, &mut report))??;
             report.finish()
         }
+        Verb::CheckRollback(args) => rollback::check(&args, context, terminal),
     }
 }
 
@@ -439,51 +429,10 @@ impl SecretStore {
         check_label("cluster", &args.cluster)?;
         check_label("prefix", &args.prefix)?;
 
-        let outside = |what: &str, flag: &str| {
-            CliError::usage(
-                format!("not running in a Kubernetes pod: {what}"),
-                format!("run this command in a pod, as the Helm chart does, or pass `{flag}`"),
-            )
-        };
-
-        let in_cluster = || Some(ApiServer::of_pod(&context.environment)?.url.to_string());
-        let url = args
-            .server
-            .clone()
-            .or_else(in_cluster)
-            .ok_or_else(|| outside("KUBERNETES_SERVICE_HOST is not set", "--server"))?;
-
-        let namespace = match &args.namespace {
-            Some(namespace) => namespace.clone(),
-            None => {
-                let file = PathBuf::from(SERVICE_ACCOUNT).join("namespace");
-                let content = context.world.disk().read(&file);
-                let content = content.map_err(|error| {
-                    outside(
-                        &format!("cannot read {}: {error}", file.display()),
-                        "--namespace",
-                    )
-                })?;
-                String::from_utf8_lossy(&content).trim().to_string()
-            }
-        };
-
-        if !is_dns_label(&namespace) {
-            return Err(CliError::usage(
-                format!("`{namespace}` is not a valid namespace"),
-                "pass a valid name with `--namespace`",
-            ));
-        }
-
-        let server = ApiServer {
-            url: url.into(),
-            token: args.token_file.clone(),
-            ca: args.ca_file.clone(),
-        };
-
+        let Namespace { api, name } = Namespace::open(&args.namespace, context)?;
         Ok(Self {
-            api: KubernetesApi::new(context.world.clone(), server),
-            namespace,
+            api,
+            namespace: name,
             cluster: args.cluster.clone(),
         })
     }

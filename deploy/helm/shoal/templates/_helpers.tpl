@@ -120,7 +120,12 @@ annotations:
 
 {{- /* Of objects that exist only while the Job before an install or upgrade runs. Takes (list . name weight). */}}
 {{- define "shoal.hook" -}}
-{{- $hook := dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/hook-weight" (index . 2)
+{{- include "shoal.hookBefore" (append . "pre-install,pre-upgrade") }}
+{{- end }}
+
+{{- /* The same for any Job. Takes (list . name weight events). */}}
+{{- define "shoal.hookBefore" -}}
+{{- $hook := dict "helm.sh/hook" (index . 3) "helm.sh/hook-weight" (index . 2)
   "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
 {{- include "shoal.metadata" (list (index . 0) (index . 1) (dict "annotations" $hook)) }}
 {{- end }}

@@ -228,7 +228,7 @@ async fn status_of(key: &str, pod: IpAddr) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_moves_from_pods_without_volumes_to_pods_with_them() {
+async fn a_key_moves_from_pods_without_volumes_to_pods_with_them_and_no_rollback_loses_it() {
     let place = Place::new().await;
     let (pod, key) = place.install_with_key("").await;
     assert!(place.reports(pod, "records_in_memory").await);
@@ -247,6 +247,11 @@ async fn a_key_moves_from_pods_without_volumes_to_pods_with_them() {
             .await,
         ""
     );
+
+    // The first revision has no volumes, and the third is the present one.
+    let to_first = place.helm("rollback shoal 1 --namespace gateway").await;
+    assert!(!to_first.status.success() && place.kubelet.logs().contains("lose the cluster's API"));
+    printed(&place.helm("rollback shoal 3 --namespace gateway").await);
 
     let pod = place.lose_pods("statefulset").await;
     assert_eq!(

@@ -389,3 +389,32 @@ fn what_a_queue_cannot_do_is_an_error() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn any_delivered_header_may_name_a_tenant_unless_it_is_about_the_transfer() {
+    let origin = scripted().await;
+    let key = SigningKey::new("k");
+    let issuer = Issuer::start(&[&key]).await;
+    let route = format!(
+        "enqueue = {{ queue = 'q', headers = ['x-clinic', 'x-retry-count'] }}\n\
+         [auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'",
+        issuer.url()
+    );
+    let (gateway, _folder) = serving(&origin, "at_once = 1", &route).await;
+    let token = key.sign(&issuer.claims(json!({ "sub": "ana" })));
+    let caller = format!("authorization: Bearer {token}");
+
+    for (clinic, retries, is_replayed) in [("a", 0, false), ("b", 0, false), ("a", 1, true)] {
+        let (clinic, retries) = (
+            format!("x-clinic: {clinic}"),
+            format!("x-retry-count: {retries}"),
+        );
+        let fields = [&*caller, "idempotency-key: 1", &clinic, &retries];
+        let answer = post(&gateway, "/a", &fields, "200").await;
+        assert_eq!(
+            answer.fields.has("idempotent-replayed"),
+            is_replayed,
+            "{clinic}"
+        );
+    }
+}

@@ -45,8 +45,16 @@ const WORDS_OF_PERSON: &[&str] = &[
     "preferred", "user", "username", "name", "email",
 ];
 
-/// Callers send many headers that differ between retries. So one of theirs counts only if its name
-/// has one of these words.
+/// A caller's header with one of these words in its name is about the transfer, and may differ
+/// between retries.
+#[rustfmt::skip]
+const WORDS_OF_TRANSFER: &[&str] = &[
+    "accept", "content", "idempotency", "referer", "retry", "retries", "attempt", "attempts",
+    "trace", "b3", "baggage", "datadog", "signature", "timestamp", "sent",
+];
+
+/// A route with `id` says itself what identifies an event, whose sender may change any header
+/// between attempts. There a header counts only if its name has one of these words.
 #[rustfmt::skip]
 const WORDS_OF_TENANT: &[&str] = &[
     "tenant", "org", "organization", "organisation", "workspace", "account", "customer", "company",
@@ -69,12 +77,19 @@ pub(super) struct PassedValues<'a> {
     read_headers: BTreeSet<&'a str>,
     /// Whether an authoriser may set headers that the configuration does not name.
     has_any_header: bool,
+    /// Whether the route takes a message's id from elsewhere than `Idempotency-Key`.
+    has_own_id: bool,
 }
 
 impl<'a> PassedValues<'a> {
     pub(super) fn of(sender: &MessageSender<'a>) -> Self {
         let request = &sender.route.request;
-        let mut passed = Self::default();
+        let mut enqueue = sender.route.enqueue.iter();
+        let mut passed = Self {
+            has_own_id: enqueue.any(|it| it.id.is_some() || it.id_in_body.is_some()),
+            ..Self::default()
+        };
+
         for (name, value) in request.headers.set.iter().chain(&request.headers.add) {
             if let HeaderEditValue::Template { template, .. } = value {
                 passed.add_template(template);
@@ -133,9 +148,21 @@ impl<'a> PassedValues<'a> {
     }
 
     fn add_callers_header(&mut self, name: &'a str) {
-        if has_word_of_tenant(name) {
+        if self.counts_callers_header(name) {
             self.headers.insert(name);
         }
+    }
+
+    fn add_read_header(&mut self, name: &'a str) {
+        if self.counts_callers_header(name) {
+            self.read_headers.insert(name);
+        }
+    }
+
+    fn counts_callers_header(&self, name: &str) -> bool {
+        let is_likely = has_word_of(WORDS_OF_TENANT, name);
+        let is_possible = !self.has_own_id && !has_word_of(WORDS_OF_TRANSFER, name);
+        (is_likely || is_possible) && may_name_tenant(name)
     }
 
     /// Whether other callers of the route may have values, although this one has none.
@@ -162,9 +189,7 @@ impl<'a> PassedValues<'a> {
             match part {
                 ValueTemplatePart::Claim(name) => _ = self.claims.insert(name),
                 ValueTemplatePart::Certificate(field) => self.certificate_fields.push(*field),
-                ValueTemplatePart::Sent(SentValue::Header(name)) if has_word_of_tenant(name) => {
-                    self.read_headers.insert(name);
-                }
+                ValueTemplatePart::Sent(SentValue::Header(name)) => self.add_read_header(name),
                 ValueTemplatePart::Computed(expression) => {
                     for read in expression.reads() {
                         self.add_input(&read.input);
@@ -179,6 +204,7 @@ impl<'a> PassedValues<'a> {
         match input {
             Input::Claim(name) => _ = self.claims.insert(name),
             Input::Certificate(field) => self.certificate_fields.push(*field),
+            Input::Sent(SentValue::Header(name)) => self.add_read_header(name),
             _ => {}
         }
     }
@@ -318,11 +344,11 @@ fn is_of_one_request(part: &ValueTemplatePart) -> bool {
     }
 }
 
-fn has_word_of_tenant(header: &str) -> bool {
+fn has_word_of(list: &[&str], header: &str) -> bool {
     let mut words = header
         .split(['-', '_'])
         .map(|word| word.trim_end_matches("id"));
-    words.any(|word| WORDS_OF_TENANT.contains(&word)) && may_name_tenant(header)
+    words.any(|word| list.contains(&word))
 }
 
 fn may_name_tenant(header: &str) -> bool {

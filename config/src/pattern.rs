@@ -12,7 +12,9 @@ mod value_template;
 pub use limit::{BURST_MAX, is_inline_limit, parse_inline_limit, parse_key_part};
 pub(crate) use lookalikes::{lookalikes, meant_placeholder};
 pub(crate) use path::{ParsedPathTemplate, is_capture_name, parse_path, parse_path_template};
-pub(crate) use value_template::{is_claim_name, parse_value_template, placeholder};
+pub(crate) use value_template::{
+    is_claim_name, parse_value_template, placeholder, value_placeholder,
+};
 
 use crate::{
     HostPattern, PathPattern,

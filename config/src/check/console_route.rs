@@ -107,8 +107,8 @@ fn other_receiver(route: &Route, console: &ServiceName) -> Option<String> {
 
     let sends_it = |lookup: &&Arc<LookupConfig>| {
         let sent = ValueTemplatePart::Sent(SentValue::Header("authorization".into()));
-        let values = lookup.request.set_values();
-        values.iter().any(|(part, _)| **part == sent)
+        let templates = lookup.request.set_templates();
+        templates.iter().any(|(it, _)| it.0.contains(&sent))
     };
     if let Some(lookup) = route.lookups().iter().find(sends_it) {
         return Some(format!("lookup `{}`", lookup.name));

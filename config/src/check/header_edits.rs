@@ -194,13 +194,15 @@ pub(super) fn value_template(
         return None;
     }
 
-    for range in pattern::lookalikes(text, |name| pattern::placeholder(name, path).is_some()) {
+    let knows_lookups = r.knows_lookups;
+    let is_replaced = |name: &str| pattern::value_placeholder(name, path, knows_lookups).is_some();
+    for range in pattern::lookalikes(text, is_replaced) {
         let found = &text[range.clone()];
         let found_at = r.texts.subspan(at, text, range);
         warn_of_lookalike(found, found_at, is_secret, path, r);
     }
 
-    let template = pattern::parse_value_template(text, path)?;
+    let template = pattern::parse_value_template(text, path, knows_lookups)?;
     r.header_names.read_by(&template);
     Some(template)
 }
@@ -231,6 +233,9 @@ fn warn_of_lookalike(
         .map(|name| format!("{{{name}}}"))
         .collect();
     let mut help = format!("valid placeholders are {}", known.join(", "));
+    if found.starts_with("{lookup.") && !r.knows_lookups {
+        help = "define the lookup in `[lookup.NAME]`, and add it to the route's `lookup`".into();
+    }
     if found.starts_with('$') {
         help += "; to read the whole value from an environment variable, use `{ env = \"NAME\" }`";
     }

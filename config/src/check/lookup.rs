@@ -27,6 +27,7 @@ pub(super) fn lookup(
     table: Spanned<LookupTable>,
     r: &mut ConfigReader<'_>,
 ) -> Option<LookupDefinition> {
+    r.knows_lookups = true;
     let errors = r.problems.errors();
     if !table.meta.is_valid() {
         return None;

@@ -247,6 +247,7 @@ fn build_routes(
 
         // A table makes several routes if it has several matches.
         let mut checked = Vec::new();
+        r.knows_lookups = !table.lookup.0.is_empty();
         route::add_routes(&mut checked, table, id, defaults, known, r);
 
         let mut finished = Vec::with_capacity(checked.len());
@@ -415,15 +416,16 @@ fn object_rules(
     let hash_by = extras
         .hash_by
         .as_ref()
-        .and_then(|text| parse_value_template(text, path));
+        .and_then(|text| parse_value_template(text, path, r.knows_lookups));
     if let Some(template) = &hash_by {
         r.header_names.read_by(template);
     }
 
-    let redirect_edit = extras
-        .redirect_edit
-        .as_ref()
-        .map(|[from, to]| RedirectEdit::new(from, to, |text| parse_value_template(text, path)));
+    let redirect_edit = extras.redirect_edit.as_ref().map(|[from, to]| {
+        RedirectEdit::new(from, to, |text| {
+            parse_value_template(text, path, r.knows_lookups)
+        })
+    });
     if let Some(edit) = &redirect_edit {
         r.header_names.read_by(&edit.from);
         r.header_names.read_by(&edit.to);

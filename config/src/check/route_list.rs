@@ -176,6 +176,7 @@ fn build(
             };
             has_cors |= table.cors.is_some();
 
+            r.knows_lookups = !part.lookups.is_empty() || !table.lookup.0.is_empty();
             let before = r.problems.count();
             route::add_routes(&mut routes, table, id, defaults, known, r);
             r.problems.drop_repeated_warnings(before, &mut warned);

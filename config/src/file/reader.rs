@@ -86,6 +86,9 @@ pub struct ConfigReader<'s> {
     pub(crate) has_redis: bool,
     /// Whether there is a `state_dir`.
     pub(crate) has_state_dir: bool,
+    /// Whether `{lookup.NAME}` is a placeholder in the table being read. It is text where neither
+    /// the route nor its file or document has a lookup, as in files older than lookups.
+    pub(crate) knows_lookups: bool,
     /// The number by which spans refer to the configuration file being read.
     file: u32,
     /// While a default is read: the location of the table in which the key is missing.
@@ -146,6 +149,7 @@ impl<'s> ConfigReader<'s> {
             has_cluster: false,
             has_redis: false,
             has_state_dir: false,
+            knows_lookups: false,
             file: 0,
             default_at: None,
             path: Vec::new(),

@@ -3,7 +3,7 @@
 
 use crate::{
     ByteSize, CachePolicy, HeaderEditValue, JsonSetValue, PathTemplate, RequestRewrite, Route,
-    ServiceName, SourceLocation, ValueTemplate, ValueTemplatePart, XmlConversion,
+    ServiceName, SourceLocation, ValueTemplate, XmlConversion,
 };
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
@@ -72,9 +72,8 @@ impl PartialEq for LookupConfig {
 }
 
 impl RequestRewrite {
-    /// Returns the placeholders and expressions in the headers, the query and the JSON fields that
-    /// are set.
-    pub fn set_values(&self) -> Vec<(&ValueTemplatePart, SetIn)> {
+    /// Returns the templates of the headers, query parameters and JSON fields that are set.
+    pub fn set_templates(&self) -> Vec<(&ValueTemplate, SetIn)> {
         let mut templates: Vec<(&ValueTemplate, SetIn)> = Vec::new();
         for (_, value) in self.headers.set.iter().chain(&self.headers.add) {
             if let HeaderEditValue::Template { template, .. } = value {
@@ -95,10 +94,7 @@ impl RequestRewrite {
             }
         }
 
-        let parts = templates.into_iter();
-        parts
-            .flat_map(|(template, place)| template.0.iter().map(move |part| (part, place)))
-            .collect()
+        templates
     }
 }
 

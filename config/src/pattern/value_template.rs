@@ -8,7 +8,11 @@ use crate::{
 };
 
 /// Parses a value with placeholders into a template. `None` if it has no placeholder.
-pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<ValueTemplate> {
+pub(crate) fn parse_value_template(
+    text: &str,
+    path: &PathPattern,
+    knows_lookups: bool,
+) -> Option<ValueTemplate> {
     let mut parts = Vec::new();
 
     // End of the text that is already in `parts`.
@@ -18,7 +22,7 @@ pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<Val
         let Some(name) = inner.find('}').map(|end| &inner[..end]) else {
             continue;
         };
-        let Some(known) = placeholder(name, path) else {
+        let Some(known) = value_placeholder(name, path, knows_lookups) else {
             continue;
         };
 
@@ -38,6 +42,16 @@ pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<Val
     }
 
     Some(ValueTemplate(parts))
+}
+
+/// Like [`placeholder`], in a value. One for a lookup is text unless `knows_lookups`.
+pub(crate) fn value_placeholder(
+    name: &str,
+    path: &PathPattern,
+    knows_lookups: bool,
+) -> Option<ValueTemplatePart> {
+    placeholder(name, path)
+        .filter(|part| knows_lookups || !matches!(part, ValueTemplatePart::Lookup(_)))
 }
 
 /// What a name in braces stands for. A capture of the route's path takes precedence over a request
@@ -102,7 +116,7 @@ mod tests {
     fn check(text: &str, expected: &str) {
         let path = crate::pattern::parse_path("/users/{id}/{rest=**}").expect("a path");
         assert_eq!(
-            parse_value_template(text, &path)
+            parse_value_template(text, &path, true)
                 .map(|template| format!("{:?}", template.0))
                 .unwrap_or_default(),
             expected,

@@ -43,7 +43,10 @@ fn a_lookup_that_cannot_work_is_an_error() {
     for (text, said) in [
         (route("lookup = 'a'"), "E2065"),
         (route("require = 'lookup.a.allow'"), "does not run it"),
-        (route("request.set.x-a = '{lookup.a.b}'"), "does not run it"),
+        (
+            lookup("a", "/", "") + &route("request.set.x-a = '{lookup.a.b}'"),
+            "does not run it",
+        ),
         (
             used("/{lookup.b.x}", "") + &lookup("b", "/{lookup.a.x}", ""),
             "a → b → a",

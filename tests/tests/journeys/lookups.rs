@@ -2,11 +2,12 @@
 
 use serde_json::json;
 use shoal_tests::{
-    Answer, Gateway, Origin,
+    Answer, Gateway, Origin, ask,
     clock::at_once,
     cluster::Cluster,
     get, listener,
     manual::recipe,
+    request,
     setups::{
         bodies::{ADMIN, admin},
         cache::send,
@@ -470,6 +471,11 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
         edited("query", "request.query.set.tenant = '{lookup.fact.tenant}'"),
         edited("header", "request.set.x-tenant.expr = 'lookup.fact.tenant'"),
         edited("json", "request.json.set.a = ['{lookup.fact.tenant}']"),
+        edited("alone", "request.json.set.a = '{lookup.fact.none}'"),
+        edited(
+            "joined",
+            "request.query.set.of = '{lookup.fact.name}:{query.user}'",
+        ),
         edited(
             "optional",
             "request.set.x-tenant.expr = 'lookup.fact.?tenant'",
@@ -478,10 +484,11 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
     let rig = Rig::start(&text.concat(), "").await;
 
     for path in [
-        "/query", "/header", "/json", "/failed", "/null", "/empty", "/padded", "/tag",
+        "/query", "/header", "/json", "/failed", "/null", "/empty", "/padded", "/tag", "/alone",
     ] {
         rig.get(path).await.refuses(503, "E5316");
     }
+    rig.get("/joined").await.refuses(400, "E4009");
     assert_eq!(
         (rig.get("/optional").await.status, rig.shop.count()),
         (200, 1)
@@ -489,6 +496,8 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
 
     rig.get("/default").await;
     assert_eq!(rig.shop.last().target, "/default?tenant=none");
+    rig.get("/joined?user=b").await;
+    assert_eq!(rig.shop.last().target, "/joined?user=b&of=a%3Ab");
 }
 
 #[tokio::test(start_paused = true)]
@@ -500,6 +509,7 @@ async fn neither_a_rejected_lookup_nor_an_optional_parameter_counts_as_an_outage
     let rig = Rig::start(&text, "").await;
 
     rig.get("/414?user=a").await.refuses(503, "E5316");
+    rig.get("/429?user=a").await.refuses(503, "E5316");
     assert_eq!(rig.get("/500").await.status, 400);
 
     let passed = rig.get("/500?user=a").await;
@@ -585,4 +595,29 @@ async fn a_file_is_served_only_under_the_name_that_a_lookup_was_asked_about() {
     for (path, status) in [("/a.html", 200), ("/a.tar.gz", 200), ("/a", 404)] {
         assert_eq!(rig.get(path).await.status, status, "{path}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_check_relies_on_a_header_that_the_caller_keeps_from_the_service() {
+    let text = lookup("fact", "/of/a", "headers.x-tenant = '{header.x-tenant}'")
+        + &forwarding("/asked", "lookup = 'fact'")
+        + &forwarding("/required", "require = \"header['x-tenant'] == 'acme'\"");
+    let rig = Rig::start(&text, "").await;
+
+    for (line, refused) in [("GET /asked", 400), ("GET /required", 403)] {
+        for (listed, status) in [("keep-alive", 200), ("keep-alive, X-Tenant", refused)] {
+            let fields = ["x-tenant: acme", &format!("connection: {listed}")];
+            let answer = ask(rig.gateway.main(), request(line, &fields, "")).await;
+            assert_eq!(answer.status, status, "{line} {listed}");
+        }
+    }
+    assert_eq!(rig.shop.count(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_without_lookups_sends_their_placeholder_as_text() {
+    let rig = Rig::start(&forwarding("/", "request.set.x-a = '{lookup.a.b}'"), "").await;
+
+    rig.get("/").await;
+    assert_eq!(rig.shop.last().fields.get("x-a"), Some("{lookup.a.b}"));
 }

@@ -2,15 +2,14 @@
 //! results.
 //!
 //! A lookup starts as soon as those that it reads have ended, so all others run at the same time.
-//! `request` builds what a lookup sends, and `fetch` gets and parses its response.
+//! `request` builds what a lookup sends, `fetch` gets and parses its response, and `needed_values`
+//! finds what the route lacks afterwards.
 
 mod fetch;
+mod needed_values;
 mod request;
 
-use self::{
-    fetch::{Ended, Failure},
-    request::is_header_value,
-};
+use self::fetch::{Ended, Failure};
 use crate::{
     live::{auth::HeaderEdit, snapshot::LiveLookup},
     request::{
@@ -18,7 +17,6 @@ use crate::{
             action::{self, ReceivedTarget},
             conditions,
         },
-        features::conditions::Request,
         finish::privacy::FOR_CDNS,
         rejection::Rejection,
         state::{
@@ -29,9 +27,7 @@ use crate::{
     },
     telemetry::{otlp::CallPurpose, rule_notes::LookupResult},
 };
-use config::{
-    Expression, LookupConfig, LookupFailure, RequestRewrite, Route, SetIn, ValueTemplatePart,
-};
+use config::{LookupConfig, LookupFailure, Route};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{HeaderName, HeaderValue, header, request::Parts};
 use std::{sync::Arc, time::Duration};
@@ -62,64 +58,13 @@ pub(super) async fn run(
     ended?;
 
     conditions::evaluate_after_lookups(admitted, parts, context)?;
-    if let Some(value) = missing_value(admitted, parts, context) {
+    if let Some(missing) = needed_values::first_missing(admitted, parts, context) {
         let notes = context.report.rules.get_or_insert_default();
-        notes.lookup_error = Some(format!("no usable value for {value}"));
-        return Err(Rejection::LookupFailed);
+        notes.lookup_error = Some(format!("no usable value for {}", missing.value));
+        return Err(missing.rejection);
     }
 
     resolve_target_again(admitted, parts, context)
-}
-
-/// Finds a value of a lookup that the route needs for the request or for a cache tag, and does not
-/// have. Leaving it out could, for example, take a filter by tenant off a query.
-fn missing_value<'a>(
-    admitted: &AdmittedRequest<'a>,
-    parts: &Parts,
-    context: &RequestContext,
-) -> Option<&'a ValueTemplatePart> {
-    let results = admitted.checked.lookups()?;
-    let has_answered = |name: &Arc<str>| results.whole(name).is_some();
-    let request = Request {
-        live: admitted.live_route,
-        checked: &admitted.checked,
-        parts,
-        identity: admitted.identity.as_deref(),
-    };
-
-    let is_missing = |part: &ValueTemplatePart, place: SetIn| {
-        let is_header = place == SetIn::Header;
-        let fits = |text: &str| !is_header || is_header_value(text);
-
-        // Only a header is left out for a lookup that has failed and may.
-        let is_needed = |lookup: &Arc<str>| !is_header || has_answered(lookup);
-        match part {
-            ValueTemplatePart::Lookup(field) if is_needed(&field.lookup) => match place {
-                SetIn::Json => results.json(field).is_none(),
-                _ => results
-                    .text(field)
-                    .is_none_or(|it| it.is_empty() || !fits(&it)),
-            },
-            ValueTemplatePart::Computed(it)
-                if it.reads_lookups() && it.lookups().all(is_needed) =>
-            {
-                let text = request.run(it, context, Expression::required_text);
-                !text.is_ok_and(|text| text.is_none_or(|text| fits(&text)))
-            }
-            _ => false,
-        }
-    };
-
-    let route = &admitted.live_route.route;
-    let of_fallbacks = route.fallbacks().iter().map(|fallback| &fallback.request);
-    let rewrites = of_fallbacks.chain([&*route.request]);
-    let of_cache = route.cache.iter().flat_map(|cache| &cache.tags);
-    let of_tags = route.purge.iter().chain(of_cache).flat_map(|tag| &tag.0);
-
-    let mut values = rewrites
-        .flat_map(RequestRewrite::set_values)
-        .chain(of_tags.map(|part| (part, SetIn::Text)));
-    Some(values.find(|(part, place)| is_missing(part, *place))?.0)
 }
 
 /// Returns what is left of the route's `total` deadline, if it has one.

@@ -109,8 +109,9 @@ impl Failure {
             return false;
         };
 
-        // These say that there is no such thing, or that the service is busy.
-        status.is_client_error() && ![404, 410, 408, 429].contains(&status.as_u16())
+        // These say that there is no such thing. A 429 is no outage, because a caller can use up
+        // its own allowance at the service.
+        status.is_client_error() && ![404, 410].contains(&status.as_u16())
     }
 
     /// Whether the caller has sent a value that cannot be used. `failure = "pass"` does not apply

@@ -4,7 +4,7 @@
 //! Headers that only shoal or a trusted proxy may set have already been removed. No more data is
 //! saved than the request head contains.
 
-use super::cookies::cookies;
+use super::{as_served::FieldNames, cookies::cookies};
 use crate::{
     live::snapshot::LiveRoute,
     protocol::request_target,
@@ -13,7 +13,7 @@ use crate::{
 use config::{
     AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart, is_named,
 };
-use http::{HeaderMap, request::Parts};
+use http::request::Parts;
 use std::sync::Arc;
 
 /// Why an expression cannot use a value. Like [`NOT_UTF8`], it follows the value's name in a
@@ -21,6 +21,8 @@ use std::sync::Arc;
 pub(in crate::request) const REPEATED: &str = "was sent more than once";
 
 pub(in crate::request) const NOT_UTF8: &str = "is not valid UTF-8";
+
+const HOP_BY_HOP: &str = "is listed in `Connection`, so the endpoint would not receive it";
 
 impl SentValues {
     fn find(&self, name: &SentValue) -> Option<&SentText> {
@@ -39,12 +41,12 @@ impl SentValues {
             .filter(|text| !text.is_empty())
     }
 
-    /// Returns the value of a header, cookie or query parameter for a CEL expression. A repeated
-    /// one is ambiguous, because the endpoint may read any of its values.
+    /// Returns the value of a header, cookie or query parameter for a CEL expression. It is
+    /// ambiguous if the endpoint may read another one, as when it is repeated.
     pub(in crate::request) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
         let sent = self.find(name)?;
-        if sent.is_repeated {
-            return Some(InputValue::Unclear(REPEATED));
+        if let Some(doubt) = sent.doubt {
+            return Some(InputValue::Unclear(doubt));
         }
 
         Some(match &sent.text {
@@ -59,19 +61,30 @@ impl SentValues {
 #[inline(always)]
 pub(in crate::request) fn keep(live: &LiveRoute, checked: &mut CheckedRequest<'_>, parts: &Parts) {
     if let Some(names) = live.route.named_headers.sent_values() {
-        keep_named(names, checked, &parts.headers);
+        keep_named(names, live, checked, parts);
     }
 }
 
 #[cold]
-fn keep_named(names: &[SentValue], checked: &mut CheckedRequest<'_>, headers: &HeaderMap) {
+fn keep_named(
+    names: &[SentValue],
+    live: &LiveRoute,
+    checked: &mut CheckedRequest<'_>,
+    parts: &Parts,
+) {
     let found = names
         .iter()
-        .filter_map(|name| Some((name.clone(), read(name, checked, headers)?)));
+        .filter_map(|name| Some((name.clone(), read(name, live, checked, parts)?)));
     checked.sent = Some(Box::new(SentValues(found.collect())));
 }
 
-fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> Option<SentText> {
+fn read(
+    name: &SentValue,
+    live: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+) -> Option<SentText> {
+    let headers = &parts.headers;
     let (count, value) = match name {
         // HTTP/2 has no `Host` header, and sends the host as `:authority`.
         SentValue::Header(name) if &**name == "host" => {
@@ -94,15 +107,41 @@ fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> 
             }
         }
         SentValue::Cookie(name) => count_and_first(cookies(headers, name).map(<[u8]>::to_vec)),
-        SentValue::Query(name) => {
-            count_and_first(request_target::query_values(&checked.query, name))
-        }
+        SentValue::Query(name) => read_parameter(name, live, checked, parts),
     };
 
-    (count > 0).then(|| SentText {
-        text: String::from_utf8(value).ok(),
-        is_repeated: count > 1,
-    })
+    let doubt = match name {
+        _ if count == 0 => return None,
+        _ if count > 1 => Some(REPEATED),
+        SentValue::Header(name) if checked.head.drops_by_connection(name, headers) => {
+            Some(HOP_BY_HOP)
+        }
+        _ => None,
+    };
+
+    let text = String::from_utf8(value).ok();
+    Some(SentText { text, doubt })
+}
+
+/// Reads a query parameter. One that becomes a field of a gRPC call is found under each of the
+/// field's names.
+fn read_parameter(
+    name: &str,
+    live: &LiveRoute,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+) -> (usize, Vec<u8>) {
+    let named = count_and_first(request_target::query_values(&checked.query, name));
+    let Some(fields) = FieldNames::of(live, checked, &parts.method) else {
+        return named;
+    };
+
+    let of_field = count_and_first(fields.values(&checked.query, name));
+    if of_field.0 > named.0 {
+        of_field
+    } else {
+        named
+    }
 }
 
 /// Returns the number of values, and the first that is not empty.

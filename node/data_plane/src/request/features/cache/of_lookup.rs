@@ -1,6 +1,6 @@
 //! Answers the request of a `[lookup.NAME]` from the response cache.
 //!
-//! Its key is all that the lookup sends of the caller: path, query and headers. Callers whom the
+//! Its key is all that the lookup sends of the caller: path, query and headers. Callers that the
 //! service cannot tell apart share a response, on whichever route.
 
 use super::{

@@ -67,6 +67,16 @@ impl<'a> CallerName<'a> {
         ))
     }
 
+    /// Says why there is no client record of this name, if it means the caller of a provider.
+    pub fn why_no_record(&self) -> Option<String> {
+        let provider = self.provider().filter(|it| is_separate(it))?;
+        Some(format!(
+            "`{}` is a caller of provider `{}`, which has `clients = \"separate\"`, so it has no \
+             client record; revoke it at its issuer, or run `shoal bans add --client`",
+            self.typed, provider.name
+        ))
+    }
+
     /// Says why no request can have this client name, which is what bans compare. `None` if one
     /// can.
     pub fn why_no_client(&self, records: &ApiKeyRegistry) -> Option<String> {

@@ -103,6 +103,9 @@ pub struct LimitKeyReset {
     /// Whether the key had its whole allowance before, which may mean that it is misspelled.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_unused: bool,
+    /// Why no caller can have the client name in the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// The usage of one key. A limit on requests at once has `concurrent` in place of `rate`, `quota`,

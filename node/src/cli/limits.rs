@@ -191,6 +191,9 @@ fn reset(
         return Ok(Exit::Failed);
     }
 
+    if let Some(warning) = &done.warning {
+        writeln!(terminal.err, "warning: {warning}")?;
+    }
     if done.was_unused {
         writeln!(
             terminal.err,

@@ -113,6 +113,10 @@ pub(crate) enum AdminError {
     NoClient {
         name: String,
     },
+    /// The name is that of a caller which can have no client record.
+    NoClientRecord {
+        detail: String,
+    },
     NoUser {
         name: String,
     },
@@ -211,7 +215,7 @@ impl AdminError {
             Self::DrainedByFile { .. } => (StatusCode::CONFLICT, "E9023"),
             Self::NoLimit { .. } => (StatusCode::NOT_FOUND, "E9024"),
             Self::NotReloaded { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "E9048"),
-            Self::NoClient { .. } => (StatusCode::NOT_FOUND, "E9040"),
+            Self::NoClient { .. } | Self::NoClientRecord { .. } => (StatusCode::NOT_FOUND, "E9040"),
             Self::NoApiKey { .. } => (StatusCode::NOT_FOUND, "E9041"),
             Self::Revoked { .. } => (StatusCode::CONFLICT, "E9042"),
             Self::IdempotencyKeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "E9043"),
@@ -276,7 +280,7 @@ impl AdminError {
             Self::Unreachable { .. } => "member is unreachable",
             Self::MemberAlive { .. } => "cannot remove members that are still alive",
             Self::NoLimit { .. } => "limit not found",
-            Self::NoClient { .. } => "client not found",
+            Self::NoClient { .. } | Self::NoClientRecord { .. } => "client not found",
             Self::NoUser { .. } => "user not found",
             Self::NoApiKey { .. } => "API key not found",
             Self::Revoked { .. } => "permanently revoked",
@@ -424,6 +428,7 @@ impl AdminError {
             Self::NoClient { name } => Some(format!(
                 "unknown client `{name}`; /v1/clients lists all clients"
             )),
+            Self::NoClientRecord { detail } => Some(detail.clone()),
             Self::NoUser { name } => {
                 Some(format!("unknown user `{name}`; /v1/users lists all users"))
             }

@@ -20,6 +20,7 @@ use crate::admin::exchange::{
     reply::{AdminResult, Reply},
     request::AdminRequest,
 };
+use actors::credentials::caller_name::CallerName;
 use api::{
     List, Page,
     clients::{
@@ -122,6 +123,11 @@ impl AdminRequest<'_> {
     }
 
     pub(crate) fn revoke_client(self, name: &str) -> AdminResult<ChangedClient> {
+        let gateway = self.gateway();
+        if let Some(detail) = CallerName::parse(name, &gateway.providers).why_no_record() {
+            return Err(AdminError::NoClientRecord { detail });
+        }
+
         self.apply_change(StatusCode::OK, |given| {
             clients::revoke_client(&self.node.records, name, given)
                 .map(|done| self.with_unreached_providers(done))

@@ -20,6 +20,7 @@ use crate::{
     },
     node::Node,
 };
+use actors::credentials::caller_name::CallerName;
 use actors::limiter::{KeyHash, LimitCheck, LimitCounts};
 use api::{
     List, Page,
@@ -45,6 +46,7 @@ use std::{net::IpAddr, sync::Arc, time::Instant};
 /// Redis.
 #[derive(Default)]
 pub(crate) struct PendingKeyReset {
+    warning: Option<String>,
     /// The usage before the reset, unless it is known to be some, or a store has it.
     usage: Option<KeyUsageReport>,
     /// The limit key that was reset and the start of its window, if the limit is counted together
@@ -252,6 +254,7 @@ impl PendingKeyReset {
         LimitKeyReset {
             reset: stored,
             was_unused,
+            warning: self.warning,
             unheard: unheard.iter().map(ToString::to_string).collect(),
         }
     }
@@ -306,7 +309,14 @@ pub(crate) fn reset(
         }
     }
 
+    let mut parts = live.limit.key.iter().zip(values);
+    let client = parts.find(|(part, _)| matches!(part, KeyPart::Client));
+    let warning = client.and_then(|(_, name)| {
+        CallerName::parse(name, &snapshot.gateway.providers).why_no_client(&node.records.keys)
+    });
+
     Ok(PendingKeyReset {
+        warning,
         usage: if may_be_unused { report } else { None },
         shared: shared.then(|| (node.limiter.limit_key(&live.policy, key), opening)),
         stored: live

@@ -116,6 +116,7 @@ mod journeys {
     mod restarts;
     mod retries;
     mod revocation_lists;
+    mod revoked_streams;
     mod route_answers;
     mod route_choices;
     mod routing;

@@ -142,6 +142,11 @@ impl ApiKeyRegistry {
             && !self.issued.revoked().contains_key(&token.id)
     }
 
+    /// Whether a verified token of this cluster, or its client, has been revoked or disabled.
+    pub fn is_token_revoked(&self, claims: &Claims) -> bool {
+        matches!(self.owner_of_token(claims), Err(TokenRefusal::Revoked))
+    }
+
     /// Returns the client that a verified token was issued to. Fails if the token is revoked, or if
     /// the client is deleted or disabled.
     pub(crate) fn owner_of_token(&self, claims: &Claims) -> Result<Arc<Client>, TokenRefusal> {

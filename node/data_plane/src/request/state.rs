@@ -13,6 +13,7 @@ pub mod hints;
 pub(super) mod limit_result;
 pub(super) mod login_visit;
 pub(super) mod lookup_results;
+pub(super) mod open_access;
 pub(super) mod pending_cost;
 pub(super) mod pending_purge;
 pub(super) mod prepared;

@@ -13,7 +13,7 @@ use super::{
         tunnel::{self, tunnel_head},
     },
     connection::ConnectionContext,
-    rejection::{CredentialRefusal, Rejection, TUNNEL_OPENED},
+    rejection::{Rejection, TUNNEL_OPENED},
     send::{
         forward,
         relay::{Relay, RelayEnd, Side},
@@ -23,6 +23,7 @@ use super::{
         admitted::{AdmittedRequest, ResolvedAction},
         context::RequestContext,
         head::Arrival,
+        open_access::{CHECK_INTERVAL, OpenAccess},
         prepared::Outgoing,
         response_body::ResponseError,
     },
@@ -32,17 +33,13 @@ use crate::{
     outbound::upstream::{Tunnel, UpstreamPermit},
     telemetry::metrics::{GaugeGuard, TUNNEL_CONNECTIONS},
 };
-use actors::credentials::client_link;
 use bytes::Bytes;
 use cluster::BoxStream;
-use config::{Deadlines, ErrorCode, LimitMode};
+use config::{Deadlines, ErrorCode};
 use http::{Method, request::Parts};
 use std::{future::poll_fn, sync::Arc, time::Duration};
 use strum::IntoStaticStr;
 use tokio::time::sleep;
-
-/// How often an open connection is checked against bans, revocations and its timeouts.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the last bytes of a side that has broken may wait for the other to take them.
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -291,8 +288,7 @@ impl OpenTunnel {
         }
     }
 
-    /// Refuses what would refuse the next request on a connection of HTTP: a ban, a certificate
-    /// that has expired or was revoked, or a client that was revoked or disabled.
+    /// Refuses what would refuse a new connection: credentials that are no longer valid, or a ban.
     fn check_access(&self) -> Result<(), Rejection> {
         let RequestContext {
             connection,
@@ -300,22 +296,9 @@ impl OpenTunnel {
             accepted_by,
             ..
         } = &*self.context;
-        let environment = &connection.environment;
-        if let Some(session) = &connection.tls {
-            connection.check_certificate(session, environment.world.wall_time())?;
-        }
 
-        let providers = report.route.iter().flat_map(|live| &live.providers);
-        let mut accepting = providers.filter(|live| Some(live.index) == *accepted_by);
-        if let (Some(identity), Some(live)) = (&report.identity, accepting.next())
-            && live.provider.mode == LimitMode::Enforce
-        {
-            client_link::admit(identity.clone(), &live.provider, Some(&environment.keys)).map_err(
-                |refused| Rejection::of_open_connection(CredentialRefusal::Key(refused.why)),
-            )?;
-        }
-
-        bans::check_open_connection(report, environment)
+        OpenAccess::new(connection, report, *accepted_by).check()?;
+        bans::check_open_connection(report, &connection.environment)
     }
 }
 

@@ -29,7 +29,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy, sink},
     time::sleep,
 };
 use turmoil::net::{TcpListener, TcpStream};
@@ -40,6 +40,8 @@ pub(super) const STORE: Ipv4Addr = Ipv4Addr::new(192, 168, 0, 1);
 pub(super) const COLLECTOR_PORT: u16 = 4318;
 pub(super) const PROCESSOR_PORT: u16 = 4400;
 pub(super) const MIRROR_PORT: u16 = 4500;
+/// Answers with a stream that never ends.
+pub(super) const EVENTS_PORT: u16 = 4700;
 
 /// The status with which the processor refuses a request for Bonn, or with an invalid body.
 pub(super) const PROCESSOR_REFUSES: u16 = 406;
@@ -93,6 +95,7 @@ pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
             MIRROR_PORT,
             ISSUER_PORT,
             LOOKUP_PORT,
+            EVENTS_PORT,
         ]
         .map(|port| (port, None)),
     ) {
@@ -120,6 +123,12 @@ impl Endpoint {
         let mut stream = BufReader::new(stream);
         if stream.fill_buf().await?.starts_with(b"PROXY ") {
             stream.read_line(&mut String::new()).await?;
+        }
+
+        if self.port == EVENTS_PORT {
+            let head = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+            stream.write_all(head).await?;
+            return copy(&mut stream, &mut sink()).await.map(drop);
         }
 
         let is_h2 = stream.fill_buf().await?.starts_with(b"PRI ");

@@ -1,7 +1,7 @@
 //! Writes the configuration of a run as TOML, with the files that it names.
 
 use super::{
-    endpoint::{COLLECTOR_PORT, MIRROR_PORT, PROCESSOR_PORT, STORE, TENANT, port},
+    endpoint::{COLLECTOR_PORT, EVENTS_PORT, MIRROR_PORT, PROCESSOR_PORT, STORE, TENANT, port},
     ext_proc::EXT_PROC_PORT,
     features::{CACHE, FEATURES, LOOKUP, Names, feature, has_any},
     issuer, lookups,
@@ -170,8 +170,8 @@ fn partner_sections() -> String {
     )
 }
 
-/// The routes that the last steps add: one on which the caller chooses path and service, and one
-/// for client certificates.
+/// The routes that the last steps add: one on which the caller chooses path and service, one for
+/// client certificates, and one with a stream.
 pub(super) fn late_routes() -> String {
     let issuer = issuer::address();
     format!(
@@ -182,7 +182,9 @@ pub(super) fn late_routes() -> String {
          [[route]]\nmatch = '/partner/me'\nauth = 'partners'\nservice = 'users'\n\
          request.path = '/users/{{claim.sub}}'\n\
          cache = {{ ttl = '1h', per = 'all' }}\noperations_by = 'claim:sub'\n\
-         operations = {{ ida.service = 'tenant', '*' = {{}} }}\n"
+         operations = {{ ida.service = 'tenant', '*' = {{}} }}\n\
+         [service.events]\nendpoints = ['http://{STORE}:{EVENTS_PORT}']\n\
+         [[route]]\nmatch = '/partner/events'\nauth = 'keys'\nservice = 'events'\n"
     )
 }
 

@@ -12,8 +12,8 @@ use crate::{
         state::{context::RequestReport, head::CheckedRequest},
     },
 };
-use actors::credentials::identity::{Credential, Identity};
-use std::net::IpAddr;
+use actors::credentials::identity::{Client, Credential, Identity};
+use std::{net::IpAddr, time::Duration};
 
 /// Refuses a banned caller whose request has no route. A ban on the address does not apply to a
 /// caller whose key, token or certificate was verified without waiting, so that one faulty script
@@ -76,18 +76,35 @@ pub(in crate::request) fn check_open_connection(
     report: &RequestReport,
     environment: &RequestEnvironment,
 ) -> Result<(), Rejection> {
-    if !environment.bans.is_used() {
-        return Ok(());
-    }
-
     let mut subject = ban_caller(report.client_ip, report.identity.as_deref());
     subject.route = report.route_config().map(|route| route.id.as_str());
+    verdict(find(subject, environment))
+}
+
+/// Returns how long a client that asks for a token is still banned. Services may accept the token
+/// without asking the gateway.
+pub(in crate::request) fn time_left_for_client(
+    client: &Client,
+    address: IpAddr,
+    environment: &RequestEnvironment,
+) -> Option<Duration> {
+    let subject = BanCaller {
+        address,
+        is_address_judged: false,
+        client: Some(&client.name),
+        route: None,
+    };
+    enforced(find(subject, environment))
+}
+
+fn find(subject: BanCaller<'_>, environment: &RequestEnvironment) -> Option<FoundBan> {
+    if !environment.bans.is_used() {
+        return None;
+    }
+
     let settings = &environment.snapshot.load().reporting.bans;
-    verdict(
-        environment
-            .bans
-            .find(settings, subject, environment.world.now()),
-    )
+    let now = environment.world.now();
+    environment.bans.find(settings, subject, now)
 }
 
 fn ban_caller(address: IpAddr, caller: Option<&Identity>) -> BanCaller<'_> {
@@ -112,8 +129,13 @@ fn refuse_if_banned(caller: BanCaller<'_>, hooks: &mut impl BanHooks) -> Result<
 }
 
 fn verdict(found: Option<FoundBan>) -> Result<(), Rejection> {
-    match found {
-        Some(ban) if !ban.is_shadow() => Err(Rejection::Banned(ban.left)),
-        _ => Ok(()),
+    match enforced(found) {
+        Some(left) => Err(Rejection::Banned(left)),
+        None => Ok(()),
     }
+}
+
+/// Returns the time that is left of a ban, unless its rule is in shadow mode.
+fn enforced(found: Option<FoundBan>) -> Option<Duration> {
+    found.filter(|ban| !ban.is_shadow()).map(|ban| ban.left)
 }

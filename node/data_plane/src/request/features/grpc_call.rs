@@ -499,9 +499,9 @@ impl From<BadAnswer> for Rejection {
 impl From<ResponseError> for Rejection {
     fn from(error: ResponseError) -> Self {
         match error {
-            ResponseError::Broken(_) | ResponseError::CallerStalled | ResponseError::SignedOut => {
-                Self::BadGateway
-            }
+            ResponseError::Broken(_)
+            | ResponseError::CallerStalled
+            | ResponseError::AccessEnded => Self::BadGateway,
             ResponseError::Idle => Self::FirstByteTimeout,
             ResponseError::Deadline => Self::DeadlinePassed,
         }

@@ -198,13 +198,15 @@ async fn token_response(
         .bind
         .iter()
         .all(|address| address.ip().is_loopback());
+    let client_ip = checked.origin.client_ip;
     let request = TokenRequest {
         method: &parts.method,
         headers: &parts.headers,
         has_query: !checked.query.is_empty(),
         body: form,
         address: format!("{}://{host}", checked.origin.scheme.as_str()),
-        client_ip: checked.origin.client_ip,
+        client_ip,
+        ban_of: &|client| bans::time_left_for_client(client, client_ip, environment),
         is_private: checked.origin.scheme == Scheme::Https || is_loopback_only,
         caller: OnceLock::new(),
     };

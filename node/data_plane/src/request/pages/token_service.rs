@@ -35,6 +35,7 @@ use serde_json::{Map, Value, json};
 use std::{
     net::IpAddr,
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 /// The largest request body that the token service accepts, in bytes.
@@ -66,6 +67,8 @@ pub(crate) struct TokenRequest<'a> {
     /// Whether the request is safe from eavesdropping: it came by HTTPS, or to a listener that
     /// binds only loopback addresses.
     pub(crate) is_private: bool,
+    /// Returns how long a client is still banned.
+    pub(crate) ban_of: &'a (dyn Fn(&Client) -> Option<Duration> + Sync),
     /// The client or user, for the access log. If the request is refused, it is the one that the
     /// caller has named.
     pub(crate) caller: OnceLock<Arc<Identity>>,
@@ -252,6 +255,11 @@ async fn issue(
     owner: &AuthenticatedClient,
     requested_by: &Client,
 ) -> Result<Value, OAuthError> {
+    let ban = (request.ban_of)(&owner.client).max((request.ban_of)(requested_by));
+    if let Some(left) = ban {
+        return Err(OAuthError::banned(left));
+    }
+
     let scopes = granted_scopes(form.get("scope"), &owner.scopes)?;
     signing_keys::ensure(service).await?;
 

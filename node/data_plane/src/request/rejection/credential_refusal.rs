@@ -117,7 +117,7 @@ impl Rejection {
         Self::of_open_connection(CredentialRefusal::Certificate(why))
     }
 
-    /// Refuses a caller whose certificate was accepted when its connection began.
+    /// Refuses a caller whose credentials were accepted when its connection began.
     #[cold]
     pub(in crate::request) fn of_open_connection(why: CredentialRefusal) -> Self {
         let challenges = vec![HeaderValue::from_static("Certificate realm=\"shoal\"")];

@@ -80,6 +80,8 @@ pub(crate) struct Caller<'a> {
     /// The caller's IP address. Behind a trusted proxy it is not the address of the connection.
     pub(crate) client_ip: &'a IpAddr,
     pub(crate) report: &'a RequestReport,
+    /// The index of the provider that has accepted the caller.
+    pub(crate) accepted_by: Option<u32>,
 }
 
 impl<'a> ForwardContext<'a> {
@@ -246,6 +248,7 @@ impl RequestContext {
                 method: &report.method,
                 client_ip: &report.client_ip,
                 report,
+                accepted_by: self.accepted_by,
             }),
             ..ForwardContext::own(&connection.environment.world, &mut self.attempts)
         }
@@ -271,6 +274,7 @@ impl RequestContext {
             attempts,
             interims,
             caller_tokens,
+            accepted_by,
             ..
         } = self;
 
@@ -287,6 +291,7 @@ impl RequestContext {
                 method: &report.method,
                 client_ip: &report.client_ip,
                 report,
+                accepted_by: *accepted_by,
             }),
             interims: interims.as_ref(),
             caller_tokens: caller_tokens.as_ref(),

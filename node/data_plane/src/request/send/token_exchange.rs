@@ -3,7 +3,7 @@
 //!
 //! 1. [`begin`] asks the issuer right after admission, before an upload could outlast the subject
 //!    token. The request keeps the result. A request that a file or the cache may answer skips this.
-//! 2. [`before_cache`] refuses a caller whom the issuer refuses. For a token that the issuer has
+//! 2. [`before_cache`] refuses a caller that the issuer refuses. For a token that the issuer has
 //!    accepted before, it waits only briefly.
 //! 3. [`attach`] adds the token when the request is sent. Only here does an outage of the issuer fail the
 //!    request. A fallback or a mirror gets its token here for the first time.
@@ -89,7 +89,7 @@ fn time_for_issuer(total: Option<Duration>, context: &RequestContext) -> Duratio
     total.saturating_sub(elapsed).min(TOKEN_WAIT)
 }
 
-/// Exchanges the token of a request that the cache may answer, and refuses a caller whom the issuer
+/// Exchanges the token of a request that the cache may answer, and refuses a caller that the issuer
 /// refuses. During an outage of the issuer the cache may still answer a token that the issuer has
 /// accepted before.
 pub(in crate::request) async fn before_cache(

@@ -1,5 +1,5 @@
 //! Joins two upgraded connections until both have ended, neither has sent anything for the idle
-//! timeout, or the caller has signed out.
+//! timeout, or the caller's access has ended.
 
 use super::relay::Relay;
 use crate::{
@@ -7,9 +7,7 @@ use crate::{
     outbound::upstream::Tunnel,
     request::{
         connection::ConnectionContext,
-        state::{
-            attempts::InFlightGuard, context::RequestReport, response_body::logout::logout_of,
-        },
+        state::{attempts::InFlightGuard, context::RequestReport, open_access::AccessEnd},
     },
     telemetry::usage_counts::UsingClient,
 };
@@ -19,7 +17,7 @@ use config::RouteId;
 use futures_util::future::OptionFuture;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use std::{future::poll_fn, pin::pin, sync::Arc, time::Duration};
+use std::{future::poll_fn, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// The caller's side of a tunnel: its connection, and the identity and route to which the tunnel's
@@ -70,6 +68,7 @@ pub(crate) fn spawn_tunnel(
     endpoint_half: Tunnel,
     idle: Duration,
     mut caller: TunnelCaller,
+    access_end: Option<AccessEnd>,
     in_flight: InFlightGuard,
 ) {
     tokio::spawn(async move {
@@ -87,12 +86,11 @@ pub(crate) fn spawn_tunnel(
         );
 
         let connection = caller.connection.clone();
-        let logout = logout_of(caller.identity.as_deref(), &connection.environment);
-        let mut logout = pin!(OptionFuture::from(logout));
+        let mut access_end = OptionFuture::from(access_end);
         loop {
             tokio::select! {
                 biased;
-                Some(()) = &mut logout => break,
+                Some(()) = &mut access_end => break,
                 _ = &mut relay => break,
                 () = connection.listener.drain.wait_for(DrainStage::Aborted) => break,
                 () = poll_fn(|cx| permit.poll_close(cx)) => break,

@@ -326,7 +326,7 @@ impl Attempts {
             | ResponseError::Idle
             | ResponseError::Deadline
             | ResponseError::CallerStalled
-            | ResponseError::SignedOut => None,
+            | ResponseError::AccessEnded => None,
         });
     }
 }

@@ -281,7 +281,7 @@ pub(super) fn of_response_error(
     listener: &ListenerConfig,
 ) -> Option<Hint> {
     match error {
-        ResponseError::Broken(_) | ResponseError::SignedOut => None,
+        ResponseError::Broken(_) | ResponseError::AccessEnded => None,
         ResponseError::Deadline => of_total_deadline(route?),
         ResponseError::Idle => Some(or_transparent(
             Hint::new(

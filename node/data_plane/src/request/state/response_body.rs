@@ -5,7 +5,6 @@ pub(in crate::request) mod call_verdict;
 pub(in crate::request) mod compressor;
 mod direct;
 pub(in crate::request) mod file_body;
-pub(in crate::request) mod logout;
 pub(in crate::request) mod relayed_body;
 mod shared_body;
 mod streamed_body;
@@ -16,10 +15,10 @@ pub(crate) use streamed_body::StreamedBody;
 pub(crate) use upstream_body::UpstreamBody;
 
 use self::{
-    compressor::Compressor, logout::logout_of, shared_body::SharedBody,
-    translated_body::TranslatedBody, upstream_body::CompressedBody,
+    compressor::Compressor, shared_body::SharedBody, translated_body::TranslatedBody,
+    upstream_body::CompressedBody,
 };
-use super::context::RequestContext;
+use super::{context::RequestContext, open_access::OpenAccess};
 use crate::{
     bodies::{copy::BodyWatcher, event_filter::EventFilter},
     protocol::transcoding::GrpcStatus,
@@ -175,7 +174,7 @@ impl ResponseBody {
         self.source.take_if_arrived();
         context.report.has_unknown_length = !self.has_known_end();
         if context.report.has_unknown_length {
-            self.end_with_logout(&context);
+            self.end_with_access(&context);
         }
 
         if !context.is_h1() && matches!(self.source, ResponseSource::Streamed(_)) {
@@ -207,17 +206,18 @@ impl ResponseBody {
         };
     }
 
-    /// Makes a streamed body break off when a logout ends the caller's session.
+    /// Makes a streamed body break off when the caller's access ends.
     #[inline(never)]
-    fn end_with_logout(&mut self, context: &RequestContext) {
+    fn end_with_access(&mut self, context: &RequestContext) {
         if let ResponseSource::Streamed(StreamedBody { upstream_body, .. }) = &mut self.source
-            && let Some(logout) = logout_of(
-                context.report.identity.as_deref(),
-                &context.connection.environment,
-            )
+            && let Some(access) =
+                OpenAccess::of(&context.connection, &context.report, context.accepted_by)
         {
             let body = Box::new(upstream_body.take());
-            *upstream_body = UpstreamBody::OfSession { body, logout };
+            *upstream_body = UpstreamBody::Guarded {
+                body,
+                end: access.end(),
+            };
         }
     }
 
@@ -433,8 +433,8 @@ pub enum ResponseError {
     Deadline,
     /// The caller did not read the response for too long.
     CallerStalled,
-    /// A logout has ended the caller's session.
-    SignedOut,
+    /// The caller has signed out, or its credentials are no longer valid.
+    AccessEnded,
 }
 
 impl ResponseError {
@@ -443,7 +443,7 @@ impl ResponseError {
             Self::Broken(_) => ErrorCode::ResponseAborted,
             Self::Deadline => ErrorCode::TotalTimeout,
             Self::Idle => ErrorCode::IdleTimeout,
-            Self::SignedOut => ErrorCode::ExpiredOrRevokedCredentials,
+            Self::AccessEnded => ErrorCode::ExpiredOrRevokedCredentials,
             Self::CallerStalled => ResponseCut::Stalled.code(),
         }
     }
@@ -458,7 +458,9 @@ impl fmt::Display for ResponseError {
             Self::CallerStalled => {
                 f.write_str("timed out waiting for the caller to read the response")
             }
-            Self::SignedOut => f.write_str("the caller's session was terminated by a logout"),
+            Self::AccessEnded => {
+                f.write_str("the caller signed out, or its credentials are no longer valid")
+            }
         }
     }
 }

@@ -13,9 +13,12 @@ use super::{
 };
 use crate::shim;
 use http_body_util::BodyExt as _;
-use hyper::{Method, Request};
+use hyper::{Method, Request, Response, body::Incoming};
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+const STREAM_ENDS_WITHIN: Duration = Duration::from_secs(5);
 
 impl Operator {
     /// Each caller asks every node for a cached `/me`, which the callers before it have filled, and
@@ -102,11 +105,14 @@ impl Operator {
             .unwrap_or_default();
         let made: Value = serde_json::from_str(&made).unwrap_or_default();
         let [id, key] = ["id", "key"].map(|member| made[member].as_str().unwrap_or_default());
+        let events = Request::get("/partner/events").header("x-api-key", key);
+        let mut events = send(node, events).await.map(Response::into_body);
         for (caller, expected) in [(max, (200, "yours")), (eve, (401, "E4012"))] {
             call(node, Method::DELETE, &format!("account/keys/{id}"), caller).await;
             sleep(PAUSE).await;
             self.expect_everywhere("keyed", ("x-api-key", key), expected)
                 .await;
+            self.expect_stream(events.as_mut(), expected.0 == 200).await;
         }
 
         sleep(revoked.saturating_sub(shim::elapsed())).await;
@@ -155,6 +161,24 @@ impl Operator {
             self.expect_success(Promise::Truth, path, &reply);
             sleep(PAUSE).await;
             self.expect_everywhere("orders", caller, expected).await;
+        }
+    }
+
+    /// Checks that a silent stream is open for as long as its key is valid, and no longer.
+    async fn expect_stream(&self, stream: Option<&mut Incoming>, is_key_valid: bool) {
+        let is_open = match stream {
+            Some(stream) => timeout(STREAM_ENDS_WITHIN, stream.frame()).await.is_err(),
+            None => false,
+        };
+
+        if is_open != is_key_valid {
+            let evidence = format!("stream open: {is_open}, its key valid: {is_key_valid}");
+            let mut ledger = self.ledger.lock();
+            ledger.note(
+                Promise::Access,
+                "a stream does not follow its key",
+                evidence,
+            );
         }
     }
 

@@ -77,6 +77,14 @@ impl OAuthError {
         }
     }
 
+    pub(super) fn banned(left: Duration) -> Self {
+        let text = "the client is banned; retry after the delay in `Retry-After`";
+        Self {
+            retry_after: Some(left),
+            ..Self::new(OAuthErrorKind::Throttled, text)
+        }
+    }
+
     pub(super) fn unavailable(description: impl Into<Cow<'static, str>>) -> Self {
         Self {
             retry_after: Some(Duration::from_secs(1)),

@@ -71,7 +71,7 @@ fn errors_have_the_characters_that_the_standard_allows() {
     let errors = [
         OAuthError::no_client(),
         OAuthError::wrong_client(&HeaderMap::new()),
-        OAuthError::throttled(std::time::Duration::from_millis(1_200)),
+        OAuthError::throttled(Duration::from_millis(1_200)),
         OAuthError::method("POST"),
         OAuthError::unavailable("later"),
         granted_scopes(Some("x"), &["a".into()]).expect_err("it is not allowed"),
@@ -88,7 +88,7 @@ fn errors_have_the_characters_that_the_standard_allows() {
         assert!(response.status().is_client_error() || response.status().is_server_error());
     }
 
-    let throttled = OAuthError::throttled(std::time::Duration::from_millis(1_200)).response();
+    let throttled = OAuthError::throttled(Duration::from_millis(1_200)).response();
     assert_eq!(
         (
             throttled.status().as_u16(),

@@ -15,6 +15,7 @@ use crate::{
         state::{
             attempts::failure::{AttemptFailure, EndpointFault},
             context::{has_grpc_content, is_grpc},
+            open_access::OpenAccess,
             response_body::{
                 ResponseBody, StreamedBody, UpstreamBody,
                 call_body::{CallBody, CallStage},
@@ -434,12 +435,14 @@ impl<'a> Attempt<'a> {
             .attempts
             .response_received(response.status(), self.deadlines.world.now());
 
+        let access = OpenAccess::of(caller.connection, caller.report, caller.accepted_by);
         let caller = TunnelCaller::new(caller.connection, caller.report);
         spawn_tunnel(
             caller_half,
             connection.into_tunnel(),
             idle,
             caller,
+            access.map(OpenAccess::end),
             context.attempts.take_in_flight(),
         );
 

@@ -142,7 +142,7 @@ impl TranslatedBody {
             ResponseError::Broken(_) => "the response was interrupted",
             ResponseError::Idle => "the response was idle for too long",
             ResponseError::Deadline => "the deadline expired before the response was complete",
-            ResponseError::SignedOut => "the session was terminated by a logout",
+            ResponseError::AccessEnded => "the credentials are no longer valid",
             ResponseError::CallerStalled => return Err(error),
         };
 

@@ -3,12 +3,13 @@
 
 use super::{
     PolledFrame, ResponseError, call_body::CallBody, compressor::Compressor, file_body::FileBody,
-    logout::Logout, relayed_body::RelayedBody, translated_body::TranslatedBody,
+    relayed_body::RelayedBody, translated_body::TranslatedBody,
 };
 use crate::{
     bodies::{copy::BodyWatcher, event_filter::EventFilter},
     outbound::upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
     protocol::http2::ReceivedBody,
+    request::state::open_access::AccessEnd,
 };
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -49,10 +50,10 @@ pub(crate) enum UpstreamBody {
         body: Box<UpstreamBody>,
         watcher: Box<dyn BodyWatcher>,
     },
-    /// A body that passes unchanged, and is cut off if a logout ends the caller's login session.
-    OfSession {
+    /// A body that passes unchanged, and is cut off when the caller's access ends.
+    Guarded {
         body: Box<UpstreamBody>,
-        logout: Logout,
+        end: AccessEnd,
     },
     /// A stream of server-sent events of which some are changed or removed.
     Filtered {
@@ -85,7 +86,7 @@ impl Body for UpstreamBody {
             Self::Compressed(body) => body.compressor.is_ended(),
             Self::Translated { translation, .. } => translation.is_finished(),
             Self::Watched { body, .. }
-            | Self::OfSession { body, .. }
+            | Self::Guarded { body, .. }
             | Self::Filtered { body, .. } => body.is_end_stream(),
             Self::Relayed(body) => body.is_end_stream(),
             Self::File(body) => body.is_end_stream(),
@@ -100,7 +101,7 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.size_hint(),
             Self::Compressed(_) => SizeHint::default(),
             Self::Translated { .. } | Self::Filtered { .. } => SizeHint::default(),
-            Self::Watched { body, .. } | Self::OfSession { body, .. } => body.size_hint(),
+            Self::Watched { body, .. } | Self::Guarded { body, .. } => body.size_hint(),
             Self::Relayed(body) => body.size_hint(),
             Self::File(body) => body.size_hint(),
             Self::Ended => SizeHint::with_exact(0),
@@ -125,7 +126,7 @@ impl Body for UpstreamBody {
             }
             Self::Translated { body, translation } => body.poll_translated(translation, cx),
             Self::Watched { body, watcher } => body.poll_watched(&mut **watcher, cx),
-            Self::OfSession { body, logout } => body.poll_until_logout(logout, cx),
+            Self::Guarded { body, end } => body.poll_until_access_ends(end, cx),
             Self::Filtered { body, filter } => body.poll_filtered(&mut **filter, cx),
             Self::Relayed(body) => body.poll_frame(cx),
             Self::File(body) => body.poll_frame(cx),
@@ -143,7 +144,7 @@ impl UpstreamBody {
             Self::Compressed(body) => body.source.call(),
             Self::Translated { body, .. }
             | Self::Watched { body, .. }
-            | Self::OfSession { body, .. } => body.call(),
+            | Self::Guarded { body, .. } => body.call(),
             _ => None,
         }
     }
@@ -152,7 +153,7 @@ impl UpstreamBody {
     pub(super) fn translation(&mut self) -> Option<&mut TranslatedBody> {
         match self {
             Self::Translated { translation, .. } => Some(translation),
-            Self::Watched { body, .. } | Self::OfSession { body, .. } => body.translation(),
+            Self::Watched { body, .. } | Self::Guarded { body, .. } => body.translation(),
             _ => None,
         }
     }
@@ -199,16 +200,16 @@ impl UpstreamBody {
     }
 
     #[inline(never)]
-    fn poll_until_logout(
+    fn poll_until_access_ends(
         &mut self,
-        logout: &mut Logout,
+        end: &mut AccessEnd,
         cx: &mut Context<'_>,
     ) -> Poll<PolledFrame> {
-        if logout.as_mut().poll(cx).is_ready() {
+        if end.as_mut().poll(cx).is_ready() {
             // A translated body is polled once more, after it has sent the error to its caller, and
             // a completed future must not be polled again.
-            *logout = Box::pin(std::future::ready(()));
-            return Poll::Ready(Some(Err(ResponseError::SignedOut)));
+            *end = Box::pin(std::future::ready(()));
+            return Poll::Ready(Some(Err(ResponseError::AccessEnded)));
         }
 
         let frame = ready!(Pin::new(&mut *self).poll_frame(cx));

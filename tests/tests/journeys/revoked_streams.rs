@@ -1,0 +1,170 @@
+//! A WebSocket or an event stream ends when the credential with which it was opened does.
+
+use super::one_client::asking_listener;
+use serde_json::{Value, json};
+use shoal_tests::{
+    Caller, Gateway, Origin,
+    certificates::Authority,
+    cluster::Node,
+    request,
+    setups::together::{node, route, send, service},
+    websocket::{KEY, welcome},
+};
+use std::time::Duration;
+use tokio::time::timeout;
+
+const OWN_TOKENS: &str = "[listen.main]\nbind = '127.0.0.1:0'\nserve = ['auth']\n\
+                          [auth.keys]\ntype = 'api_key'\n\
+                          [auth.own]\ntype = 'jwt'\nissuer = 'cluster'\n";
+const FORM: &str = "content-type: application/x-www-form-urlencoded";
+
+/// An endpoint whose WebSockets and streams never end.
+async fn streaming() -> Origin {
+    Origin::start(|exchange| {
+        Box::pin(async move {
+            let head = match &*exchange.request.target {
+                "/socket" => welcome(),
+                _ => "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n".into(),
+            };
+            exchange.say(head).await?;
+            std::future::pending().await
+        })
+    })
+    .await
+}
+
+async fn open(mut caller: Caller, path: &str, credential: &str) -> Caller {
+    let key = format!("sec-websocket-key: {KEY}");
+    let mut fields = vec![credential];
+    if path == "/socket" {
+        let upgrade = ["upgrade: websocket", "connection: upgrade"];
+        fields.extend(
+            upgrade
+                .into_iter()
+                .chain(["sec-websocket-version: 13", &key]),
+        );
+    }
+
+    caller
+        .send(request(&format!("GET {path}"), &fields, ""))
+        .await;
+    let head = caller.head().await;
+    assert!(head.start.contains(" 101 ") || head.start.contains(" 200 "));
+    caller
+}
+
+/// Whether the connection ends within one interval of the check, and a margin.
+async fn ends(caller: &mut Caller) -> bool {
+    timeout(Duration::from_secs(6), caller.end()).await.is_ok()
+}
+
+async fn new_key(node: &Node, order: Value) -> (String, String) {
+    let made = node.post("/v1/apikeys", order).await.json();
+    let text = |name: &str| made[name].as_str().expect("a text").to_string();
+    (text("id"), format!("x-api-key: {}", text("key")))
+}
+
+/// Returns a form with the credentials of a new secret.
+async fn new_secret(node: &Node, client: &str) -> String {
+    node.post("/v1/clients", json!({ "name": client })).await;
+    let path = format!("/v1/clients/{client}/secret");
+    let made = node.post(&path, json!({})).await.json();
+    let secret = made["key"].as_str().expect("a secret");
+    format!("client_id={client}&client_secret={secret}")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revocation_ends_the_streams_of_its_key_client_or_token_and_no_others() {
+    let origin = streaming().await;
+    let routes = route("/**", "auth = ['keys', 'own']\nservice = 'up'");
+    let (node, _cluster) = node(&format!("{OWN_TOKENS}{}{routes}", service(&origin))).await;
+    let connect = async || Caller::connect(node.main()).await;
+
+    for (path, client) in [("/socket", "acme"), ("/events", "globex")] {
+        let secret = new_secret(&node, client).await;
+        let grant = format!("grant_type=client_credentials&{secret}");
+        let issued = send(&node, "POST /auth", &[FORM], &grant).await.json();
+        let token = issued["access_token"].as_str().expect("a token");
+        let (id, lost) = new_key(&node, json!({ "client": client })).await;
+        let (_, kept) = new_key(&node, json!({ "client": client })).await;
+
+        let bearer = format!("authorization: Bearer {token}");
+        let mut by_token = open(connect().await, path, &bearer).await;
+        let mut by_lost = open(connect().await, path, &lost).await;
+        let mut by_kept = open(connect().await, path, &kept).await;
+
+        node.call(&format!("DELETE /v1/apikeys/{id}"), "").await;
+        assert!(
+            ends(&mut by_lost).await && !ends(&mut by_token).await,
+            "{path}"
+        );
+
+        let revocation = format!("token={token}&{secret}");
+        send(&node, "POST /auth/revoke", &[FORM], &revocation).await;
+        assert!(
+            ends(&mut by_token).await && !ends(&mut by_kept).await,
+            "{path}"
+        );
+
+        node.call(&format!("DELETE /v1/clients/{client}"), "").await;
+        assert!(ends(&mut by_kept).await, "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revoked_certificate_loses_its_streams() {
+    let (authority, origin) = (Authority::new(), streaming().await);
+    let list = authority.revoke_in_list(1, &[], 2100);
+    let text = asking_listener(&authority, &format!(", client_crl = {list:?}"))
+        + &service(&origin)
+        + &route("/**", "service = 'up'");
+    let gateway = Gateway::start(&text).await;
+
+    let mut callers = Vec::new();
+    for (path, serial) in [("/socket", 7), ("/events", 7), ("/socket", 8)] {
+        let certificate = authority.issue_numbered("ann", serial);
+        let address = gateway.listener("partners");
+        let caller = authority.try_call(address, "shop.test", Some(&certificate));
+        let caller = caller.await.expect("a handshake");
+        callers.push((open(caller, path, "x-a: b").await, serial));
+    }
+
+    authority.revoke_in_list(2, &[7], 2100);
+    gateway.reload(&text).await.expect("a newer list");
+    for (mut caller, serial) in callers {
+        assert_eq!(ends(&mut caller).await, serial == 7);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_banned_client_gets_no_token() {
+    let (node, _cluster) = node(OWN_TOKENS).await;
+    let secret = new_secret(&node, "acme").await;
+    let grant = format!("grant_type=client_credentials&{secret}");
+    assert_eq!(send(&node, "POST /auth", &[FORM], &grant).await.status, 200);
+
+    node.post("/v1/bans", json!({ "client": "acme" })).await;
+    let refused = send(&node, "POST /auth", &[FORM], &grant).await;
+    assert_eq!(refused.status, 429);
+    assert!(refused.fields.get("retry-after").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reset_or_a_revocation_says_when_its_name_cannot_mean_a_caller() {
+    let text = "[auth.people]\ntype = 'jwt'\nissuer = 'https://issuer.test'\naudiences = 'a'\n\
+                jwks = 'http://127.0.0.1:1/keys'\nclients = 'separate'\n\
+                [limit.each]\nrate = '1/s'\nkey = 'client'\n";
+    let routes = route("/", "limit = 'each'\nrespond.body = ''");
+    let (node, _cluster) = node(&format!("{text}{routes}")).await;
+
+    let warning = async |name: &str| {
+        let reset = node.post("/v1/limits/each/reset", json!({ "key": [name] }));
+        reset.await.json()["warning"].to_string()
+    };
+    assert!(warning("ann").await.contains("`people:ann`"));
+    assert_eq!(warning("people:ann").await, "null");
+
+    let revoked = node.call("DELETE /v1/clients/people:ann", "").await;
+    revoked.refuses(404, "E9040");
+    assert!(revoked.text().contains("at its issuer"));
+}

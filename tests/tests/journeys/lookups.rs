@@ -601,7 +601,7 @@ async fn a_file_is_served_only_under_the_name_that_a_lookup_was_asked_about() {
 async fn no_check_relies_on_a_header_that_the_caller_keeps_from_the_service() {
     let text = lookup("fact", "/of/a", "headers.x-tenant = '{header.x-tenant}'")
         + &forwarding("/asked", "lookup = 'fact'")
-        + &forwarding("/required", "require = \"header['x-tenant'] == 'acme'\"");
+        + &forwarding("/required", "require = \"headers['x-tenant'] == 'acme'\"");
     let rig = Rig::start(&text, "").await;
 
     for (line, refused) in [("GET /asked", 400), ("GET /required", 403)] {

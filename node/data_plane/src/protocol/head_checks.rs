@@ -161,19 +161,6 @@ pub struct CheckedHead {
 }
 
 impl CheckedHead {
-    /// Whether the caller has kept a header from the endpoint by listing it in `Connection`.
-    pub fn drops_by_connection(&self, name: &str, headers: &HeaderMap) -> bool {
-        if !self.fields.contains(FieldKind::NamedByConnection) {
-            return false;
-        }
-
-        let lines = headers.get_all(CONNECTION).iter();
-        let mut listed = lines.flat_map(connection::tokens);
-        listed.any(|token| {
-            token.eq_ignore_ascii_case(name.as_bytes()) && !connection::is_usual(token)
-        })
-    }
-
     /// The host's name without the port; empty if an HTTP/1.0 request gives none.
     pub fn host(&self) -> &str {
         str::from_utf8(self.host_bytes()).expect("a host in normal form is ASCII")

@@ -48,8 +48,9 @@ pub(super) fn check(
                       at once and lose the cluster's API keys"
                 .into(),
             help: Some(format!(
-                "first run `helm upgrade` twice with `--reset-then-reuse-values --set \
-                 persistence.enabled={} --wait`; to give up the keys, roll back with `--no-hooks`",
+                "run `kubectl delete secret -l owner=helm,name=RELEASE,status=pending-rollback` to \
+                 cancel this rollback, and then `helm upgrade` twice with \
+                 `--reset-then-reuse-values --set persistence.enabled={} --wait`",
                 args.to_volumes
             )),
         });
@@ -98,7 +99,7 @@ async fn ready_pods(
                 "cannot read {resource}/{name} in namespace {}: {error}",
                 namespace.name
             ),
-            help: Some("to roll back without this check, pass `--no-hooks` to Helm".into()),
+            help: Some("grant the service account `get` on it, as the Helm chart does".into()),
         }),
     }
 }

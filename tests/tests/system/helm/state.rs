@@ -251,6 +251,15 @@ async fn a_key_moves_from_pods_without_volumes_to_pods_with_them_and_no_rollback
     // The first revision has no volumes, and the third is the present one.
     let to_first = place.helm("rollback shoal 1 --namespace gateway").await;
     assert!(!to_first.status.success() && place.kubelet.logs().contains("lose the cluster's API"));
+    let cancel = recipe("kubernetes.md", "status=pending-rollback");
+    place
+        .kubectl(cancel.trim_start_matches("kubectl "), "")
+        .await;
+    printed(
+        &place
+            .helm("upgrade shoal CHART --namespace gateway --reuse-values")
+            .await,
+    );
     printed(&place.helm("rollback shoal 3 --namespace gateway").await);
 
     let pod = place.lose_pods("statefulset").await;

@@ -40,16 +40,12 @@ pub(super) fn parse_leniently(value: &HeaderValue) -> NominatedFields {
 
 impl NominatedFields {
     fn add(&mut self, token: &[u8]) {
-        self.upgrade |= token.eq_ignore_ascii_case(b"upgrade");
-        self.others |= !is_usual(token);
+        let is = |known: &str| token.eq_ignore_ascii_case(known.as_bytes());
+        self.upgrade |= is("upgrade");
+        self.others |= !["close", "keep-alive", "upgrade", "te", "http2-settings"]
+            .into_iter()
+            .any(is);
     }
-}
-
-/// Whether this is one of the well-known options of a connection.
-pub(super) fn is_usual(token: &[u8]) -> bool {
-    ["close", "keep-alive", "upgrade", "te", "http2-settings"]
-        .into_iter()
-        .any(|known| token.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// The items of a list (RFC 9110, section 5.6.1). Empty ones are skipped.

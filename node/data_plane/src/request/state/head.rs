@@ -211,6 +211,5 @@ pub(in crate::request) struct SentText {
     /// All values of a header joined by commas, or the first non-empty value of a cookie or query
     /// parameter. `None` if it is not UTF-8.
     pub(in crate::request) text: Option<String>,
-    /// Why the endpoint may see another value, or none.
-    pub(in crate::request) doubt: Option<&'static str>,
+    pub(in crate::request) is_repeated: bool,
 }

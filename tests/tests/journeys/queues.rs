@@ -418,3 +418,21 @@ async fn any_delivered_header_may_name_a_tenant_unless_it_is_about_the_transfer(
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn anonymous_tenants_with_the_same_event_id_lose_no_message() {
+    let origin = scripted().await;
+    let route = "enqueue = { queue = 'q', id = 'header:x-event', headers = ['x-tenant'] }\n\
+                 request.query.set.shop = '{cookie.shop}'";
+    let (gateway, _folder) = serving(&origin, "at_once = 1", route).await;
+
+    for (tenant, cookie, is_replayed) in [
+        ("x-tenant: a", "cookie: shop=a", false),
+        ("x-tenant: b", "cookie: shop=a", false),
+        ("x-tenant: a", "cookie: shop=b", false),
+        ("x-tenant: a", "cookie: shop=a; seen=1", true),
+    ] {
+        let answer = post(&gateway, "/a", &["x-event: 1", tenant, cookie], "200").await;
+        assert_eq!(answer.fields.has("idempotent-replayed"), is_replayed);
+    }
+}

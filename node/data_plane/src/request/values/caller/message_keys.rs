@@ -11,6 +11,7 @@ use crate::{cache::key::KeyWriter, request::values::caller_values};
 use actors::credentials::identity::Credential;
 use config::Route;
 use http::{HeaderMap, HeaderName};
+use std::collections::BTreeMap;
 
 /// The caller of a route with a queue.
 pub(in crate::request) struct MessageSender<'a> {
@@ -43,7 +44,7 @@ impl<'a> MessageSender<'a> {
     pub(in crate::request) fn keys(&self) -> SenderKeys {
         let by_credential = self.key(Caller::write_credentials);
         let Some(caller) = &self.caller else {
-            return SenderKeys::same(by_credential, by_credential);
+            return self.keys_of_anonymous(by_credential);
         };
 
         // Services and brokers recognise a webhook by its id, and its sender has no credential that
@@ -64,17 +65,24 @@ impl<'a> MessageSender<'a> {
             return SenderKeys::same(by_client, by_credential);
         }
 
-        let mut writer = KeyWriter::without_secret();
-        writer.add(self.key(Caller::write_sender).to_le_bytes());
-        for (name, value) in &tenant {
-            writer.add(name).add_optional(value.as_ref());
-        }
-
         SenderKeys {
-            current: writer.finish(),
+            current: with_tenant(self.key(Caller::write_sender), &tenant),
             without_tenant: (!passed.is_shared_with_plain_caller(&tenant, caller))
                 .then_some(by_client),
             by_credential,
+        }
+    }
+
+    fn keys_of_anonymous(&self, of_route: u128) -> SenderKeys {
+        let tenant = PassedValues::of(self).of_request(self);
+        if tenant.is_empty() {
+            return SenderKeys::same(of_route, of_route);
+        }
+
+        SenderKeys {
+            current: with_tenant(of_route, &tenant),
+            without_tenant: Some(of_route),
+            by_credential: of_route,
         }
     }
 
@@ -96,6 +104,15 @@ impl<'a> MessageSender<'a> {
 
         writer.finish()
     }
+}
+
+fn with_tenant(sender: u128, tenant: &BTreeMap<String, Option<Vec<u8>>>) -> u128 {
+    let mut writer = KeyWriter::without_secret();
+    writer.add(sender.to_le_bytes());
+    for (name, value) in tenant {
+        writer.add(name).add_optional(value.as_ref());
+    }
+    writer.finish()
 }
 
 impl SenderKeys {

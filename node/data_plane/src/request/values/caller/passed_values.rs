@@ -5,6 +5,7 @@
 //! direction delivers a message twice; in the other it would lose one.
 
 use super::{Caller, MessageSender};
+use crate::request::values::cookies::cookies;
 use actors::credentials::identity::{Credential, Identity};
 use config::{AuthMethod, ExternalAuthProtocol, SentValue};
 use config::{
@@ -49,12 +50,12 @@ const WORDS_OF_PERSON: &[&str] = &[
 /// between retries.
 #[rustfmt::skip]
 const WORDS_OF_TRANSFER: &[&str] = &[
-    "accept", "content", "idempotency", "referer", "retry", "retries", "attempt", "attempts",
+    "accept", "idempotency", "correlation", "ray", "referer", "retry", "retries", "attempt", "attempts",
     "trace", "b3", "baggage", "datadog", "signature", "timestamp", "sent",
 ];
 
-/// A route with `id` says itself what identifies an event, whose sender may change any header
-/// between attempts. There a header counts only if its name has one of these words.
+/// An anonymous sender of events may change any header between attempts. One of its headers counts
+/// only if its name has one of these words.
 #[rustfmt::skip]
 const WORDS_OF_TENANT: &[&str] = &[
     "tenant", "org", "organization", "organisation", "workspace", "account", "customer", "company",
@@ -77,16 +78,15 @@ pub(super) struct PassedValues<'a> {
     read_headers: BTreeSet<&'a str>,
     /// Whether an authoriser may set headers that the configuration does not name.
     has_any_header: bool,
-    /// Whether the route takes a message's id from elsewhere than `Idempotency-Key`.
-    has_own_id: bool,
+    read_cookies: BTreeSet<&'a str>,
+    is_anonymous: bool,
 }
 
 impl<'a> PassedValues<'a> {
     pub(super) fn of(sender: &MessageSender<'a>) -> Self {
         let request = &sender.route.request;
-        let mut enqueue = sender.route.enqueue.iter();
         let mut passed = Self {
-            has_own_id: enqueue.any(|it| it.id.is_some() || it.id_in_body.is_some()),
+            is_anonymous: sender.caller.is_none(),
             ..Self::default()
         };
 
@@ -153,15 +153,23 @@ impl<'a> PassedValues<'a> {
         }
     }
 
-    fn add_read_header(&mut self, name: &'a str) {
-        if self.counts_callers_header(name) {
-            self.read_headers.insert(name);
+    fn add_sent(&mut self, sent: &'a SentValue) {
+        match sent {
+            SentValue::Header(name) if self.counts_callers_header(name) => {
+                self.read_headers.insert(name);
+            }
+            SentValue::Cookie(name) if self.counts_callers_header(name) => {
+                self.read_cookies.insert(name);
+            }
+            // The query is in the fingerprint.
+            _ => {}
         }
     }
 
     fn counts_callers_header(&self, name: &str) -> bool {
         let is_likely = has_word_of(WORDS_OF_TENANT, name);
-        let is_possible = !self.has_own_id && !has_word_of(WORDS_OF_TRANSFER, name);
+        let is_of_transfer = name.starts_with("content-") || has_word_of(WORDS_OF_TRANSFER, name);
+        let is_possible = !self.is_anonymous && !is_of_transfer;
         (is_likely || is_possible) && may_name_tenant(name)
     }
 
@@ -189,7 +197,10 @@ impl<'a> PassedValues<'a> {
             match part {
                 ValueTemplatePart::Claim(name) => _ = self.claims.insert(name),
                 ValueTemplatePart::Certificate(field) => self.certificate_fields.push(*field),
-                ValueTemplatePart::Sent(SentValue::Header(name)) => self.add_read_header(name),
+                ValueTemplatePart::Sent(sent) => self.add_sent(sent),
+                ValueTemplatePart::Variable(RequestVariable::Host) => {
+                    self.add_callers_header("host")
+                }
                 ValueTemplatePart::Computed(expression) => {
                     for read in expression.reads() {
                         self.add_input(&read.input);
@@ -204,7 +215,8 @@ impl<'a> PassedValues<'a> {
         match input {
             Input::Claim(name) => _ = self.claims.insert(name),
             Input::Certificate(field) => self.certificate_fields.push(*field),
-            Input::Sent(SentValue::Header(name)) => self.add_read_header(name),
+            Input::Sent(sent) => self.add_sent(sent),
+            Input::Variable(RequestVariable::Host) => self.add_callers_header("host"),
             _ => {}
         }
     }
@@ -234,7 +246,7 @@ impl<'a> PassedValues<'a> {
         sender: &MessageSender<'_>,
     ) -> BTreeMap<String, Option<Vec<u8>>> {
         let identity = caller.identity;
-        let mut values = BTreeMap::new();
+        let mut values = self.of_request(sender);
         for name in self.claim_names(identity) {
             let value = identity.claims.get(name).map(|it| claim_text(it).into());
             values.insert(format!("claim {name}"), value);
@@ -247,11 +259,24 @@ impl<'a> PassedValues<'a> {
             }
         }
 
+        values
+    }
+
+    /// Returns those of the values that are not of a credential.
+    pub(super) fn of_request(
+        &self,
+        sender: &MessageSender<'_>,
+    ) -> BTreeMap<String, Option<Vec<u8>>> {
+        let mut values = BTreeMap::new();
         for name in &self.headers {
             values.insert(format!("header {name}"), joined(sender.headers, name));
         }
         for name in &self.read_headers {
             values.insert(format!("sent {name}"), joined(sender.sent_headers, name));
+        }
+        for name in &self.read_cookies {
+            let value = cookies(sender.sent_headers, name).find(|value| !value.is_empty());
+            values.insert(format!("cookie {name}"), value.map(Vec::from));
         }
 
         values

@@ -185,6 +185,10 @@ async fn the_headers_of_an_authoriser_pass_keep_and_its_names_are_not_trimmed() 
 
     assert_eq!(send(&node, "GET /", &[], "").await.status, 200);
     assert_eq!(origin.last().fields.get("x-org"), Some("acme"));
+
+    send(&node, "GET /", &["connection: x-org"], "").await;
+    assert_eq!(origin.count(), 2);
+    assert_eq!(origin.last().fields.get("x-org"), Some("acme"));
     assert!(origin.last().raw_head.contains("x-shoal-client: ann\u{a0}"));
 }
 

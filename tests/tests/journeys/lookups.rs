@@ -477,6 +477,10 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
             "request.query.set.of = '{lookup.fact.name}:{query.user}'",
         ),
         edited(
+            "beside",
+            "request.set.x-of = '{lookup.fact.name}:{query.user}'",
+        ),
+        edited(
             "optional",
             "request.set.x-tenant.expr = 'lookup.fact.?tenant'",
         ),
@@ -488,7 +492,9 @@ async fn a_request_does_not_go_on_without_a_value_that_it_should_get() {
     ] {
         rig.get(path).await.refuses(503, "E5316");
     }
-    rig.get("/joined").await.refuses(400, "E4009");
+    for path in ["/joined", "/beside?user=a%0Ab"] {
+        rig.get(path).await.refuses(400, "E4009");
+    }
     assert_eq!(
         (rig.get("/optional").await.status, rig.shop.count()),
         (200, 1)
@@ -599,9 +605,9 @@ async fn a_file_is_served_only_under_the_name_that_a_lookup_was_asked_about() {
 
 #[tokio::test(start_paused = true)]
 async fn no_check_relies_on_a_header_that_the_caller_keeps_from_the_service() {
-    let text = lookup("fact", "/of/a", "headers.x-tenant = '{header.x-tenant}'")
+    let text = lookup("fact", "/of/{header.x-tenant}", "")
         + &forwarding("/asked", "lookup = 'fact'")
-        + &forwarding("/required", "require = \"headers['x-tenant'] == 'acme'\"");
+        + &forwarding("/required", "require = \"'x-tenant' in headers\"");
     let rig = Rig::start(&text, "").await;
 
     for (line, refused) in [("GET /asked", 400), ("GET /required", 403)] {

@@ -506,8 +506,9 @@ pub(crate) fn is_editable(name: &HeaderName) -> bool {
 }
 
 /// Removes the headers that only shoal may set and, unless the peer is a `trusted` proxy, forwarded
-/// headers such as `X-Forwarded-For`. Must be called before any decision is based on a header. A
-/// header that carries API keys stays until the key has been checked.
+/// headers such as `X-Forwarded-For`. Also removes those that `Connection` names, so that no check
+/// relies on a header that the endpoint will not get. Must be called before any decision is based
+/// on a header. A header that carries API keys stays until the key has been checked.
 pub fn remove_untrusted_headers(
     headers: &mut HeaderMap,
     head: &CheckedHead,
@@ -515,6 +516,10 @@ pub fn remove_untrusted_headers(
     shows_key: impl Fn(&HeaderName) -> bool,
 ) {
     let fields = &head.fields;
+    if fields.contains(FieldKind::NamedByConnection) {
+        remove_named(headers, |name| is_ordinary(name) && !shows_key(name));
+    }
+
     if fields.contains(FieldKind::Identity) || (fields.contains(FieldKind::Origin) && !trusted) {
         remove_all(headers, |name| match FieldKind::of(name.as_str()) {
             FieldKind::Identity => !shows_key(name),
@@ -531,7 +536,9 @@ pub fn remove_untrusted_headers(
 /// again, because only HTTP/2 may split them (RFC 9113, section 8.2.3).
 pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
     if head.fields.has_hop_by_hop() {
-        strip_connection(headers, &head.fields, connection::may_nominate);
+        // The caller's ordinary headers that `Connection` names are gone. One that is there now may
+        // be an authoriser's.
+        strip_connection(headers, &head.fields, |name| !is_ordinary(name));
     }
     if head.accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -611,26 +618,18 @@ pub fn strip_response(headers: &mut HeaderMap) {
             fields.insert(FieldKind::NamedByConnection);
         }
 
-        strip_connection(headers, &fields, connection::may_nominate);
+        strip_connection(headers, &fields, |_| true);
     }
 }
 
+/// Removes the hop-by-hop headers, and of those that `Connection` names the ones that `which` takes.
 fn strip_connection(
     headers: &mut HeaderMap,
     fields: &FieldSet,
-    may_nominate: impl Fn(&[u8]) -> bool,
+    which: impl Fn(&HeaderName) -> bool,
 ) {
     if fields.contains(FieldKind::NamedByConnection) {
-        let lines: Vec<HeaderValue> = headers.get_all(CONNECTION).iter().cloned().collect();
-        for token in lines
-            .iter()
-            .flat_map(connection::tokens)
-            .filter(|token| may_nominate(token))
-        {
-            if let Ok(name) = HeaderName::from_bytes(token) {
-                headers.remove(name);
-            }
-        }
+        remove_named(headers, which);
     }
 
     for (field, name) in field::HOP_BY_HOP {
@@ -638,6 +637,23 @@ fn strip_connection(
             headers.remove(name);
         }
     }
+}
+
+#[cold]
+fn remove_named(headers: &mut HeaderMap, which: impl Fn(&HeaderName) -> bool) {
+    let lines: Vec<HeaderValue> = headers.get_all(CONNECTION).iter().cloned().collect();
+    for token in lines.iter().flat_map(connection::tokens) {
+        if connection::may_nominate(token)
+            && let Ok(name) = HeaderName::from_bytes(token)
+            && which(&name)
+        {
+            headers.remove(name);
+        }
+    }
+}
+
+fn is_ordinary(name: &HeaderName) -> bool {
+    matches!(FieldKind::of(name.as_str()), FieldKind::Ordinary)
 }
 
 #[cfg(test)]

@@ -48,10 +48,6 @@ pub(in crate::request) fn check<'a>(
 
     // Routes, limits and balancers read headers, so untrusted ones are removed before anything is
     // decided.
-    if head.has_underscores() {
-        transparency::take_underscored(&mut parts.headers, underscores, &mut set_aside);
-    }
-
     if head.has_forwarded_headers() && !origin.is_from_trusted_proxy() {
         hooks.forwarding_ignored(&parts.headers);
     }
@@ -61,6 +57,10 @@ pub(in crate::request) fn check<'a>(
         origin.is_from_trusted_proxy(),
         |name| is_credential_header(name, snapshot),
     );
+
+    if head.has_underscores() {
+        transparency::take_underscored(&mut parts.headers, underscores, &mut set_aside);
+    }
 
     // `OPTIONS *` concerns everything that the host serves, and is routed like `/`.
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";

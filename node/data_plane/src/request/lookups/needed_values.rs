@@ -69,11 +69,23 @@ impl Values<'_> {
             identity: self.request.identity,
             request_id: self.context.request_id(),
         };
-        let value = parts.iter().find(|part| {
-            !matches!(part, ValueTemplatePart::Lookup(_)) && others.part(part).is_none()
-        })?;
+        let is_rendered = match place {
+            SetIn::Header => others.header_of_template(template).is_some(),
+            _ => others.render(template).is_some(),
+        };
+        if is_rendered {
+            return None;
+        }
 
-        let rejection = ValueRefusal::Missing(value.clone()).into();
+        let mut of_request = parts.iter().filter(|part| !is_literal_or_lookup(part));
+        let absent = of_request.clone().find(|part| others.part(part).is_none());
+        let value = absent.or(of_request.next())?;
+        let refusal = match absent {
+            Some(_) => ValueRefusal::Missing(value.clone()),
+            None => ValueRefusal::NoSegment(value.clone()),
+        };
+
+        let rejection = refusal.into();
         Some(Missing { value, rejection })
     }
 
@@ -115,4 +127,11 @@ impl Values<'_> {
 
 fn fits(text: &str, place: SetIn) -> bool {
     place != SetIn::Header || is_header_value(text)
+}
+
+fn is_literal_or_lookup(part: &ValueTemplatePart) -> bool {
+    matches!(
+        part,
+        ValueTemplatePart::Literal(_) | ValueTemplatePart::Lookup(_)
+    )
 }

@@ -22,8 +22,6 @@ pub(in crate::request) const REPEATED: &str = "was sent more than once";
 
 pub(in crate::request) const NOT_UTF8: &str = "is not valid UTF-8";
 
-const HOP_BY_HOP: &str = "is listed in `Connection`, so the endpoint would not receive it";
-
 impl SentValues {
     fn find(&self, name: &SentValue) -> Option<&SentText> {
         self.0
@@ -41,12 +39,12 @@ impl SentValues {
             .filter(|text| !text.is_empty())
     }
 
-    /// Returns the value of a header, cookie or query parameter for a CEL expression. It is
-    /// ambiguous if the endpoint may read another one, as when it is repeated.
+    /// Returns the value of a header, cookie or query parameter for a CEL expression. A repeated
+    /// one is ambiguous, because the endpoint may read any of its values.
     pub(in crate::request) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
         let sent = self.find(name)?;
-        if let Some(doubt) = sent.doubt {
-            return Some(InputValue::Unclear(doubt));
+        if sent.is_repeated {
+            return Some(InputValue::Unclear(REPEATED));
         }
 
         Some(match &sent.text {
@@ -110,17 +108,10 @@ fn read(
         SentValue::Query(name) => read_parameter(name, live, checked, parts),
     };
 
-    let doubt = match name {
-        _ if count == 0 => return None,
-        _ if count > 1 => Some(REPEATED),
-        SentValue::Header(name) if checked.head.drops_by_connection(name, headers) => {
-            Some(HOP_BY_HOP)
-        }
-        _ => None,
-    };
-
-    let text = String::from_utf8(value).ok();
-    Some(SentText { text, doubt })
+    (count > 0).then(|| SentText {
+        text: String::from_utf8(value).ok(),
+        is_repeated: count > 1,
+    })
 }
 
 /// Reads a query parameter. One that becomes a field of a gRPC call is found under each of the

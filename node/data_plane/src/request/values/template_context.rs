@@ -39,22 +39,30 @@ impl TemplateContext<'_> {
                 template,
                 sensitive,
             } => {
-                let mut text = self.render(template)?;
-
-                // HTTP/2 forbids white space at the ends of a value, and callers can put it into
-                // parameters.
-                if text.trim_ascii().len() < text.len() {
-                    if self.has_padded_identity(template) {
-                        return None;
-                    }
-                    text = text.trim_ascii().to_string();
-                }
-
-                let mut value = HeaderValue::try_from(text.into_bytes()).ok()?;
+                let mut value = self.header_of_template(template)?;
                 value.set_sensitive(*sensitive || self.copies_credential(template));
                 Some(value)
             }
         }
+    }
+
+    #[inline]
+    pub(in crate::request) fn header_of_template(
+        &self,
+        template: &ValueTemplate,
+    ) -> Option<HeaderValue> {
+        let mut text = self.render(template)?;
+
+        // HTTP/2 forbids white space at the ends of a value, and callers can put it into
+        // parameters.
+        if text.trim_ascii().len() < text.len() {
+            if self.has_padded_identity(template) {
+                return None;
+            }
+            text = text.trim_ascii().to_string();
+        }
+
+        HeaderValue::try_from(text.into_bytes()).ok()
     }
 
     #[inline(always)]

@@ -8,6 +8,7 @@ use shoal_tests::{
     cluster::Node,
     request,
     setups::together::{node, route, send, service},
+    wait::until,
     websocket::{KEY, welcome},
 };
 use std::time::Duration;
@@ -24,6 +25,7 @@ async fn streaming() -> Origin {
         Box::pin(async move {
             let head = match &*exchange.request.target {
                 "/socket" => welcome(),
+                "/upload" => return exchange.silence().await,
                 _ => "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n".into(),
             };
             exchange.say(head).await?;
@@ -109,6 +111,36 @@ async fn a_revocation_ends_the_streams_of_its_key_client_or_token_and_no_others(
         node.call(&format!("DELETE /v1/clients/{client}"), "").await;
         assert!(ends(&mut by_kept).await, "{path}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_needs_each_of_several_credentials_and_an_upload_ends_before_its_response() {
+    let origin = streaming().await;
+    let routes = route("/upload", "auth = 'keys'\nservice = 'up'")
+        + &route("/socket", "auth.all = ['keys', 'own']\nservice = 'up'")
+        + &route("/events", "auth.all = ['own', 'keys']\nservice = 'up'");
+    let (node, _cluster) = node(&format!("{OWN_TOKENS}{}{routes}", service(&origin))).await;
+    let connect = async || Caller::connect(node.main()).await;
+
+    let secret = new_secret(&node, "acme").await;
+    let grant = format!("grant_type=client_credentials&{secret}");
+    let issued = send(&node, "POST /auth", &[FORM], &grant).await.json();
+    let token = issued["access_token"].as_str().expect("a token");
+    let (id, key) = new_key(&node, json!({ "client": "acme" })).await;
+
+    let both = format!("{key}\r\nauthorization: Bearer {token}");
+    let mut socket = open(connect().await, "/socket", &both).await;
+    let mut events = open(connect().await, "/events", &both).await;
+    assert!(!ends(&mut socket).await && !ends(&mut events).await);
+
+    let mut upload = connect().await;
+    let head = request("POST /upload", &[&key, "transfer-encoding: chunked"], "");
+    upload.send(head + "1\r\na\r\n").await;
+    until("the upload to begin", || origin.open() == 3).await;
+
+    node.call(&format!("DELETE /v1/apikeys/{id}"), "").await;
+    upload.answer().await.refuses(401, "E4012");
+    assert!(ends(&mut socket).await && ends(&mut events).await);
 }
 
 #[tokio::test(start_paused = true)]

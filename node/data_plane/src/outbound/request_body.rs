@@ -44,6 +44,9 @@ const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// few compressed bytes can be much work.
 const BATCHES_MAX: u8 = 2;
 
+/// A future that completes once a caller's credentials are no longer valid.
+pub(crate) type AccessEnd = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
 /// The request body that one attempt sends.
 pub(crate) enum UploadBody {
     Empty,
@@ -82,6 +85,8 @@ pub(crate) enum UploadFailure {
     Broken,
     /// A message in the body is not valid for the gRPC method.
     Refused,
+    /// The caller's credentials are no longer valid.
+    AccessEnded,
 }
 
 /// The value of `UploadStatus::end_code` once the whole request body has arrived from the caller.
@@ -98,6 +103,7 @@ impl UploadStatus {
             2 => Some(UploadFailure::TooSlow),
             3 => Some(UploadFailure::Broken),
             4 => Some(UploadFailure::Refused),
+            5 => Some(UploadFailure::AccessEnded),
             _ => None,
         }
     }
@@ -173,6 +179,7 @@ impl fmt::Display for UploadError {
             UploadFailure::TooSlow => "request body was sent too slowly",
             UploadFailure::Broken => "request body ended prematurely",
             UploadFailure::Refused => "invalid request message for this method",
+            UploadFailure::AccessEnded => "the caller's credentials are no longer valid",
         })
     }
 }
@@ -203,6 +210,7 @@ pub(crate) struct LimitedUpload {
     idle: Option<Pin<Box<Sleep>>>,
     translation: Option<Box<Translation>>,
     watchers: Vec<Box<dyn BodyWatcher>>,
+    access_end: Option<AccessEnd>,
 }
 
 /// Translates a request body into gRPC messages.
@@ -233,6 +241,7 @@ impl LimitedUpload {
             idle: None,
             translation: None,
             watchers: Vec::new(),
+            access_end: None,
         }
     }
 
@@ -240,6 +249,11 @@ impl LimitedUpload {
     /// any of the body is read.
     pub(crate) fn show_to(&mut self, watcher: Box<dyn BodyWatcher>) {
         self.watchers.push(watcher);
+    }
+
+    /// Makes the upload fail when the caller's access ends.
+    pub(crate) fn end_with(&mut self, access_end: Option<AccessEnd>) {
+        self.access_end = access_end;
     }
 
     /// Makes the upload translate the request body into gRPC messages, each as soon as it has
@@ -317,6 +331,14 @@ impl LimitedUpload {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+        if let Some(end) = &mut self.access_end
+            && end.as_mut().poll(cx).is_ready()
+        {
+            // A completed future must not be polled again.
+            *end = Box::pin(std::future::ready(()));
+            return Poll::Ready(self.filter(Err(UploadFailure::AccessEnded)));
+        }
+
         let frame = match Pin::new(&mut self.incoming).poll_frame(cx) {
             Poll::Ready(frame) => frame,
             Poll::Pending => return self.poll_idle(cx),

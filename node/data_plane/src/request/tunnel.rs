@@ -291,13 +291,10 @@ impl OpenTunnel {
     /// Refuses what would refuse a new connection: credentials that are no longer valid, or a ban.
     fn check_access(&self) -> Result<(), Rejection> {
         let RequestContext {
-            connection,
-            report,
-            accepted_by,
-            ..
+            connection, report, ..
         } = &*self.context;
 
-        OpenAccess::new(connection, report, *accepted_by).check()?;
+        OpenAccess::new(connection, report, self.context.acceptance()).check()?;
         bans::check_open_connection(report, &connection.environment)
     }
 }

@@ -43,7 +43,7 @@ use actors::{
 };
 use api::outcomes::SubjectKind;
 use bytes::Bytes;
-use config::{Route, RoutingRequest, RoutingTable, Secret};
+use config::{AuthRule, Route, RoutingRequest, RoutingTable, Secret};
 use http::{HeaderMap, header, request::Parts};
 use std::{
     borrow::Cow,
@@ -242,9 +242,12 @@ impl AuthHooks for RequestContext {
     fn provider_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>) {
         self.accepted_by = Some(provider.index);
 
-        // Cache keys and the ids of queued messages depend on every identity that was accepted.
+        // Cache keys and the ids of queued messages depend on every identity that was accepted. So
+        // does the end of a stream, for which a single one is in the report.
         if let Some(live) = &self.report.route
-            && (live.cache.is_some() || live.route.enqueue.is_some())
+            && (live.cache.is_some()
+                || live.route.enqueue.is_some()
+                || live.route.auth_rule == AuthRule::All)
         {
             let earlier = self.accepted_callers.iter().cloned();
             self.accepted_callers = earlier

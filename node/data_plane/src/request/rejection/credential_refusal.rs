@@ -26,6 +26,8 @@ pub enum CredentialRefusal {
     /// The credential is in a cookie, and a web page of another origin has caused the request,
     /// which may be a cross-site request forgery.
     ForeignOrigin,
+    /// The credential was valid when the request began, and is not any more.
+    Ended,
 }
 
 impl CredentialRefusal {
@@ -40,6 +42,7 @@ impl CredentialRefusal {
             Self::Certificate(why) => why.as_str(),
             Self::Session(_, why) => why.as_str(),
             Self::ForeignOrigin => "foreign_origin",
+            Self::Ended => "revoked",
         }
     }
 
@@ -56,7 +59,7 @@ impl CredentialRefusal {
                  listed in `cors.origins`"
                     .to_string(),
             ),
-            Self::Client(_) => Some(self.detail().into()),
+            Self::Client(_) | Self::Ended => Some(self.detail().into()),
             Self::Key(_) | Self::Password(_) => None,
         }
     }
@@ -73,6 +76,7 @@ impl CredentialRefusal {
                     | CertificateRefusal::Untrusted
             ),
             Self::Session(_, why) => !matches!(why, SessionFault::Missing | SessionFault::Damaged),
+            Self::Ended => true,
             Self::Password(_) | Self::Signature(_) | Self::ForeignOrigin => false,
         }
     }
@@ -86,6 +90,7 @@ impl CredentialRefusal {
             Self::Key(KeyRefusal::Disabled) => "the API key is disabled",
             Self::Client(KeyRefusal::Disabled) => "the client is disabled",
             Self::Client(_) => "the client was revoked",
+            Self::Ended => "the credentials were revoked or expired during the upload",
             Self::Token(why) => why.caller_text(),
             Self::Certificate(why) => why.caller_text(),
             Self::Password(PasswordRefusal::Malformed) => {
@@ -115,6 +120,15 @@ impl Rejection {
         };
 
         Self::of_open_connection(CredentialRefusal::Certificate(why))
+    }
+
+    /// Refuses a request whose credentials have ended while its body was being sent.
+    #[cold]
+    pub(in crate::request) fn of_ended_access() -> Self {
+        Self::Unidentified(AuthenticationRejection {
+            why: Some(CredentialRefusal::Ended),
+            challenges: vec![HeaderValue::from_static("Bearer realm=\"shoal\"")],
+        })
     }
 
     /// Refuses a caller whose credentials were accepted when its connection began.

@@ -33,6 +33,7 @@ use crate::{
             caller_tokens::CallerTokens,
             context::{RequestContext, RequestReport, added_headers, is_grpc},
             head::CheckedRequest,
+            open_access::Acceptance,
             prepared::{Outgoing, PreparedForward},
             response_body::ResponseBody,
             upstream_request::UpstreamRequest,
@@ -80,8 +81,7 @@ pub(crate) struct Caller<'a> {
     /// The caller's IP address. Behind a trusted proxy it is not the address of the connection.
     pub(crate) client_ip: &'a IpAddr,
     pub(crate) report: &'a RequestReport,
-    /// The index of the provider that has accepted the caller.
-    pub(crate) accepted_by: Option<u32>,
+    pub(crate) accepted: Acceptance<'a>,
 }
 
 impl<'a> ForwardContext<'a> {
@@ -248,7 +248,10 @@ impl RequestContext {
                 method: &report.method,
                 client_ip: &report.client_ip,
                 report,
-                accepted_by: self.accepted_by,
+                accepted: Acceptance {
+                    last: self.accepted_by,
+                    all: &self.accepted_callers,
+                },
             }),
             ..ForwardContext::own(&connection.environment.world, &mut self.attempts)
         }
@@ -275,6 +278,7 @@ impl RequestContext {
             interims,
             caller_tokens,
             accepted_by,
+            accepted_callers,
             ..
         } = self;
 
@@ -291,7 +295,10 @@ impl RequestContext {
                 method: &report.method,
                 client_ip: &report.client_ip,
                 report,
-                accepted_by: *accepted_by,
+                accepted: Acceptance {
+                    last: *accepted_by,
+                    all: accepted_callers,
+                },
             }),
             interims: interims.as_ref(),
             caller_tokens: caller_tokens.as_ref(),

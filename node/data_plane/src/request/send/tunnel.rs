@@ -4,10 +4,10 @@
 use super::relay::Relay;
 use crate::{
     live::drain::DrainStage,
-    outbound::upstream::Tunnel,
+    outbound::{request_body::AccessEnd, upstream::Tunnel},
     request::{
         connection::ConnectionContext,
-        state::{attempts::InFlightGuard, context::RequestReport, open_access::AccessEnd},
+        state::{attempts::InFlightGuard, context::RequestReport},
     },
     telemetry::usage_counts::UsingClient,
 };

@@ -5,6 +5,7 @@ use crate::{
     protocol::incoming_body::IncomingBody,
     request::state::context::RequestContext,
 };
+use http_body::Body as _;
 use std::sync::Arc;
 
 /// Limits the size and the pace of a request body, and records its upload status in the request's
@@ -29,12 +30,18 @@ pub(in crate::request) fn limited_upload(
     let status = Arc::new(UploadStatus::default());
     context.attempts.upload = Some(status.clone());
 
+    let has_length = body.size_hint().exact().is_some();
     let mut upload = Box::new(LimitedUpload::new(
         body,
         limits,
         status,
         context.world().clone(),
     ));
+
+    // Such a body may be a stream that never ends.
+    if !has_length {
+        upload.end_with(context.access_end());
+    }
 
     // If the request is in the traffic sample, the structure of its body is recorded as it passes.
     if let Some(watcher) = context

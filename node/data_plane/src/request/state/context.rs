@@ -67,7 +67,7 @@ pub struct RequestContext {
     pub(crate) page_origin: Option<HeaderValue>,
     /// The `index` of the authentication provider that has accepted the caller.
     pub(crate) accepted_by: Option<u32>,
-    /// All providers that have accepted the caller, on a route with a cache or a queue.
+    /// All providers that have accepted the caller, on a route with a cache, a queue or `auth.all`.
     pub(in crate::request) accepted_callers: Box<[AcceptedCaller]>,
     /// The caller's tokens, for a service that needs one of them exchanged for its own.
     pub(in crate::request) caller_tokens: Option<Arc<CallerTokens>>,

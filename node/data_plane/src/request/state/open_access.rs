@@ -4,20 +4,24 @@
 //! own tokens is no longer valid. The expiry of a token or a session does not end it, because those
 //! are short by design.
 
-use super::context::RequestReport;
-use crate::request::{
-    connection::ConnectionContext,
-    rejection::{CredentialRefusal, Rejection},
+use super::context::{AcceptedCaller, RequestContext, RequestReport};
+use crate::{
+    outbound::request_body::AccessEnd,
+    request::{
+        connection::ConnectionContext,
+        rejection::{CredentialRefusal, Rejection},
+    },
 };
 use actors::credentials::{
     api_keys::{ApiKeyRegistry, KeyRefusal},
     client_link,
     identity::{Credential, Identity},
+    session::SessionHandle,
 };
 use config::{AuthProvider, LimitMode, TokenKeySource};
+use smallvec::SmallVec;
 use std::{
     future::pending,
-    pin::Pin,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -30,47 +34,79 @@ pub(in crate::request) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// streams, so without a pause many revocations would keep the node busy.
 const LOGOUT_PAUSE: Duration = Duration::from_millis(250);
 
-/// A future that completes once a caller's access has ended.
-pub(crate) type AccessEnd = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+/// The providers that have accepted a caller.
+#[derive(Clone, Copy)]
+pub(crate) struct Acceptance<'a> {
+    /// The index of the last one.
+    pub(crate) last: Option<u32>,
+    /// Each with its own identity. May be empty if there is only one.
+    pub(crate) all: &'a [AcceptedCaller],
+}
 
 /// What a caller was admitted with.
 pub(in crate::request) struct OpenAccess {
     connection: Arc<ConnectionContext>,
-    identity: Option<Arc<Identity>>,
-    /// The provider that has accepted the caller, unless it is in shadow mode.
-    provider: Option<Arc<AuthProvider>>,
+    session: Option<Arc<SessionHandle>>,
+    /// The providers that have accepted the caller and are not in shadow mode.
+    proofs: SmallVec<[(Arc<AuthProvider>, Arc<Identity>); 1]>,
+}
+
+impl RequestContext {
+    /// Returns the future that ends a stream of this request. `None` without credentials.
+    #[inline]
+    pub(in crate::request) fn access_end(&self) -> Option<AccessEnd> {
+        OpenAccess::end_of(&self.connection, &self.report, self.acceptance())
+    }
+
+    pub(in crate::request) fn acceptance(&self) -> Acceptance<'_> {
+        Acceptance {
+            last: self.accepted_by,
+            all: &self.accepted_callers,
+        }
+    }
 }
 
 impl OpenAccess {
-    /// `accepted_by` is the index of the provider that has accepted the caller. Returns `None` for a
-    /// caller without credentials.
     #[inline]
-    pub(in crate::request) fn of(
+    pub(in crate::request) fn end_of(
         connection: &Arc<ConnectionContext>,
         report: &RequestReport,
-        accepted_by: Option<u32>,
-    ) -> Option<Self> {
+        accepted: Acceptance<'_>,
+    ) -> Option<AccessEnd> {
         let has_certificate = connection.tls.as_ref().is_some_and(|it| it.chain.is_some());
         if report.identity.is_none() && !has_certificate {
             return None;
         }
 
-        Some(Self::new(connection, report, accepted_by))
+        Some(Self::new(connection, report, accepted).end())
     }
 
     pub(in crate::request) fn new(
         connection: &Arc<ConnectionContext>,
         report: &RequestReport,
-        accepted_by: Option<u32>,
+        accepted: Acceptance<'_>,
     ) -> Self {
-        let mut providers = report.route.iter().flat_map(|live| &live.providers);
-        let accepting = providers.find(|live| Some(live.index) == accepted_by);
-        let enforcing = accepting.filter(|live| live.provider.mode == LimitMode::Enforce);
+        let only = accepted.last.zip(report.identity.clone());
+        let callers = match accepted.all {
+            [] => only.as_slice(),
+            all => all,
+        };
 
+        let mut proofs = SmallVec::new();
+        for live in report.route.iter().flat_map(|live| &live.providers) {
+            if let Some((_, identity)) = callers.iter().find(|(index, _)| *index == live.index)
+                && live.provider.mode == LimitMode::Enforce
+            {
+                proofs.push((live.provider.clone(), identity.clone()));
+            }
+        }
+
+        let of_each = callers.iter().map(|(_, identity)| identity);
+        let mut identities = report.identity.iter().chain(of_each);
         Self {
             connection: connection.clone(),
-            identity: report.identity.clone(),
-            provider: enforcing.map(|live| live.provider.clone()),
+            session: identities.find_map(|identity| identity.session.clone()),
+            proofs,
         }
     }
 
@@ -82,14 +118,14 @@ impl OpenAccess {
             self.connection.check_certificate(session, wall)?;
         }
 
-        let (Some(identity), Some(provider)) = (&self.identity, &self.provider) else {
-            return Ok(());
-        };
-        check_records(identity, provider, &environment.keys, wall)
-            .map_err(|why| Rejection::of_open_connection(CredentialRefusal::Key(why)))
+        for (provider, identity) in &self.proofs {
+            check_records(identity, provider, &environment.keys, wall)
+                .map_err(|why| Rejection::of_open_connection(CredentialRefusal::Key(why)))?;
+        }
+        Ok(())
     }
 
-    pub(in crate::request) fn end(self) -> AccessEnd {
+    fn end(self) -> AccessEnd {
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -109,7 +145,7 @@ impl OpenAccess {
     }
 
     async fn until_logout(&self) {
-        let Some(session) = self.identity.as_ref().and_then(|it| it.session.as_ref()) else {
+        let Some(session) = &self.session else {
             return pending().await;
         };
 

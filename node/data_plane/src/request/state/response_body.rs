@@ -18,7 +18,7 @@ use self::{
     compressor::Compressor, shared_body::SharedBody, translated_body::TranslatedBody,
     upstream_body::CompressedBody,
 };
-use super::{context::RequestContext, open_access::OpenAccess};
+use super::context::RequestContext;
 use crate::{
     bodies::{copy::BodyWatcher, event_filter::EventFilter},
     protocol::transcoding::GrpcStatus,
@@ -210,14 +210,10 @@ impl ResponseBody {
     #[inline(never)]
     fn end_with_access(&mut self, context: &RequestContext) {
         if let ResponseSource::Streamed(StreamedBody { upstream_body, .. }) = &mut self.source
-            && let Some(access) =
-                OpenAccess::of(&context.connection, &context.report, context.accepted_by)
+            && let Some(end) = context.access_end()
         {
             let body = Box::new(upstream_body.take());
-            *upstream_body = UpstreamBody::Guarded {
-                body,
-                end: access.end(),
-            };
+            *upstream_body = UpstreamBody::Guarded { body, end };
         }
     }
 

@@ -150,7 +150,8 @@ fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
         IdentityRefusal::Unproven(
             CredentialRefusal::Signature(_)
             | CredentialRefusal::Certificate(_)
-            | CredentialRefusal::Client(_),
+            | CredentialRefusal::Client(_)
+            | CredentialRefusal::Ended,
         )
         | IdentityRefusal::Forbidden(_)
         | IdentityRefusal::Throttled(_)

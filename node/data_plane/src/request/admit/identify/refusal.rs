@@ -153,9 +153,9 @@ impl IdentityRefusal {
                 _ => Rank::Recognised,
             },
             Self::Stale | Self::Throttled(_) => Rank::Unchecked,
-            Self::Unproven(CredentialRefusal::Key(_) | CredentialRefusal::Client(_)) => {
-                Rank::Recognised
-            }
+            Self::Unproven(
+                CredentialRefusal::Key(_) | CredentialRefusal::Client(_) | CredentialRefusal::Ended,
+            ) => Rank::Recognised,
             Self::Forbidden(_) => Rank::Forbidden,
         }
     }

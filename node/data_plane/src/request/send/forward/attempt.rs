@@ -435,14 +435,14 @@ impl<'a> Attempt<'a> {
             .attempts
             .response_received(response.status(), self.deadlines.world.now());
 
-        let access = OpenAccess::of(caller.connection, caller.report, caller.accepted_by);
+        let access_end = OpenAccess::end_of(caller.connection, caller.report, caller.accepted);
         let caller = TunnelCaller::new(caller.connection, caller.report);
         spawn_tunnel(
             caller_half,
             connection.into_tunnel(),
             idle,
             caller,
-            access.map(OpenAccess::end),
+            access_end,
             context.attempts.take_in_flight(),
         );
 

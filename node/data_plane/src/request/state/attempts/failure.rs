@@ -137,6 +137,7 @@ impl Rejection {
             UploadFailure::TooLarge => Self::BodyTooLarge,
             UploadFailure::TooSlow => Self::BodyTooSlow,
             UploadFailure::Broken | UploadFailure::Refused => Self::CallerGone,
+            UploadFailure::AccessEnded => Self::of_ended_access(),
         })
     }
 }

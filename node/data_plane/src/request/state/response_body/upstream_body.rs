@@ -7,9 +7,11 @@ use super::{
 };
 use crate::{
     bodies::{copy::BodyWatcher, event_filter::EventFilter},
-    outbound::upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
+    outbound::{
+        request_body::AccessEnd,
+        upstream::{UploadTask, Upstream, UpstreamH1, UpstreamStream},
+    },
     protocol::http2::ReceivedBody,
-    request::state::open_access::AccessEnd,
 };
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};

@@ -11,6 +11,7 @@ mod addresses;
 mod paths;
 
 pub(crate) use addresses::AllowedAddress;
+pub(crate) use addresses::known_socket_address;
 pub(crate) use paths::follow_links;
 pub use paths::without_dots;
 

@@ -111,6 +111,11 @@ fn canonical_ip(ip: IpAddr) -> IpAddr {
     }
 }
 
+/// Returns where a connection to a host and port arrives, if that is known without a lookup.
+pub(crate) fn known_socket_address(host: &str, port: u16) -> Option<SocketAddr> {
+    Some(SocketAddr::new(canonical_ip(known_address(host)?), port))
+}
+
 /// Returns the address of a host if it is known without a lookup.
 pub(super) fn known_address(host: &str) -> Option<IpAddr> {
     let host = host

@@ -11,6 +11,7 @@
 mod judge;
 mod moved_operations;
 mod moved_requests;
+mod other_listeners;
 mod rewritten_requests;
 
 use crate::{

@@ -7,6 +7,7 @@ mod cost;
 mod destinations;
 mod mirror;
 mod rules;
+mod servers;
 mod transparency;
 mod tunnel;
 
@@ -23,6 +24,7 @@ pub use cost::{
 pub use destinations::{Destination, Way};
 pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRules, SplitShare};
+pub(crate) use servers::Server;
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
 pub use tunnel::{TUNNEL_IDLE, TunnelKind};
 

@@ -1,24 +1,32 @@
 //! Finds new routes and tunnels that reach what a protected one serves, where at least one of the
-//! two does not pass the caller's path on as it is.
+//! two does not pass the caller's path on as it is, or they are on different listeners.
 //!
 //! The two routes need not match any request in common: `/public/**` without its prefix reaches
 //! the `/admin/**` of the same service. So they are compared by the paths that they send.
 
-use super::{TooManyComparisons, judge::Judge, moved_requests::Move};
-use crate::{
-    CatchAll, GatewayConfig, KubernetesService, KubernetesServicePort, PathPattern, PathRewrite,
-    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher,
-    gateway::common_requests::CommonRequests, trespass::COMPARISONS_MAX,
+use super::{
+    TooManyComparisons,
+    judge::Judge,
+    moved_requests::Move,
+    other_listeners::{Listeners, share_listener},
 };
-use std::{cell::LazyCell, collections::HashMap, path::Component, sync::Arc};
+use crate::{
+    CatchAll, GatewayConfig, KubernetesServicePort, ListenerName, PathPattern, PathRewrite,
+    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher,
+    gateway::{Server, common_requests::CommonRequests},
+    trespass::COMPARISONS_MAX,
+};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, HashMap},
+    path::Component,
+    sync::Arc,
+};
 
 /// What answers a route's requests. Two routes can expose each other only if they share one.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 enum Target<'g> {
-    Service(&'g str),
-    Endpoint(&'g str, u16),
-    Pods(&'g KubernetesService),
-    Srv(&'g str),
+    Server(Server<'g>),
     Files,
 }
 
@@ -34,25 +42,73 @@ struct Reach<'g> {
     port: Option<&'g KubernetesServicePort>,
 }
 
+impl Reach<'_> {
+    fn has_other_port(&self, other: &Reach<'_>) -> bool {
+        let ports = self.port.zip(other.port);
+        ports.is_some_and(|(own, other)| own.differs_from(other))
+    }
+}
+
 #[derive(Default)]
 struct OldReaches<'g> {
     all: Vec<Reach<'g>>,
     /// The positions of those that are protected and have other paths than their callers send.
     moved: Vec<usize>,
+    /// The positions of the other protected ones that have `listen`, by their listeners.
+    confined: BTreeMap<&'g [ListenerName], Vec<usize>>,
+}
+
+impl<'g> OldReaches<'g> {
+    fn add(&mut self, reach: Reach<'g>, judge: Judge<'_>) {
+        let (route, position) = (reach.route, self.all.len());
+        self.all.push(reach);
+        if !is_set_apart(route, judge) {
+            return;
+        }
+
+        if moves_paths(route) {
+            self.moved.push(position);
+        } else {
+            let listeners = &route.matcher.listeners[..];
+            self.confined.entry(listeners).or_default().push(position);
+        }
+    }
+
+    /// Returns those that `after` may expose without matching their requests.
+    fn candidates(&self, after: &Route, listeners: &Listeners<'_>) -> Vec<&Reach<'g>> {
+        if moves_paths(after) {
+            return self.all.iter().collect();
+        }
+
+        let groups = self.confined.values();
+        let elsewhere = groups.filter(|group| listeners.has_other(after, self.all[group[0]].route));
+        let positions = self.moved.iter().chain(elsewhere.flatten());
+        positions.map(|position| &self.all[*position]).collect()
+    }
+}
+
+/// Whether a protected route can be exposed by one that passes the caller's path on as it is, and
+/// matches none of its requests.
+fn is_set_apart(route: &Route, judge: Judge<'_>) -> bool {
+    (moves_paths(route) || !route.matcher.listeners.is_empty()) && judge.can_lose(route)
 }
 
 /// Returns the pairs of an old route and a new, less protected one that sends requests to the same
-/// place under another path.
+/// place under another path or from another listener.
 pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooManyComparisons> {
-    let (_, new_routes) = crate::diff::routes_that_may_differ(judge.old, judge.new);
+    let listeners = Listeners::new(judge);
+    let new_routes = if listeners.have_grown() {
+        judge.new.routes.as_slice()
+    } else {
+        crate::diff::routes_that_may_differ(judge.old, judge.new).1
+    };
+
+    let has_any_apart = LazyCell::new(|| judge.old.routes.iter().any(|it| is_set_apart(it, judge)));
     let mut new_reaches = Vec::new();
-    let is_moved_and_guarded = |route: &Route| moves_paths(route) && judge.can_lose(route);
-    let has_any_moved =
-        LazyCell::new(|| judge.old.routes.iter().any(|it| is_moved_and_guarded(it)));
     for route in new_routes {
-        if judge.can_expose(route) && (moves_paths(route) || *has_any_moved) {
+        if judge.can_expose(route) && (moves_paths(route) || *has_any_apart) {
             let reaches = reaches_of(route).into_iter();
-            new_reaches.extend(reaches.filter(|reach| !was_reached(reach, judge.old)));
+            new_reaches.extend(reaches.filter(|it| !was_reached(it, judge.old, &listeners)));
         }
     }
     if new_reaches.is_empty() {
@@ -61,28 +117,20 @@ pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooM
 
     let mut old_reaches = HashMap::<Target<'_>, OldReaches<'_>>::new();
     for reach in judge.old.routes.iter().flat_map(|route| reaches_of(route)) {
-        let of_target = old_reaches.entry(reach.target).or_default();
-        if is_moved_and_guarded(reach.route) {
-            of_target.moved.push(of_target.all.len());
-        }
-        of_target.all.push(reach);
+        let of_target = old_reaches.entry(reach.target.clone()).or_default();
+        of_target.add(reach, judge);
     }
 
     let mut moves = Vec::new();
     let mut steps = 0;
     for after in &new_reaches {
-        let Some(OldReaches { all, moved }) = old_reaches.get(&after.target) else {
+        let Some(old) = old_reaches.get(&after.target) else {
             continue;
         };
-        let candidates: Vec<&Reach<'_>> = if moves_paths(after.route) {
-            all.iter().collect()
-        } else {
-            moved.iter().map(|position| &all[*position]).collect()
-        };
 
-        for before in candidates {
+        for before in old.candidates(after.route, &listeners) {
             steps += 1;
-            if exposes(after, before, all, judge, &mut steps) {
+            if exposes(after, before, &old.all, (judge, &listeners), &mut steps) {
                 moves.push((before.route, after.route));
             }
         }
@@ -96,7 +144,7 @@ pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooM
 }
 
 /// Whether the route's target may get another path than the caller has sent. Two routes for which
-/// that does not hold are compared by their matches.
+/// that does not hold are compared by their matches, on the listeners that serve both.
 fn moves_paths(route: &Route) -> bool {
     route.request.path.is_some()
         || route.is_tunnel()
@@ -105,12 +153,16 @@ fn moves_paths(route: &Route) -> bool {
 }
 
 /// Whether the route had the same reach before the change.
-fn was_reached(reach: &Reach<'_>, old: &GatewayConfig) -> bool {
+fn was_reached(reach: &Reach<'_>, old: &GatewayConfig, listeners: &Listeners<'_>) -> bool {
     let same_id = old.routes.with_id(reach.route.id.as_str());
     same_id.iter().flat_map(|it| reaches_of(it)).any(|known| {
         known.target == reach.target
             && known.sent.path == reach.sent.path
             && known.sent.methods == reach.sent.methods
+            && known.only_base == reach.only_base
+            && known.route.is_tunnel() == reach.route.is_tunnel()
+            && !known.has_other_port(reach)
+            && !listeners.has_other(reach.route, known.route)
     })
 }
 
@@ -120,25 +172,30 @@ fn exposes(
     after: &Reach<'_>,
     before: &Reach<'_>,
     others: &[Reach<'_>],
-    judge: Judge<'_>,
+    (judge, listeners): (Judge<'_>, &Listeners<'_>),
     steps: &mut usize,
 ) -> bool {
     if before.route.id == after.route.id || !judge.can_lose(before.route) {
         return false;
     }
-    if let Some((one, other)) = before.port.zip(after.port)
-        && one.differs_from(other)
-    {
+    if before.has_other_port(after) {
         return false;
     }
-    // Routes that put the same in front of the caller's path are compared by their matches.
-    if after.only_base.is_some() && after.only_base == before.only_base {
+
+    // Routes that put the same in front of the caller's path are compared by their matches, on the
+    // listeners that serve both.
+    let has_same_paths = after.only_base.is_some() && after.only_base == before.only_base;
+    if has_same_paths && !listeners.has_other(after.route, before.route) {
         return false;
     }
+
     let Some(common) = CommonRequests::of(&before.sent, &after.sent) else {
         return false;
     };
     if !judge.is_loss(before.route, after.route) {
+        return false;
+    }
+    if has_same_paths && !listeners.lead_around(after.route, before.route, steps) {
         return false;
     }
 
@@ -146,6 +203,7 @@ fn exposes(
     *steps += others.len();
     let exceptions = others.iter().filter(|other| {
         other.route.is_tunnel() == before.route.is_tunnel()
+            && share_listener(other.route, before.route)
             && judge.old.routes.precedes(other.route, before.route)
             && !judge.is_loss(other.route, after.route)
     });
@@ -185,19 +243,11 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
     let mut reaches = Vec::new();
     for service in route.services() {
         let base = literal_segments(service.base_path.as_deref().unwrap_or_default());
-        reaches.push(reach(Target::Service(service.name.as_str()), &base));
-        for endpoint in &service.endpoints {
-            let target = Target::Endpoint(same_for_loopback(&endpoint.host), endpoint.port);
-            reaches.push(reach(target, &base));
-        }
-        for pods in &service.pods {
+        for (server, port) in service.servers() {
             reaches.push(Reach {
-                port: Some(&pods.port),
-                ..reach(Target::Pods(&pods.service), &base)
+                port,
+                ..reach(Target::Server(server), &base)
             });
-        }
-        if let Some(srv) = &service.discovery.srv {
-            reaches.push(reach(Target::Srv(&srv.name), &base));
         }
     }
 
@@ -210,14 +260,6 @@ fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
     }
 
     reaches
-}
-
-/// Returns one name for the spellings of this machine's own address.
-fn same_for_loopback(host: &str) -> &str {
-    match host.trim_matches(['[', ']']) {
-        "127.0.0.1" | "::1" | "0.0.0.0" | "::" => "localhost",
-        _ => host,
-    }
 }
 
 fn literal_segments(path: &str) -> Vec<PathSegment> {

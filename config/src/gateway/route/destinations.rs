@@ -5,6 +5,7 @@
 //! processor's service is listed by the processor's own route, and a queue's by the route that
 //! fills it and by the route of its deliveries.
 
+use super::Server;
 use crate::{Route, RouteAction, ServiceConfig, ServiceName};
 use std::sync::Arc;
 
@@ -156,25 +157,16 @@ impl Route {
     /// Whether the requests of `other` may reach an endpoint that answers those of this route, or
     /// the same files.
     pub fn shares_endpoints_with(&self, other: &Self) -> bool {
-        let overlap = |a: &ServiceConfig, b: &ServiceConfig| {
-            a.endpoints.iter().any(|one| {
-                b.endpoints
-                    .iter()
-                    .any(|other| (&one.host, one.port) == (&other.host, other.port))
-            }) || a
-                .pods
-                .iter()
-                .any(|one| b.pods.iter().any(|other| one.service == other.service))
-                || a.discovery.srv.is_some() && a.discovery.srv == b.discovery.srv
-        };
+        let mut reached = Vec::new();
+        for to in other.destinations().iter().filter(|to| to.gets_request()) {
+            match to.service {
+                Some(service) => reached.extend(service.servers().map(|(server, _)| server)),
+                None => reached.push(Server::Service(to.name.as_str())),
+            }
+        }
 
-        let others = other.destinations();
-        let is_reached = |own: &Arc<ServiceConfig>| {
-            others.iter().any(|to| {
-                to.gets_request()
-                    && (*to.name == own.name || to.service.is_some_and(|other| overlap(own, other)))
-            })
-        };
+        let is_reached =
+            |own: &Arc<ServiceConfig>| own.servers().any(|(server, _)| reached.contains(&server));
 
         self.files
             .as_ref()

@@ -7,8 +7,8 @@
 use super::Definitions;
 use crate::{
     Endpoint, HostHeaderPolicy, ListenerConfig, ListenerName, Route, RoutingRequest, RoutingTable,
-    ServiceConfig, ValueMatch, file::ConfigReader, problem::codes,
-    routing_table::SegmentHashBuilder,
+    ServiceConfig, ValueMatch, allowances::known_socket_address, file::ConfigReader,
+    problem::codes, routing_table::SegmentHashBuilder,
 };
 use http::{HeaderMap, HeaderValue, Method};
 use std::{
@@ -131,17 +131,30 @@ fn target_listener<'l>(
 
 /// Whether an endpoint of the service is an address of the listener, with or without TLS.
 pub(super) fn reaches_socket_of(service: &ServiceConfig, listener: &ListenerConfig) -> bool {
-    let addresses = service.endpoints.iter().filter_map(address);
-    let mut addresses = addresses.map(|address| {
-        // A connection to the unspecified address goes to loopback.
-        let ip = match address.ip().to_canonical() {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
-            ip => ip,
-        };
-        SocketAddr::new(ip, address.port())
-    });
-    addresses.any(|address| listener.bind.iter().any(|bind| reaches(address, *bind)))
+    let endpoints = service.endpoints.iter();
+    endpoints
+        .filter_map(|endpoint| known_socket_address(&endpoint.host, endpoint.port))
+        .any(|address| arrives_at(address, listener, &|_| false))
+}
+
+/// Whether a connection to `address` arrives at the listener. `is_of_machine` knows the addresses
+/// of this machine other than loopback.
+pub(super) fn arrives_at(
+    address: SocketAddr,
+    listener: &ListenerConfig,
+    is_of_machine: &dyn Fn(SocketAddr) -> bool,
+) -> bool {
+    // A connection to the unspecified address goes to loopback.
+    let ip = match address.ip().to_canonical() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    let address = SocketAddr::new(ip, address.port());
+
+    listener.bind.iter().any(|bind| {
+        reaches(address, *bind) || is_bound_to_all(address, *bind) && is_of_machine(address)
+    })
 }
 
 fn listener_at<'l>(
@@ -178,12 +191,15 @@ fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
 /// Returns whether a connection to `address` reaches a socket bound to `bind`. A socket bound to an
 /// unspecified address is assumed to be reachable only at loopback addresses.
 fn reaches(address: SocketAddr, bind: SocketAddr) -> bool {
+    let is_same = (address.ip(), address.port()) == (bind.ip(), bind.port());
+    is_same || is_bound_to_all(address, bind) && address.ip().is_loopback()
+}
+
+/// Whether `bind` has the port of `address` at all addresses of its machine in that family.
+fn is_bound_to_all(address: SocketAddr, bind: SocketAddr) -> bool {
     // `[::]` accepts IPv4, too.
     let accepts_family = bind.is_ipv6() || address.is_ipv4();
-    let reaches_wildcard =
-        bind.ip().is_unspecified() && accepts_family && address.ip().is_loopback();
-
-    address.port() == bind.port() && (address.ip() == bind.ip() || reaches_wildcard)
+    address.port() == bind.port() && bind.ip().is_unspecified() && accepts_family
 }
 
 /// A made-up request that a route matches, which is followed through the routing table to find

@@ -3,21 +3,20 @@
 //!
 //! Everything else about a tunnel is checked as for a route.
 
-use super::{ConfigDefinitions, loops, route::with_inner_routes, span_of};
+mod way_back;
+
+use super::{ConfigDefinitions, span_of};
 use crate::{
     AuthMethod, BalancePolicy, ClientAuth, EndpointProtocol, Expression, HostPattern, Input,
-    KeyPart, Limit, ListenerConfig, NetworkRules, NodeConfig, RequestVariable, Route, RouteAction,
-    RoutingTable, ServiceConfig, TunnelKind,
+    KeyPart, Limit, ListenerConfig, NodeConfig, RequestVariable, Route, RouteAction, RoutingTable,
+    ServiceConfig, TunnelKind,
     check::overlap::RouteDraft,
     file::{ConfigReader, RouteTable, ServiceTable, defaults::DefaultsTable},
     problem::codes,
     source_text::{Span, Spanned},
 };
-use ipnet::IpNet;
-use std::{
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    sync::Arc,
-};
+use std::sync::Arc;
+use way_back::OwnNode;
 
 /// Returns the defaults that apply to a tunnel: those that decide who may connect. `process` is
 /// among them only if it is locked, and is then reported.
@@ -280,7 +279,13 @@ pub(super) fn check_listeners(
     node: &NodeConfig,
     r: &mut ConfigReader<'_>,
 ) {
-    let listeners: Vec<&Arc<ListenerConfig>> = known.listeners.values().collect();
+    let own_node = OwnNode {
+        listeners: known.listeners.values().collect(),
+        table,
+        node,
+    };
+    let listeners = &own_node.listeners;
+
     for draft in drafts {
         let Some(route) = table.get(draft.id.as_str()) else {
             continue;
@@ -294,11 +299,9 @@ pub(super) fn check_listeners(
             Some(kind) => {
                 for listener in own {
                     check_listener(draft, route, kind, listener, r);
-                    check_acme(draft, listener, &listeners, table, r);
+                    check_acme(draft, listener, listeners, table, r);
                 }
-                for target in &listeners {
-                    check_way_back(draft, route, (target, &listeners), table, node, r);
-                }
+                own_node.check(draft, route, r);
             }
             None => warn_if_taken(draft, own.map(|it| &***it), table, r),
         }
@@ -389,109 +392,6 @@ fn check_acme(
             r,
         );
     }
-}
-
-/// Reports a tunnel to a listener of the same node, if its connections could go round for ever, or
-/// if its callers would gain by arriving from the node's own address.
-fn check_way_back(
-    draft: &RouteDraft,
-    tunnel: &Route,
-    (target, listeners): (&Arc<ListenerConfig>, &[&Arc<ListenerConfig>]),
-    table: &RoutingTable,
-    node: &NodeConfig,
-    r: &mut ConfigReader<'_>,
-) {
-    let mut services = tunnel.sides();
-    let Some(service) = services.find(|service| loops::reaches_socket_of(service, target)) else {
-        return;
-    };
-    let leads = format!(
-        "service `{}` points back to listener `{}`",
-        service.name, target.name
-    );
-
-    if leads_round(tunnel, target, listeners, table) {
-        let message = format!("{leads}, where a tunnel may take the connection again");
-        return report(
-            draft.at,
-            message,
-            "point the endpoints at the actual upstream",
-            r,
-        );
-    }
-
-    let reads_header = !target.proxy_protocol.is_empty();
-    if reads_header && service.proxy_protocol.is_some() {
-        return;
-    }
-
-    let is_served = |route: &&Arc<Route>| {
-        let named = &route.matcher.listeners;
-        named.is_empty() || named.contains(&target.name)
-    };
-    let has_own_address = |network: &IpNet| {
-        let bound = target.bind.iter().map(SocketAddr::ip);
-        let mut own = bound.chain([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
-        own.any(|address| network.contains(&address))
-    };
-    let passes_address_on =
-        |route: &Route| route.is_tunnel() && route.sides().any(|to| to.proxy_protocol.is_some());
-    let mut routes = table.iter().filter(is_served);
-    let judges_addresses = reads_header
-        || node.trusted_proxies.iter().any(has_own_address)
-        || routes
-            .any(|route| passes_address_on(route) || with_inner_routes(route).any(judges_address));
-
-    let message = format!("{leads}, where all its callers have the node's own address");
-    let help = "set `proxy_protocol` on the service and on that listener";
-    if judges_addresses {
-        report(
-            draft.at,
-            format!("{message} and would get past rules for networks"),
-            help,
-            r,
-        );
-    } else {
-        r.problems
-            .warning(codes::NO_EFFECT, draft.at, message)
-            .help(help);
-    }
-}
-
-/// Whether the tunnels of `start`, and of the listeners that they lead to, include `tunnel`.
-fn leads_round(
-    tunnel: &Route,
-    start: &ListenerConfig,
-    listeners: &[&Arc<ListenerConfig>],
-    table: &RoutingTable,
-) -> bool {
-    let mut reached = vec![&start.name];
-    let mut next = 0;
-    while let Some(name) = reached.get(next).copied() {
-        next += 1;
-        if tunnel.matcher.listeners.contains(name) {
-            return true;
-        }
-
-        let is_there = |it: &&Arc<Route>| it.is_tunnel() && it.matcher.listeners.contains(name);
-        for service in table.iter().filter(is_there).flat_map(|it| it.sides()) {
-            for listener in listeners {
-                if loops::reaches_socket_of(service, listener) && !reached.contains(&&listener.name)
-                {
-                    reached.push(&listener.name);
-                }
-            }
-        }
-    }
-
-    false
-}
-
-fn judges_address(route: &Route) -> bool {
-    let mut reads = route.conditions().iter().flat_map(|it| it.reads());
-    *route.networks != NetworkRules::default()
-        || !route.access.exempt.is_empty()
-        || reads.any(|read| read.input == Input::Variable(RequestVariable::ClientIp))
 }
 
 fn answers_by_itself(listener: &ListenerConfig) -> bool {

@@ -25,7 +25,7 @@ fn in_pod(text: &str) -> LoadResult {
         .load("shoal.toml")
 }
 
-fn served(text: &str) -> GatewayConfig {
+pub(super) fn served(text: &str) -> GatewayConfig {
     let loaded = in_pod(text);
     let problems: Vec<String> = loaded.problems.iter().map(ConfigProblem::render).collect();
     assert!(problems.is_empty(), "{}", problems.join("\n"));

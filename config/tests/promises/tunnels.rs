@@ -1,7 +1,8 @@
 //! Tests that a tunnel is protected like a route, and that what cannot work on one is refused.
 
-use crate::{Files, document, gateway};
-use shoal_config::{Assembler, LoadResult, diff_of_change, trespasses};
+use crate::{Files, document, gateway, kubernetes::served};
+use shoal_config::{Assembler, LoadResult, ServiceName, diff_of_change, trespasses};
+use std::net::{IpAddr, SocketAddr};
 
 const BASE: &str = "
 [listen.main]
@@ -11,6 +12,8 @@ bind = '127.0.0.1:5433'
 [service.db]
 endpoints = ['tcp://127.0.0.1:5432']
 ";
+const OFFICE: &str = "allow = ['10.0.0.0/8']";
+const FREE: &str = "[listen.free]\nbind = '127.0.0.1:8081'\n";
 
 fn tunnel(listener: &str, keys: &str) -> String {
     format!("[[tunnel]]\nid = 't'\nlisten = '{listener}'\nservice = 'db'\n{keys}\n")
@@ -28,6 +31,15 @@ fn load(text: &str) -> LoadResult {
 fn of_documents(main: &str, team: &str) -> LoadResult {
     let named = |name, text| document(name, &[("a.toml", &format!("version = 1\n{text}"))]);
     Assembler::default().check_documents(&[named("main", main), named("team", team)])
+}
+
+fn route(id: &str, pattern: &str, service: &str, keys: &str) -> String {
+    format!("[[route]]\nid = '{id}'\nmatch = '{pattern}'\nservice = '{service}'\n{keys}\n")
+}
+
+fn opened(old: &str, new: &str) -> String {
+    let [old, new] = [old, new].map(|text| gateway(&format!("{BASE}{text}")));
+    diff_of_change(&old, &new).opened.join(", ")
 }
 
 #[test]
@@ -169,37 +181,52 @@ fn the_tunnel_of_a_team_takes_no_host_and_no_listener_from_others() {
 }
 
 #[test]
+fn the_route_of_a_team_takes_no_name_from_the_wildcard_of_a_tunnel() {
+    let main = "[service.db]\nendpoints = ['tcp://127.0.0.1:5432']\n".to_string()
+        + &tunnel("main", "host = '*.apps.test'\npassthrough = true");
+    let with = |team: &str| of_documents(&main, team).gateway.expect("valid");
+
+    for (host, is_refused) in [
+        ("a.apps.test", true),
+        ("*.a.apps.test", true),
+        ("a.test", false),
+    ] {
+        let team = format!("[[route]]\nmatch = '{host}/a'\nrespond.body = ''");
+        let found = trespasses(&with(""), &with(&team), &|name| name == "team");
+        assert_eq!(!found.is_empty(), is_refused, "{host}: {found:?}");
+    }
+}
+
+#[test]
 fn a_tunnel_to_the_endpoints_of_a_protected_route_opens_it() {
-    let office = "allow = ['10.0.0.0/8']";
     let opened = |port: u16, keys: &str| {
         let old = format!(
             "{BASE}[service.web]\nendpoints = ['http://127.0.0.1:{port}']\n\
-             [[route]]\nid = 'admin'\nmatch = '/admin/**'\nservice = 'web'\n{office}\n"
+             [[route]]\nid = 'admin'\nmatch = '/admin/**'\nservice = 'web'\n{OFFICE}\n"
         );
         let new = gateway(&format!("{old}{}", tunnel("db", keys)));
         diff_of_change(&gateway(&old), &new).opened.join(", ")
     };
 
     assert_eq!(opened(5432, ""), "admin (by t)");
-    assert_eq!([opened(5432, office), opened(3000, "")], ["", ""]);
+    assert_eq!([opened(5432, OFFICE), opened(3000, "")], ["", ""]);
 
-    let [closed, open] = [office, ""].map(|keys| gateway(&format!("{BASE}{}", tunnel("db", keys))));
+    let [closed, open] = [OFFICE, ""].map(|keys| gateway(&format!("{BASE}{}", tunnel("db", keys))));
     assert_eq!(diff_of_change(&closed, &open).opened.join(", "), "t");
 }
 
 #[test]
 fn another_way_to_what_is_protected_opens_it() {
-    let office = "allow = ['10.0.0.0/8']";
     let srv = |scheme| {
         format!("discovery = {{ kind = 'srv', name = '_a._tcp.a.test', scheme = '{scheme}' }}")
     };
     let old = format!(
         "{BASE}[listen.free]\nbind = '127.0.0.1:8081'\n\
          [service.web]\nendpoints = ['http://127.0.0.1:3000']\n[service.found]\n{}\n\
-         [[route]]\nid = 'admin'\nmatch = '/admin/**'\nservice = 'web'\n{office}\n\
-         [[route]]\nid = 'found'\nmatch = '/found/**'\nservice = 'found'\n{office}\n{}",
+         [[route]]\nid = 'admin'\nmatch = '/admin/**'\nservice = 'web'\n{OFFICE}\n\
+         [[route]]\nid = 'found'\nmatch = '/found/**'\nservice = 'found'\n{OFFICE}\n{}",
         srv("http"),
-        tunnel("db", office)
+        tunnel("db", OFFICE)
     );
 
     let route = "[[route]]\nmatch = '/users'";
@@ -267,4 +294,218 @@ fn an_open_route_beside_a_protected_one_under_the_same_base_path_opens_nothing()
             .join(", "),
         ""
     );
+}
+
+#[test]
+fn another_spelling_of_an_endpoint_is_the_same_server() {
+    for (one, other, is_same) in [
+        ("127.0.0.1:3000", "localhost:3000", true),
+        ("LocalHost.:3000", "[::1]:3000", true),
+        ("127.0.0.2:3000", "0.0.0.0:3000", true),
+        ("10.0.0.1:3000", "[::ffff:10.0.0.1]:3000", true),
+        ("[fd00::1]:3000", "[FD00:0::1]:3000", true),
+        ("app.test:3000", "App.Test.:3000", true),
+        ("app.test:3000", "app.test:3001", false),
+        ("app.test:3000", "web.test:3000", false),
+        ("localhost:3000", "10.0.0.1:3000", false),
+    ] {
+        let old = format!("[service.web]\nendpoints = ['http://{one}']\n")
+            + &route("admin", "/admin/**", "web", OFFICE);
+
+        for (scheme, user) in [
+            ("http", route("new", "b.test/**", "new", "")),
+            (
+                "http",
+                route("new", "/pub/**", "new", "request.strip_prefix = '/pub'"),
+            ),
+            (
+                "tcp",
+                "[[tunnel]]\nid = 'new'\nlisten = 'db'\nservice = 'new'".into(),
+            ),
+        ] {
+            let new = format!("{old}[service.new]\nendpoints = ['{scheme}://{other}']\n{user}");
+            let expected = if is_same { "admin (by new)" } else { "" };
+            assert_eq!(opened(&old, &new), expected, "{one} {other} {user}");
+        }
+    }
+}
+
+#[test]
+fn an_open_route_on_another_listener_opens_what_it_reaches() {
+    for base_path in ["", "base_path = '/v1'"] {
+        let on = |listeners: &str| format!("listen = [{listeners}]");
+        let admin = |id, listener| route(id, "/admin/**", "web", &(on(listener) + "\n" + OFFICE));
+        let open = |pattern, listeners| route("new", pattern, "web", &on(listeners));
+        let old = format!(
+            "{FREE}[service.web]\nendpoints = ['http://127.0.0.1:3000']\n{base_path}\n{}",
+            admin("admin", "'main'")
+        );
+
+        let beside = open("/**", "'main'");
+        for (before, after, expected) in [
+            ("", open("/**", "'free'"), "admin (by new)"),
+            ("", route("new", "/**", "web", ""), "admin (by new)"),
+            (&beside, open("/**", "'main', 'free'"), "admin (by new)"),
+            ("", beside.clone(), ""),
+            ("", open("/users", "'free'"), ""),
+            ("", open("/**", "'free'") + &admin("twin", "'free'"), ""),
+        ] {
+            let found = opened(&(old.clone() + before), &(old.clone() + &after));
+            assert_eq!(found, expected, "{base_path}\n{before}\n{after}");
+        }
+    }
+}
+
+#[test]
+fn a_listener_that_begins_to_serve_an_open_route_opens_what_that_reaches() {
+    let routes = [
+        "[service.web]\nendpoints = ['http://127.0.0.1:3000']\n",
+        &route(
+            "admin",
+            "/admin/**",
+            "web",
+            &format!("listen = ['main']\n{OFFICE}"),
+        ),
+        &route("rest", "/**", "web", ""),
+    ]
+    .concat();
+    let old = routes.clone() + &tunnel("db", "");
+
+    assert_eq!(opened(&old, &routes), "admin (by rest)");
+    assert_eq!(opened(&old, &(old.clone() + FREE)), "admin (by rest)");
+    assert_eq!(opened(&old, &old.replace("'t'", "'u'")), "");
+}
+
+#[test]
+fn an_open_route_on_another_listener_opens_protected_files() {
+    let files = |id, keys: &str| {
+        format!("[[route]]\nid = '{id}'\nmatch = '/**'\nfiles.folder = '/www'\n{keys}\n")
+    };
+    let old = files("all", &format!("listen = ['main']\n{OFFICE}"));
+    let new = old.clone() + &files("new", "listen = ['db']");
+    assert_eq!(opened(&old, &new), "all (by new)");
+}
+
+#[test]
+fn a_route_or_tunnel_that_keeps_its_id_opens_what_it_newly_reaches() {
+    let start = format!("{FREE}[service.web]\nendpoints = ['http://127.0.0.1:5432']\n")
+        + &route("admin", "/admin/**", "web", OFFICE);
+    let beside = route("t", "/**", "web", "");
+    let strips = route("t", "/pub/**", "web", "request.strip_prefix = '/pub'");
+
+    for (old, new) in [
+        (tunnel("db", ""), tunnel("free", "")),
+        (beside.clone(), tunnel("free", "")),
+        (beside, strips),
+    ] {
+        let found = opened(&(start.clone() + &old), &(start.clone() + &new));
+        assert_eq!(found, "admin (by t)", "{old}{new}");
+    }
+}
+
+#[test]
+fn a_wildcard_that_is_passed_through_opens_the_routes_of_its_endpoints() {
+    let old = "[service.web]\nendpoints = ['https://localhost:5432']\n".to_string()
+        + &route("admin", "admin.apps.test/**", "web", OFFICE);
+    let new = old.clone() + &tunnel("main", "host = '*.apps.test'\npassthrough = true");
+    assert_eq!(opened(&old, &new), "admin (by t)");
+}
+
+#[test]
+fn a_port_of_a_service_by_name_may_be_any_of_its_numbers() {
+    let old = "[service.web]\nendpoints = ['k8s://web.shop:80']\n".to_string()
+        + &route(
+            "admin",
+            "/**",
+            "web",
+            &format!("listen = ['main']\n{OFFICE}"),
+        );
+
+    for (port, expected) in [
+        ("80", "admin (by new)"),
+        ("http", "admin (by new)"),
+        ("81", ""),
+    ] {
+        let new = format!(
+            "{old}[service.new]\nendpoints = ['k8s://web.shop:{port}']\nprotocol = 'tcp'\n\
+             [[tunnel]]\nid = 'new'\nlisten = 'db'\nservice = 'new'"
+        );
+        let [old, new] =
+            [&old, &new].map(|text| served(&format!("{BASE}{FREE}{}{text}", tunnel("free", ""))));
+        let found = diff_of_change(&old, &new).opened;
+        assert_eq!(found.join(", "), expected, "{port}");
+    }
+}
+
+/// Returns a tunnel that relays the connections of the listener `from` to a port of this machine.
+fn hop(from: &str, host_and_port: &str, service_keys: &str) -> String {
+    format!(
+        "[service.{from}_hop]\nendpoints = ['tcp://{host_and_port}']\n{service_keys}\n\
+         [[tunnel]]\nlisten = '{from}'\nservice = '{from}_hop'\n"
+    )
+}
+
+#[test]
+fn a_chain_of_tunnels_gets_past_allow_only_with_the_address_of_its_caller() {
+    let (reads, sends) = ("proxy_protocol = ['127.0.0.1']", "proxy_protocol = 'v2'");
+    let chain = |first: (&str, &str), second: (&str, &str)| {
+        problems(&load(&format!(
+            "{FREE}{}\n[listen.last]\nbind = '127.0.0.1:8082'\n{}\n{}{}{}",
+            first.1,
+            second.1,
+            hop("db", "localhost.:8081", first.0),
+            hop("free", "127.0.0.1:8082", second.0),
+            tunnel("last", "allow = ['127.0.0.1']")
+        )))
+    };
+
+    let (plain, proxied) = (("", ""), (sends, reads));
+    for (first, second, refused) in [(plain, proxied, "free"), (proxied, plain, "last")] {
+        let found = chain(first, second);
+        let said = format!("`{refused}`, where all its callers have the node's own address and");
+        assert!(found.contains("E2064") && found.contains(&said), "{found}");
+    }
+    assert_eq!(chain(proxied, proxied), "");
+}
+
+#[test]
+fn each_side_of_a_split_is_checked_for_a_way_back() {
+    let found = problems(&load(&format!(
+        "{FREE}proxy_protocol = ['127.0.0.1']\n\
+         [service.a]\nendpoints = ['tcp://127.0.0.1:8081']\nproxy_protocol = 'v2'\n\
+         [service.b]\nendpoints = ['tcp://127.0.0.1:8081']\n\
+         [[tunnel]]\nlisten = 'db'\nsplit = [{{ service = 'a', weight = 1 }}, \
+         {{ service = 'b', weight = 1 }}]"
+    )));
+    assert!(found.contains("service `b` points back"), "{found}");
+}
+
+#[test]
+fn a_tunnel_connects_to_no_address_of_the_machine_where_its_callers_would_gain() {
+    let (reads, sends) = ("proxy_protocol = ['10.0.0.5']", "proxy_protocol = 'v2'");
+    let is_of_machine = |address: SocketAddr| address.ip() == IpAddr::from([10, 0, 0, 5]);
+
+    for (address, (listener, service), keys, is_allowed) in [
+        ("10.0.0.5:9000", ("", ""), OFFICE, false),
+        ("[::ffff:10.0.0.5]:9000", ("", ""), OFFICE, false),
+        ("127.0.0.2:9000", ("", ""), OFFICE, false),
+        ("127.0.0.1:8080", ("", ""), "", false),
+        ("10.0.0.5:9000", ("", ""), "", true),
+        ("10.0.0.5:9000", (reads, sends), OFFICE, true),
+        ("10.0.0.5:9001", ("", ""), OFFICE, true),
+        ("10.0.0.5:8080", ("", ""), OFFICE, true),
+        ("10.0.0.6:9000", ("", ""), OFFICE, true),
+        ("[::1]:9000", ("", ""), OFFICE, true),
+    ] {
+        let gateway = gateway(&format!(
+            "{BASE}[listen.inner]\nbind = '0.0.0.0:9000'\n{listener}\n{}{}",
+            hop("main", "node.test:9000", service),
+            tunnel("inner", keys)
+        ));
+
+        let (service, to) = (ServiceName::new("main_hop"), address.parse());
+        let checked =
+            gateway.check_tunnel_address(&service, to.expect("an address"), &is_of_machine);
+        assert_eq!(checked.is_ok(), is_allowed, "{address} {keys}: {checked:?}");
+    }
 }

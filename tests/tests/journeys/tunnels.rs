@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Caller, Gateway,
     certificates::{Authority, tls},
+    dns::{NameServer, Says},
     listener,
     net::{TcpListener, TcpStream},
     ports::unused_address,
@@ -391,6 +392,51 @@ async fn networks_and_the_proxy_header_use_the_callers_address() {
     let echoed = from("192.0.2.7").await;
     assert!(echoed.starts_with("PROXY TCP4 192.0.2.7 "), "{echoed}");
     assert!(echoed.ends_with("\r\nearlybye"), "{echoed}");
+}
+
+#[tokio::test]
+async fn a_name_that_leads_back_to_the_node_gets_no_caller_past_allow_and_makes_no_loop() {
+    let (echo, dns) = (Echo::start("db", None).await, NameServer::start().await);
+    dns.set("node.test", Says::addresses(300, &["127.0.0.1"]));
+
+    let local = "service = 'db'\nallow = ['127.0.0.1']";
+    let (reads, sends) = ("proxy_protocol = ['127.0.0.1']", "proxy_protocol = 'v2'");
+    for (of_inner, (of_listener, of_service), is_relayed) in [
+        (local, ("", ""), false),
+        ("service = 'back'", ("", ""), false),
+        (local, (reads, sends), true),
+        ("service = 'db'", ("", ""), true),
+    ] {
+        let inner = unused_address();
+        let text = [
+            dns.keys(),
+            listener(""),
+            format!("[listen.inner]\nbind = '{inner}'\n{of_listener}\n"),
+            format!(
+                "[service.back]\nendpoints = ['tcp://node.test:{}']\n{of_service}\n",
+                inner.port()
+            ),
+            echo.service("db"),
+            tunnel("service = 'back'"),
+            format!("[[tunnel]]\nlisten = 'inner'\n{of_inner}\n"),
+        ];
+        let rig = Rig::start(&text.concat()).await;
+
+        if is_relayed {
+            rig.greeted("db").await;
+        } else {
+            assert_eq!(rest(&mut rig.connect().await).await, "");
+            let logged = rig.logged(0).await;
+            assert_eq!((&logged["status"], echo.accepted()), (&json!(502), 0));
+
+            let events = admin(&rig.gateway, "GET /v1/events", Value::Null).await;
+            let events = events.text();
+            assert!(
+                events.contains("points back to listener `inner`"),
+                "{events}"
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,12 +1,12 @@
 //! Blocks connections to the node's own ports and to metadata services, for everything that a
-//! configuration document defines.
+//! configuration document defines, and those of tunnels to its own listeners.
 //!
 //! The configuration parser refuses such addresses if they are written literally. This guard covers
 //! those that are learnt later: from DNS, from Kubernetes, from an issuer's OpenID configuration or
 //! from a Redis redirect. It runs for each new connection, not for each request.
 
 use arc_swap::ArcSwapOption;
-use cluster::{Disk, lock};
+use cluster::{Disk, World, lock};
 use config::{
     Allowances, ConfigOrigin, GatewayConfig, MAIN_DOCUMENT, NotAllowed, ProviderName, ServiceName,
 };
@@ -80,6 +80,26 @@ impl AddressGuard {
 
     pub(crate) fn check_address(&self, address: SocketAddr) -> io::Result<()> {
         self.check(|allowances, document| allowances.check_address(document, address))
+    }
+
+    /// Checks that a tunnel's connection does not come back to this node, where it would go round
+    /// or get past rules for networks.
+    pub(crate) fn check_tunnel(&self, address: SocketAddr, world: &dyn World) -> io::Result<()> {
+        let gateway = self.gateway.load();
+        let (Some(ConnectingPart::Service(service)), Some(gateway)) =
+            (&self.part, gateway.as_deref())
+        else {
+            return Ok(());
+        };
+
+        // A machine connects to an address of its own from that address.
+        let is_of_machine = |address: SocketAddr| {
+            let source = world.source_address(address);
+            source.is_ok_and(|source| source == address.ip())
+        };
+        gateway
+            .check_tunnel_address(service, address, &is_of_machine)
+            .map_err(|why| io::Error::new(io::ErrorKind::PermissionDenied, why))
     }
 
     /// Checks that a connection to a host name is allowed. It is for connections through a proxy,
@@ -189,7 +209,6 @@ fn parts(gateway: &GatewayConfig) -> impl Iterator<Item = (ConnectingPart, Optio
 mod tests {
     use super::*;
     use crate::world::RealWorld;
-    use cluster::World;
     use config::{Assembler, Document, DocumentContent, OsSource};
 
     #[test]

@@ -262,18 +262,18 @@ impl ConnectTarget {
     ) -> Result<DialedConnection, ConnectError> {
         let mut stream = match (self.address, self.fallback_address) {
             (Some(address), None) => self
-                .connect_to(world, address)
+                .connect_to(world, address, purpose)
                 .await
                 .map_err(ConnectError::Refused)?,
             (Some(address), Some(other)) => {
-                self.connect_by_either(world, address, other, within)
+                self.connect_by_either(world, address, other, purpose, within)
                     .await?
             }
             (None, _) if self.is_socket() => self
                 .connect_socket(world)
                 .await
                 .map_err(ConnectError::Refused)?,
-            (None, _) => self.connect_by_name(world, within).await?,
+            (None, _) => self.connect_by_name(world, purpose, within).await?,
         };
 
         if let Some(version) = self.proxy_protocol {
@@ -346,8 +346,17 @@ impl ConnectTarget {
 
     /// Checks that an address is allowed, and connects to it. Every connection to a target is
     /// opened here, so the address that is checked is the one that is connected to.
-    async fn connect_to(&self, world: &dyn World, address: SocketAddr) -> io::Result<BoxStream> {
+    async fn connect_to(
+        &self,
+        world: &dyn World,
+        address: SocketAddr,
+        purpose: ConnectionPurpose,
+    ) -> io::Result<BoxStream> {
         self.name_servers.guard.check_address(address)?;
+        if purpose == ConnectionPurpose::Tunnel {
+            self.name_servers.guard.check_tunnel(address, world)?;
+        }
+
         let (log, host) = (world.log(), &self.host);
         log!(log, Debug, Upstreams, "connecting to {host} at {address}");
 
@@ -377,6 +386,7 @@ impl ConnectTarget {
         world: &dyn World,
         address: SocketAddr,
         other: SocketAddr,
+        purpose: ConnectionPurpose,
         within: Duration,
     ) -> Result<BoxStream, ConnectError> {
         let addresses = if self.prefers_fallback.load(Relaxed) {
@@ -385,7 +395,7 @@ impl ConnectTarget {
             [address, other]
         };
 
-        let (stream, reached) = connect_to_first(self, world, &addresses, within).await?;
+        let (stream, reached) = connect_to_first(self, world, &addresses, purpose, within).await?;
         self.prefers_fallback.store(reached == other, Relaxed);
         Ok(stream)
     }
@@ -393,12 +403,13 @@ impl ConnectTarget {
     async fn connect_by_name(
         &self,
         world: &dyn World,
+        purpose: ConnectionPurpose,
         within: Duration,
     ) -> Result<BoxStream, ConnectError> {
         let started = world.now();
         let addresses = self.addresses(world).await?;
         let left = within.saturating_sub(world.now() - started);
-        let connected = connect_to_first(self, world, &addresses, left).await;
+        let connected = connect_to_first(self, world, &addresses, purpose, left).await;
         if connected.is_err() {
             // The name may have other addresses by now.
             self.forget_addresses();
@@ -472,6 +483,7 @@ async fn connect_to_first(
     target: &ConnectTarget,
     world: &dyn World,
     addresses: &[SocketAddr],
+    purpose: ConnectionPurpose,
     within: Duration,
 ) -> Result<(BoxStream, SocketAddr), ConnectError> {
     let started = world.now();
@@ -484,7 +496,8 @@ async fn connect_to_first(
             left / 2
         };
 
-        let failed = match tokio::time::timeout(share, target.connect_to(world, *address)).await {
+        let connecting = target.connect_to(world, *address, purpose);
+        let failed = match tokio::time::timeout(share, connecting).await {
             Ok(Ok(stream)) => return Ok((stream, *address)),
             Ok(Err(error)) => ConnectError::Refused(error),
             Err(_elapsed) => ConnectError::TimedOut,

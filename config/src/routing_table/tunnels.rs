@@ -2,6 +2,8 @@
 //!
 //! The most specific host wins, as among routes, and a tunnel wins over a route with the same host.
 //! A tunnel without a host gets all connections that no other tunnel takes.
+//!
+//! An Ingress takes no name from a tunnel of the node's own configuration, however specific it is.
 
 use crate::{HostPattern, ListenerConfig, ListenerName, Route, TunnelKind};
 use std::{collections::HashMap, sync::Arc};
@@ -26,6 +28,8 @@ struct Claims {
     /// Whether a route has that names the listener, and one that is for all listeners.
     has_own_route: bool,
     has_common_route: bool,
+    /// Whether an Ingress has. Its routes count for neither of the above.
+    has_ingress: bool,
 }
 
 pub(super) fn by_listener(routes: &[Arc<Route>]) -> HashMap<ListenerName, ListenerTunnels> {
@@ -66,8 +70,13 @@ impl ListenerTunnels {
         let listeners = &route.matcher.listeners;
         let is_served = listeners.is_empty() || listeners.contains(listener);
         if is_served && let Some(claims) = self.claims_of(&route.matcher.host) {
-            claims.has_common_route |= listeners.is_empty();
-            claims.has_own_route |= !listeners.is_empty();
+            if route.matcher.is_of_ingress {
+                claims.has_ingress = true;
+            } else if listeners.is_empty() {
+                claims.has_common_route = true;
+            } else {
+                claims.has_own_route = true;
+            }
         }
     }
 
@@ -99,22 +108,31 @@ impl ListenerTunnels {
             .chain(suffixes.filter_map(|suffix| self.wildcards.get(suffix)))
             .chain(starts.filter_map(|start| self.leading.get(start)));
 
+        // What the Ingresses would do with the name, once one of them has claimed it.
+        let mut of_ingresses = None;
         for claims in by_precedence {
             if let Some(position) = claims.tunnel
                 && let tunnel = &routes[position as usize]
                 && !super::condition::has_too_many_labels(&tunnel.matcher, name)
             {
-                return Some(tunnel);
+                if !tunnel.matcher.is_of_ingress {
+                    return Some(tunnel);
+                }
+                of_ingresses.get_or_insert(Some(tunnel));
             }
 
             // Without certificates, no route can serve a name that comes by TLS.
-            let has_route =
-                claims.has_own_route || claims.has_common_route && listener.gateway_port.is_none();
-            if has_route && listener.tls.is_some() {
-                return None;
+            if listener.tls.is_none() {
+                continue;
+            }
+            if claims.has_own_route || claims.has_common_route && listener.gateway_port.is_none() {
+                return of_ingresses.flatten();
+            }
+            if claims.has_ingress {
+                of_ingresses.get_or_insert(None);
             }
         }
 
-        self.whole.map(|position| &routes[position as usize])
+        of_ingresses.unwrap_or_else(|| self.whole.map(|position| &routes[position as usize]))
     }
 }

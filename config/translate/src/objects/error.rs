@@ -211,6 +211,11 @@ pub(super) enum IngressError {
     #[error("`ssl-passthrough` would bypass the access restrictions of {ingress} on this host")]
     PassthroughAroundIngress { ingress: ObjectKey },
     #[error(
+        "`ssl-passthrough` would bypass the access restrictions of {ingress}, which uses the same \
+         Service"
+    )]
+    PassthroughToProtectedService { ingress: ObjectKey },
+    #[error(
         "listener `{listener}` requires client certificates, which `ssl-passthrough` would bypass"
     )]
     PassthroughAroundCertificates { listener: ListenerName },

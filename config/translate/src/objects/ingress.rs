@@ -7,6 +7,7 @@ mod access;
 mod affinity;
 mod annotations;
 mod behaviour;
+mod bypasses;
 mod canary;
 mod certificates;
 mod cors;

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-/// The annotation on an Ingress or a Service that names a ConfigMap with shoal settings.
+/// The annotation that names a ConfigMap with shoal settings, on an Ingress, a Service, a TLSRoute
+/// or a TCPRoute.
 pub(super) const SETTINGS_ANNOTATION: &str = "shoal/settings";
 /// The label that names the GatewayClass on the Services that shoal creates for Gateways.
 pub(super) const CLASS_LABEL: &str = "shoal/gateway-class";
@@ -53,6 +54,13 @@ impl Body {
 
     pub(super) fn spec<T: DeserializeOwned + Default>(&self) -> Result<T, Unreadable> {
         self.read::<WithSpec<T>>().map(|object| object.spec)
+    }
+
+    /// Returns the name of the ConfigMap in the annotation `shoal/settings`.
+    pub(super) fn settings_name(&self) -> Option<String> {
+        let value = self.value();
+        let name = value["annotations"][SETTINGS_ANNOTATION].as_str()?;
+        Some(name.into())
     }
 
     /// Checks that the fields which shoal reads from this Kubernetes object have the types that its
@@ -171,6 +179,10 @@ fn used_fields(kind: ObjectKind, object: &Value) -> Value {
             let annotations = filter_keys(&metadata["annotations"], |key| {
                 !key.starts_with("kubectl.kubernetes.io/")
             });
+            json!({ "spec": object["spec"], "annotations": annotations })
+        }
+        ObjectKind::TlsRoute | ObjectKind::TcpRoute => {
+            let annotations = only_keys(&metadata["annotations"], &[SETTINGS_ANNOTATION]);
             json!({ "spec": object["spec"], "annotations": annotations })
         }
         _ => json!({ "spec": object["spec"] }),

@@ -28,7 +28,7 @@ struct Findings(BTreeMap<(ObjectKey, Reason, String), String>);
 /// Returns the problems with overlapping routes, each with the object that it is reported to.
 pub(super) fn find(merged: &GatewayConfig) -> Vec<(ObjectKey, Problem)> {
     let mut findings = Findings::default();
-    findings.add_tunnels(merged.routes.as_slice());
+    findings.add_tunnels(merged);
 
     for route in merged.routes.iter().filter(|route| !route.is_tunnel()) {
         // A route of shoal's own configuration without a host is not reported for taking requests.
@@ -73,6 +73,22 @@ pub(super) fn first_tunnels(routes: &[Arc<Route>]) -> HashMap<Place<'_>, &Route>
     first
 }
 
+/// Returns the tunnel of shoal's own configuration whose wildcard keeps the host of an Ingress.
+fn wider_tunnel_of_node<'g>(route: &Route, merged: &'g GatewayConfig) -> Option<&'g Route> {
+    let matcher = &route.matcher;
+    if !matcher.is_of_ingress {
+        return None;
+    }
+
+    let name = matcher.host.example("any")?;
+    let listeners = merged.listeners.iter();
+    listeners
+        .filter(|listener| listener.tls.is_some() && matcher.listeners.contains(&listener.name))
+        .filter_map(|listener| merged.routes.find_tunnel(listener, &name))
+        .map(Arc::as_ref)
+        .find(|tunnel| !tunnel.matcher.is_of_ingress)
+}
+
 /// Returns the positions of the routes of other objects or files that overlap with `route` and have
 /// a lower precedence.
 fn shadowed_by(route: &Route, merged: &GatewayConfig) -> Vec<usize> {
@@ -108,7 +124,8 @@ fn shadowed_by(route: &Route, merged: &GatewayConfig) -> Vec<usize> {
 
 impl Findings {
     /// Reports the tunnels and routes whose connections the tunnel of another object gets.
-    fn add_tunnels(&mut self, routes: &[Arc<Route>]) {
+    fn add_tunnels(&mut self, merged: &GatewayConfig) {
+        let routes = merged.routes.as_slice();
         let first = first_tunnels(routes);
         if first.is_empty() {
             return;
@@ -116,8 +133,9 @@ impl Findings {
 
         for loser in routes.iter().filter(|route| is_compared(route)) {
             let winner = places_of(loser)
-                .filter_map(|place| first.get(&place))
-                .find(|winner| winner.place.file != loser.place.file);
+                .filter_map(|place| first.get(&place).copied())
+                .find(|winner| winner.place.file != loser.place.file)
+                .or_else(|| wider_tunnel_of_node(loser, merged));
             if let Some(winner) = winner
                 && let Some(object) = loser.place.object_key()
                 && self.0.len() < FOUND_MAX

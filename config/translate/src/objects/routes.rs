@@ -114,7 +114,7 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
     }
 
     let groups = socket_groups(&parents, rules);
-    let problems = translate_rules(&route.key, rules, &groups, &mut outcome, cx);
+    let problems = translate_rules(route, rules, &groups, &mut outcome, cx);
 
     let mut statuses = Vec::new();
     for parent in parents.entries {
@@ -137,12 +137,13 @@ pub(super) fn translate(route: &Body, controller: &str, cx: &Context<'_>) -> Out
 /// Translates each rule for each group of sockets, and adds the configuration to `outcome`. Returns
 /// the problems of the rules at each Gateway that has a group.
 fn translate_rules<'a>(
-    route: &ObjectKey,
+    body: &Body,
     rules: &[Rule],
     groups: &[SocketGroup<'a>],
     outcome: &mut Outcome,
     cx: &Context<'_>,
 ) -> BTreeMap<&'a ObjectKey, RuleProblems> {
+    let route = &body.key;
     let mut by_gateway = BTreeMap::new();
     let mut route_counts = vec![0; rules.len()];
     for group in groups {
@@ -159,7 +160,12 @@ fn translate_rules<'a>(
             };
 
             if route.kind.is_tunnel_route() {
-                translation.run_as_tunnel(rules.len(), &mut route_counts[position]);
+                let settings = body.settings_name();
+                translation.run_as_tunnel(
+                    settings.as_deref(),
+                    rules.len(),
+                    &mut route_counts[position],
+                );
             } else {
                 translation.run(&mut route_counts[position]);
             }

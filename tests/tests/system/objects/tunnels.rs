@@ -3,7 +3,7 @@
 
 use super::{
     GROUP, INGRESSES, ROUTES, SECRETS, SLICES, add_service, all_have_status, define, listener, pod,
-    route, secret, shop,
+    route, secret, shop, slice,
 };
 use serde_json::{Value, json};
 use shoal_tests::{
@@ -187,6 +187,76 @@ async fn check_routes_in_versions(of_tls: &str, of_tcp: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_route_reaches_a_port_with_a_name_until_its_settings_refuse_the_caller() {
+    require_more_addresses();
+    let (api, text) = shop().await;
+    define_tunnel_routes(&api, "v1", "v1").await;
+
+    let (admin, data) = (plain_pod("admin.").await, plain_pod("data.").await);
+    let ports = json!([
+        { "name": "admin", "port": 81, "targetPort": "console" },
+        { "name": "data", "port": 80, "targetPort": "sql" },
+    ]);
+    let service = json!({ "metadata": { "name": "db" }, "spec": { "ports": ports } });
+    api.send("POST", "/api/v1/namespaces/shop/services", &service)
+        .await;
+    let mut pods = slice("db", &[&data]);
+    pods["ports"] = json!([
+        { "name": "admin", "port": admin.address.port() },
+        { "name": "data", "port": data.address.port() },
+    ]);
+    api.send("POST", SLICES, &pods).await;
+
+    let authority = Authority::new();
+    let certificate = authority.issue("shop", &["db.shop.test"]);
+    api.send("POST", SECRETS, &secret(&certificate)).await;
+    let ends = json!({ "certificateRefs": [{ "name": "tls" }] });
+    let listeners = json!([
+        { "name": "tls", "port": 443, "protocol": "TLS", "tls": ends },
+        { "name": "tcp", "port": 5432, "protocol": "TCP" },
+    ]);
+    add_gateway(&api, listeners).await;
+    add_route(&api, ("TLSRoute", "v1"), &["db.shop.test"], &["db"]).await;
+    add_route(&api, ("TCPRoute", "v1"), &[], &["db"]).await;
+
+    let cluster = Cluster::new();
+    let seat = pod(&cluster, 1, &text, api.address.port());
+    let node = seat.start_on(pod_network()).await;
+    let tls = port_of_gateway(&node, 443).await;
+    let tcp = port_of_gateway(&node, 5432).await;
+    let ends = async || {
+        [
+            by_tls(&authority, tls, "db.shop.test").await,
+            by_tcp(tcp).await,
+        ]
+    };
+    eventually("the port of the pods", async || {
+        ends().await == ["data."; 2]
+    })
+    .await;
+
+    let path = "/api/v1/namespaces/shop/configmaps";
+    let settings =
+        |keys: &str| json!({ "metadata": { "name": "own" }, "data": { "shoal.toml": keys } });
+    api.send("POST", path, &settings("allow = ['192.0.2.0/24']"))
+        .await;
+    let annotate = [
+        "annotate",
+        "-n",
+        "shop",
+        "tlsroute/db",
+        "tcproute/db",
+        "shoal/settings=own",
+    ];
+    api.run("kubectl", &annotate, "").await;
+    eventually("refused callers", async || ends().await == ["closed"; 2]).await;
+
+    let wider = settings("allow = ['127.0.0.0/8']");
+    api.send("PUT", &format!("{path}/own"), &wider).await;
+    eventually("admitted callers", async || ends().await == ["data."; 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_whose_role_lacks_tls_and_tcp_routes_serves_the_rest_and_says_so() {
     require_more_addresses();
     let (api, text) = shop().await;
@@ -230,7 +300,6 @@ async fn an_ingress_is_passed_through_to_the_callers_that_its_annotations_admit(
     let (api, text) = shop().await;
     let of_pods = Authority::new();
     let vault = secure_pod(&of_pods, &["*.shop.test"], "vault.").await;
-    add_service(&api, "vault", &[&vault]).await;
 
     let all = [
         ("any", "backend-protocol", "HTTPS", "vault."),
@@ -240,8 +309,11 @@ async fn an_ingress_is_passed_through_to_the_callers_that_its_annotations_admit(
         ("login", "auth-type", "basic", "closed"),
     ];
     for (name, annotation, value, _) in all {
+        // With one Service, the wildcard would bypass the others, and so be closed.
+        add_service(&api, name, &[&vault]).await;
+
         let host = format!("{name}.shop.test").replace("any.", "*.");
-        let backend = json!({ "service": { "name": "vault", "port": { "number": 80 } } });
+        let backend = json!({ "service": { "name": name, "port": { "number": 80 } } });
         let path = json!({ "path": "/", "pathType": "Prefix", "backend": backend });
         let annotations = json!({
             "nginx.ingress.kubernetes.io/ssl-passthrough": "true",

@@ -3,6 +3,7 @@
 
 use super::{
     annotations::Annotations,
+    bypasses::{Exposure, ProtectedServices},
     paths::IngressPath,
     snippets::{self, ConvertedHost, HostInputs, ServerSnippets},
 };
@@ -63,6 +64,8 @@ pub(in crate::objects) struct HostFacts {
     /// Up to two Ingresses in the namespace of the oldest that may refuse callers. A tunnel only
     /// asks whether it would bypass another one.
     pub(super) refusing_callers: Vec<ObjectKey>,
+    /// The Ingresses that pass the host through, each with one that protects the same Service.
+    pub(super) bypasses: Vec<(ObjectKey, ObjectKey)>,
     pub(super) canaries: Vec<Arc<Body>>,
     pub(super) snippets: ServerSnippets,
     /// The rules for the whole host, if one of its snippets depends on the request path.
@@ -96,6 +99,8 @@ struct Summary {
     may_restrict: bool,
     may_refuse_callers: bool,
     is_passthrough: bool,
+    /// Empty unless the Ingress passes TLS through or may refuse callers.
+    exposures: Vec<Exposure>,
     asks_for_certificates: bool,
     server_snippet: Option<String>,
     snippets_depend_on_path: bool,
@@ -163,6 +168,7 @@ impl IngressHosts {
 
         let to_convert = self.add_ingresses(&all, settings, base);
         self.add_further_names(&all);
+        self.add_bypasses(&all);
         for host in to_convert {
             let earlier_facts = earlier.facts.get(host);
             let earlier_result = earlier_facts.and_then(|facts| facts.converted.as_ref());
@@ -301,6 +307,26 @@ impl IngressHosts {
 
         let oldest = self.facts.get(host)?.oldest.as_ref()?;
         (oldest.namespace != *namespace).then(|| Arc::clone(&oldest.namespace))
+    }
+
+    /// Records the tunnels that lead to a Service which another Ingress protects.
+    fn add_bypasses(&mut self, all: &Summaries<'_>) {
+        let main = || all.iter().filter(|(_, summary)| summary.role == Role::Main);
+        let mut protected = ProtectedServices::default();
+        for (body, summary) in main().filter(|(_, summary)| summary.may_refuse_callers) {
+            protected.add(&body.key, &summary.exposures);
+        }
+
+        for (body, summary) in main().filter(|(_, summary)| summary.is_passthrough) {
+            let is_open = !summary.may_refuse_callers;
+            for exposure in &summary.exposures {
+                if let Some(other) = protected.bypassed_by(&body.key, exposure, is_open)
+                    && let Some(facts) = self.facts.get_mut(&exposure.host)
+                {
+                    facts.bypasses.push((body.key.clone(), other.clone()));
+                }
+            }
+        }
     }
 
     /// Assigns the aliases of all hosts, and then the names that redirect to them with or without
@@ -456,6 +482,14 @@ impl Summary {
             Role::Main
         };
 
+        let aliases = annotations.aliases();
+        let may_refuse_callers = annotations.may_refuse_callers();
+        let exposures = if is_passthrough || may_refuse_callers {
+            Exposure::all_of(&paths, &aliases[..aliases.len().min(ALIASES_MAX)])
+        } else {
+            Vec::new()
+        };
+
         let paths: Vec<_> = paths
             .into_iter()
             .filter(|path| !path.is_fallback())
@@ -470,13 +504,14 @@ impl Summary {
         Self {
             role,
             hosts: hosts_of(ingress),
-            aliases: annotations.aliases(),
+            aliases,
             redirects_www: annotations.is_on("from-to-www-redirect"),
             is_regex: annotations.is_on("use-regex") || rewrites,
             has_tls: !ingress.spec.tls.is_empty(),
             may_restrict: annotations.may_restrict(),
-            may_refuse_callers: annotations.may_refuse_callers(),
+            may_refuse_callers,
             is_passthrough,
+            exposures,
             asks_for_certificates: annotations.asks_for_certificates(),
             server_snippet: annotations.get("server-snippet").map(String::from),
             snippets_depend_on_path: snippets::depend_on_path(&annotations),

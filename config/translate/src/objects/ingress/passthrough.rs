@@ -104,27 +104,33 @@ impl IngressTranslation<'_, '_> {
         Ok(part.build(key, cx)?)
     }
 
-    /// Fails if a listener or another Ingress protects the host in a way that needs decryption.
+    /// Fails if a listener or another Ingress protects the host or its Service in a way that needs
+    /// decryption.
     fn check_bypasses_nothing(&self, facts: &HostFacts) -> Result<(), IngressError> {
         if let Some(listener) = self.cx.inputs.hosts.demanding_listener.clone() {
             return Err(IngressError::PassthroughAroundCertificates { listener });
         }
 
         let mut others = facts.refusing_callers.iter();
-        match others.find(|other| *other != self.key).cloned() {
-            Some(ingress) => Err(IngressError::PassthroughAroundIngress { ingress }),
+        if let Some(ingress) = others.find(|other| *other != self.key).cloned() {
+            return Err(IngressError::PassthroughAroundIngress { ingress });
+        }
+
+        match facts.bypasses.iter().find(|(own, _)| own == self.key) {
+            Some((_, ingress)) => Err(IngressError::PassthroughToProtectedService {
+                ingress: ingress.clone(),
+            }),
             None => Ok(()),
         }
     }
 
     /// Returns the path whose backend gets the connections: `/`, or else the default backend.
     fn root_of(&self, host: &str) -> Result<&IngressPath, IngressError> {
-        let of_host = || self.paths.iter().filter(|path| path.host == host);
-        let root = of_host()
-            .find(|path| path.path == "/")
-            .ok_or(IngressError::PassthroughWithoutRoot)?;
+        let root =
+            IngressPath::root_of(&self.paths, host).ok_or(IngressError::PassthroughWithoutRoot)?;
 
-        if of_host().any(|path| path.path != "/") {
+        let mut of_host = self.paths.iter().filter(|path| path.host == host);
+        if of_host.any(|path| path.path != "/") {
             let message = format!(
                 "all TLS connections for `{host}` go to the backend of `/`, as in ingress-nginx; \
                  other paths apply only to plain HTTP"
@@ -132,7 +138,7 @@ impl IngressTranslation<'_, '_> {
             self.cx.note(Reason::SameAsNginx, message);
         }
 
-        Ok(root)
+        Ok(&self.paths[root])
     }
 
     /// Returns the keys that the annotations and the ConfigMap give a tunnel, and defines the

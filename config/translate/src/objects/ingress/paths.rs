@@ -76,6 +76,13 @@ impl IngressPath {
         }
     }
 
+    /// Returns the position of the path whose backend gets the connections of a host that is passed
+    /// through: `/`, or else the default backend.
+    pub(super) fn root_of(paths: &[Self], host: &str) -> Option<usize> {
+        let mut paths = paths.iter();
+        paths.position(|path| path.host == host && path.path == "/")
+    }
+
     pub(super) fn takes_all(&self) -> bool {
         self.path == "/" && self.kind != PathType::Exact
     }

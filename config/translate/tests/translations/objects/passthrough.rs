@@ -263,3 +263,118 @@ fn a_namespace_beyond_its_limit_of_routes_keeps_its_tunnel() {
 
     site.check_connections("https", &[("vault.test", "passes to shop/api")]);
 }
+
+#[test]
+fn a_tunnel_leads_to_no_service_that_another_ingress_protects() {
+    let guard = ("allowlist-source-range", "10.0.0.0/8");
+    let partners = ("allowlist-source-range", "192.0.2.0/24");
+
+    for (host, own, other, (service, port), is_closed) in [
+        ("*.apps.test", None, "admin.apps.test", ("api", 80), true),
+        ("*.apps.test", None, "admin.apps.test", ("api", 81), true),
+        (
+            "*.apps.test",
+            Some(partners),
+            "admin.apps.test",
+            ("api", 80),
+            true,
+        ),
+        (
+            "a.apps.test",
+            Some(partners),
+            "*.apps.test",
+            ("api", 80),
+            true,
+        ),
+        ("a.apps.test", None, "admin.test", ("api", 80), true),
+        ("*.apps.test", None, "admin.apps.test", ("web", 80), false),
+        ("a.apps.test", None, "admin.test", ("api", 81), false),
+        (
+            "a.apps.test",
+            Some(partners),
+            "admin.test",
+            ("api", 80),
+            false,
+        ),
+    ] {
+        let mut site = site("");
+        let annotations: Vec<_> = own.into_iter().chain([PASSES]).collect();
+        let root = format!("{host}/");
+        site.put(ingress(
+            "shop/vault",
+            &annotations,
+            &[(&root, "Prefix", "api")],
+        ));
+
+        let root = format!("{other}/");
+        let protected = |name| {
+            let mut object = ingress(name, &[guard], &[(&root, "Prefix", service)]);
+            let backend = &mut object["spec"]["rules"][0]["http"]["paths"][0]["backend"];
+            backend["service"]["port"]["number"] = port.into();
+            object
+        };
+
+        let passes = [("a.apps.test", "passes to shop/api")];
+        site.put(protected("blog/admin"));
+        site.check_connections("https", &passes);
+
+        site.put(protected("shop/admin"));
+        let found = site.connection("https", "a.apps.test");
+        assert_eq!(
+            found == "closed",
+            is_closed,
+            "{host} {own:?} {other} {port}"
+        );
+        let events = site.events(VAULT);
+        assert_eq!(
+            events.contains("of Ingress shop/admin"),
+            is_closed,
+            "{events}"
+        );
+
+        site.delete("Ingress shop/admin");
+        site.check_connections("https", &passes);
+    }
+}
+
+#[test]
+fn an_ingress_takes_no_name_from_a_tunnel_of_the_node() {
+    let own = "\n[service.own]\nendpoints = ['tcp://10.0.0.8:443']\n\
+               [[tunnel]]\nid = 'own'\nlisten = 'https'\nhost = ['*.own.test', 'app.*']\n\
+               passthrough = true\nservice = 'own'\n\
+               [[route]]\nmatch = 'www.own.test/**'\nrespond.status = 204";
+    let challenge =
+        "a.own.test/.well-known/acme-challenge/0123456789abcdefghijklmnopqrstuvwxyzABCDEFG";
+
+    for (target, annotations, name, is_told) in [
+        ("a.own.test/", &[][..], "a.own.test", true),
+        ("*.b.own.test/", &[], "a.b.own.test", true),
+        (challenge, &[], "a.own.test", true),
+        (
+            "b.test/",
+            &[("server-alias", "a.own.test")],
+            "a.own.test",
+            true,
+        ),
+        ("app.test/", &[], "app.test", true),
+        ("*.test/", &[PASSES], "app.test", false),
+    ] {
+        let mut site = site(own);
+        site.put(ingress(
+            "blog/web",
+            annotations,
+            &[(target, "Prefix", "web")],
+        ));
+
+        let tunnel = site.tunnel("https", name).map(|it| it.id.to_string());
+        assert_eq!(tunnel.as_deref(), Some("own"), "{target}");
+        site.check_connections("https", &[("www.own.test", "no tunnel")]);
+
+        let events = site.events("Ingress blog/web");
+        assert_eq!(
+            events.contains("only plain HTTP"),
+            is_told,
+            "{target}: {events}"
+        );
+    }
+}

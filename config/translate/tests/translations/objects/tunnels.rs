@@ -366,3 +366,55 @@ fn convert_assumes_a_listener_of_the_right_protocol_for_each_route() {
     assert_eq!((report.all, report.working), (3, 3), "{}", report.text);
     assert_has(&report.text, "[[tunnel]]");
 }
+
+#[test]
+fn the_settings_of_a_route_protect_it_or_close_it() {
+    let office = "allow = ['10.0.0.0/8']";
+    let logs = "access_log = false";
+    let locked = format!("{office}\nlocked = ['allow']");
+
+    for (of_gateway, own, refusal) in [
+        (logs, Some(office), None),
+        (&*locked, Some("limit = '5/s per client_ip'"), None),
+        (&locked, Some("allow = ['0.0.0.0/0']"), Some("`allow`")),
+        (logs, Some("cache = true"), Some("`cache`")),
+        (
+            logs,
+            Some("require = 'method == \"GET\"'"),
+            Some("only HTTP requests"),
+        ),
+        (logs, None, Some("ConfigMap shop/own")),
+    ] {
+        for (object, hosts, socket) in [
+            ("TCPRoute shop/db", &[][..], "5432-tcp"),
+            ("TLSRoute shop/db", &["db.test"], "443-tls"),
+        ] {
+            let spec = json!({
+                "listeners": [listener("db", 5432, "TCP", ""), listener("any", 443, "Passthrough", "")],
+                "infrastructure": { "parametersRef": { "kind": "ConfigMap", "name": "all" } },
+            });
+            let mut site = site_with("", spec);
+            site.settings("edge/all", of_gateway);
+            if let Some(own) = own {
+                site.settings("shop/own", own);
+            }
+
+            let mut route = route(object, hosts, "web");
+            site.put(route.clone());
+            assert_has(&site.connection(socket, "db.test"), "to shop/web");
+            route["metadata"]["annotations"] = json!({ "shoal/settings": "own" });
+            site.put(route);
+
+            let resolved = site.condition(object, "ResolvedRefs");
+            if let Some(refusal) = refusal {
+                site.check_connections(socket, &[("db.test", "closed")]);
+                assert_has(&resolved, "False InvalidSettings");
+                assert_has(&site.events(object), refusal);
+            } else {
+                assert_has(&site.connection(socket, "db.test"), "to shop/web");
+                let tunnel = site.tunnel(socket, "db.test").expect("a tunnel");
+                assert!(tunnel.protection().is_protected(), "{own:?}");
+            }
+        }
+    }
+}

@@ -292,7 +292,7 @@ async fn answer(ledger: SharedLedger, target: Target, stream: TcpStream) {
         let evidence = format!("{target:?} gets {header:?}, and no caller waits for that");
         return ledger
             .lock()
-            .note(Promise::Relay, "connection of nobody", evidence);
+            .note(Promise::Relay, "connection without a caller", evidence);
     };
 
     let outcome = play(stream, &connection, Party::Endpoint).await;

@@ -129,6 +129,9 @@ KINDS = [
     Kind(50, "GET /h2-secure/items/{number}"),
     Kind(20, "GET /v1/orders/{number}"),
     Kind(30, "POST /v1/customers/{number}/orders", "Content-Type: application/json\r\n", b'{"id":"order1","total":"12345"}'),
+    Kind(15, "GET /enriched/{number}"),
+    Kind(25, "GET /site/small.json"),
+    Kind(3, "GET /site/large.json"),
     Kind(2, "GET /nowhere", statuses=(404,)),
 ]
 
@@ -180,7 +183,7 @@ class Node:
         self.file = folder / f"{name}.toml"
         self.secret = (folder / "secret").read_text()
         self.signed = (folder / "tokens").read_text().split()
-        self.ports = free_ports("admin", "plain", "secure", "inner", "inner_secure", "peer")
+        self.ports = free_ports("admin", "plain", "secure", "inner", "inner_secure", "tunnel", "peer")
 
     def configure(self, first: "Node", **values: object) -> None:
         """Nodes of a cluster have the same services, so all send their requests by HTTP/2 to the first."""
@@ -270,6 +273,21 @@ async def call(node: Node, caller: int, requests: int, keys: list[str]) -> None:
                 await read_body(reader, response)
 
 
+async def call_briefly(port: int, connections: int, requests: int) -> None:
+    """Short connections, one after the other. Each one's last request asks to close it."""
+    for _ in range(connections):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        with contextlib.closing(writer):
+            for left in reversed(range(requests)):
+                path = "/plain/large" if left % 8 == 7 else "/plain/items"
+                ending = "" if left else "Connection: close\r\n"
+                writer.write(f"GET {path} HTTP/1.1\r\nHost: api.example.com\r\n{PROGRAM}{ending}\r\n".encode())
+                response = await reader.readuntil(b"\r\n\r\n")
+                if response[9:12] != b"200":
+                    sys.exit(f"train.py: {path} should get 200 at port {port}, and got:\n{response.decode()}")
+                await read_body(reader, response)
+
+
 def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
 
@@ -342,6 +360,8 @@ async def send_traffic(node: Node, endpoints: list[int], requests: int) -> None:
             # A quarter as many again by HTTP/2, on two connections at a time.
             for pair in range(max(1, requests // 8 // (STREAMS * BURSTS))):
                 await asyncio.gather(call_with_streams(node, 2 * pair), call_with_streams(node, 2 * pair + 1))
+            await call_briefly(node.ports["plain"], requests // 32, 1)
+            await call_briefly(node.ports["tunnel"], requests // 160, 16)
     finally:
         for server in servers:
             server.close()
@@ -351,6 +371,9 @@ async def send_traffic(node: Node, endpoints: list[int], requests: int) -> None:
 
 def prepare(folder: Path) -> None:
     shutil.copy(HERE / "../../examples/orders.proto", folder)
+    (folder / "www/site").mkdir(parents=True)
+    (folder / "www/site/small.json").write_bytes(LIST)
+    (folder / "www/site/large.json").write_bytes(TEXT)
     (folder / "secret").touch(0o600)
     (folder / "secret").write_text(secrets.token_hex(32))
     certificate = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key.pem -out cert.pem -subj /CN=training"

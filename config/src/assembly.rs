@@ -23,7 +23,7 @@ use crate::{
     is_among,
     loader::{FileLoader, LoadedFiles},
     problem::codes,
-    recording_source::RecordingSource,
+    recording_source::{RecordedInputs, RecordingSource},
     sections::FileRole,
     source::{OnlyVariables, WithoutExternalValues},
     source_text::Span,
@@ -221,6 +221,13 @@ pub fn load(path: &Path, source: &dyn ConfigSource) -> LoadResult {
         &mut DocumentCache::default(),
     )
     .0
+}
+
+/// Loads a configuration file as [`load`] does, and also returns what the result depends on.
+pub fn load_recorded(path: &Path, source: &dyn ConfigSource) -> (LoadResult, RecordedInputs) {
+    let recording = RecordingSource::new(source);
+    let loaded = load(path, &recording);
+    (loaded, RecordedInputs(recording.take_inputs()))
 }
 
 /// Loads a string as if it were the content of the file `name`. Relative paths start at the

@@ -62,7 +62,9 @@ mod vault_secret;
 pub use allowances::{
     Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_DIRECTORIES, without_dots,
 };
-pub use assembly::{Assembler, Fallbacks, LoadResult, NewerProtection, load, load_text};
+pub use assembly::{
+    Assembler, Fallbacks, LoadResult, NewerProtection, load, load_recorded, load_text,
+};
 pub use bodies::{
     ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat,
     BodySchema, BodyTemplate, DocumentRules, FormatRules, JsonNumberText, MULTIPART_FORM,
@@ -99,6 +101,7 @@ pub use path_pattern::{CatchAll, PathGroups, PathPattern, PathSegment};
 pub use problem::{ConfigProblem, Severity, explain_code};
 pub use protection::{Guard, Protection};
 pub use quota::{Quota, QuotaWindow, TimeZone};
+pub use recording_source::RecordedInputs;
 pub use request_values::{
     ANY_CASE, CertificateField, RequestVariable, SentValue, is_attribute_name, is_named,
 };

@@ -45,6 +45,17 @@ impl ExternalInputs {
     }
 }
 
+/// The files and environment variables that one configuration was loaded from, with their values.
+pub struct RecordedInputs(pub(crate) ExternalInputs);
+
+impl RecordedInputs {
+    /// Whether `source` still has the same values, so that loading the configuration again would
+    /// give the same result.
+    pub fn are_current(&self, source: &dyn ConfigSource) -> bool {
+        RecordingSource::new(source).confirms(&self.0)
+    }
+}
+
 /// A source of files and environment variables for one build of the configuration. It reads each
 /// once, so that all configuration documents that name a file see the same content.
 pub(crate) struct RecordingSource<'s> {

@@ -55,6 +55,7 @@ pub(super) fn proxy(
     serve::serve(
         gateway,
         None,
+        None,
         crate::lifecycle::startup::StartOptions::default(),
         context,
         terminal,

@@ -3,7 +3,9 @@
 
 use super::{CliContext, CliError, Exit, Terminal, error, serve::serve};
 use crate::lifecycle::{
-    reload::ConfigFiles, saved_configuration::load_saved_configuration, startup::StartOptions,
+    reload::{ConfigFiles, StartupLoad},
+    saved_configuration::load_saved_configuration,
+    startup::StartOptions,
 };
 use ::config::{GatewayConfig, Secret};
 use data_plane::outbound::http_client::ProxySettings;
@@ -58,7 +60,7 @@ pub(super) fn run(
     }
 
     let (files, gateway) = from_saved_state(&args, failure, context, terminal)?;
-    start(&args, files, gateway, context, terminal)
+    start(&args, files, None, gateway, context, terminal)
 }
 
 /// Runs the node from its configuration files. The outer error comes before anything is bound or
@@ -68,8 +70,8 @@ fn start_from_files(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Result<Exit, CliError>, CliError> {
-    let (files, gateway) = from_files(args, context, terminal)?;
-    match start(args, files, gateway, context, terminal) {
+    let (files, startup, gateway) = from_files(args, context, terminal)?;
+    match start(args, files, Some(startup), gateway, context, terminal) {
         // These are found before anything is bound or opened.
         Err(failure)
             if [error::TLS, error::AUTH, error::DEFINITIONS, error::PANIC]
@@ -84,6 +86,7 @@ fn start_from_files(
 fn start(
     args: &Args,
     files: ConfigFiles,
+    startup: Option<StartupLoad>,
     gateway: GatewayConfig,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
@@ -103,7 +106,7 @@ fn start(
         key_vault: Some(context.key_vault.clone()),
         ..StartOptions::default()
     };
-    serve(gateway, Some(files), given, context, terminal)
+    serve(gateway, Some(files), startup, given, context, terminal)
 }
 
 /// Returns the warning to print if the node is started with `--insecure-dev`, which turns off
@@ -123,15 +126,16 @@ fn from_files(
     args: &Args,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
-) -> Result<(ConfigFiles, GatewayConfig), CliError> {
+) -> Result<(ConfigFiles, StartupLoad, GatewayConfig), CliError> {
     let files = context.files(&context.file(args.config.as_ref())?);
-    let loaded = files.load(&*context.world);
+    let startup = files.load_for_startup(&*context.world);
+    let loaded = &startup.loaded;
     for problem in &loaded.problems {
         write!(terminal.err, "{problem}")?;
     }
 
-    match loaded.gateway {
-        Some(gateway) => Ok((files, gateway)),
+    match loaded.gateway.clone() {
+        Some(gateway) => Ok((files, startup, gateway)),
         None => Err(CliError::problems(&loaded.problems)),
     }
 }

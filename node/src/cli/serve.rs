@@ -14,7 +14,7 @@ use super::{
     systemd,
 };
 use crate::lifecycle::{
-    reload::{ConfigFiles, ReloadOutcome},
+    reload::{ConfigFiles, ReloadOutcome, StartupLoad},
     running_node::RunningNode,
     startup::{StartOptions, start_with_options},
 };
@@ -34,10 +34,12 @@ use tokio::sync::mpsc;
 /// How long background tasks may take to end.
 const LAST_TASKS: Duration = Duration::from_secs(1);
 
-/// Serves a gateway until a signal ends it. `files` are the files it was read from, for reloads.
+/// Serves a gateway until a signal ends it. `files` are the files it was read from, for reloads,
+/// and `startup` is that reading.
 pub(super) fn serve(
     gateway: GatewayConfig,
     files: Option<ConfigFiles>,
+    startup: Option<StartupLoad>,
     given: StartOptions,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
@@ -103,7 +105,8 @@ pub(super) fn serve(
             log!(log, Warn, Node, "cannot notify systemd of startup: {error}");
         }
 
-        let (leaving, by) = serve_until_shutdown(&running, files.as_ref(), &mut signals, log).await;
+        let (leaving, by) =
+            serve_until_shutdown(&running, files.as_ref(), startup, &mut signals, log).await;
         leave(running, leaving, by, &mut signals, log).await
     });
 
@@ -147,6 +150,7 @@ enum LeaveTrigger {
 async fn serve_until_shutdown(
     running: &RunningNode,
     files: Option<&ConfigFiles>,
+    startup: Option<StartupLoad>,
     signals: &mut Signals,
     log: &NodeLog,
 ) -> (ShutdownMode, LeaveTrigger) {
@@ -161,7 +165,7 @@ async fn serve_until_shutdown(
     let (ask, asked) = mpsc::channel(1);
     running.set_reload_sender(ask.clone());
     let path = files.path.display();
-    let mut watch = pin!(files.watch(running, asked, |reloaded| {
+    let mut watch = pin!(files.watch_since(startup, running, asked, |reloaded| {
         report_reload(&reloaded, &path, &running.gateway().revision.0, log);
     }));
 

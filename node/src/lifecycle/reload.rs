@@ -14,7 +14,7 @@ use crate::{
 };
 use api::configuration::ReloadReport;
 use cluster::{FileStamp, World, log, offload};
-use config::{ConfigSource, LoadResult};
+use config::{ConfigSource, LoadResult, RecordedInputs};
 use data_plane::telemetry::problems::ProblemKind;
 use data_plane::{
     live::{
@@ -73,40 +73,40 @@ pub struct ConfigFiles {
     pub environment: Arc<std::collections::HashMap<String, String>>,
 }
 
+/// The configuration that a node starts with, and what it was read from.
+pub(crate) struct StartupLoad {
+    pub(crate) loaded: LoadResult,
+    inputs: RecordedInputs,
+}
+
 impl ConfigFiles {
+    fn source(&self, world: &dyn World) -> DiskSource {
+        DiskSource {
+            disk: world.disk(),
+            environment: self.environment.clone(),
+        }
+    }
+
     /// Reads and parses the configuration file with all files that it refers to. Blocks.
     pub fn load(&self, world: &dyn World) -> LoadResult {
-        config::load(
-            &self.path,
-            &DiskSource {
-                disk: world.disk(),
-                environment: self.environment.clone(),
-            },
-        )
+        config::load(&self.path, &self.source(world))
+    }
+
+    /// As [`ConfigFiles::load`], for a node that will call [`ConfigFiles::watch_since`].
+    pub(crate) fn load_for_startup(&self, world: &dyn World) -> StartupLoad {
+        let (loaded, inputs) = config::load_recorded(&self.path, &self.source(world));
+        StartupLoad { loaded, inputs }
     }
 
     /// As [`ConfigFiles::load`], but does not need the variables, secrets and certificates that the
     /// files refer to.
     pub fn load_without_secrets(&self, world: &dyn World) -> LoadResult {
-        config::load(
-            &self.path,
-            &SourceWithoutSecrets(DiskSource {
-                disk: world.disk(),
-                environment: self.environment.clone(),
-            }),
-        )
+        config::load(&self.path, &SourceWithoutSecrets(self.source(world)))
     }
 
     /// As [`ConfigFiles::load_without_secrets`], with `text` in place of the main file.
     pub fn load_text_without_secrets(&self, world: &dyn World, text: &str) -> LoadResult {
-        config::load_text(
-            &self.path,
-            text,
-            &SourceWithoutSecrets(DiskSource {
-                disk: world.disk(),
-                environment: self.environment.clone(),
-            }),
-        )
+        config::load_text(&self.path, text, &SourceWithoutSecrets(self.source(world)))
     }
 
     /// Reads only which node the files describe. Blocks.
@@ -115,14 +115,7 @@ impl ConfigFiles {
         world: &dyn World,
         with_authority: bool,
     ) -> Result<config::NodeIdentity, Vec<config::ConfigProblem>> {
-        config::node_identity(
-            &self.path,
-            with_authority,
-            &DiskSource {
-                disk: world.disk(),
-                environment: self.environment.clone(),
-            },
-        )
+        config::node_identity(&self.path, with_authority, &self.source(world))
     }
 
     /// Reads the file as an OpenAPI document, and returns a starter configuration for it. Blocks.
@@ -130,13 +123,7 @@ impl ConfigFiles {
         &self,
         world: &dyn World,
     ) -> Result<String, Box<config::ConfigProblem>> {
-        translate::convert_openapi(
-            &self.path.to_string_lossy(),
-            &DiskSource {
-                disk: world.disk(),
-                environment: self.environment.clone(),
-            },
-        )
+        translate::convert_openapi(&self.path.to_string_lossy(), &self.source(world))
     }
 
     /// Converts `text` as an nginx configuration, whose includes are resolved relative to this
@@ -147,15 +134,7 @@ impl ConfigFiles {
         text: &str,
         ignore: &[String],
     ) -> Result<translate::Conversion, translate::ConvertError> {
-        translate::convert_nginx(
-            &self.path,
-            text,
-            &DiskSource {
-                disk: world.disk(),
-                environment: self.environment.clone(),
-            },
-            ignore,
-        )
+        translate::convert_nginx(&self.path, text, &self.source(world), ignore)
     }
 
     /// As [`ConfigFiles::load`], without blocking the caller's thread.
@@ -189,6 +168,27 @@ impl ConfigFiles {
         }
 
         (loaded, before)
+    }
+
+    /// As [`ConfigFiles::load_consistent`], but returns the configuration of the start if its files
+    /// still have the same content. The node then keeps its routes and services: building them a
+    /// second time would leave their memory full of gaps.
+    async fn load_unless_unchanged(
+        &self,
+        world: &Arc<dyn World>,
+        watched: &[PathBuf],
+        startup: Option<StartupLoad>,
+    ) -> (LoadResult, FileStamps) {
+        if let Some(StartupLoad { loaded, inputs }) = startup {
+            let read = [watched, &loaded.files, &loaded.directories].concat();
+            let before = stamps(world, &read).await;
+            let source = self.source(&**world);
+            if offload(&**world, move || inputs.are_current(&source)).await {
+                return (loaded, before);
+            }
+        }
+
+        self.load_consistent(world, watched).await
     }
 
     /// Applies a configuration if it has no errors. Also returns the files to watch from now on.
@@ -292,6 +292,17 @@ impl ConfigFiles {
     pub async fn watch(
         &self,
         running: &RunningNode,
+        requests: mpsc::Receiver<ReloadRequest>,
+        report: impl FnMut(ReloadOutcome),
+    ) {
+        self.watch_since(None, running, requests, report).await;
+    }
+
+    /// As [`ConfigFiles::watch`], for a node that was started with `startup`.
+    pub(crate) async fn watch_since(
+        &self,
+        startup: Option<StartupLoad>,
+        running: &RunningNode,
         mut requests: mpsc::Receiver<ReloadRequest>,
         mut report: impl FnMut(ReloadOutcome),
     ) {
@@ -299,7 +310,7 @@ impl ConfigFiles {
 
         // A file may have changed since the start has read it.
         let (loaded, before) = self
-            .load_consistent(&world, &watched(running, Vec::new()))
+            .load_unless_unchanged(&world, &watched(running, Vec::new()), startup)
             .await;
         let (outcome, mut watched) = Self::apply(running, loaded, false).await;
         let mut seen = stamps_as_read(&world, &watched, before).await;
@@ -769,9 +780,7 @@ mod tests {
         }
     }
 
-    /// Loads the configuration during a deployment. `expected` has the revisions from which the two
-    /// routes must have been read.
-    async fn check(deploys: fn(u64) -> bool, expected: [&str; 2]) {
+    fn deployment(deploys: fn(u64) -> bool) -> (ConfigFiles, Arc<dyn World>) {
         let disk = Arc::new(DeployedDisk {
             reads: Mutex::default(),
             deploys,
@@ -787,6 +796,13 @@ mod tests {
             environment: Arc::default(),
         };
 
+        (files, world)
+    }
+
+    /// Loads the configuration during a deployment. `expected` has the revisions from which the two
+    /// routes must have been read.
+    async fn check(deploys: fn(u64) -> bool, expected: [&str; 2]) {
+        let (files, world) = deployment(deploys);
         let watched = ["main.toml", "a.toml", "b.toml"].map(PathBuf::from);
         let (loaded, _) = files.load_consistent(&world, &watched).await;
         let gateway = loaded
@@ -801,6 +817,27 @@ mod tests {
             })
             .collect();
         assert_eq!(bodies, expected);
+    }
+
+    /// Whether the node keeps the routes of its start, if `deploys` changes the files during it.
+    async fn keeps_routes_of_start(deploys: fn(u64) -> bool) -> bool {
+        let (files, world) = deployment(deploys);
+        let startup = files.load_for_startup(&*world);
+        let started = startup.loaded.gateway.clone().expect("valid files");
+
+        let (loaded, _) = files
+            .load_unless_unchanged(&world, &[], Some(startup))
+            .await;
+        Arc::ptr_eq(
+            &started.routes,
+            &loaded.gateway.expect("valid files").routes,
+        )
+    }
+
+    #[tokio::test]
+    async fn the_configuration_of_the_start_is_built_again_only_if_a_file_has_changed() {
+        assert!(keeps_routes_of_start(|_| false).await);
+        assert!(!keeps_routes_of_start(|reads| reads == 1).await);
     }
 
     #[tokio::test]

@@ -26,7 +26,7 @@ use crate::runtime::{
     supervisor::{Child, SupervisorHandle},
 };
 use cluster::BoxFuture;
-use config::{KubernetesService, ServiceConfig};
+use config::{HealthPolicy, KubernetesService, ServiceConfig};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -266,7 +266,7 @@ impl ServiceActor {
             && was.health != is.health
         {
             for health in self.healths.values_mut() {
-                health.reconfigure(policy.clone(), context.random_u64(), now);
+                health.reconfigure(HealthPolicy::clone(policy), context.random_u64(), now);
             }
         }
 
@@ -394,7 +394,7 @@ impl ServiceActor {
                     });
                     let health = known.unwrap_or_else(|| {
                         let health = EndpointHealth::new(
-                            policy.clone(),
+                            HealthPolicy::clone(policy),
                             load.is_healthy(),
                             context.random_u64(),
                             now,

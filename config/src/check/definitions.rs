@@ -307,9 +307,14 @@ impl<T> Definitions<T> {
     }
 
     pub(super) fn into_values(self) -> Vec<Arc<T>> {
-        self.all
+        let mut values: Vec<_> = self
+            .all
             .into_iter()
             .filter_map(|definition| definition.value)
-            .collect()
+            .collect();
+
+        // `collect` has reused the allocation of the definitions, which are several times as large.
+        values.shrink_to_fit();
+        values
     }
 }

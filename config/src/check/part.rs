@@ -250,7 +250,7 @@ impl SharedTables {
     pub(super) fn take_from(&mut self, root: &mut Root) {
         // The version is checked while it is read, and nothing else depends on it.
         let _ = root.version;
-        self.service.append(&mut root.service.value.0);
+        move_tables(&mut self.service, &mut root.service.value.0);
         self.limit.append(&mut root.limit.value.0);
         self.auth.append(&mut root.auth.value.0);
         self.api.append(&mut root.api.value.0);
@@ -259,13 +259,7 @@ impl SharedTables {
         self.lookup.append(&mut root.lookup.value.0);
         self.ban.append(&mut root.ban.value.0);
 
-        // The swap avoids a copy: ten thousand tables take tens of megabytes, and most of them are
-        // in one file.
-        if self.route.is_empty() {
-            std::mem::swap(&mut self.route, &mut root.route.value);
-        }
-
-        self.route.append(&mut root.route.value);
+        move_tables(&mut self.route, &mut root.route.value);
         for Spanned { value, at } in root.tunnel.value.drain(..) {
             self.route.push(Spanned { value: value.0, at });
         }
@@ -274,4 +268,13 @@ impl SharedTables {
         self.tokens.extend(root.tokens.take());
         self.redis.extend(root.redis.take());
     }
+}
+
+/// Appends `more` to `all`. The swap avoids a copy: ten thousand tables take tens of megabytes, and
+/// most of them are in one file.
+fn move_tables<T>(all: &mut Vec<T>, more: &mut Vec<T>) {
+    if all.is_empty() {
+        std::mem::swap(all, more);
+    }
+    all.append(more);
 }

@@ -94,7 +94,7 @@ pub(super) fn service(
         deadlines,
         retry,
         pool,
-        health,
+        health: health.map(Box::new),
         outlier,
         breaker,
         credentials: credentials.map(Box::new),

@@ -563,7 +563,8 @@ impl<T: ConfigValue> ConfigValue for SpannedMap<T> {
             named.extend(value.map(|value| (name, Spanned { value, at })));
         }
 
-        named.sort_by_key(|(name, _)| name.at);
+        // A table takes kilobytes, and this sort needs no room for copies of them.
+        named.sort_by_cached_key(|(name, _)| name.at);
         Some(Self(named))
     }
 }

@@ -39,7 +39,7 @@ pub struct ServiceConfig {
     pub retry: RetryPolicy,
     pub pool: PoolPolicy,
     /// The active health checks. `None` if endpoints are not probed.
-    pub health: Option<HealthPolicy>,
+    pub health: Option<Box<HealthPolicy>>,
     /// The outlier detection. `None` if endpoints are not ejected for failed requests.
     pub outlier: Option<OutlierPolicy>,
     pub breaker: BreakerPolicy,
@@ -225,4 +225,19 @@ pub struct PoolPolicy {
     /// How long requests in flight may take after their endpoint was removed.
     #[serde(serialize_with = "super::serialize_duration")]
     pub drain: Duration,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The allocator's next block size is a quarter larger.
+    #[test]
+    fn a_service_fits_a_block_of_one_kibibyte_with_its_reference_counts() {
+        let size = size_of::<ServiceConfig>();
+        assert!(
+            size + 2 * size_of::<usize>() < 1_024,
+            "{size} bytes: put a rare setting behind a pointer"
+        );
+    }
 }

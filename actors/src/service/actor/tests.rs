@@ -124,7 +124,7 @@ fn written(endpoints: &[String], health: Option<HealthPolicy>) -> Arc<ServiceCon
     let service = ServiceConfig::clone(&loaded.gateway.expect("a good text").services[0]);
 
     Arc::new(ServiceConfig {
-        health,
+        health: health.map(Box::new),
         outlier: Some(outlier()),
         breaker: breaker(),
         spread: spread(),

@@ -50,7 +50,7 @@ enum PickMethod {
     LeastRequests,
     RoundRobin {
         order: Box<[u32]>,
-        next: RoundRobinCounter,
+        next: Box<RoundRobinCounter>,
     },
     Hash {
         bound: f64,
@@ -169,7 +169,7 @@ impl EndpointLevel {
             BalancePolicy::LeastRequests => PickMethod::LeastRequests,
             BalancePolicy::RoundRobin => PickMethod::RoundRobin {
                 order: round_robin_order(&weights),
-                next: RoundRobinCounter::default(),
+                next: Box::default(),
             },
             BalancePolicy::Hash { bound, .. } => PickMethod::Hash {
                 bound: bound.max(1.0),

@@ -21,7 +21,7 @@ use config::ServiceName;
 use std::{
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -34,7 +34,8 @@ pub struct Outage {
     /// Whether the last attempt to connect to the endpoint failed. Checked without a lock, so that
     /// successful connections are cheap.
     is_ongoing: AtomicBool,
-    history: Mutex<OutageHistory>,
+    /// Set at the first failure, which most endpoints never have.
+    history: OnceLock<Box<Mutex<OutageHistory>>>,
     events: Arc<EventLog>,
 }
 
@@ -66,14 +67,14 @@ impl Outage {
         Self {
             endpoint,
             is_ongoing: AtomicBool::new(false),
-            history: Mutex::default(),
+            history: OnceLock::new(),
             events,
         }
     }
 
     /// The error of the last connection and its age, if no connection has succeeded since.
     pub fn last_failure(&self, now: Instant) -> Option<(Arc<str>, Duration)> {
-        let (why, at) = self.history().last.clone()?;
+        let (why, at) = lock(self.history.get()?).last.clone()?;
         Some((why, now.saturating_duration_since(at)))
     }
 
@@ -122,7 +123,7 @@ impl Outage {
     }
 
     fn history(&self) -> MutexGuard<'_, OutageHistory> {
-        lock(&self.history)
+        lock(self.history.get_or_init(Box::default))
     }
 }
 

@@ -246,3 +246,13 @@ async fn a_retired_endpoint_keeps_no_returned_connections_and_can_be_closed() {
     let _other_side = loopback.warm().await;
     assert_eq!(loopback.idle(), (1, 1, 0));
 }
+
+/// A node may have thousands of endpoints that it never connects to.
+#[test]
+fn an_upstream_fits_a_small_block_with_its_reference_counts() {
+    let size = size_of::<Upstream>();
+    assert!(
+        size + 2 * size_of::<usize>() < 768,
+        "{size} bytes: put rarely used state behind a pointer"
+    );
+}

@@ -96,8 +96,20 @@ impl<'a> RouteIndex<'a> {
             return self.competing(&matcher.host, &matcher.path, steps);
         }
 
+        self.of_all_hosts(&matcher.path, steps)
+    }
+
+    /// Returns the routes that may have a request in common with this matcher.
+    pub(crate) fn intersecting(&self, matcher: &RouteMatcher, steps: &mut usize) -> Vec<&'a Route> {
+        match matcher.host {
+            HostPattern::Exact(_) => self.overlapping(&matcher.host, &matcher.path, steps),
+            _ => self.of_all_hosts(&matcher.path, steps),
+        }
+    }
+
+    fn of_all_hosts(&self, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
         let roots: BTreeSet<&usize> = self.hosts.values().collect();
-        self.below(roots.into_iter(), &matcher.path, steps)
+        self.below(roots.into_iter(), path, steps)
     }
 
     fn below<'r>(

@@ -509,3 +509,22 @@ fn a_tunnel_connects_to_no_address_of_the_machine_where_its_callers_would_gain()
         assert_eq!(checked.is_ok(), is_allowed, "{address} {keys}: {checked:?}");
     }
 }
+
+#[test]
+fn a_route_on_another_listener_opens_nothing_that_was_open_there() {
+    let service = "[service.web]\nendpoints = ['http://127.0.0.1:3000']\n";
+    let all = route("all", "/**", "web", &format!("listen = ['main']\n{OFFICE}"));
+    let open = |id, pattern| route(id, pattern, "web", "listen = ['free']");
+    let file = |routes: &str| format!("{FREE}{service}{all}{routes}");
+
+    let docs = open("docs", "/docs/**");
+    for (after, expected) in [
+        (open("docs", "/docs/v1/**"), ""),
+        (open("docs", "GET /docs/**"), ""),
+        (open("renamed", "/docs/**"), ""),
+        (docs.clone() + &open("images", "/docs/images/**"), ""),
+        (docs.clone() + &open("users", "/users"), "all (by users)"),
+    ] {
+        assert_eq!(opened(&file(&docs), &file(&after)), expected, "{after}");
+    }
+}

@@ -14,12 +14,13 @@ use crate::{
     CatchAll, GatewayConfig, KubernetesServicePort, ListenerName, PathPattern, PathRewrite,
     PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher,
     gateway::{Server, common_requests::CommonRequests},
-    trespass::COMPARISONS_MAX,
+    trespass::{COMPARISONS_MAX, route_index::RouteIndex},
 };
 use std::{
-    cell::LazyCell,
-    collections::{BTreeMap, HashMap},
+    cell::{LazyCell, OnceCell},
+    collections::HashMap,
     path::Component,
+    ptr,
     sync::Arc,
 };
 
@@ -49,41 +50,59 @@ impl Reach<'_> {
     }
 }
 
+/// The old reaches of one target.
 #[derive(Default)]
 struct OldReaches<'g> {
     all: Vec<Reach<'g>>,
-    /// The positions of those that are protected and have other paths than their callers send.
-    moved: Vec<usize>,
-    /// The positions of the other protected ones that have `listen`, by their listeners.
-    confined: BTreeMap<&'g [ListenerName], Vec<usize>>,
+    /// The protected ones, by their `only_base` and their listeners.
+    protected: HashMap<(Option<Vec<PathSegment>>, &'g [ListenerName]), Group<'g>>,
+}
+
+#[derive(Default)]
+struct Group<'g> {
+    routes: Vec<&'g Route>,
+    /// The positions of each route's reaches in `all`.
+    positions: HashMap<*const Route, Vec<usize>>,
+    index: OnceCell<RouteIndex<'g>>,
 }
 
 impl<'g> OldReaches<'g> {
     fn add(&mut self, reach: Reach<'g>, judge: Judge<'_>) {
-        let (route, position) = (reach.route, self.all.len());
-        self.all.push(reach);
-        if !is_set_apart(route, judge) {
-            return;
+        let route = reach.route;
+        if judge.can_lose(route) {
+            let key = (reach.only_base.clone(), &route.matcher.listeners[..]);
+            let group = self.protected.entry(key).or_default();
+            let positions = group.positions.entry(ptr::from_ref(route)).or_default();
+            if positions.is_empty() {
+                group.routes.push(route);
+            }
+            positions.push(self.all.len());
         }
 
-        if moves_paths(route) {
-            self.moved.push(position);
-        } else {
-            let listeners = &route.matcher.listeners[..];
-            self.confined.entry(listeners).or_default().push(position);
-        }
+        self.all.push(reach);
     }
 
     /// Returns those that `after` may expose without matching their requests.
-    fn candidates(&self, after: &Route, listeners: &Listeners<'_>) -> Vec<&Reach<'g>> {
-        if moves_paths(after) {
-            return self.all.iter().collect();
+    fn candidates(
+        &self,
+        after: &Reach<'_>,
+        listeners: &Listeners<'_>,
+        steps: &mut usize,
+    ) -> Vec<&Reach<'g>> {
+        let mut positions: Vec<usize> = Vec::new();
+        for ((base, _), group) in &self.protected {
+            if base.is_none() || *base != after.only_base {
+                positions.extend(group.positions.values().flatten());
+            } else if listeners.has_other(after.route, group.routes[0]) {
+                let index = group.index.get_or_init(|| RouteIndex::new(&group.routes));
+                for route in index.intersecting(&after.route.matcher, steps) {
+                    positions.extend(&group.positions[&ptr::from_ref(route)]);
+                }
+            }
         }
 
-        let groups = self.confined.values();
-        let elsewhere = groups.filter(|group| listeners.has_other(after, self.all[group[0]].route));
-        let positions = self.moved.iter().chain(elsewhere.flatten());
-        positions.map(|position| &self.all[*position]).collect()
+        positions.sort_unstable();
+        positions.iter().map(|at| &self.all[*at]).collect()
     }
 }
 
@@ -128,7 +147,7 @@ pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooM
             continue;
         };
 
-        for before in old.candidates(after.route, &listeners) {
+        for before in old.candidates(after, &listeners, &mut steps) {
             steps += 1;
             if exposes(after, before, &old.all, (judge, &listeners), &mut steps) {
                 moves.push((before.route, after.route));
@@ -199,12 +218,20 @@ fn exposes(
         return false;
     }
 
-    // An exception within the protected route, such as its `/admin/logo.png`, was open already.
+    // An exception within the protected route, such as its `/admin/logo.png`, was open already. So
+    // were the requests of an open route on the same other listeners.
+    let had_requests = |other: &Route| {
+        if share_listener(other, before.route) {
+            judge.old.routes.precedes(other, before.route)
+        } else {
+            !listeners.has_other(after.route, other)
+        }
+    };
     *steps += others.len();
     let exceptions = others.iter().filter(|other| {
         other.route.is_tunnel() == before.route.is_tunnel()
-            && share_listener(other.route, before.route)
-            && judge.old.routes.precedes(other.route, before.route)
+            && !other.has_other_port(after)
+            && had_requests(other.route)
             && !judge.is_loss(other.route, after.route)
     });
     !common.are_matched_by(exceptions.map(|other| &other.sent))

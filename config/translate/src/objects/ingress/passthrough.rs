@@ -127,7 +127,7 @@ impl IngressTranslation<'_, '_> {
     /// Returns the path whose backend gets the connections: `/`, or else the default backend.
     fn root_of(&self, host: &str) -> Result<&IngressPath, IngressError> {
         let root =
-            IngressPath::root_of(&self.paths, host).ok_or(IngressError::PassthroughWithoutRoot)?;
+            IngressPath::root_of(self.paths, host).ok_or(IngressError::PassthroughWithoutRoot)?;
 
         let mut of_host = self.paths.iter().filter(|path| path.host == host);
         if of_host.any(|path| path.path != "/") {

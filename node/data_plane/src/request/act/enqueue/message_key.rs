@@ -39,6 +39,7 @@ pub(super) fn of(
     let sender = MessageSender {
         caller: Caller::of(admitted, &context.accepted_callers),
         route: &admitted.live_route.route,
+        host: admitted.checked.head.host(),
         sent_headers: forward.sent_headers(),
         headers: &forward.request.headers,
         set_by_authorisers,

@@ -18,6 +18,7 @@ pub(in crate::request) struct MessageSender<'a> {
     /// `None` for an anonymous caller.
     pub(in crate::request) caller: Option<Caller<'a>>,
     pub(in crate::request) route: &'a Route,
+    pub(in crate::request) host: &'a str,
     /// The headers before the route's edits.
     pub(in crate::request) sent_headers: &'a HeaderMap,
     /// The headers for the endpoint, and the names of those that an authoriser has set.

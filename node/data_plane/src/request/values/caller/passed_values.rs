@@ -79,6 +79,7 @@ pub(super) struct PassedValues<'a> {
     /// Whether an authoriser may set headers that the configuration does not name.
     has_any_header: bool,
     read_cookies: BTreeSet<&'a str>,
+    has_host: bool,
     is_anonymous: bool,
 }
 
@@ -199,7 +200,7 @@ impl<'a> PassedValues<'a> {
                 ValueTemplatePart::Certificate(field) => self.certificate_fields.push(*field),
                 ValueTemplatePart::Sent(sent) => self.add_sent(sent),
                 ValueTemplatePart::Variable(RequestVariable::Host) => {
-                    self.add_callers_header("host")
+                    self.has_host = !self.is_anonymous
                 }
                 ValueTemplatePart::Computed(expression) => {
                     for read in expression.reads() {
@@ -216,7 +217,7 @@ impl<'a> PassedValues<'a> {
             Input::Claim(name) => _ = self.claims.insert(name),
             Input::Certificate(field) => self.certificate_fields.push(*field),
             Input::Sent(sent) => self.add_sent(sent),
-            Input::Variable(RequestVariable::Host) => self.add_callers_header("host"),
+            Input::Variable(RequestVariable::Host) => self.has_host = !self.is_anonymous,
             _ => {}
         }
     }
@@ -273,6 +274,9 @@ impl<'a> PassedValues<'a> {
         }
         for name in &self.read_headers {
             values.insert(format!("sent {name}"), joined(sender.sent_headers, name));
+        }
+        if self.has_host {
+            values.insert("host".into(), Some(sender.host.into()));
         }
         for name in &self.read_cookies {
             let value = cookies(sender.sent_headers, name).find(|value| !value.is_empty());

@@ -517,7 +517,7 @@ pub fn remove_untrusted_headers(
 ) {
     let fields = &head.fields;
     if fields.contains(FieldKind::NamedByConnection) {
-        remove_named(headers, |name| is_ordinary(name) && !shows_key(name));
+        remove_named_early(headers, &shows_key);
     }
 
     if fields.contains(FieldKind::Identity) || (fields.contains(FieldKind::Origin) && !trusted) {
@@ -536,9 +536,7 @@ pub fn remove_untrusted_headers(
 /// again, because only HTTP/2 may split them (RFC 9113, section 8.2.3).
 pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
     if head.fields.has_hop_by_hop() {
-        // The caller's ordinary headers that `Connection` names are gone. One that is there now may
-        // be an authoriser's.
-        strip_connection(headers, &head.fields, |name| !is_ordinary(name));
+        strip_connection(headers, &head.fields);
     }
     if head.accepts_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -618,18 +616,17 @@ pub fn strip_response(headers: &mut HeaderMap) {
             fields.insert(FieldKind::NamedByConnection);
         }
 
-        strip_connection(headers, &fields, |_| true);
+        strip_connection(headers, &fields);
     }
 }
 
-/// Removes the hop-by-hop headers, and of those that `Connection` names the ones that `which` takes.
-fn strip_connection(
-    headers: &mut HeaderMap,
-    fields: &FieldSet,
-    which: impl Fn(&HeaderName) -> bool,
-) {
+fn strip_connection(headers: &mut HeaderMap, fields: &FieldSet) {
     if fields.contains(FieldKind::NamedByConnection) {
-        remove_named(headers, which);
+        for name in named_by_connection(headers) {
+            if connection::may_nominate(name.as_str().as_bytes()) {
+                headers.remove(name);
+            }
+        }
     }
 
     for (field, name) in field::HOP_BY_HOP {
@@ -639,21 +636,31 @@ fn strip_connection(
     }
 }
 
+/// Removes the ordinary headers that `Connection` names, except for credentials. Their names leave
+/// `Connection` too, because an authoriser may set such a header later.
 #[cold]
-fn remove_named(headers: &mut HeaderMap, which: impl Fn(&HeaderName) -> bool) {
-    let lines: Vec<HeaderValue> = headers.get_all(CONNECTION).iter().cloned().collect();
-    for token in lines.iter().flat_map(connection::tokens) {
-        if connection::may_nominate(token)
-            && let Ok(name) = HeaderName::from_bytes(token)
-            && which(&name)
-        {
+fn remove_named_early(headers: &mut HeaderMap, is_credential: impl Fn(&HeaderName) -> bool) {
+    let named = named_by_connection(headers);
+    headers.remove(CONNECTION);
+
+    for name in named {
+        let is_ordinary = matches!(FieldKind::of(name.as_str()), FieldKind::Ordinary);
+        if is_ordinary && name != "close" && !is_credential(&name) {
             headers.remove(name);
+        } else {
+            headers.append(CONNECTION, name.into());
         }
     }
 }
 
-fn is_ordinary(name: &HeaderName) -> bool {
-    matches!(FieldKind::of(name.as_str()), FieldKind::Ordinary)
+fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
+    let tokens = headers
+        .get_all(CONNECTION)
+        .iter()
+        .flat_map(connection::tokens);
+    tokens
+        .filter_map(|token| HeaderName::from_bytes(token).ok())
+        .collect()
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     live::{auth::HeaderEdit, current_snapshot::RequestSnapshot, snapshot::LiveRoute},
-    outbound::added_headers::AddedHeaders,
+    outbound::{added_headers::AddedHeaders, request_body::UploadFailure},
     protocol::{caller_address::Scheme, incoming_body::InterimResponses},
     request::{connection::ConnectionContext, environment::RequestEnvironment, rejection},
     telemetry::{request_id::RequestId, traces::Trace},
@@ -282,7 +282,13 @@ impl RequestContext {
     /// Ends the request when its response has ended, and records the error that broke the response
     /// off, if any.
     pub(crate) fn finish(mut self: Box<Self>, error: Option<&ResponseError>) {
-        if let Some(error) = error {
+        if let Some(mut error) = error {
+            // The response breaks when shoal ends its upload, which is not the endpoint's fault.
+            let upload = self.attempts.upload.as_ref();
+            if upload.is_some_and(|it| it.failure() == Some(UploadFailure::AccessEnded)) {
+                error = &ResponseError::AccessEnded;
+            }
+
             self.report.error_code = Some(error.code());
             self.report.set_hint(hints::of_response_error(
                 error,

@@ -13,10 +13,13 @@ mod attempts;
 mod format;
 mod line;
 mod query;
+mod record;
 
 pub use attempts::{AttemptOutcome, AttemptRecord};
 pub(crate) use format::{FieldValue, Logged};
 pub use line::*;
+pub use record::PackedRecord;
+pub(crate) use record::RequestRecord;
 
 use super::{
     metrics::Counter,

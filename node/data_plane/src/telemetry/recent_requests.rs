@@ -6,11 +6,12 @@
 //! contains no secrets. Requests never wait: if another thread is using the buffer, the record is
 //! dropped and counted.
 
-use super::outcomes::Outcome;
+use super::{access_log::PackedRecord, outcomes::Outcome};
 use api::requests::RecentRequest;
 use cluster::lock;
 use config::RecentRequestsConfig;
 use std::{
+    array,
     collections::VecDeque,
     sync::{
         Mutex, TryLockError,
@@ -40,8 +41,8 @@ const SHARES: [u64; RequestKind::COUNT] = [40, 20, 15, 15, 10];
 
 const CONNECTIONS_MAX: usize = 100;
 
-/// The bytes that the record of a recent request takes in addition to its text.
-const OVERHEAD: u64 = 32;
+/// The bytes before each record, which hold its length.
+const PREFIX: usize = size_of::<u32>();
 
 #[derive(Debug, Default)]
 pub struct RecentRequests {
@@ -54,8 +55,8 @@ pub struct RecentRequests {
 /// The log records of recent requests of one kind, such as failed ones, the oldest first.
 #[derive(Debug, Default)]
 struct Part {
-    records: VecDeque<Box<[u8]>>,
-    bytes: u64,
+    /// The records one after the other, so that a flood needs no allocations.
+    bytes: VecDeque<u8>,
     /// Whether older records of this kind of request were evicted to make room.
     has_forgotten: bool,
 }
@@ -104,7 +105,7 @@ impl RequestKind {
 impl RecentRequests {
     /// Adds a request's record to the recent requests, and evicts the oldest of its kind if there
     /// is no room.
-    pub fn add(&self, kind: RequestKind, record: &[u8], settings: &RecentRequestsConfig) {
+    pub(crate) fn add(&self, kind: RequestKind, record: &[u8], settings: &RecentRequestsConfig) {
         let room = settings.memory.0 * SHARES[kind as usize] / 100;
         let mut part = match self.parts[kind as usize].try_lock() {
             Ok(part) => part,
@@ -115,14 +116,7 @@ impl RecentRequests {
             }
         };
 
-        part.records.push_back(record.into());
-        part.bytes += record.len() as u64 + OVERHEAD;
-        while part.bytes > room
-            && let Some(oldest) = part.records.pop_front()
-        {
-            part.bytes -= oldest.len() as u64 + OVERHEAD;
-            part.has_forgotten = true;
-        }
+        part.add(record, room as usize);
     }
 
     pub(crate) fn add_connection(&self, record: impl FnOnce() -> RecentRequest) {
@@ -139,16 +133,21 @@ impl RecentRequests {
 
     /// Returns the log records of all recent requests with their kind. Those of one kind are in the
     /// order in which they came.
-    pub fn all(&self) -> Vec<(RequestKind, Box<[u8]>)> {
-        let of = |kind: RequestKind| {
-            let part = lock(&self.parts[kind as usize]);
-            part.records
-                .iter()
-                .map(|record| (kind, record.clone()))
-                .collect::<Vec<_>>()
-        };
+    pub fn all(&self) -> Vec<(RequestKind, PackedRecord)> {
+        let mut all = Vec::new();
+        for kind in RequestKind::VARIANTS {
+            // Requests drop their records while the lock is held, so it is held for one copy.
+            let bytes = Vec::from(lock(&self.parts[*kind as usize]).bytes.clone());
 
-        RequestKind::VARIANTS.iter().copied().flat_map(of).collect()
+            let mut rest = &bytes[..];
+            while let Some((prefix, after)) = rest.split_first_chunk() {
+                let (record, next) = after.split_at(u32::from_ne_bytes(*prefix) as usize);
+                all.push((*kind, PackedRecord(record.into())));
+                rest = next;
+            }
+        }
+
+        all
     }
 
     /// Returns the kinds of recent requests of which older records were evicted to make room.
@@ -157,6 +156,35 @@ impl RecentRequests {
             .iter()
             .copied()
             .filter(|kind| lock(&self.parts[*kind as usize]).has_forgotten)
+    }
+}
+
+impl Part {
+    /// Adds a record, and stays within `room` bytes.
+    fn add(&mut self, record: &[u8], room: usize) {
+        let size = PREFIX + record.len();
+        while self.bytes.len() + size > room {
+            self.has_forgotten = true;
+            if self.bytes.is_empty() {
+                return;
+            }
+
+            let prefix = array::from_fn(|at| self.bytes[at]);
+            self.bytes
+                .drain(..PREFIX + u32::from_ne_bytes(prefix) as usize);
+        }
+
+        // By itself, the buffer would grow to nearly twice the room.
+        let needed = self.bytes.len() + size;
+        if needed > self.bytes.capacity() {
+            self.bytes
+                .reserve_exact(room.min(2 * needed) - self.bytes.len());
+        } else if self.bytes.capacity() > room {
+            self.bytes.shrink_to(room);
+        }
+
+        self.bytes.extend(&(record.len() as u32).to_ne_bytes());
+        self.bytes.extend(record);
     }
 }
 
@@ -275,12 +303,50 @@ mod tests {
         }
 
         let all = recent.all();
-        assert_eq!(&*all[0].1, b"the failure");
-        assert_eq!(&*all.last().expect("the newest refusal").1, b"refused 999");
-        assert!(all.iter().map(|(_, record)| record.len()).sum::<usize>() < 1_000);
+        assert_eq!(&*all[0].1.0, b"the failure");
+        assert_eq!(
+            &*all.last().expect("the newest refusal").1.0,
+            b"refused 999"
+        );
+        assert!(all.iter().map(|(_, record)| record.0.len()).sum::<usize>() < 1_000);
         assert_eq!(
             recent.forgotten().collect::<Vec<_>>(),
             [RequestKind::Refused]
         );
+    }
+
+    #[test]
+    fn the_newest_records_stay_whole_within_a_memory_that_changes() {
+        let recent = RecentRequests::default();
+        let mut added = Vec::new();
+        for memory in [5_000, 500, 2_000] {
+            let room = memory as usize / 5;
+            for number in 0..200_u8 {
+                added.push(vec![number; usize::from(number) % 37]);
+                recent.add(
+                    RequestKind::Refused,
+                    &added[added.len() - 1],
+                    &settings(memory),
+                );
+
+                let kept: Vec<Vec<u8>> = recent
+                    .all()
+                    .into_iter()
+                    .map(|(_, record)| record.0.into_vec())
+                    .collect();
+                assert!(!kept.is_empty() && added.ends_with(&kept));
+
+                let part = lock(&recent.parts[RequestKind::Refused as usize]);
+                assert!(part.bytes.capacity() <= room);
+            }
+        }
+    }
+
+    #[test]
+    fn a_record_that_is_larger_than_the_memory_is_not_kept() {
+        let recent = RecentRequests::default();
+        recent.add(RequestKind::Refused, &[0; 500], &settings(1_000));
+        assert!(recent.all().is_empty());
+        assert_eq!(recent.forgotten().count(), 1);
     }
 }

@@ -36,8 +36,8 @@ fn recent_failures(recent: &RecentRequests) -> RecentFailures {
         .all()
         .into_iter()
         .filter(|(kind, _)| *kind != RequestKind::Sampled);
-    let failures =
-        records.filter_map(|(_, record)| serde_json::from_slice::<FailedRequest>(&record).ok());
+    let failures = records
+        .filter_map(|(_, record)| serde_json::from_slice::<FailedRequest>(&record.to_json()).ok());
     let rows = failures.map(|newest| EqualFailures {
         count: 1,
         since: newest.ts.clone(),

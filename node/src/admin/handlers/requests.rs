@@ -39,17 +39,13 @@ fn find(recent: &RecentRequests, filter: &RequestFilter) -> FoundRequests {
         name.filter(|name| *name != OWN_PAGES && !name.contains(['"', '\\']) && name.is_ascii());
     let mut last_kind = None;
 
-    for (kind, encoded) in recent.all() {
+    for (kind, packed) in recent.all() {
         let is_oldest_of_kind = last_kind.replace(kind) != Some(kind);
-        if !is_oldest_of_kind
-            && name.is_some_and(|name| {
-                str::from_utf8(&encoded).is_ok_and(|text| !text.contains(name.as_str()))
-            })
-        {
+        if !is_oldest_of_kind && name.is_some_and(|name| !packed.may_contain(name.as_str())) {
             continue;
         }
 
-        let Ok(record) = serde_json::from_slice::<RecentRequest>(&encoded) else {
+        let Ok(record) = serde_json::from_slice::<RecentRequest>(&packed.to_json()) else {
             continue;
         };
         if oldest.as_ref().is_none_or(|oldest| record.ts < *oldest) {

@@ -123,7 +123,7 @@ impl Delivery {
             };
             environment.telemetry.recent_requests.add(
                 kind,
-                &settings.log.encode_record(&line, &record),
+                &settings.log.pack_record(&line, &record),
                 &settings.requests,
             );
         }

@@ -13,14 +13,10 @@ use crate::{
         caller_address::{Scheme, address_text},
         json,
     },
-    telemetry::{
-        rule_notes::{RuleNotes, short_place},
-        traces::Trace,
-        unreadable_requests::UnreadableCause,
-    },
+    telemetry::{rule_notes::RuleNotes, traces::Trace, unreadable_requests::UnreadableCause},
 };
 use actors::credentials::identity::Identity;
-use config::{AccessLogTarget, NodeConfig, OtlpConfig, Ratio, Revision, SourceLocation, unix_time};
+use config::{AccessLogTarget, NodeConfig, OtlpConfig, Ratio, Revision, unix_time};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use std::{
     borrow::Cow,
@@ -101,21 +97,6 @@ pub struct LoggedDelivery<'a> {
     pub attempt: u32,
     /// The result of the delivery, as in `shoal_queue_messages_total`.
     pub result: &'a str,
-}
-
-/// The fields that a record of a recent request has in addition to its access log line.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct RequestRecord<'a> {
-    pub(crate) kind: &'a str,
-    pub(crate) provider: Option<&'a str>,
-    pub(crate) cause: Option<&'a str>,
-    /// The time until the head of the response.
-    pub(crate) waited: Duration,
-    /// Where the route is in the configuration.
-    pub(crate) route: Option<&'a SourceLocation>,
-    /// The rate limit of which the caller has the least left: its name, what is left of it, and its
-    /// burst.
-    pub(crate) remaining: Option<(&'a str, u64, u64)>,
 }
 
 /// Requests from one address that could not be parsed for one reason.
@@ -316,89 +297,16 @@ impl AccessLogPolicy {
 
     /// Appends a request's access log line in the default JSON format, and a line feed.
     pub(super) fn encode(&self, line: &AccessLogLine<'_>, out: &mut Vec<u8>) {
-        out.extend_from_slice(b"{\"ts\":\"");
-        timestamp(out, line.wall);
-        out.extend_from_slice(b"\",\"level\":\"");
-        out.extend_from_slice(level(line.status).as_bytes());
-        match line.delivery {
-            None => out.extend_from_slice(b"\",\"msg\":\"request\""),
-            Some(delivery) => delivery.encode(out),
-        }
+        encode_request(line, self.shown_host_of(line), &self.origin, out);
+        encode_notes(line, out);
+        encode_caller(line, out);
+        self.encode_selected(line, out);
+        out.extend_from_slice(b"}\n");
+    }
 
-        field(out, b",\"request_id\":", line.request_id);
-        if let Some(trace) = line.trace {
-            unescaped(out, b",\"trace_id\":\"", trace.trace_id.text().digits());
-            unescaped(out, b",\"span_id\":\"", trace.span_id.text().digits());
-
-            // Without a parent the trace id was created here, and only this line has it.
-            optional(
-                out,
-                b",\"parent_span_id\":",
-                trace.parent_id.map(|parent| parent.text()).as_deref(),
-            );
-        }
-
-        out.extend_from_slice(&self.origin);
-        field(out, b",\"method\":", line.method);
-        optional(
-            out,
-            b",\"host\":",
-            line.host.map(|host| self.shown_host(host)),
-        );
-
-        field(
-            out,
-            b",\"path\":",
-            &line.path[..memchr::memchr(b'?', line.path.as_bytes()).unwrap_or(line.path.len())],
-        );
-
-        optional(out, b",\"route\":", line.route);
-        count(out, b",\"status\":", line.status.as_u16().into());
-        optional(out, b",\"error_code\":", line.error_code);
-        count(out, b",\"bytes_in\":", line.bytes_in);
-        count(out, b",\"bytes_out\":", line.bytes_out);
-        millis(out, b",\"dur_ms\":", line.duration);
-        if let Some(duration) = line.upstream_duration {
-            millis(out, b",\"upstream_ms\":", duration);
-        }
-
-        optional(out, b",\"service\":", line.service);
-        optional(out, b",\"upstream\":", line.upstream);
-        count(out, b",\"retries\":", line.retries.into());
-        attempts::encode(line.attempts, out);
-        if let Some((result, not_stored)) = line.cache {
-            field(out, b",\"cache\":", result);
-            optional(out, b",\"not_stored\":", not_stored);
-        }
-
-        optional(out, b",\"body_problem\":", line.body_problem);
-        if let Some(rules) = line.rules {
-            for (name, value) in rules.fields() {
-                field(out, format!(",\"{name}\":").as_bytes(), &value);
-            }
-        }
-
-        if let Some((cost, basis)) = line.cost {
-            count(out, b",\"cost\":", cost);
-            field(out, b",\"cost_basis\":", basis);
-        }
-
-        optional(out, b",\"limit\":", line.limit);
-        optional(out, b",\"client\":", line.client);
-        optional(out, b",\"key\":", line.key);
-
-        let peer = address_text(line.peer_ip);
-        unescaped(out, b",\"peer_ip\":\"", peer.as_bytes());
-        let client = if line.client_ip == line.peer_ip {
-            peer
-        } else {
-            address_text(line.client_ip)
-        };
-
-        unescaped(out, b",\"client_ip\":\"", client.as_bytes());
-        optional(out, b",\"tls\":", line.tls);
-        field(out, b",\"proto\":", line.proto);
-
+    /// Appends the user agent, and the headers and claims that are configured to be logged.
+    #[inline(always)]
+    pub(super) fn encode_selected(&self, line: &AccessLogLine<'_>, out: &mut Vec<u8>) {
         if let Some(user_agent) = line.headers.get(&header::USER_AGENT) {
             out.extend_from_slice(b",\"ua\":");
             json::write_string(
@@ -414,55 +322,14 @@ impl AccessLogPolicy {
 
         self.headers(line.headers, out);
         self.claims(line.identity, out);
-        out.extend_from_slice(b"}\n");
     }
 
-    /// Encodes a recent request as one JSON object: its access log line, with the fields of
-    /// `record` added.
-    pub(crate) fn encode_record(
-        &self,
-        line: &AccessLogLine<'_>,
-        record: &RequestRecord<'_>,
-    ) -> Vec<u8> {
-        let mut out = Vec::with_capacity(1024);
-        self.encode(line, &mut out);
-        out.truncate(out.len() - b"}\n".len());
-        field(&mut out, b",\"kind\":", record.kind);
+    pub(super) fn origin(&self) -> &[u8] {
+        &self.origin
+    }
 
-        millis(&mut out, b",\"head_ms\":", record.waited);
-        optional(
-            &mut out,
-            b",\"listener\":",
-            Some(line.listener).filter(|name| !name.is_empty()),
-        );
-        optional(&mut out, b",\"provider\":", record.provider);
-        optional(&mut out, b",\"cause\":", record.cause);
-
-        if let Some(rules) = line.rules.filter(|rules| !rules.left_services.is_empty()) {
-            let names: Vec<_> = rules
-                .left_services
-                .iter()
-                .map(|left| left.name.as_str())
-                .collect();
-            field(&mut out, b",\"left_services\":", &names.join(","));
-        }
-
-        if let Some(place) = record.route {
-            field(&mut out, b",\"route_at\":", &short_place(place));
-        }
-        if let Some(condition) = line.rules.and_then(|rules| rules.condition.as_ref()) {
-            field(&mut out, b",\"condition_text\":", &condition.to_string());
-        }
-
-        if let Some((name, left, burst)) = record.remaining {
-            field(&mut out, b",\"remaining\":{\"limit\":", name);
-            count(&mut out, b",\"left\":", left);
-            count(&mut out, b",\"of\":", burst);
-            out.push(b'}');
-        }
-
-        out.push(b'}');
-        out
+    pub(super) fn shown_host_of<'a>(&self, line: &AccessLogLine<'a>) -> Option<&'a str> {
+        line.host.map(|host| self.shown_host(host))
     }
 
     pub(crate) fn revision(&self) -> &str {
@@ -591,6 +458,103 @@ impl AccessLogPolicy {
     }
 }
 
+/// Begins a line, with the fields up to `retries`. `host` is the line's host as it may be shown,
+/// and `origin` has the fields that name the node.
+#[inline(always)]
+pub(super) fn encode_request(
+    line: &AccessLogLine<'_>,
+    host: Option<&str>,
+    origin: &[u8],
+    out: &mut Vec<u8>,
+) {
+    out.extend_from_slice(b"{\"ts\":\"");
+    timestamp(out, line.wall);
+    out.extend_from_slice(b"\",\"level\":\"");
+    out.extend_from_slice(level(line.status).as_bytes());
+    match line.delivery {
+        None => out.extend_from_slice(b"\",\"msg\":\"request\""),
+        Some(delivery) => delivery.encode(out),
+    }
+
+    field(out, b",\"request_id\":", line.request_id);
+    if let Some(trace) = line.trace {
+        unescaped(out, b",\"trace_id\":\"", trace.trace_id.text().digits());
+        unescaped(out, b",\"span_id\":\"", trace.span_id.text().digits());
+
+        // Without a parent the trace id was created here, and only this line has it.
+        optional(
+            out,
+            b",\"parent_span_id\":",
+            trace.parent_id.map(|parent| parent.text()).as_deref(),
+        );
+    }
+
+    out.extend_from_slice(origin);
+    field(out, b",\"method\":", line.method);
+    optional(out, b",\"host\":", host);
+    field(out, b",\"path\":", without_query(line.path));
+    optional(out, b",\"route\":", line.route);
+    count(out, b",\"status\":", line.status.as_u16().into());
+    optional(out, b",\"error_code\":", line.error_code);
+    count(out, b",\"bytes_in\":", line.bytes_in);
+    count(out, b",\"bytes_out\":", line.bytes_out);
+    millis(out, b",\"dur_ms\":", line.duration);
+    if let Some(duration) = line.upstream_duration {
+        millis(out, b",\"upstream_ms\":", duration);
+    }
+
+    optional(out, b",\"service\":", line.service);
+    optional(out, b",\"upstream\":", line.upstream);
+    count(out, b",\"retries\":", line.retries.into());
+}
+
+/// Appends the fields that few requests have.
+#[inline(always)]
+pub(super) fn encode_notes(line: &AccessLogLine<'_>, out: &mut Vec<u8>) {
+    attempts::encode(line.attempts, out);
+    if let Some((result, not_stored)) = line.cache {
+        field(out, b",\"cache\":", result);
+        optional(out, b",\"not_stored\":", not_stored);
+    }
+
+    optional(out, b",\"body_problem\":", line.body_problem);
+    if let Some(rules) = line.rules {
+        for (name, value) in rules.fields() {
+            field(out, format!(",\"{name}\":").as_bytes(), &value);
+        }
+    }
+
+    if let Some((cost, basis)) = line.cost {
+        count(out, b",\"cost\":", cost);
+        field(out, b",\"cost_basis\":", basis);
+    }
+}
+
+/// Appends the limit that has refused the caller, who that is, and how it is connected.
+#[inline(always)]
+pub(super) fn encode_caller(line: &AccessLogLine<'_>, out: &mut Vec<u8>) {
+    optional(out, b",\"limit\":", line.limit);
+    optional(out, b",\"client\":", line.client);
+    optional(out, b",\"key\":", line.key);
+
+    let peer = address_text(line.peer_ip);
+    unescaped(out, b",\"peer_ip\":\"", peer.as_bytes());
+    let client = if line.client_ip == line.peer_ip {
+        peer
+    } else {
+        address_text(line.client_ip)
+    };
+
+    unescaped(out, b",\"client_ip\":\"", client.as_bytes());
+    optional(out, b",\"tls\":", line.tls);
+    field(out, b",\"proto\":", line.proto);
+}
+
+#[inline(always)]
+pub(super) fn without_query(path: &str) -> &str {
+    &path[..memchr::memchr(b'?', path.as_bytes()).unwrap_or(path.len())]
+}
+
 /// Joins several values of one header as RFC 9110 specifies. Stops when the result will be
 /// truncated anyway.
 pub(super) fn joined<'a>(values: impl Iterator<Item = &'a HeaderValue>) -> Vec<u8> {
@@ -636,7 +600,7 @@ fn unescaped(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
     out.push(b'"');
 }
 
-fn optional(out: &mut Vec<u8>, key: &[u8], value: Option<&str>) {
+pub(super) fn optional(out: &mut Vec<u8>, key: &[u8], value: Option<&str>) {
     if let Some(value) = value {
         field(out, key, value);
     }

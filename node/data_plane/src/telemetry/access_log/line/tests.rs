@@ -1,5 +1,8 @@
 use super::*;
-use crate::telemetry::{access_log::AttemptOutcome, otlp::encode_line};
+use crate::telemetry::{
+    access_log::{AttemptOutcome, PackedRecord, RequestRecord},
+    otlp::encode_line,
+};
 use actors::credentials::{
     claims::Claims,
     identity::{Client, Credential},
@@ -163,6 +166,89 @@ fn encode(policy: &AccessLogPolicy, line: &AccessLogLine<'_>) -> String {
     String::from_utf8(out).expect("a line is UTF-8")
 }
 
+const RECORD: RequestRecord<'static> = RequestRecord {
+    kind: "refused",
+    provider: None,
+    cause: None,
+    waited: Duration::from_micros(1_500),
+    route: None,
+    remaining: None,
+};
+
+fn record_json(
+    policy: &AccessLogPolicy,
+    line: &AccessLogLine<'_>,
+    record: &RequestRecord<'_>,
+) -> String {
+    let packed = PackedRecord(policy.pack_record(line, record).into());
+    String::from_utf8(packed.to_json()).expect("a record is UTF-8")
+}
+
+/// Checks that the record of a recent request has the fields of its line, and three more.
+#[track_caller]
+fn check_record(policy: &AccessLogPolicy, line: &AccessLogLine<'_>) {
+    let mut expected: serde_json::Value =
+        serde_json::from_str(&encode(policy, line)).expect("JSON");
+    expected["kind"] = "refused".into();
+    expected["head_ms"] = 1.5.into();
+    expected["listener"] = "main".into();
+
+    let record: serde_json::Value =
+        serde_json::from_str(&record_json(policy, line, &RECORD)).expect("JSON");
+    assert_eq!(record, expected);
+}
+
+#[test]
+fn a_record_says_where_its_route_is_and_what_is_left_of_a_limit() {
+    let place = config::SourceLocation {
+        file: Arc::new("/etc/shoal/shop.toml".into()),
+        line: 7,
+        column: 1,
+    };
+    let record = RequestRecord {
+        provider: Some("entra"),
+        cause: Some("expired"),
+        route: Some(&place),
+        remaining: Some(("partner", 3, 100)),
+        ..RECORD
+    };
+
+    let text = record_json(&policy(&[], &[]), &line(&HeaderMap::new()), &record);
+    let additions = "\"route_at\":\"shop.toml:7\",\
+        \"remaining\":{\"limit\":\"partner\",\"left\":3,\"of\":100},\
+        \"provider\":\"entra\",\"cause\":\"expired\"}";
+    assert!(text.ends_with(additions), "{text}");
+}
+
+#[test]
+fn a_record_has_the_fields_that_few_requests_have() {
+    let delivery = LoggedDelivery {
+        queue: "orders",
+        message_id: "m1",
+        attempt: 2,
+        result: "delivered",
+    };
+    let headers = HeaderMap::new();
+    let rare = AccessLogLine {
+        delivery: Some(&delivery),
+        cache: Some(("miss", Some("private"))),
+        body_problem: Some("too deep"),
+        cost: Some((12, "reported")),
+        retries: 3,
+        ..line(&headers)
+    };
+    check_record(&policy(&[], &[]), &rare);
+}
+
+#[test]
+fn a_record_keeps_no_secret_in_memory() {
+    let headers = HeaderMap::from_iter([(header::USER_AGENT, HeaderValue::from_static("secret"))]);
+    let policy = policy(&["user-agent"], &["user-agent", "host"]);
+    let packed = PackedRecord(policy.pack_record(&line(&headers), &RECORD).into());
+    assert!(!packed.may_contain("secret") && !packed.may_contain("shop.example.com"));
+    assert!(packed.may_contain("stock"));
+}
+
 #[test]
 fn a_plain_line() {
     assert_eq!(
@@ -262,6 +348,7 @@ fn a_full_line_has_every_field_in_its_order() {
     );
     let ObjectKeys(keys) = serde_json::from_str(&text).expect("JSON");
     assert_eq!(keys, ORDER[..33]);
+    check_record(&policy(&["x-azure-ref", "cookie"], &["cookie"]), &full);
 
     for part in [
         "\"level\":\"error\"",
@@ -397,6 +484,7 @@ proptest! {
             ..line(&headers)
         };
 
+        check_record(&policy(&["x-seen"], &[]), &line);
         let text = encode(&policy(&["x-seen"], &[]), &line);
         let one_line = text
             .strip_suffix("}\n")

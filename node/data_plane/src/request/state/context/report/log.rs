@@ -107,9 +107,9 @@ impl RequestReport {
             remaining: self.remaining_limit(),
         };
 
-        let encoded = ended.settings.log.encode_record(line, &record);
+        let packed = ended.settings.log.pack_record(line, &record);
         let recent = &ended.connection.environment.telemetry.recent_requests;
-        recent.add(kind, &encoded, &ended.settings.requests);
+        recent.add(kind, &packed, &ended.settings.requests);
     }
 
     #[inline(always)]

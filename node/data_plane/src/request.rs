@@ -70,7 +70,10 @@ use self::{
     step::{boxed_step, when},
     values::{sent_values, transform},
 };
-use crate::protocol::incoming_body::{IncomingBody, InterimResponses};
+use crate::protocol::{
+    header_map,
+    incoming_body::{IncomingBody, InterimResponses},
+};
 use http::request::Parts;
 use http_body::Body as _;
 use std::sync::Arc;
@@ -236,6 +239,10 @@ async fn answer(
     .await;
 
     let Ok(admitted) = &mut admission else {
+        // A flood of refusals should not pay for the state of a page.
+        if let Err(EarlyAnswer::Rejected(why)) = admission {
+            return Err(why);
+        }
         return boxed_step(|| pages::respond(admission, parts, body, context)).await;
     };
 
@@ -403,6 +410,11 @@ pub(crate) async fn serve(
         error_service::replace(&mut response, is_own, parts, &mut context)
     })
     .await;
+
+    // The next refusal writes its headers into this request's map.
+    if is_own {
+        header_map::recycle(std::mem::take(&mut parts.headers));
+    }
 
     finish::complete_head(&mut response, &mut context);
     when(context.is_guessing, || {

@@ -1,12 +1,46 @@
 //! Formats and parses the values of rate limit headers, such as `Retry-After`.
 
-use http::{HeaderMap, HeaderName, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::time::{Duration, SystemTime};
 
 /// Rounds a duration up to whole seconds, so that a caller which waits that long is not refused
 /// again for coming early.
 pub fn seconds_rounded_up(duration: Duration) -> u64 {
     duration.as_secs() + u64::from(duration.subsec_nanos() > 0)
+}
+
+/// The numbers from `000` to `999`, one after the other.
+static SMALL_NUMBERS: &str = {
+    const DIGITS: [u8; 3_000] = {
+        let mut digits = [b'0'; 3_000];
+        let mut number = 0;
+        while number < 1_000 {
+            digits[3 * number] += (number / 100) as u8;
+            digits[3 * number + 1] += (number / 10 % 10) as u8;
+            digits[3 * number + 2] += (number % 10) as u8;
+            number += 1;
+        }
+
+        digits
+    };
+
+    match str::from_utf8(&DIGITS) {
+        Ok(text) => text,
+        Err(_) => panic!("digits are text"),
+    }
+};
+
+/// Returns a number as a header's value. One below 1,000 takes no allocation.
+pub(crate) fn number_value(number: u64) -> HeaderValue {
+    let length = match number {
+        0..10 => 1,
+        10..100 => 2,
+        100..1_000 => 3,
+        _ => return number.into(),
+    };
+
+    let end = 3 * (number as usize + 1);
+    HeaderValue::from_static(&SMALL_NUMBERS[end - length..end])
 }
 
 /// Parses a response's `Retry-After` into a delay. A date is taken relative to the response's
@@ -41,4 +75,16 @@ pub(crate) fn quoted_string(name: &str) -> String {
 
     quoted.push('"');
     quoted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_is_written_without_leading_zeros() {
+        for number in (0..1_100).chain([u64::MAX]) {
+            assert_eq!(number_value(number), number.to_string());
+        }
+    }
 }

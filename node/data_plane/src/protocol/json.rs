@@ -35,42 +35,49 @@ fn truncate(text: &[u8], max: usize) -> Option<&[u8]> {
     Some(&text[..end])
 }
 
-/// For each byte value, whether it is copied into a JSON string as it is: printable ASCII except
-/// `"` and `\`.
+/// Whether a byte is copied into a JSON string as it is: printable ASCII except `"` and `\`.
+const fn is_plain_byte(byte: u8) -> bool {
+    (byte.wrapping_sub(b' ') <= b'~' - b' ') & (byte != b'"') & (byte != b'\\')
+}
+
+/// For each byte value, whether it is plain. For a single byte, this takes fewer instructions.
 const PLAIN: [bool; 256] = {
     let mut plain = [false; 256];
-    let mut byte = 0x20;
-    while byte < 0x7f {
-        plain[byte] = byte != b'"' as usize && byte != b'\\' as usize;
+    let mut byte = 0;
+    while byte < plain.len() {
+        plain[byte] = is_plain_byte(byte as u8);
         byte += 1;
     }
 
     plain
 };
 
-/// Whether a string needs no JSON escapes. Most need none, and testing eight bytes at once shows
+/// Whether a string needs no JSON escapes. Most need none, and testing many bytes at once shows
 /// that sooner.
 pub(crate) fn is_plain(text: &[u8]) -> bool {
-    let (words, rest) = text.as_chunks();
-    let is_plain = |word: &[u8; 8]| is_plain_word(u64::from_ne_bytes(*word));
-    words.iter().all(is_plain)
-        && text.last_chunk().map_or_else(
-            || rest.iter().all(|byte| PLAIN[usize::from(*byte)]),
-            is_plain,
-        )
+    if let Some(last) = text.last_chunk() {
+        return text.as_chunks().0.iter().all(is_plain_block) && is_plain_block(last);
+    }
+
+    if let (Some(first), Some(last)) = (text.first_chunk::<8>(), text.last_chunk::<8>()) {
+        let mut both = [0; 16];
+        both[..8].copy_from_slice(first);
+        both[8..].copy_from_slice(last);
+        return is_plain_block(&both);
+    }
+
+    text.iter().all(|byte| PLAIN[usize::from(*byte)])
 }
 
-/// Whether none of the eight bytes in `word` needs a JSON escape. Each part of the expression sets
-/// the high bit of the bytes of one kind, such as quotes. Only such a byte carries into its
-/// neighbour, so carries do not change the result.
-fn is_plain_word(word: u64) -> bool {
-    let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
-    let equal_to = |byte: u8| (word ^ each(byte)).wrapping_sub(each(1));
-    let (control, above_tilde) = (
-        word.wrapping_sub(each(b' ')),
-        word | word.wrapping_add(each(1)),
-    );
-    (control | above_tilde | equal_to(b'"') | equal_to(b'\\')) & each(0x80) == 0
+/// Written so that the compiler tests all bytes together, with vector instructions.
+#[inline(always)]
+fn is_plain_block(block: &[u8; 16]) -> bool {
+    let mut marks = [0; 16];
+    for (mark, byte) in marks.iter_mut().zip(block) {
+        *mark = if is_plain_byte(*byte) { 0 } else { u8::MAX };
+    }
+
+    marks == [0; 16]
 }
 
 fn write_escaped(out: &mut Vec<u8>, mut text: &[u8]) {
@@ -188,10 +195,13 @@ mod tests {
     #[test]
     fn a_byte_that_needs_an_escape_is_found_at_any_place() {
         for (byte, other) in (0..=u8::MAX).flat_map(|byte| b" !#[]~".map(|other| (byte, other))) {
-            for at in 0..19 {
-                let mut text = [other; 19];
-                text[at] = byte;
-                assert_eq!(is_plain(&text), PLAIN[usize::from(byte)], "{text:?}");
+            let is_copied = matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte);
+            for length in [7, 8, 15, 16, 19, 35] {
+                for at in 0..length {
+                    let mut text = vec![other; length];
+                    text[at] = byte;
+                    assert_eq!(is_plain(&text), is_copied, "{text:?}");
+                }
             }
         }
     }

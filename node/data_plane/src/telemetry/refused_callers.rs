@@ -55,7 +55,7 @@ impl RefusedCallers {
             return;
         };
 
-        if !limits.contains_key(limit) && limits.len() >= LIMITS_MAX {
+        if limits.len() >= LIMITS_MAX && !limits.contains_key(limit) {
             limits.retain(|_, recent| now < recent.began + 2 * PERIOD);
             if limits.len() >= LIMITS_MAX {
                 return;

@@ -20,11 +20,11 @@ use super::{
 };
 use crate::protocol::grpc_prefix::GrpcPrefix;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use prost_reflect::prost_types::method_options::IdempotencyLevel;
 use std::time::Duration;
 
-const VERSION: &str = "connect-protocol-version";
+static VERSION: HeaderName = HeaderName::from_static("connect-protocol-version");
 const TIMEOUT: &str = "connect-timeout-ms";
 const STREAM_CODING: &str = "connect-content-encoding";
 
@@ -61,8 +61,12 @@ impl ConnectForm {
     /// Detects the form of a Connect call. Returns `None` for other requests, including JSON
     /// without `connect-protocol-version`.
     pub(crate) fn of(method: &Method, headers: &HeaderMap, query: &str) -> Option<Self> {
-        let has_version = headers.contains_key(VERSION);
+        let has_version = headers.contains_key(&VERSION);
         if method == Method::GET {
+            if !has_version && query.is_empty() {
+                return None;
+            }
+
             let is_declared = has_version || parameter(query, "connect") == Some("v1");
             let codec = parameter(query, "encoding");
             let is_call = is_declared || (codec.is_some() && parameter(query, "message").is_some());
@@ -187,7 +191,7 @@ impl ConnectCall {
             ));
         }
 
-        if headers.get(VERSION).is_some_and(|version| version != "1") {
+        if headers.get(&VERSION).is_some_and(|version| version != "1") {
             return Err(CallRefusal::Content(format!("`{VERSION}` must be 1")));
         }
 

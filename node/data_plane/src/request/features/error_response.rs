@@ -4,7 +4,8 @@
 use crate::{
     bodies::fault::BodyFault,
     protocol::{
-        field_values::seconds_rounded_up,
+        field_values::{number_value, seconds_rounded_up},
+        header_map,
         problem_document::{self, ProblemDocument, ProblemValue},
         transcoding::{CallRefusal, ConnectForm, end_of_stream, error_json},
     },
@@ -14,7 +15,6 @@ use crate::{
             call_error::ImmediateStatus,
             client_form::{self, ClientForm},
             kinds::RejectionKind,
-            limit_fields::RateLimitFields,
         },
         state::{context::RequestContext, response_body::ResponseBody},
     },
@@ -102,21 +102,19 @@ impl Rejection {
 
     /// Adds the headers that say what the caller can do next, whatever the form of the error.
     fn with_advice(
-        &self,
+        self,
         mut response: Response<ResponseBody>,
         context: &RequestContext,
     ) -> Response<ResponseBody> {
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(wait) = self.retry_after() {
-            headers.insert(
-                header::RETRY_AFTER,
-                HeaderValue::from(seconds_rounded_up(wait)),
-            );
+            headers.insert(header::RETRY_AFTER, number_value(seconds_rounded_up(wait)));
         }
 
+        let closes_connection = self.closes_connection() && context.is_h1();
         self.add_specific_advice(headers, context);
-        if self.closes_connection() && context.is_h1() {
+        if closes_connection {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
 
@@ -125,11 +123,11 @@ impl Rejection {
 
     /// Adds the headers that belong to this kind of rejection, such as `Allow`.
     #[inline(always)]
-    fn add_specific_advice(&self, headers: &mut HeaderMap, context: &RequestContext) {
+    fn add_specific_advice(self, headers: &mut HeaderMap, context: &RequestContext) {
         match self {
             Self::Limited(limited) => {
-                if let Some(fields) = &limited.fields {
-                    RateLimitFields::clone(fields).write_to(headers, context.wall_time());
+                if let Some(fields) = limited.fields {
+                    fields.write_to(headers, context.wall_time());
                 }
             }
             Self::ConnectionsBusy
@@ -146,16 +144,16 @@ impl Rejection {
             | Self::ExternalUnavailable => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));
             }
-            Self::Body(fault) if matches!(**fault, BodyFault::NoMemory | BodyFault::NoSpace) => {
+            Self::Body(fault) if matches!(*fault, BodyFault::NoMemory | BodyFault::NoSpace) => {
                 headers.insert(header::RETRY_AFTER, HeaderValue::from(1_u64));
             }
             Self::Unidentified(unidentified) => {
-                for challenge in &unidentified.challenges {
-                    headers.append(header::WWW_AUTHENTICATE, challenge.clone());
+                for challenge in unidentified.challenges {
+                    headers.append(header::WWW_AUTHENTICATE, challenge);
                 }
             }
             Self::TokenForbidden(_, challenge) => {
-                headers.insert(header::WWW_AUTHENTICATE, challenge.clone());
+                headers.insert(header::WWW_AUTHENTICATE, challenge);
             }
             Self::Range(length) => {
                 let range = HeaderValue::try_from(format!("bytes */{length}"));
@@ -223,9 +221,9 @@ impl Rejection {
         // Leaves room for the headers of `with_advice` and the request id, so that the map need not
         // grow.
         let headers = response.headers_mut();
-        headers.reserve(8);
+        *headers = header_map::with_capacity(8);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-        headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+        headers.insert(header::CONTENT_LENGTH, number_value(length as u64));
 
         response
     }

@@ -1,6 +1,6 @@
 //! The response headers that tell a caller the state of its rate limits.
 
-use crate::protocol::field_values::seconds_rounded_up;
+use crate::protocol::field_values::{number_value, seconds_rounded_up};
 use config::unix_time;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::{Duration, SystemTime};
@@ -43,7 +43,7 @@ impl RateLimitFields {
         }
 
         for (name, value) in self.kong {
-            headers.insert(name, value.into());
+            headers.insert(name, number_value(value));
         }
 
         if let Some(LegacyFields {
@@ -54,9 +54,9 @@ impl RateLimitFields {
         }) = self.legacy
         {
             let reset = if epoch { unix_time(began + wait) } else { wait };
-            headers.insert(&X_RATELIMIT_LIMIT, limit.into());
-            headers.insert(&X_RATELIMIT_REMAINING, remaining.into());
-            headers.insert(&X_RATELIMIT_RESET, seconds_rounded_up(reset).into());
+            headers.insert(&X_RATELIMIT_LIMIT, number_value(limit));
+            headers.insert(&X_RATELIMIT_REMAINING, number_value(remaining));
+            headers.insert(&X_RATELIMIT_RESET, number_value(seconds_rounded_up(reset)));
         }
     }
 }

@@ -63,7 +63,7 @@ pub(crate) fn is_secret_key_part(part: &KeyPart, redact: &[HeaderName]) -> bool 
 fn client_network(address: IpAddr) -> String {
     match address.to_canonical() {
         address @ IpAddr::V4(_) => {
-            String::from_utf8_lossy(address_text(address).as_bytes()).into_owned()
+            String::from_utf8(address_text(address).as_bytes().to_vec()).expect("digits are text")
         }
         IpAddr::V6(address) => {
             let network = Ipv6Net::new(address, 64).expect("64 is no longer than an address");

@@ -23,7 +23,7 @@ pub mod workers;
 pub(crate) mod yielding;
 
 pub use inherited::InheritedSockets;
-pub(crate) use stream::{FILE_PART_MAX, FileSocket, TunnelSocket};
+pub(crate) use stream::{FILE_PART_MAX, PlainSocket, TunnelSocket};
 
 use self::{
     blocking::{BlockingJob, BlockingThreads},

@@ -172,6 +172,47 @@ async fn a_caller_that_says_close_is_taken_at_its_word() {
 }
 
 #[tokio::test]
+async fn the_last_response_arrives_whole_before_the_end_of_its_connection() {
+    let origin = Origin::start(|exchange| {
+        Box::pin(async move {
+            let length = exchange.request.fields.get("x-length").expect("a length");
+            let body = "x".repeat(length.parse().expect("a number"));
+            exchange.answer("200 OK", "", body).await
+        })
+    })
+    .await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
+
+    for length in [0, 1_000, 40_000, 3_000_000] {
+        let field = format!("x-length: {length}");
+        for last in [
+            request("GET /", &[&field, "connection: close"], ""),
+            format!("GET / HTTP/1.0\r\nhost: shop.test\r\n{field}\r\n\r\n"),
+        ] {
+            let mut caller = Caller::connect(gateway.main()).await;
+            caller.send(request("GET /", &[&field], "") + &last).await;
+            for _ in 0..2 {
+                assert_eq!(caller.answer().await.body.len(), length, "{last}");
+            }
+            assert_eq!(caller.end().await, b"");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_last_response_arrives_although_later_bytes_are_never_read() {
+    let origin = Origin::ok().await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
+    let mut caller = Caller::connect(gateway.main()).await;
+
+    let unread = "x".repeat(20_000);
+    caller
+        .send(request("GET /", &["connection: close"], "") + &unread)
+        .await;
+    assert_eq!(caller.answer().await.status, 200);
+}
+
+#[tokio::test]
 async fn a_listener_speaks_only_what_it_is_told_to() {
     let origin = Origin::ok().await;
     let h1 = Gateway::start(&(listener("http = [\"h1\"]") + &in_front_of(&origin.url(), ""))).await;

@@ -11,7 +11,10 @@ use super::{
 use crate::{
     request::{
         ResponseBody,
-        connection::{ConnectionContext, timer::has_fired},
+        connection::{
+            ConnectionContext,
+            timer::{Sequel, has_fired},
+        },
     },
     telemetry::metrics::ConnectionEnd,
 };
@@ -39,6 +42,13 @@ pub(super) struct DirectBody {
     pub(super) body: ResponseBody,
     /// Whether the connection closes after it.
     pub(super) is_last: bool,
+}
+
+impl DirectBody {
+    /// Whether the body is a file, and not an event stream.
+    pub(super) fn is_file(&self) -> bool {
+        self.body.size_hint().exact().is_some()
+    }
 }
 
 /// Holds a body while hyper writes its head.
@@ -70,12 +80,13 @@ pub(super) async fn send(
     caller: &ConnectionContext,
 ) -> Result<bool, ConnectionEnd> {
     direct.is_last |= caller.timer.is_shutdown_requested();
-    let stage = if direct.body.size_hint().exact().is_some() {
+    let stage = if direct.is_file() {
         Stage::File
     } else {
         Stage::Chunks
     };
 
+    caller.timer.set_sequel(Sequel::Unknown);
     if stage == Stage::File {
         io.allow_large_parts(true);
     }
@@ -172,7 +183,6 @@ impl BodyWriter<'_> {
         }
 
         if self.direct.body.is_end_stream() {
-            self.io.allow_large_parts(false);
             self.stage = Stage::Sent;
             return Poll::Ready(Ok(()));
         }

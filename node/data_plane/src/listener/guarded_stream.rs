@@ -7,8 +7,9 @@ mod http1;
 use self::http1::Http1Guard;
 use super::frames::{self, FrameVerdict, InboundFrames, OutboundFrames};
 use crate::{
-    live::pressure::NodePressure, protocol::http2::GatheredWrites,
-    request::connection::timer::ConnectionTimer,
+    live::pressure::NodePressure,
+    protocol::http2::GatheredWrites,
+    request::connection::timer::{ConnectionTimer, Sequel},
 };
 use cluster::BoxStream;
 use std::{
@@ -48,6 +49,8 @@ pub(super) struct GuardedStream {
     /// once our sending side is closed while the caller may still be sending.
     linger: Option<Linger>,
     memory: Option<MemoryGuard>,
+    /// Whether the socket takes large parts of a file. That lasts until a response is no file.
+    takes_large_parts: bool,
 }
 
 struct MemoryGuard {
@@ -89,6 +92,7 @@ impl GuardedStream {
             frames: None,
             linger: None,
             memory: None,
+            takes_large_parts: false,
         }
     }
 
@@ -325,7 +329,11 @@ impl AsyncWrite for GuardedStream {
             return Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()));
         }
 
-        let written = Pin::new(&mut this.io).poll_write_vectored(cx, bufs);
+        let written = if this.timer.is_sequel(Sequel::Unknown) && !this.takes_large_parts {
+            Pin::new(&mut this.io).poll_write_vectored(cx, bufs)
+        } else {
+            this.poll_write_before_sequel(cx, bufs)
+        };
         this.note_write(&written);
         if let (Some(guard), Poll::Ready(Ok(count))) = (&mut this.frames, &written) {
             let mut left = *count;

@@ -19,7 +19,10 @@ use crate::{
     },
     request::{
         self, Rejection,
-        connection::{ConnectionContext, timer::ConnectionTimer},
+        connection::{
+            ConnectionContext,
+            timer::{ConnectionTimer, Sequel},
+        },
     },
     telemetry::metrics::ConnectionEnd,
 };
@@ -167,24 +170,33 @@ async fn answer(
         && version == Version::HTTP_11
         && let Some(body) = request::ResponseBody::take_direct(&mut response, takes_files)
     {
-        handover.set(DirectBody { body, is_last });
+        let direct = DirectBody { body, is_last };
+        if direct.is_file() {
+            caller.timer.set_sequel(Sequel::File);
+        }
+        handover.set(direct);
+    } else if is_last {
+        // All of the request is read, or the connection would close for that reason. So hyper has
+        // nothing to wait for after this response.
+        caller.timer.set_sequel(Sequel::Close);
     }
 
     response
 }
 
+/// Whether the caller says that this request is the last of its connection.
 fn asks_to_close(request: &Parts) -> bool {
-    let is_close = |option: &[u8]| option.trim_ascii().eq_ignore_ascii_case(b"close");
-    let has_close = |line: &HeaderValue| {
-        line != "keep-alive" && line.as_bytes().split(|byte| *byte == b',').any(is_close)
-    };
+    if !request.headers.contains_key(header::CONNECTION) {
+        return request.version == Version::HTTP_10;
+    }
 
-    request.headers.contains_key(header::CONNECTION)
-        && request
-            .headers
-            .get_all(header::CONNECTION)
-            .iter()
-            .any(has_close)
+    let mut lines = request.headers.get_all(header::CONNECTION).iter();
+    lines.any(|line| line == "close" || (line != "keep-alive" && lists_close(line)))
+}
+
+fn lists_close(line: &HeaderValue) -> bool {
+    let mut options = line.as_bytes().split(|byte| *byte == b',');
+    options.any(|option| option.trim_ascii().eq_ignore_ascii_case(b"close"))
 }
 
 fn builder(caller: &ConnectionContext) -> http1::Builder {

@@ -8,7 +8,7 @@
 
 use super::{
     page_cache,
-    tcp::{TUNNEL_KEEPALIVE, UNSENT_MAX, limit_unsent},
+    tcp::{MORE_FOLLOWS, TUNNEL_KEEPALIVE, UNSENT_MAX, limit_unsent},
     workers::{WorkerId, own_worker},
 };
 use cluster::BoxStream;
@@ -270,10 +270,11 @@ impl<'a> TunnelSocket<'a> {
     }
 }
 
-/// A TCP connection without TLS, to which the kernel can send files without copying them.
-pub(crate) struct FileSocket<'a>(&'a mut RealStream<TcpStream>);
+/// A TCP connection without TLS, to which the kernel can send files without copying them, and
+/// in which it can join a write with what follows.
+pub(crate) struct PlainSocket<'a>(&'a mut RealStream<TcpStream>);
 
-impl<'a> FileSocket<'a> {
+impl<'a> PlainSocket<'a> {
     pub(crate) fn of(stream: &'a mut BoxStream) -> Option<Self> {
         let stream: &mut dyn Any = &mut **stream;
         stream.downcast_mut().map(Self)
@@ -302,8 +303,31 @@ impl<'a> FileSocket<'a> {
         file: BorrowedFd<'_>,
         part: Range<u64>,
     ) -> Poll<io::Result<usize>> {
+        self.poll_output(cx, |socket| {
+            page_cache::send(socket.as_fd(), file, part.clone())
+        })
+    }
+
+    /// Writes bytes that leave in one packet with the next write or the end of the stream, which
+    /// also saves the other side a wake-up. If neither follows, the kernel sends them after 200 ms.
+    pub(crate) fn poll_write_with_next(
+        &mut self,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_output(cx, |socket| {
+            socket2::SockRef::from(socket).send_vectored_with_flags(bufs, MORE_FOLLOWS)
+        })
+    }
+
+    /// Calls `output`, and again whenever the socket reports room, until it does not block.
+    fn poll_output(
+        &mut self,
+        cx: &mut Context<'_>,
+        output: impl Fn(&TcpStream) -> io::Result<usize>,
+    ) -> Poll<io::Result<usize>> {
         let socket = self.0.own_socket(cx)?;
-        let send = || page_cache::send(socket.as_fd(), file, part.clone());
+        let send = || output(&socket);
         let mut sent = send();
         while sent
             .as_ref()

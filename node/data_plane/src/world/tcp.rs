@@ -5,6 +5,7 @@
 use super::{InheritedSockets, descriptors, stream::RealStream};
 use cluster::{BoxStream, Listener};
 use std::{
+    ffi::c_int,
     io,
     net::SocketAddr,
     task::{Context, Poll},
@@ -39,6 +40,14 @@ pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(60);
 /// MiB, and reports the socket as writable only after a third of that is sent. A slow but steady
 /// reader would then appear stalled for minutes.
 pub(super) const UNSENT_MAX: u32 = 32 * 1024;
+
+/// The flags of a write that waits in the socket for what follows: `MSG_MORE`, and `MSG_NOSIGNAL`
+/// as in every write. Other systems send it at once.
+pub(super) const MORE_FOLLOWS: c_int = if cfg!(target_os = "linux") {
+    0x8000 | 0x4000
+} else {
+    0
+};
 
 pub(super) fn new_socket(address: SocketAddr) -> io::Result<TcpSocket> {
     match address {

@@ -6,7 +6,8 @@ use super::GuardedStream;
 use crate::{
     listener::request_line::RequestLineEscaper,
     protocol::message_splitter::{MalformedMessage, MessageSplitter},
-    world::FileSocket,
+    request::connection::timer::Sequel,
+    world::PlainSocket,
 };
 use std::{
     future::poll_fn,
@@ -17,7 +18,7 @@ use std::{
     pin::Pin,
     task::{Context, Poll, ready},
 };
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite as _, ReadBuf};
 
 /// How many bytes are read ahead from the socket at once while hyper is not reading. Most request
 /// heads fit.
@@ -150,13 +151,38 @@ impl GuardedStream {
     }
 
     pub(in crate::listener) fn takes_files(&mut self) -> bool {
-        FileSocket::of(&mut self.io).is_some()
+        PlainSocket::of(&mut self.io).is_some()
     }
 
     pub(in crate::listener) fn allow_large_parts(&mut self, are_allowed: bool) {
-        if let Some(socket) = FileSocket::of(&mut self.io) {
+        if std::mem::replace(&mut self.takes_large_parts, are_allowed) != are_allowed
+            && let Some(socket) = PlainSocket::of(&mut self.io)
+        {
             socket.allow_large_parts(are_allowed);
         }
+    }
+
+    /// Writes for hyper before or after a file, or before the end of the connection. The last bytes
+    /// wait for their [`Sequel`].
+    #[inline(never)]
+    pub(super) fn poll_write_before_sequel(
+        &mut self,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let is_head_of_file = self.timer.is_sequel(Sequel::File);
+        if !is_head_of_file {
+            self.allow_large_parts(false);
+        }
+
+        let is_last = self.timer.is_sequel(Sequel::Close) && !self.timer.has_active_request();
+        if (is_head_of_file || is_last)
+            && let Some(mut socket) = PlainSocket::of(&mut self.io)
+        {
+            return socket.poll_write_with_next(cx, bufs);
+        }
+
+        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
     }
 
     pub(in crate::listener) fn poll_send_file(
@@ -167,7 +193,7 @@ impl GuardedStream {
     ) -> Poll<io::Result<usize>> {
         // Closing with an unread empty line of the caller would reset the connection.
         self.poll_caller_closed(cx)?;
-        let sent = FileSocket::of(&mut self.io)
+        let sent = PlainSocket::of(&mut self.io)
             .ok_or(io::ErrorKind::Unsupported)?
             .poll_send(cx, file, part);
         self.note_write(&sent);

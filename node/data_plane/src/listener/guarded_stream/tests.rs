@@ -93,3 +93,29 @@ fn a_write_is_stalled_no_longer_than_its_flush() {
         TimerCheck::Until(_)
     ));
 }
+
+#[test]
+fn a_socket_takes_large_parts_until_a_response_is_no_file() {
+    let timer = Arc::new(ConnectionTimer::new(Arc::new(
+        crate::world::RealWorld::new(),
+    )));
+    let mut guarded = GuardedStream::new(
+        Box::new(BufferingStream::default()),
+        Vec::new(),
+        timer.clone(),
+    );
+    let mut cx = Context::from_waker(Waker::noop());
+    let head = [io::IoSlice::new(b"head")];
+
+    for (sequel, is_file) in [
+        (Sequel::File, true),
+        (Sequel::Unknown, false),
+        (Sequel::Close, false),
+    ] {
+        guarded.allow_large_parts(true);
+        timer.set_sequel(sequel);
+        let written = Pin::new(&mut guarded).poll_write_vectored(&mut cx, &head);
+        assert!(matches!(written, Poll::Ready(Ok(4))));
+        assert_eq!(guarded.takes_large_parts, is_file);
+    }
+}

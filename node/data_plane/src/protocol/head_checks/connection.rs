@@ -15,6 +15,10 @@ pub(super) struct NominatedFields {
 /// Parses one `Connection` value. An end-to-end header or an invalid name is an error.
 pub(super) fn parse(value: &HeaderValue) -> Result<NominatedFields, RequestHeadError> {
     let mut named = NominatedFields::default();
+    if value == "keep-alive" || value == "close" {
+        return Ok(named);
+    }
+
     for token in tokens(value) {
         named.add(token);
         if !str::from_utf8(token).is_ok_and(field::is_token) {

@@ -94,6 +94,8 @@ pub(crate) struct ConnectionTimer {
     /// Whether the connection closes after the current response. The caller may still be sending
     /// then.
     closes_after_response: AtomicBool,
+    /// The [`Sequel`] of what the codec has still to write of the current response.
+    sequel: AtomicU8,
     /// Whether the connection is closing: everything is sent, and only the caller's remaining bytes
     /// are read, under a separate time limit.
     ending: AtomicBool,
@@ -137,6 +139,7 @@ impl ConnectionTimer {
             may_suspend: AtomicBool::new(false),
             suspended: AtomicBool::new(false),
             closes_after_response: AtomicBool::new(false),
+            sequel: AtomicU8::new(Sequel::Unknown as u8),
             ending: AtomicBool::new(false),
             flooded: AtomicBool::new(false),
             upload_read: AtomicU64::new(0),
@@ -346,6 +349,15 @@ impl ConnectionTimer {
 
     pub(crate) fn closes_after_response(&self) -> bool {
         self.closes_after_response.load(Relaxed)
+    }
+
+    pub(crate) fn set_sequel(&self, sequel: Sequel) {
+        self.sequel.store(sequel as u8, Relaxed);
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_sequel(&self, sequel: Sequel) -> bool {
+        self.sequel.load(Relaxed) == sequel as u8
     }
 
     /// Records that everything is sent. The timeouts for a head and for an idle connection no
@@ -565,6 +577,17 @@ pub(crate) struct ResponseStall {
     /// The connection's count of released pieces at the last check.
     released_pieces: u64,
     since: Option<Instant>,
+}
+
+/// What follows at once when hyper has written its part of a response, and so can share a packet
+/// with the last bytes.
+#[derive(Clone, Copy)]
+pub(crate) enum Sequel {
+    Unknown,
+    /// The file that is the body. hyper writes only the head.
+    File,
+    /// The end of the connection.
+    Close,
 }
 
 /// The timeout that a connection has exceeded.

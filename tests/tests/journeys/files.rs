@@ -299,6 +299,32 @@ async fn pipelined_requests_get_large_files_and_their_ranges_in_order() {
 }
 
 #[tokio::test]
+async fn downloads_at_the_same_time_get_the_current_file_whichever_of_them_leaves() {
+    let top = site(&["big.bin"]);
+    let public = top.path().join("public");
+    let gateway = Gateway::start(&route(top.path(), "")).await;
+
+    for period in [251, 241] {
+        let content: Vec<u8> = (0..2_500_000_u32).map(|at| (at % period) as u8).collect();
+        fs::write(public.join("next.bin"), &content)
+            .and_then(|()| fs::rename(public.join("next.bin"), public.join("big.bin")))
+            .expect("it can be replaced");
+
+        let mut callers = Vec::new();
+        for _ in 0..6 {
+            let mut caller = Caller::connect_abrupt(gateway.main()).await;
+            caller.send(request("GET /app/big.bin", &[], "")).await;
+            callers.push(caller);
+        }
+
+        callers.drain(..2);
+        for caller in &mut callers {
+            assert!(caller.answer().await.body == content);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_file_that_is_changed_in_place_arrives_as_it_was_or_is_broken_off() {
     for (size, is_shortened) in [
         (600_000, true),

@@ -34,7 +34,7 @@ pub(crate) use live_cache::LiveCache;
 pub use live_destination::LiveDestination;
 pub use live_envoy::EnvoyLimit;
 pub(crate) use live_envoy::EnvoyLimits;
-pub(crate) use live_files::{CheckedFile, LiveFiles};
+pub(crate) use live_files::{CheckedFile, LiveFiles, PartCopy};
 pub(crate) use live_logins::{LiveLogins, UsedLogin};
 pub(crate) use live_lookup::LiveLookup;
 pub(crate) use live_mirror::{LiveMirror, LiveMirrors};

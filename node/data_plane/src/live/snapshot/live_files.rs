@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
     time::Instant,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 /// The limit on concurrent file reads. Further reads wait, so that a disk that hangs leaves threads
 /// for the other blocking work of the node.
@@ -54,6 +54,14 @@ pub(crate) struct CheckedFile {
     pub(crate) checked_at: Instant,
 }
 
+/// A copy in memory of a part of a large file.
+pub(crate) struct PartCopy {
+    pub(crate) range: Range<u64>,
+    pub(crate) begun_at: Instant,
+    /// Has the part at its original offset. Empty while the first download makes it.
+    pub(crate) file: OnceCell<Arc<File>>,
+}
+
 #[derive(Clone)]
 pub(crate) struct FileWeight;
 
@@ -71,9 +79,8 @@ pub(crate) struct LiveFiles {
     /// What was last read of each part of a large file, and when, by the file's version plus the
     /// part's number.
     pub(crate) read_parts: KeyedCache<(Range<u64>, Instant), UnitWeighter>,
-    /// Copies in memory of parts near the end of large files, under the same keys, with the range
-    /// that each has and the time of its read.
-    pub(crate) copied_parts: KeyedCache<(Range<u64>, Instant, Arc<File>), UnitWeighter>,
+    /// Copies in memory of parts near the end of large files, under the same keys.
+    pub(crate) copied_parts: KeyedCache<Arc<PartCopy>, UnitWeighter>,
     pub(crate) reads: Arc<Semaphore>,
     /// The cached content hashes of served files that are too large to read for each request, keyed
     /// by the file's real path and metadata.

@@ -282,7 +282,7 @@ fn file_response(
     request_headers: &HeaderMap,
     context: &RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let mut headers = HeaderMap::new();
+    let mut headers = HeaderMap::with_capacity(8);
     headers.insert(header::ETAG, file.checked.tag.clone());
     if let Some(date) = &file.checked.last_modified {
         headers.insert(header::LAST_MODIFIED, date.clone());

@@ -9,7 +9,7 @@
 use super::{PolledFrame, ResponseError};
 use crate::{
     cache::key::{CacheKey, KeyWriter},
-    live::snapshot::{CheckedFile, LiveFiles},
+    live::snapshot::{CheckedFile, LiveFiles, PartCopy},
     protocol::content_coding::ContentCoding,
     request::state::context::RequestContext,
     world::{FILE_PART_MAX, page_cache},
@@ -28,14 +28,14 @@ use std::{
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::task::coop;
+use tokio::{sync::OnceCell, task::coop};
 
 /// The most bytes of a static file that are read at once. Larger pieces need fewer thread switches,
 /// and more memory for each slow caller.
 pub(in crate::request) const PIECE_MAX: u64 = 64 << 10;
 
 /// How long a part that was just read is assumed to stay in the kernel's cache, and how long a copy
-/// of a part is reused.
+/// of a part is reused at least.
 const CACHED_FOR: Duration = Duration::from_secs(1);
 
 /// How much of a body's end is sent from a copy: more than the sockets of a slow caller hold.
@@ -100,7 +100,7 @@ impl FileBody {
         // checks the content.
         let piece = match cached {
             Some(piece) if !is_last || !may_have_changed(&*self.file, &self.checked) => piece,
-            Some(_) | None => match ready!(self.poll_read(cx, part, false))? {
+            Some(_) | None => match ready!(self.poll_read(cx, part))? {
                 Read::Piece(piece) => piece,
                 Read::Copy(_) => unreachable!("no copy was asked for"),
             },
@@ -171,7 +171,7 @@ impl FileBody {
             return Poll::Ready(Ok(()));
         }
 
-        ready!(self.poll_read(cx, part.clone(), false))?;
+        ready!(self.poll_read(cx, part.clone()))?;
         self.reader
             .files
             .read_parts
@@ -179,31 +179,53 @@ impl FileBody {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns a copy of a part in memory: a recent one, or else a new one. `None` if none can be
-    /// made.
+    /// Returns a copy of a part in memory. `None` if none can be made.
     fn poll_copy(
         &mut self,
         cx: &mut Context<'_>,
         key: CacheKey,
         part: &Range<u64>,
     ) -> Poll<Result<Option<Arc<File>>, ResponseError>> {
-        let now = self.reader.world.now();
-        if !self.is_reading()
-            && let Some((copied, copied_at, copy)) = self.reader.files.copied_parts.get(&key)
-            && covers(&copied, part)
-            && now < copied_at + CACHED_FOR
-        {
-            return Poll::Ready(Ok(Some(copy)));
+        if !self.is_reading() {
+            let copy = self.shared_copy(key, part);
+            if let Some(file) = copy.file.get() {
+                return Poll::Ready(Ok(Some(file.clone())));
+            }
+
+            let making = make_copy(
+                copy,
+                self.file.clone(),
+                self.checked.clone(),
+                self.reader.clone(),
+            );
+            self.reading = Mutex::new(Some(Box::pin(making)));
         }
 
-        let Read::Copy(copy) = ready!(self.poll_read(cx, part.clone(), true))? else {
-            return Poll::Ready(Ok(None));
-        };
-        self.reader
-            .files
-            .copied_parts
-            .insert(key, (part.clone(), now, copy.clone()));
-        Poll::Ready(Ok(Some(copy)))
+        Poll::Ready(Ok(match ready!(self.poll_reading(cx))? {
+            Read::Copy(file) => Some(file),
+            Read::Piece(_) => None,
+        }))
+    }
+
+    /// Returns the copy that all downloads of a part use, which may not be made yet. One that is
+    /// newer than the checks of the file is as good as they are.
+    fn shared_copy(&self, key: CacheKey, part: &Range<u64>) -> Arc<PartCopy> {
+        let now = self.reader.world.now();
+        let copies = &self.reader.files.copied_parts;
+        if let Some(copy) = copies.get(&key)
+            && covers(&copy.range, part)
+            && (copy.begun_at >= self.checked.checked_at || now < copy.begun_at + CACHED_FOR)
+        {
+            return copy;
+        }
+
+        let copy = Arc::new(PartCopy {
+            range: part.clone(),
+            begun_at: now,
+            file: OnceCell::new(),
+        });
+        copies.insert(key, copy.clone());
+        copy
     }
 
     pub(crate) fn advance(&mut self, sent: usize) {
@@ -221,24 +243,31 @@ impl FileBody {
         &mut self,
         cx: &mut Context<'_>,
         part: Range<u64>,
-        wants_copy: bool,
     ) -> Poll<Result<Read, ResponseError>> {
+        if !self.is_reading() {
+            let file = Arc::clone(&self.file);
+            let checked = self.checked.clone();
+            let is_last = part.end == self.left.end;
+            let reading = self.reader.clone().run(move || {
+                let wants_copy = false;
+                let read = read_part(&*file, &checked, part, wants_copy)?;
+                if is_last {
+                    check_content(&*file, &checked)?;
+                }
+                Ok(read)
+            });
+            self.reading = Mutex::new(Some(Box::pin(reading)));
+        }
+
+        self.poll_reading(cx)
+    }
+
+    fn poll_reading(&mut self, cx: &mut Context<'_>) -> Poll<Result<Read, ResponseError>> {
         let reading = self
             .reading
             .get_mut()
             .unwrap_or_else(PoisonError::into_inner);
-        let read = reading.get_or_insert_with(|| {
-            let file = Arc::clone(&self.file);
-            let checked = self.checked.clone();
-            let is_last = part.end == self.left.end;
-            Box::pin(self.reader.clone().run(move || {
-                let read = read_part(&*file, &checked, part, wants_copy)?;
-                if is_last && !wants_copy {
-                    check_content(&*file, &checked)?;
-                }
-                Ok(read)
-            }))
-        });
+        let read = reading.as_mut().expect("a read has begun");
 
         let read = ready!(read.as_mut().poll(cx));
         *reading = None;
@@ -305,6 +334,31 @@ pub(crate) struct CachedPart {
     pub(crate) range: Range<u64>,
     /// The copy to send from. `None` if the part is sent from the file itself.
     copy: Option<Arc<File>>,
+}
+
+/// Has another thread make a copy, or waits for the download that does so. If that one fails or
+/// ends, the next takes over.
+async fn make_copy(
+    copy: Arc<PartCopy>,
+    file: Arc<dyn DiskFile>,
+    checked: Arc<CheckedFile>,
+    reader: FileReader,
+) -> io::Result<Read> {
+    let part = copy.range.clone();
+    let wants_copy = true;
+    let reading = reader.run(move || read_part(&*file, &checked, part, wants_copy));
+
+    let made = copy.file.get_or_try_init(|| async move {
+        match reading.await {
+            Ok(Read::Copy(made)) => Ok(made),
+            no_copy => Err(no_copy),
+        }
+    });
+
+    match made.await {
+        Ok(made) => Ok(Read::Copy(made.clone())),
+        Err(no_copy) => no_copy,
+    }
 }
 
 /// Reads a part in pieces. Blocks.

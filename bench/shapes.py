@@ -48,6 +48,7 @@ SHAPES = {
     "h2-both-sides": Shape(1, "/h2", 6000, "-c 8 -m 16"),
     "tls-to-endpoint": Shape(0, "/tls", 4000, "--h1 -c 32"),
     "gzip-32k": Shape(0, "/gzip", 500, "--h1 -c 16 -H accept-encoding:gzip", with_haproxy=False),
+    "gzip-32k-level-4": Shape(0, "/gzip4", 500, "--h1 -c 16 -H accept-encoding:gzip", with_haproxy=False),
     "file-4k": Shape(0, "/files/small", 4000, "--h1 -c 32", with_haproxy=False),
     "file-1m": Shape(0, "/files/large", 300, "--h1 -c 8", with_haproxy=False),
     "fixed-response": Shape(0, "/fixed", 6000, "--h1 -c 32", with_haproxy=False),
@@ -82,6 +83,8 @@ server {
     location /fixed { return 200 "ok"; }
     location /refused { limit_req zone=z; proxy_pass http://u0; }
     location /gzip { gzip on; gzip_types application/json; proxy_pass http://u0; }
+    # The default is level 1. Level 4 compresses text about as well as shoal does.
+    location /gzip4 { gzip on; gzip_comp_level 4; gzip_types application/json; proxy_pass http://u0; }
     location /held {
         proxy_buffering off; proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $http_connection; proxy_pass http://u3;
     }
@@ -131,6 +134,7 @@ route = [
     { match = "/fixed", respond = { body = "ok" } },
     { match = "/refused", service = "plain", limit = "1/min per client_ip" },
     { match = "/gzip", service = "plain", compress = true },
+    { match = "/gzip4", service = "plain", compress = true },
     { match = "/held/**", service = "held", transparent = true },
     { match = "/held/waiting", service = "waiting", transparent = true },
 ]
@@ -163,7 +167,7 @@ def write(name: str, text: str) -> str:
 def write_files() -> None:
     random.seed(1)
     orders = [{"id": random.getrandbits(40), "name": f"order {n}", "total": random.random(), "state": "shipped"} for n in range(12000)]
-    kib = {"www/files/small": 4, "www/files/large": 1024, "www/gzip": 32, "www/large": 1024, "16k": 16, "512k": 512}
+    kib = {"www/files/small": 4, "www/files/large": 1024, "www/gzip": 32, "www/gzip4": 32, "www/large": 1024, "16k": 16, "512k": 512}
     for name, size in kib.items():
         write(name, json.dumps(orders).ljust(size << 10)[: size << 10])
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out cert -subj /CN=localhost"
@@ -191,8 +195,8 @@ def proxy(name: str) -> contextlib.AbstractContextManager[int]:
     return machine.process(commands[name], machine.PROXY_CORE, PORTS[name], f"{name}.log")
 
 
-def microseconds(shape: Shape, name: str, pid: int) -> float:
-    """Runs one round, and returns the proxy's time for a request by its CPU clock, which includes threads that have ended."""
+def run_round(shape: Shape, name: str, pid: int) -> tuple[float, int]:
+    """Returns the proxy's microseconds for a request by its CPU clock, which includes threads that have ended, and the size of a body."""
     clock = (~pid << 3) | 2
     url = f"{'https' if shape.listener == 2 else 'http'}://127.0.0.1:{PORTS[name] + shape.listener}{shape.path}"
     before = time.clock_gettime(clock)
@@ -202,7 +206,8 @@ def microseconds(shape: Shape, name: str, pid: int) -> float:
     wanted = [f" {shape.requests} 4xx", f" {shape.requests - 1} 4xx"] if shape.path == "/refused" else [f" {shape.requests} 2xx"]
     if not any(text in said for text in wanted):
         raise SystemExit(f"{name} has not answered as expected:\n{said}")
-    return took / shape.requests * 1e6
+    received = int(said.split(") data")[0].rsplit("(", 1)[1])
+    return took / shape.requests * 1e6, received // shape.requests
 
 
 def cpu(names: list[str]) -> None:
@@ -214,12 +219,16 @@ def cpu(names: list[str]) -> None:
         for title in names or SHAPES:
             shape = SHAPES[title]
             took: dict[str, list[float]] = {name: [] for name in PORTS if shape.with_haproxy or name != "haproxy"}
+            sizes = {}
             for name in list(took) * ROUNDS:
-                took[name].append(microseconds(shape, name, pids[name]))
+                microseconds, sizes[name] = run_round(shape, name, pids[name])
+                took[name].append(microseconds)
             medians = {name: statistics.median(times) for name, times in took.items()}
             best = min(medians.keys() - {"shoal"}, key=medians.__getitem__)
             ratios = [ours / theirs for ours, theirs in zip(took["shoal"], took[best])]
             times = "  ".join(f"{name} {median:.0f} µs" for name, median in medians.items())
+            if "gzip" in title:
+                times += "".join(f"  {name} {size} bytes" for name, size in sizes.items())
             print(f"{title:17} {statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}) of {best:8} {times}", flush=True)
 
 

@@ -32,12 +32,22 @@ impl AdminRequest<'_> {
 }
 
 fn recent_failures(recent: &RecentRequests) -> RecentFailures {
-    let records = recent
-        .all()
-        .into_iter()
-        .filter(|(kind, _)| *kind != RequestKind::Sampled);
+    let records = recent.all().into_iter();
+    let has_forgotten = recent.forgotten().any(|kind| kind != RequestKind::Sampled);
+    summarise(
+        records.map(|(kind, record)| (kind, record.to_json())),
+        has_forgotten,
+    )
+}
+
+/// `records` are the recent requests as JSON.
+fn summarise(
+    records: impl Iterator<Item = (RequestKind, Vec<u8>)>,
+    has_forgotten: bool,
+) -> RecentFailures {
     let failures = records
-        .filter_map(|(_, record)| serde_json::from_slice::<FailedRequest>(&record.to_json()).ok());
+        .filter(|(kind, _)| *kind != RequestKind::Sampled)
+        .filter_map(|(_, record)| serde_json::from_slice::<FailedRequest>(&record).ok());
     let rows = failures.map(|newest| EqualFailures {
         count: 1,
         since: newest.ts.clone(),
@@ -49,7 +59,7 @@ fn recent_failures(recent: &RecentRequests) -> RecentFailures {
     RecentFailures {
         items,
         more,
-        has_forgotten: recent.forgotten().any(|kind| kind != RequestKind::Sampled),
+        has_forgotten,
     }
 }
 
@@ -110,21 +120,11 @@ fn merge(answers: Vec<MemberAnswer>) -> ClusterFailures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use config::{ByteSize, Ratio, RecentRequestsConfig};
     use serde_json::{Value, json};
-    use std::time::{Duration, UNIX_EPOCH};
+    use std::time::UNIX_EPOCH;
 
     fn answer(node: &str, requests: &[(RequestKind, u16, &str)]) -> MemberAnswer {
-        let (recent, settings) = (
-            RecentRequests::default(),
-            RecentRequestsConfig {
-                memory: ByteSize(1 << 20),
-                slow: Duration::MAX,
-                share: Ratio(1.0),
-            },
-        );
-
-        for (kind, status, ts) in requests {
+        let records = requests.iter().map(|(kind, status, ts)| {
             let record = json!({
                 "kind": kind.name(),
                 "status": status,
@@ -134,12 +134,12 @@ mod tests {
                 "node": node,
             });
 
-            recent.add(*kind, record.to_string().as_bytes(), &settings);
-        }
+            (*kind, record.to_string().into_bytes())
+        });
 
         MemberAnswer {
             member: node.into(),
-            page: Ok(json!(recent_failures(&recent))),
+            page: Ok(json!(summarise(records, false))),
             waited: UNIX_EPOCH..UNIX_EPOCH,
         }
     }

@@ -35,7 +35,7 @@ use tokio::{sync::OnceCell, task::coop};
 pub(in crate::request) const PIECE_MAX: u64 = 64 << 10;
 
 /// How long a part that was just read is assumed to stay in the kernel's cache, and how long a copy
-/// of a part is reused at least.
+/// of a part is reused.
 const CACHED_FOR: Duration = Duration::from_secs(1);
 
 /// How much of a body's end is sent from a copy: more than the sockets of a slow caller hold.
@@ -207,14 +207,13 @@ impl FileBody {
         }))
     }
 
-    /// Returns the copy that all downloads of a part use, which may not be made yet. One that is
-    /// newer than the checks of the file is as good as they are.
+    /// Returns the copy that all downloads of a part use, which may not be made yet.
     fn shared_copy(&self, key: CacheKey, part: &Range<u64>) -> Arc<PartCopy> {
         let now = self.reader.world.now();
         let copies = &self.reader.files.copied_parts;
         if let Some(copy) = copies.get(&key)
             && covers(&copy.range, part)
-            && (copy.begun_at >= self.checked.checked_at || now < copy.begun_at + CACHED_FOR)
+            && now < copy.begun_at + CACHED_FOR
         {
             return copy;
         }

@@ -318,6 +318,7 @@ impl QueueFiles {
 
         let mut ids = [id]
             .into_iter()
+            .chain(message.former.and_then(|former| former.id_without_tenant))
             .chain(message.former.map(|former| former.id));
         let (id, earlier) = ids.find_map(|id| Some((id, self.recent.find(id, stored)?)))?;
         Some(

@@ -38,6 +38,9 @@ pub(crate) struct Envelope {
 pub(crate) struct FormerKey {
     pub(crate) id: MessageId,
     pub(crate) fingerprint: NonZeroU32,
+    /// The id of the releases between that one and this, which had today's fingerprint and did not
+    /// tell tenants apart.
+    pub(crate) id_without_tenant: Option<MessageId>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -480,6 +480,7 @@ fn a_key_of_the_release_before_counts_for_the_same_request_only() {
         let former = NonZeroU32::new(fingerprint).map(|fingerprint| FormerKey {
             id: MessageId(1),
             fingerprint,
+            id_without_tenant: None,
         });
 
         NewMessage {

@@ -61,15 +61,10 @@ pub(super) fn of(
         without_tenant,
         by_credential,
     } = sender.keys();
-    let former = match without_tenant {
-        Some(sender) => FormerKey {
-            id: message_id(sender, &key),
-            fingerprint,
-        },
-        None => FormerKey {
-            id: message_id(by_credential, &key),
-            fingerprint: former_fingerprint(target, body, admitted),
-        },
+    let former = FormerKey {
+        id: message_id(by_credential, &key),
+        fingerprint: former_fingerprint(target, body, admitted),
+        id_without_tenant: without_tenant.map(|sender| message_id(sender, &key)),
     };
 
     Some(MessageKey {

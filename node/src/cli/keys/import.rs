@@ -416,7 +416,7 @@ fn write(
     // Earlier releases refuse `force`, and never ask for it.
     let empty = KeyImport {
         source: args.source.clone(),
-        force: preview.needs_confirmation(),
+        force: args.force && !preview.unverifiable_clients.is_empty(),
         ..KeyImport::default()
     };
     let keys = batches(&preview.writes).into_iter().map(|batch| KeyImport {
@@ -429,9 +429,13 @@ fn write(
     });
 
     let mut orders: Vec<KeyImport> = keys.chain(missing).collect();
-    if let Some(last) = orders.last_mut() {
-        // Only a file with all keys of the source has shown each key that may be a revoked one.
-        last.forget_unverifiable = last.force && args.prune;
+
+    // Only a file with all keys of the source has shown each key that may be a revoked one.
+    if empty.force && args.prune {
+        orders.push(KeyImport {
+            forget_unverifiable: true,
+            ..empty
+        });
     }
 
     let mut last = None;

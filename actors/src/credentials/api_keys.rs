@@ -99,7 +99,7 @@ pub struct ApiKeyRegistry {
     /// The ids of imported keys that have moved to another pepper, by the id that their new hash
     /// begins with.
     aliases: RwLock<BTreeMap<ApiKeyId, ApiKeyId>>,
-    /// The imported keys that an operator has disabled or restricted.
+    /// The imported keys that an operator has disabled or restricted, alone or with their client.
     restricted_imports: Mutex<BTreeSet<ApiKeyId>>,
     /// The fast keyed hash that recognises API keys which were verified before. Its coefficients
     /// are derived from the first pepper (a secret of the cluster) that the node received.
@@ -475,7 +475,11 @@ impl ApiKeyRegistry {
         }
 
         let client = self.client(record.id, &profile.name);
+        let was_shut_out = client.is_shut_out();
         client.update(profile, ended);
+        if client.is_shut_out() != was_shut_out {
+            self.update_restricted_imports_of(&client);
+        }
 
         let password: Option<UserPassword> = from_json(record.content(USER_PASSWORD_GROUP));
         let user = password

@@ -413,7 +413,12 @@ impl Client {
 
     /// Whether the client exists and is neither disabled nor revoked.
     pub fn is_active(&self) -> bool {
-        self.is_known() && !self.is_disabled() && !self.is_ended()
+        self.is_known() && !self.is_shut_out()
+    }
+
+    /// Whether an operator has disabled or revoked the client.
+    pub(crate) fn is_shut_out(&self) -> bool {
+        self.is_disabled() || self.is_ended()
     }
 
     /// The client's id in other systems, if its record has one.

@@ -14,7 +14,7 @@ use super::{
     ApiKey, ApiKeyId, ApiKeyRegistry, Pepper, proof_content, shard_and_tag, short_hash::ShortHash,
     strip_bearer,
 };
-use crate::credentials::record_content::ApiKeyProof;
+use crate::credentials::{identity::Client, record_content::ApiKeyProof};
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
 use cluster::{keyring::KeyId, lock, replica::RecordId};
 use config::unix_millis;
@@ -97,10 +97,13 @@ impl ApiKey {
             .filter(|alias| *alias != self.id)
     }
 
-    fn is_restricted_import(&self) -> bool {
+    /// Whether this is an imported key that an operator has restricted or shut out, alone or with
+    /// its client.
+    pub fn is_restricted_import(&self) -> bool {
         let terms = &self.terms;
         let is_in_use = self.is_imported && !self.ended && terms.retires.is_none();
         let is_restricted = (terms.disabled && !terms.missing)
+            || self.client.is_shut_out()
             || terms.networks != terms.source_networks
             || !terms.methods.is_empty();
 
@@ -125,6 +128,13 @@ impl ApiKeyRegistry {
             restricted.insert(id);
         } else {
             restricted.remove(&id);
+        }
+    }
+
+    /// Call this when a client was shut out or let in again, which changes no record of its keys.
+    pub(super) fn update_restricted_imports_of(&self, client: &Client) {
+        for key in self.keys_of_client(&client.name) {
+            self.update_restricted_imports(key.id, Some(&key));
         }
     }
 

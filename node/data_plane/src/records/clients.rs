@@ -500,16 +500,22 @@ pub fn change_key(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     let before = key_record(records, id, context)?;
+    let is_withdrawal = change.expires_in.is_some() || change.disabled == Some(true);
     let terms = changes::changed_terms(
         change,
         from_json(before.content(API_KEY_TERMS_GROUP)).unwrap_or_default(),
         records.wall(),
     )?;
-    let edits = vec![edit_of(
+
+    let mut edits = vec![edit_of(
         &before,
         (API_KEY_TERMS_GROUP, to_json(&terms)),
         context,
     )];
+    // The record of an expired key is removed in the end, and an import may still list the key.
+    if is_withdrawal && terms.expires.is_some() {
+        edits.extend(records.note_withdrawal(before.id, context.author));
+    }
 
     apply_edits(records, edits, before.id, |record| {
         changed_key(records, record)

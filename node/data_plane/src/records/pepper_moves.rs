@@ -110,24 +110,31 @@ impl ReplicatedRecords {
         })
     }
 
-    /// Ends these records of one kind, and returns them. Blocks.
+    /// Ends these records of one kind, and returns all changed records. Blocks.
     pub(crate) fn end_all(
         &self,
         kind: RecordKind,
         ids: Vec<RecordId>,
         author: &Arc<str>,
     ) -> Result<Vec<Record>, RecordWriteError> {
-        self.write(
-            ids.into_iter()
-                .map(|id| RecordEdit {
-                    id,
-                    kind,
-                    author: author.clone(),
-                    groups: Vec::new(),
-                    end: true,
-                })
-                .collect(),
-        )
+        let mut edits = Vec::new();
+        for id in ids {
+            edits.push(RecordEdit {
+                id,
+                kind,
+                author: author.clone(),
+                groups: Vec::new(),
+                end: true,
+            });
+
+            // An import may bring a dropped key back, but not without its restrictions.
+            let key = ApiKeyId::from_record_id(id).and_then(|id| self.keys.get(id));
+            if key.is_some_and(|key| key.is_restricted_import()) {
+                edits.extend(self.note_withdrawal(id, author));
+            }
+        }
+
+        self.write(edits)
     }
 }
 

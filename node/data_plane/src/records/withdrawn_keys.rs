@@ -1,5 +1,6 @@
-//! Remembers the imported API keys that an operator has revoked or rotated, so that no import brings
-//! them back. A key's own record is removed after 400 days, and its source may list it for longer.
+//! Remembers the imported API keys that an operator has revoked, rotated or given an expiry, so
+//! that no import brings them back. A key's own record decides while it exists. That is removed 400
+//! days after the key's end, and the source may list the key for longer.
 //!
 //! A key is recognised by its id, which depends on the pepper. Each import that lists the key notes
 //! its id under the active pepper. If a pepper is removed before that, only the key's client is

@@ -274,7 +274,9 @@ impl Rotation<'_> {
             .await?;
         let ended = ended.map_err(|error| KeyringRefusal::NotStored(error.to_string()))?;
         self.node.send_records(&ended);
-        self.steps.push(format!("{what} revoked: {}", ended.len()));
+
+        let count = ended.iter().filter(|record| record.kind == kind).count();
+        self.steps.push(format!("{what} revoked: {count}"));
         Ok(())
     }
 }

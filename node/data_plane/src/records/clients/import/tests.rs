@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    records::clients::{change_key, revoke_client, revoke_key, rotate},
+    records::clients::{change_client, change_key, revoke_client, revoke_key, rotate},
     world::RealWorld,
 };
 use cluster::keyring::{KeyId, KeyPurpose, Keyring, SecretKey};
@@ -59,6 +59,14 @@ impl Fixture {
         revoke_key(&self.records, &self.id_of(text), &by(&"ana".into())).expect("there is room");
     }
 
+    /// Does what a rotation with `--drop-credentials` does.
+    fn drop_key(&self, id: &str) {
+        let id = ApiKeyId::parse(id).expect("an id").record_id();
+        self.records
+            .end_all(RecordKind::API_KEY, vec![id], &"ana".into())
+            .expect("there is room");
+    }
+
     /// Activates a new pepper, and returns the old one.
     fn add_pepper(&mut self) -> KeyId {
         let old = self.keyring.active_key_id(KeyPurpose::Pepper);
@@ -108,6 +116,10 @@ fn by(author: &Arc<str>) -> ChangeContext<'_> {
         idempotency_key: None,
         expected_state: None,
     }
+}
+
+fn change<T: serde::de::DeserializeOwned>(members: Value) -> T {
+    serde_json::from_value(members).expect("a change")
 }
 
 /// The SHA-256 hashes of `abc` and `def`.
@@ -253,16 +265,31 @@ fn a_revoked_or_rotated_key_is_not_imported_again_once_its_record_is_removed() {
 
 #[test]
 fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper() {
-    for decision in ["revoke", "revoke client", "disable"] {
+    for decision in [
+        "revoke",
+        "revoke client",
+        "disable",
+        "disable client",
+        "expiry",
+        "disable and drop",
+    ] {
         let mut node = Fixture::new();
         node.import(json!([{ "sha256": ABC, "client": "acme" }]));
 
         let (ana, id) = ("ana".into(), node.id_of("abc"));
-        let disable = serde_json::from_value(json!({ "disabled": true })).expect("a change");
+        let disable = json!({ "disabled": true });
+        let expire = json!({ "expires_in": "1h" });
+        let (records, by_ana) = (&node.records, by(&ana));
         match decision {
             "revoke" => node.revoke("abc"),
-            "disable" => drop(change_key(&node.records, &id, disable, &by(&ana))),
-            _ => drop(revoke_client(&node.records, "acme", &by(&ana))),
+            "disable" => drop(change_key(records, &id, change(disable), &by_ana)),
+            "disable and drop" => {
+                change_key(records, &id, change(disable), &by_ana).expect("there is room");
+                node.drop_key(&id);
+            }
+            "expiry" => drop(change_key(records, &id, change(expire), &by_ana)),
+            "disable client" => drop(change_client(records, "acme", change(disable), &by_ana)),
+            _ => drop(revoke_client(records, "acme", &by_ana)),
         }
         let old = node.add_pepper();
         node.remove_pepper(old);
@@ -285,4 +312,39 @@ fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper
             "{decision}"
         );
     }
+}
+
+#[test]
+fn a_lost_pepper_needs_no_confirmation_if_no_decision_is_lost_with_it() {
+    let mut node = Fixture::new();
+    let expiring = json!([{ "sha256": ABC, "client": "acme", "expires": 4_000_000_000_000_u64 }]);
+    node.import(expiring.clone());
+
+    let ana = "ana".into();
+    for disabled in [true, false] {
+        let wanted = change(json!({ "disabled": disabled }));
+        change_client(&node.records, "acme", wanted, &by(&ana)).expect("there is room");
+    }
+    node.drop_key(&node.id_of("abc"));
+    let old = node.add_pepper();
+    node.remove_pepper(old);
+
+    node.import(expiring);
+    assert_eq!(node.client_of("abc"), Some("acme".into()));
+}
+
+#[test]
+fn a_key_stays_expired_by_an_operators_decision_when_its_record_is_gone() {
+    let node = Fixture::new();
+    let keys = json!([{ "sha256": ABC, "client": "acme" }]);
+    node.import(keys.clone());
+
+    let (ana, expire) = ("ana".into(), change(json!({ "expires_in": "1h" })));
+    change_key(&node.records, &node.id_of("abc"), expire, &by(&ana)).expect("there is room");
+    assert_eq!(node.import(keys.clone()), ("unchanged".into(), 0));
+    assert_eq!(node.client_of("abc"), Some("acme".into()));
+
+    let later = node.without_keys();
+    assert_eq!(later.import(keys).0, "revoked");
+    assert_eq!(later.client_of("abc"), None);
 }

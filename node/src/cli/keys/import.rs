@@ -106,6 +106,8 @@ struct ImportPreview {
     warnings: BTreeSet<String>,
     /// The clients with a revoked or restricted key that the node can no longer recognise.
     unverifiable_clients: BTreeSet<Arc<str>>,
+    /// Whether the import confirms that later ones may ignore the keys of these clients.
+    forgets: bool,
 }
 
 /// The summary of an API key import, as `-o json` prints it.
@@ -155,6 +157,7 @@ pub(super) fn import(
         ));
     }
 
+    let is_cut_off = cut_off.is_some();
     if let Some(why) = cut_off
         && !args.force
     {
@@ -191,9 +194,10 @@ pub(super) fn import(
         .filter(|key| !preview.ids.contains(&key.id))
         .collect();
 
+    let lacks_many = missing.len() * 10 > valid.len();
     let mut gone = Vec::new();
     if args.prune {
-        if missing.len() * 10 > valid.len() && !args.force {
+        if lacks_many && !args.force {
             let missing = missing.len();
             let of = count(valid.len(), "valid key");
             let message = format!(
@@ -217,6 +221,18 @@ pub(super) fn import(
             );
             gone.push(key.id.clone());
         }
+    }
+
+    // Only a file with all keys of the source has shown each key that may be a revoked one.
+    let is_complete = args.prune && !is_cut_off && !lacks_many;
+    preview.forgets = args.force && is_complete && !preview.unverifiable_clients.is_empty();
+    if preview.forgets {
+        writeln!(
+            terminal.err,
+            "warning: after this import, keys that were revoked or restricted under a removed \
+             pepper no longer stop imports (clients: {})",
+            client_list(&preview.unverifiable_clients)
+        )?;
     }
 
     let last = if args.dry_run {
@@ -303,7 +319,7 @@ fn refused(message: String, help: Option<&str>) -> CliError {
     }
 }
 
-fn unverifiable_keys(name: &str, clients: &BTreeSet<Arc<str>>) -> CliError {
+fn client_list(clients: &BTreeSet<Arc<str>>) -> String {
     let shown: Vec<_> = clients.iter().take(PROBLEMS).map(|it| &**it).collect();
     let more = if shown.len() < clients.len() {
         ", …"
@@ -311,11 +327,15 @@ fn unverifiable_keys(name: &str, clients: &BTreeSet<Arc<str>>) -> CliError {
         ""
     };
 
+    format!("{}{more}", shown.join(", "))
+}
+
+fn unverifiable_keys(name: &str, clients: &BTreeSet<Arc<str>>) -> CliError {
     refused(
         format!(
             "cannot tell the new keys in {name} from keys that were revoked or restricted under a \
-             removed pepper (clients: {}{more}); nothing was changed",
-            shown.join(", ")
+             removed pepper (clients: {}); nothing was changed",
+            client_list(clients)
         ),
         Some(
             "check that the file does not list these clients under other names, and pass `--force`, \
@@ -430,8 +450,7 @@ fn write(
 
     let mut orders: Vec<KeyImport> = keys.chain(missing).collect();
 
-    // Only a file with all keys of the source has shown each key that may be a revoked one.
-    if empty.force && args.prune {
+    if preview.forgets {
         orders.push(KeyImport {
             forget_unverifiable: true,
             ..empty

@@ -500,7 +500,10 @@ pub fn change_key(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     let before = key_record(records, id, context)?;
-    let is_withdrawal = change.expires_in.is_some() || change.disabled == Some(true);
+    let may_restrict = change.expires_in.is_some()
+        || change.networks.is_some()
+        || change.methods.is_some()
+        || change.disabled == Some(true);
     let terms = changes::changed_terms(
         change,
         from_json(before.content(API_KEY_TERMS_GROUP)).unwrap_or_default(),
@@ -513,7 +516,7 @@ pub fn change_key(
         context,
     )];
     // The record of an expired key is removed in the end, and an import may still list the key.
-    if is_withdrawal && terms.expires.is_some() {
+    if may_restrict && terms.expires.is_some() {
         edits.extend(records.note_withdrawal(before.id, context.author));
     }
 
@@ -528,7 +531,14 @@ pub fn revoke_key(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
-        return unchanged(over, |record| changed_key(records, record));
+        // A key that a rotation has dropped would come back with the next import.
+        let note = records.note_withdrawal(over.id, context.author);
+        let mut done = unchanged(over, |record| changed_key(records, record))?;
+        if let Some(note) = note {
+            done.changed = records.write(vec![note])?;
+        }
+
+        return Ok(done);
     }
     let before = key_record(records, id, context)?;
 
@@ -560,16 +570,13 @@ pub fn change_client(
         from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default(),
     )?;
 
-    apply_edits(
-        records,
-        vec![edit_of(
-            &before,
-            (CLIENT_PROFILE_GROUP, to_json(&profile)),
-            context,
-        )],
-        before.id,
-        changed_client,
-    )
+    let group = (CLIENT_PROFILE_GROUP, to_json(&profile));
+    let mut edits = vec![edit_of(&before, group, context)];
+    if profile.disabled {
+        edits.extend(records.note_dropped_keys(name, context.author));
+    }
+
+    apply_edits(records, edits, before.id, changed_client)
 }
 
 /// Creates a client without a key. Fails if the client exists.
@@ -636,6 +643,7 @@ pub fn revoke_client(
         .filter_map(|key| records.note_withdrawal(key.id, context.author))
         .collect();
     edits.extend(notes);
+    edits.extend(records.note_dropped_keys(name, context.author));
 
     apply_edits(records, edits, before.id, changed_client)
 }

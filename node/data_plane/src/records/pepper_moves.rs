@@ -128,8 +128,7 @@ impl ReplicatedRecords {
             });
 
             // An import may bring a dropped key back, but not without its restrictions.
-            let key = ApiKeyId::from_record_id(id).and_then(|id| self.keys.get(id));
-            if key.is_some_and(|key| key.is_restricted_import()) {
+            if self.is_restricted(id) {
                 edits.extend(self.note_withdrawal(id, author));
             }
         }

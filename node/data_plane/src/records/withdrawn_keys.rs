@@ -8,7 +8,7 @@
 
 use super::ReplicatedRecords;
 use actors::credentials::{
-    api_keys::{ApiKey, ApiKeyId, ImportedApiKey},
+    api_keys::{ApiKey, ApiKeyId, ImportedApiKey, KeyRefusal},
     record_content::{API_KEY_PROOF_GROUP, ApiKeyProof, from_json, to_json},
 };
 use cluster::{
@@ -66,6 +66,23 @@ impl ReplicatedRecords {
         };
 
         self.new_note(key.alias().unwrap_or(key.id), &withdrawn, author)
+    }
+
+    /// Returns the edits that note the withdrawal of a client's ended keys. Those that a rotation
+    /// has dropped have no note yet.
+    pub(super) fn note_dropped_keys(&self, client: &str, author: &Arc<str>) -> Vec<RecordEdit> {
+        let mut keys = self.keys.keys_of_client(client);
+        keys.retain(|key| matches!(key.check_valid(self.wall()), Err(KeyRefusal::Revoked)));
+
+        keys.iter()
+            .filter_map(|key| self.note_withdrawal(key.id.record_id(), author))
+            .collect()
+    }
+
+    /// Whether this is the record of an imported key that an operator has restricted.
+    pub(super) fn is_restricted(&self, id: RecordId) -> bool {
+        let key = ApiKeyId::from_record_id(id).and_then(|id| self.keys.get(id));
+        key.is_some_and(|key| key.is_restricted_import())
     }
 
     /// Returns the source of an imported key.

@@ -377,7 +377,8 @@ impl Planner<'_> {
         let client: Arc<str> = key.client.as_str().into();
         let is_revoked = held.iter().any(|held| held.record.end.is_some());
         let is_rotated = !held.is_empty() && held.iter().all(|held| held.terms.retires.is_some());
-        if is_revoked || is_rotated || self.records.is_withdrawn(&known) {
+        let may_lose_decision = held.iter().any(|held| self.may_lose_decision(held, &key));
+        if is_revoked || is_rotated || may_lose_decision || self.records.is_withdrawn(&known) {
             edits.extend(
                 self.records
                     .renew_withdrawal(&known, &self.source, &client, self.author),
@@ -497,6 +498,20 @@ impl Planner<'_> {
         }
 
         Ok((outcome, ids()))
+    }
+
+    /// Whether a key that expires has an expiry or a restriction that the import would not give it
+    /// again once its record is removed.
+    fn may_lose_decision(&self, held: &HeldKey, wanted: &KeyToImport) -> bool {
+        let Some(expires) = held.terms.expires else {
+            return false;
+        };
+
+        // An earlier note of the key may have gone with its pepper.
+        let is_at_risk = expires <= unix_millis(self.wall)
+            || self.unverifiable_clients.contains(wanted.client.as_str());
+
+        is_at_risk && (wanted.expires.is_none() || self.records.is_restricted(held.record.id))
     }
 
     /// The replicated record of the client that an API key belongs to.

@@ -272,6 +272,8 @@ fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper
         "disable client",
         "expiry",
         "disable and drop",
+        "drop and revoke",
+        "drop and disable client",
     ] {
         let mut node = Fixture::new();
         node.import(json!([{ "sha256": ABC, "client": "acme" }]));
@@ -286,6 +288,14 @@ fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper
             "disable and drop" => {
                 change_key(records, &id, change(disable), &by_ana).expect("there is room");
                 node.drop_key(&id);
+            }
+            "drop and revoke" => {
+                node.drop_key(&id);
+                revoke_key(records, &id, &by_ana).expect("there is room");
+            }
+            "drop and disable client" => {
+                node.drop_key(&id);
+                change_client(records, "acme", change(disable), &by_ana).expect("there is room");
             }
             "expiry" => drop(change_key(records, &id, change(expire), &by_ana)),
             "disable client" => drop(change_client(records, "acme", change(disable), &by_ana)),
@@ -347,4 +357,15 @@ fn a_key_stays_expired_by_an_operators_decision_when_its_record_is_gone() {
     let later = node.without_keys();
     assert_eq!(later.import(keys).0, "revoked");
     assert_eq!(later.client_of("abc"), None);
+}
+
+#[test]
+fn an_expired_key_is_noted_by_the_first_import_that_does_not_give_its_expiry() {
+    let node = Fixture::new();
+    node.import(json!([{ "sha256": ABC, "client": "acme", "expires": 1_000 }]));
+
+    let keys = json!([{ "sha256": ABC, "client": "acme" }]);
+    node.import(keys.clone());
+    assert_eq!(node.import(keys.clone()), ("unchanged".into(), 0));
+    assert_eq!(node.without_keys().import(keys).0, "revoked");
 }

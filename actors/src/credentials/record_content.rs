@@ -170,6 +170,10 @@ pub struct ApiKeyTerms {
     /// has set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub source_networks: Vec<IpNet>,
+    /// Whether a rotation has ended this imported key only to remove its pepper. An import may
+    /// create such a key again.
+    #[serde(skip_serializing_if = "is_false")]
+    pub dropped: bool,
     #[serde(flatten)]
     pub rest: UnknownFields,
 }

@@ -29,8 +29,9 @@ pub struct KeyImport {
     /// those clients are disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
-    /// Whether later imports may ignore the keys of `unverifiable_clients`. Set it only in the last
-    /// batch of an import that has listed all keys of the source.
+    /// Whether later imports may ignore the keys of `unverifiable_clients`. Set it only after an
+    /// import has listed all keys of the source. A client without a key in this batch still stops
+    /// later imports that list it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forget_unverifiable: bool,
 }

@@ -675,6 +675,13 @@ fn key_record(
     id: &str,
     context: &ChangeContext<'_>,
 ) -> Result<Record, ChangeError> {
+    if records.is_dropped(id, context.author) {
+        return Err(ChangeError::Invalid(format!(
+            "key `{id}` was dropped with its pepper, and an import brings it back with a new id; \
+             before that import, `shoal keys revoke {id}` keeps it out; after it, use the new id"
+        )));
+    }
+
     let record = record_of(records, id, false, context)?;
     let secret = from_json(record.content(API_KEY_PROOF_GROUP))
         .filter(|proof: &ApiKeyProof| proof.is_secret);

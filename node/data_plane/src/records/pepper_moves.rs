@@ -6,7 +6,9 @@
 use super::{RecordWriteError, ReplicatedRecords, acme::SealedKey};
 use actors::credentials::{
     api_keys::{ApiKey, ApiKeyId, ApiKeyPurpose, MovedHash},
-    record_content::{API_KEY_PROOF_GROUP, ApiKeyProof, from_json, to_json},
+    record_content::{
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json,
+    },
 };
 use api::keyring::DependentCredential;
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
@@ -123,7 +125,7 @@ impl ReplicatedRecords {
                 id,
                 kind,
                 author: author.clone(),
-                groups: Vec::new(),
+                groups: self.terms_of_dropped(id).into_iter().collect(),
                 end: true,
             });
 
@@ -134,6 +136,18 @@ impl ReplicatedRecords {
         }
 
         self.write(edits)
+    }
+
+    /// Returns the terms that mark an imported key as dropped. `None` for any other record.
+    fn terms_of_dropped(&self, id: RecordId) -> Option<(u32, Bytes)> {
+        let key = self.keys.get(ApiKeyId::from_record_id(id)?)?;
+        let terms = ApiKeyTerms {
+            dropped: true,
+            ..ApiKeyTerms::clone(&key.terms)
+        };
+
+        key.is_imported
+            .then(|| (API_KEY_TERMS_GROUP, to_json(&terms)))
     }
 }
 

@@ -8,7 +8,7 @@
 
 use super::ReplicatedRecords;
 use actors::credentials::{
-    api_keys::{ApiKey, ApiKeyId, ImportedApiKey, KeyRefusal},
+    api_keys::{ApiKey, ApiKeyId, ImportedApiKey},
     record_content::{API_KEY_PROOF_GROUP, ApiKeyProof, from_json, to_json},
 };
 use cluster::{
@@ -27,6 +27,10 @@ struct WithdrawnKey {
     client: Arc<str>,
     /// The id of the pepper under which the key is recognised.
     pepper: String,
+    /// Whether an operator has confirmed, after the pepper's removal, an import that did not list
+    /// the client.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_confirmed: bool,
 }
 
 /// The withdrawn keys, by the ids of the records that note them.
@@ -51,8 +55,11 @@ impl WithdrawnKeys {
 pub(super) struct UnverifiableKey {
     pub(super) source: Arc<str>,
     pub(super) client: Arc<str>,
+    /// Whether the key stops only imports that list its client.
+    pub(super) is_confirmed: bool,
+    pepper: String,
     /// The record that keeps the operator's decision.
-    pub(super) record: (RecordId, RecordKind),
+    record: (RecordId, RecordKind),
 }
 
 impl ReplicatedRecords {
@@ -63,16 +70,16 @@ impl ReplicatedRecords {
             source: self.source_of(&key)?,
             client: key.client.name.clone(),
             pepper: key.pepper.to_string(),
+            is_confirmed: false,
         };
 
         self.new_note(key.alias().unwrap_or(key.id), &withdrawn, author)
     }
 
-    /// Returns the edits that note the withdrawal of a client's ended keys. Those that a rotation
-    /// has dropped have no note yet.
+    /// Returns the edits that note the withdrawal of a client's keys that a rotation has dropped.
     pub(super) fn note_dropped_keys(&self, client: &str, author: &Arc<str>) -> Vec<RecordEdit> {
         let mut keys = self.keys.keys_of_client(client);
-        keys.retain(|key| matches!(key.check_valid(self.wall()), Err(KeyRefusal::Revoked)));
+        keys.retain(|key| key.terms.dropped);
 
         keys.iter()
             .filter_map(|key| self.note_withdrawal(key.id.record_id(), author))
@@ -117,6 +124,7 @@ impl ReplicatedRecords {
                 source: source.clone(),
                 client: client.clone(),
                 pepper: active.pepper.to_string(),
+                is_confirmed: false,
             };
             match self.new_note(active.id_by_hash(), &withdrawn, author) {
                 Some(edit) => edits.push(edit),
@@ -126,13 +134,8 @@ impl ReplicatedRecords {
 
         for key in older {
             if self.is_withdrawn(std::slice::from_ref(key)) {
-                edits.push(RecordEdit {
-                    id: note_id(key.id_by_hash()),
-                    kind: RecordKind::WITHDRAWN_KEY,
-                    author: author.clone(),
-                    groups: Vec::new(),
-                    end: true,
-                });
+                let old = (note_id(key.id_by_hash()), RecordKind::WITHDRAWN_KEY);
+                edits.push(end_of(old, author));
             }
         }
 
@@ -146,6 +149,8 @@ impl ReplicatedRecords {
             found.push(UnverifiableKey {
                 source: self.source_of(&key).unwrap_or_default(),
                 client: key.client.name.clone(),
+                is_confirmed: false,
+                pepper: key.pepper.to_string(),
                 record: (key.id.record_id(), RecordKind::API_KEY),
             });
         }
@@ -156,6 +161,8 @@ impl ReplicatedRecords {
                 found.push(UnverifiableKey {
                     source: key.source.clone(),
                     client: key.client.clone(),
+                    is_confirmed: key.is_confirmed,
+                    pepper: key.pepper.clone(),
                     record: (*id, RecordKind::WITHDRAWN_KEY),
                 });
             }
@@ -164,19 +171,75 @@ impl ReplicatedRecords {
         found
     }
 
+    /// Returns the edits for an operator's confirmation of an import. The key is forgotten if the
+    /// import lists its client, whose new keys are then disabled. Otherwise the file may have been
+    /// incomplete, so the key goes on stopping imports that list the client.
+    pub(super) fn confirm(
+        &self,
+        key: &UnverifiableKey,
+        is_listed: bool,
+        author: &Arc<str>,
+    ) -> Vec<RecordEdit> {
+        if is_listed {
+            return vec![end_of(key.record, author)];
+        }
+        if key.is_confirmed {
+            return Vec::new();
+        }
+
+        let confirmed = WithdrawnKey {
+            source: key.source.clone(),
+            client: key.client.clone(),
+            pepper: key.pepper.clone(),
+            is_confirmed: true,
+        };
+        let (id, kind) = key.record;
+        if kind == RecordKind::WITHDRAWN_KEY {
+            return vec![note(id, &confirmed, author)];
+        }
+
+        let mut edits = vec![end_of(key.record, author)];
+        let id = ApiKeyId::from_record_id(id);
+        edits.extend(id.and_then(|id| self.new_note(id, &confirmed, author)));
+        edits
+    }
+
+    /// Whether a key has ended with its pepper, so that the next import creates it again.
+    pub(super) fn is_dropped(&self, id: &str, author: &Arc<str>) -> bool {
+        let Some(key) = ApiKeyId::parse(id).and_then(|id| self.keys.get(id)) else {
+            return false;
+        };
+
+        key.terms.dropped && self.note_withdrawal(key.id.record_id(), author).is_some()
+    }
+
     /// Returns `None` if the edit would be refused, and the revocation with it.
     fn new_note(&self, id: ApiKeyId, key: &WithdrawnKey, author: &Arc<str>) -> Option<RecordEdit> {
         let id = note_id(id);
         let is_possible =
             self.with_replica(|replica| replica.fill() < 1.0 && replica.get(id).is_none());
 
-        is_possible.then(|| RecordEdit {
-            id,
-            kind: RecordKind::WITHDRAWN_KEY,
-            author: author.clone(),
-            groups: vec![(GROUP, to_json(key))],
-            end: false,
-        })
+        is_possible.then(|| note(id, key, author))
+    }
+}
+
+fn note(id: RecordId, key: &WithdrawnKey, author: &Arc<str>) -> RecordEdit {
+    RecordEdit {
+        id,
+        kind: RecordKind::WITHDRAWN_KEY,
+        author: author.clone(),
+        groups: vec![(GROUP, to_json(key))],
+        end: false,
+    }
+}
+
+fn end_of((id, kind): (RecordId, RecordKind), author: &Arc<str>) -> RecordEdit {
+    RecordEdit {
+        id,
+        kind,
+        author: author.clone(),
+        groups: Vec::new(),
+        end: true,
     }
 }
 

@@ -108,6 +108,8 @@ struct ImportPreview {
     unverifiable_clients: BTreeSet<Arc<str>>,
     /// Whether the import confirms that later ones may ignore the keys of these clients.
     forgets: bool,
+    /// One key for each of these clients that the file lists.
+    listed_clients: BTreeMap<Arc<str>, KeyToImport>,
 }
 
 /// The summary of an API key import, as `-o json` prints it.
@@ -226,13 +228,11 @@ pub(super) fn import(
     // Only a file with all keys of the source has shown each key that may be a revoked one.
     let is_complete = args.prune && !is_cut_off && !lacks_many;
     preview.forgets = args.force && is_complete && !preview.unverifiable_clients.is_empty();
-    if preview.forgets {
-        writeln!(
-            terminal.err,
-            "warning: after this import, keys that were revoked or restricted under a removed \
-             pepper no longer stop imports (clients: {})",
-            client_list(&preview.unverifiable_clients)
-        )?;
+    preview.find_unverifiable_clients(&rows);
+    if args.force
+        && let Some(warning) = preview.absence_warning()
+    {
+        writeln!(terminal.err, "warning: {warning}")?;
     }
 
     let last = if args.dry_run {
@@ -406,7 +406,9 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
             .admin
             .submit::<KeyImportReport>(Method::POST, "/v1/apikeys/import/check", &order, context)?
             .content;
-        preview.unverifiable_clients = report.unverifiable_clients;
+        preview
+            .unverifiable_clients
+            .extend(report.unverifiable_clients);
 
         let reports = report.keys;
         let (some, rest) = left.split_at(batch.len());
@@ -451,10 +453,17 @@ fn write(
     let mut orders: Vec<KeyImport> = keys.chain(missing).collect();
 
     if preview.forgets {
-        orders.push(KeyImport {
+        let listed: Vec<_> = preview.listed_clients.values().cloned().collect();
+        let mut confirmations = batches(&listed);
+        if confirmations.is_empty() {
+            confirmations.push(&[]);
+        }
+
+        orders.extend(confirmations.into_iter().map(|batch| KeyImport {
+            keys: batch.to_vec(),
             forget_unverifiable: true,
-            ..empty
-        });
+            ..empty.clone()
+        }));
     }
 
     let mut last = None;
@@ -513,6 +522,28 @@ impl ImportPreview {
     /// Whether a new key may be one that an operator has revoked or restricted.
     fn needs_confirmation(&self) -> bool {
         !self.unverifiable_clients.is_empty() && self.outcomes.contains_key(&KeyOutcome::Created)
+    }
+
+    fn find_unverifiable_clients(&mut self, rows: &[KeyRow]) {
+        for row in rows {
+            if let Some(client) = self.unverifiable_clients.get(&*row.client) {
+                self.listed_clients
+                    .insert(client.clone(), row.key_to_import());
+            }
+        }
+    }
+
+    fn absence_warning(&self) -> Option<String> {
+        let mut absent = self.unverifiable_clients.clone();
+        absent.retain(|client| !self.listed_clients.contains_key(client));
+
+        (!absent.is_empty()).then(|| {
+            format!(
+                "the file does not list these clients, whose revoked or restricted keys would be \
+                 valid under another name: {}",
+                client_list(&absent)
+            )
+        })
     }
 
     fn add(&mut self, outcome: KeyOutcome, example: String) {

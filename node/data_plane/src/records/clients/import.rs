@@ -94,8 +94,9 @@ pub fn plan(
         return Err(unready());
     }
 
-    let unverifiable = records.unverifiable_keys(&peppers);
-    let source = name("source", &import.source)?.into();
+    let source: Arc<str> = name("source", &import.source)?.into();
+    let mut unverifiable = records.unverifiable_keys(&peppers);
+    unverifiable.retain(|key| !key.is_confirmed || key.source == source);
     let mut planner = Planner {
         records,
         source,
@@ -121,13 +122,12 @@ pub fn plan(
             continue;
         }
 
-        plan.unverifiable_clients.insert(key.client);
+        let is_listed = planner.owners.contains_key(&key.client);
+        if is_listed || !key.is_confirmed {
+            plan.unverifiable_clients.insert(key.client.clone());
+        }
         if import.forget_unverifiable {
-            let (id, kind) = key.record;
-            plan.edits.push(RecordEdit {
-                end: true,
-                ..planner.edit(id, kind, Vec::new())
-            });
+            plan.edits.extend(records.confirm(&key, is_listed, author));
         }
     }
 
@@ -344,13 +344,7 @@ impl Planner<'_> {
     ) -> Result<(KeyOutcome, Vec<String>), ChangeError> {
         let known = self.records.keys.imported_key(&sha256(&key.sha256)?);
         let target = known.first().ok_or_else(unready)?;
-        let held: Vec<HeldKey> = self.records.with_replica(|replica| {
-            known
-                .iter()
-                .filter_map(|key| replica.get(key.id.record_id()))
-                .map(HeldKey::new)
-                .collect()
-        });
+        let held = self.held_keys(&known)?;
         let mut sources = held
             .iter()
             .filter_map(|held| held.proof.as_ref())
@@ -498,6 +492,29 @@ impl Planner<'_> {
         }
 
         Ok((outcome, ids()))
+    }
+
+    /// Returns the records of a key under all peppers, without one that a rotation has dropped.
+    fn held_keys(&self, known: &[ImportedApiKey]) -> Result<Vec<HeldKey>, ChangeError> {
+        let records: Vec<_> = self.records.with_replica(|replica| {
+            let ids = known.iter().map(|key| key.id.record_id());
+            ids.filter_map(|id| replica.get(id)).collect()
+        });
+        let (dropped, held): (Vec<_>, Vec<_>) = records
+            .into_iter()
+            .map(HeldKey::new)
+            .partition(|held| held.terms.dropped);
+
+        // Until its pepper is gone, the key would count as revoked, and stay so for good.
+        if !dropped.is_empty() && self.records.is_withdrawn(known) {
+            return Err(ChangeError::Invalid(
+                "key was restricted and has been dropped, but the cluster still has its pepper; \
+                 retry 10 s after `shoal cluster rotate pepper` has completed"
+                    .into(),
+            ));
+        }
+
+        Ok(held)
     }
 
     /// Whether a key that expires has an expiry or a restriction that the import would not give it

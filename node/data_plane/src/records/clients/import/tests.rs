@@ -369,3 +369,48 @@ fn an_expired_key_is_noted_by_the_first_import_that_does_not_give_its_expiry() {
     assert_eq!(node.import(keys.clone()), ("unchanged".into(), 0));
     assert_eq!(node.without_keys().import(keys).0, "revoked");
 }
+
+#[test]
+fn a_confirmed_file_that_lacks_a_client_does_not_let_its_key_in_later() {
+    for is_revoked in [true, false] {
+        let mut node = Fixture::new();
+        let acme = json!([{ "sha256": ABC, "client": "acme" }]);
+        node.import(acme.clone());
+        if is_revoked {
+            node.revoke("abc");
+        } else {
+            let (ana, disable) = ("ana".into(), change(json!({ "disabled": true })));
+            change_key(&node.records, &node.id_of("abc"), disable, &by(&ana)).expect("room");
+        }
+        let old = node.add_pepper();
+        node.remove_pepper(old);
+
+        node.apply(json!({ "source": "kong", "force": true, "forget_unverifiable": true }))
+            .expect("it is confirmed");
+        node.import(json!([{ "sha256": DEF, "client": "bolt" }]));
+
+        assert!(node.import_from("kong", acme).is_err(), "{is_revoked}");
+    }
+}
+
+#[test]
+fn a_dropped_key_is_not_taken_for_a_revoked_one_while_its_pepper_is_still_held() {
+    let mut node = Fixture::new();
+    let plain = json!([{ "sha256": ABC, "client": "acme" }]);
+    let restricted = json!([{ "sha256": DEF, "client": "bolt" }]);
+    node.import(plain.clone());
+    node.import(restricted.clone());
+
+    let (ana, ids) = ("ana".into(), [node.id_of("abc"), node.id_of("def")]);
+    let disable = change(json!({ "disabled": true }));
+    change_key(&node.records, &ids[1], disable, &by(&ana)).expect("there is room");
+    node.add_pepper();
+    for id in &ids {
+        node.drop_key(id);
+    }
+
+    assert_eq!(node.import(plain.clone()).0, "created");
+    assert_eq!(node.import(plain), ("unchanged".into(), 0));
+    assert_eq!(node.client_of("abc"), Some("acme".into()));
+    assert!(node.import_from("kong", restricted).is_err());
+}

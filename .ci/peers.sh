@@ -60,7 +60,7 @@ distribution_peers() {
 
 # What they lack, or have too old for the issuer. It stays off PATH, because an openssl and others come with it.
 conda_peers() {
-    local wanted=(nodejs=24 oauth2-proxy=7 opa=1 bubblewrap etcd kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 mdbook=0.5)
+    local wanted=(nodejs=26 oauth2-proxy=7 opa=1 bubblewrap etcd kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 mdbook=0.5)
     # The C library for protobuf's conformance runner, which is built for 2.38 or later.
     wanted+=(sysroot_linux-64=2.39)
     kept peers "${wanted[*]} $(cat tests/*/package-lock.json)" with_npm_packages "${wanted[@]}"

@@ -27,7 +27,7 @@ quiet_grpc() {
 
 # Real applications and their clients, directly and through a transparent route. git, WebDAV and Django are journeys.
 applications() {
-    local wanted=(minio-server skopeo openjdk=17 nodejs=24)
+    local wanted=(minio-server skopeo openjdk=17 nodejs=26)
     distribution_peers
     from_debian applications-debian docker-registry tomcat10-common libtomcat10-java libeclipse-jdt-core-java
     # The lock file lies a level deeper than the others, so that it is no part of the key of `peers`.

@@ -53,7 +53,7 @@ release() {
     kept "released-$1" "$1" build_release "$1"
 }
 
-# build_release COMMIT FOLDER: what it uses of others is built already, so that only shoal itself is compiled.
+# build_release COMMIT FOLDER: with the dependencies that it was released with, which are not ours.
 build_release() {
     local commit=$1 folder="$target/building-$1"
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
@@ -63,16 +63,13 @@ build_release() {
     rm -rf "$folder"
     mkdir -p "$folder/source" "$2"
     git archive "$commit" | tar -x -C "$folder/source"
-    [ ! -d "$built/deps" ] || copy_crates_of_others "$folder/target/debug"
-    # As a test, because `cargo build` would resolve other features of the dependencies, and compile them again.
-    use_build_of_whole_run
-    CARGO_INCREMENTAL=0 cargo test --no-run --locked --workspace --test standard_error \
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --package shoal \
         --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/target"
     mv "$folder/target/debug/shoal" "$2"
     rm -rf "$folder"
 }
 
-# As a test, for the same reason as in `build_release`.
+# As a test, because `cargo build` would resolve other features of the dependencies, and compile them again.
 optimised_simulator() {
     optimised_test --no-run --test determinism
 }
@@ -90,5 +87,5 @@ optimised_test() (
 )
 
 share_crates_with_simulator() {
-    [ -d "$optimised" ] || [ ! -d "$built/deps" ] || copy_crates_of_others "$optimised/debug"
+    [ -d "$optimised" ] || [ ! -d "$built/build" ] || copy_crates_of_others "$optimised/debug"
 }

@@ -100,7 +100,6 @@ crates_entry() {
         cargo tree --locked --workspace --edges all --prefix none --format '{p} {f}' | grep -v '^shoal' | LC_ALL=C sort -u
         sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml | grep -v '^#'
         grep -v '^#' .ci/profile.toml
-        grep '^CFLAGS' .cargo/config.toml
         env | grep -E '^(CARGO_(HOME|PROFILE_|BUILD_|ENCODED_)|SHOAL_CI_CARGO_CONFIG=|RUSTFLAGS=|CC=|CFLAGS=)' | LC_ALL=C sort || true
     )
     entry_of crates "$key"
@@ -110,7 +109,7 @@ crates_entry() {
 # them there; an older build folder may hold anything. LIST prints cargo's messages about that build.
 with_kept_crates() (
     local entry last is_fresh=true
-    [ ! -e "$target/debug/deps" ] || is_fresh=false
+    [ ! -e "$target/debug/build" ] || is_fresh=false
     entry=$(crates_entry)
     lock_entry "$entry"
     last=$(ls -td "${entry%.*}".*.sums 2>/dev/null | head -n 1 || true)
@@ -125,7 +124,7 @@ with_kept_crates() (
     exec 9>&-
     "$1"
     if $is_fresh; then
-        "$2" | grep -oE -e '-[0-9a-f]{16}\b' | sort -u >"$target/used-crates"
+        "$2" | grep -oE '/[0-9a-f]{16}\b' | sort -u >"$target/used-crates"
         (cd "$target/debug" && units | { grep -vFf ../used-crates || true; } | xargs -d '\n' rm -rf)
         lock_entry "$entry"
         fill "$entry" copy_crates_of_others
@@ -133,16 +132,14 @@ with_kept_crates() (
     fi
 )
 
-# The files and folders of a build. Each has the hash of its compiled crate in its name.
+# The folders of a build, one for each compiled crate: build/PACKAGE/HASH.
 units() {
-    find .fingerprint build deps -mindepth 1 -maxdepth 1
+    find build -mindepth 2 -maxdepth 2
 }
 
-# copy_crates_of_others FOLDER: our own crates are left out, and so are built in every fresh clone. Their files have the hashes of our packages.
+# copy_crates_of_others FOLDER: our own crates are left out, and so are built in every fresh clone.
 copy_crates_of_others() (
-    local ours
     mkdir -p "$1"
     cd "$target/debug"
-    ours=$(find .fingerprint -maxdepth 1 -name 'shoal*' | sed 's/.*-//')
-    units | grep -vF "$ours" | xargs -d '\n' cp -a --parents --target-directory "$1"
+    units | grep -v '^build/shoal' | xargs -d '\n' cp -a --parents --target-directory "$1"
 )

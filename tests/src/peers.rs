@@ -96,8 +96,8 @@ pub(crate) fn built_shoal() -> PathBuf {
 pub fn beside_build(path: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a file");
     test.ancestors()
-        .nth(3)
-        .expect("it is in target/debug/deps")
+        .nth(6)
+        .expect("it is in target/debug/build/PACKAGE/HASH/out")
         .join(path)
 }
 

@@ -102,10 +102,8 @@ documentation() {
 # Checks the types for a Mac, and neither C nor linking: the C compiler is a script that makes empty files.
 darwin() (
     local triple=aarch64-apple-darwin
-    from_conda darwin-rust rust=1.96 "rust-std-$triple=1.96"
-    export PATH="$target/darwin-rust/bin:$PATH" CC_aarch64_apple_darwin="$PWD/.ci/empty-output.sh" AR_aarch64_apple_darwin="$PWD/.ci/empty-output.sh"
-    # This Rust would otherwise link build scripts with a compiler of conda-forge.
-    export "CARGO_TARGET_$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)_LINKER=cc"
+    rustup target add "$triple"
+    export CC_aarch64_apple_darwin="$PWD/.ci/empty-output.sh" AR_aarch64_apple_darwin="$PWD/.ci/empty-output.sh"
     cargo check --locked --workspace --all-targets --target "$triple" --target-dir "$target/darwin"
     cargo check --locked --workspace --test system --target "$triple" --target-dir "$target/darwin"
 )

@@ -1,6 +1,6 @@
 # shoal in an image with no shell and no package manager: the binary, the C library and root certificates.
 # Build it from the top of the repository: docker build -f deploy/Dockerfile -t shoal .
-FROM rust:1.95-slim-trixie AS build
+FROM rust:1.100-slim-trixie AS build
 # A C compiler for the build, and the rest for the training run of deploy/build.sh.
 RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev openssl python3 && rm -rf /var/lib/apt/lists/* \
     && rustup component add llvm-tools

@@ -79,7 +79,7 @@ stages:
           # to date; the steps of a container job could not do that, because they do not run as root.
           - bash: |
               docker run --rm --volume "$(Build.SourcesDirectory):/src" --volume "$(Build.ArtifactStagingDirectory):/release" --workdir /src \
-                rust:1.95-bookworm bash -euc '
+                rust:1.100-bookworm bash -euc '
                   apt-get update -qq
                   apt-get install -qq --no-install-recommends binutils ca-certificates libc6 libgcc-s1 openssl python3
                   rustup component add llvm-tools

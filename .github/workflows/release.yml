@@ -15,7 +15,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     # Its C library is the oldest that the programs have to run with.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 120
     permissions:
       contents: read

@@ -270,15 +270,16 @@ impl Case {
     /// cold as in a long run.
     fn measure<K>(&mut self, keys: &[K], decide: impl Fn(&K, Instant) -> bool) {
         let (before, keys) = keys.split_at(keys.len() / 2);
-        for batch in before.chunks_exact(BATCH) {
+        for batch in before.as_chunks::<BATCH>().0 {
             let start = Instant::now();
             for key in batch {
                 black_box(decide(key, start));
             }
         }
 
-        let nanos = keys
-            .chunks_exact(BATCH)
+        let (batches, _) = keys.as_chunks::<BATCH>();
+        let nanos = batches
+            .iter()
             .map(|batch| {
                 let start = Instant::now();
                 for key in batch {

@@ -15,7 +15,6 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{
-    convert::Infallible,
     net::SocketAddr,
     pin::Pin,
     sync::{Arc, Mutex},
@@ -24,7 +23,7 @@ use std::{
 use tokio::{sync::mpsc, task::JoinHandle};
 use tokio_rustls::TlsAcceptor;
 
-pub type AnyBody = UnsyncBoxBody<Bytes, Infallible>;
+pub type AnyBody = UnsyncBoxBody<Bytes, !>;
 
 /// A complete response.
 #[derive(Clone, Debug)]
@@ -168,11 +167,11 @@ pub fn pushed() -> (mpsc::UnboundedSender<Frame<Bytes>>, AnyBody) {
     struct Pushed(mpsc::UnboundedReceiver<Frame<Bytes>>);
     impl Body for Pushed {
         type Data = Bytes;
-        type Error = Infallible;
+        type Error = !;
         fn poll_frame(
             mut self: Pin<&mut Self>,
             cx: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
             self.0.poll_recv(cx).map(|frame| frame.map(Ok))
         }
     }

@@ -159,7 +159,7 @@ async fn look(machine: Arc<Machine>, logs: u16) {
     let mut runners: HashMap<String, JoinHandle<()>> = HashMap::new();
     let (tell, told) = watch::channel(Arc::new(Objects::default()));
     let mut hosts = String::new();
-    for beat in 0u32.. {
+    for beat in 0..u32::MAX {
         if beat.is_multiple_of(32) {
             machine.report_node(beat / 32, logs).await;
         }

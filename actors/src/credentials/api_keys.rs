@@ -72,7 +72,7 @@ const SHARDS: usize = 1 << 14;
 /// One shard of API keys. Each key is listed with a part of its id's hash, so that a lookup reads
 /// no other key. A lookup costs two reads of memory that is probably not in the cache: the shard
 /// and the key.
-type ApiKeyShard = SmallVec<[(u32, Arc<ApiKey>); 8]>;
+type ApiKeyShard = SmallVec<(u32, Arc<ApiKey>), 8>;
 
 /// An API key's id and its new state in the registry; `None` if the key's replicated record is not
 /// valid.

@@ -15,7 +15,6 @@ use super::{
     policy::CounterStripe,
     table::AssignedCell,
 };
-use smallvec::smallvec;
 use std::{sync::atomic::Ordering::Relaxed, time::Instant};
 
 impl Limiter {
@@ -61,7 +60,7 @@ impl Limiter {
             check.count_refused();
         }
 
-        Decision::new(verdict.can_pass(), smallvec![verdict])
+        Decision::new(verdict.can_pass(), PerLimit::from([verdict]))
     }
 
     fn admit_all(&self, checks: &[LimitCheck<'_>], now: u64) -> Decision {

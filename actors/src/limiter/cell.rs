@@ -220,7 +220,7 @@ impl BucketCell {
                 )
             };
 
-            let _ = self.lease_balance.fetch_update(Relaxed, Relaxed, charged);
+            let _ = self.lease_balance.try_update(Relaxed, Relaxed, charged);
         }
     }
 
@@ -236,31 +236,25 @@ impl BucketCell {
 
     fn earn(&self, lease: Lease, now: u64, asked: u64) {
         // Cannot fail: the closure always returns a value.
-        let _ = self
-            .lease_balance
-            .fetch_update(Relaxed, Relaxed, |balance| {
-                Some(LeaseBalance(balance).accrued(lease, now, asked).0)
-            });
+        let _ = self.lease_balance.try_update(Relaxed, Relaxed, |balance| {
+            Some(LeaseBalance(balance).accrued(lease, now, asked).0)
+        });
     }
 
     fn spend(&self, lease: Lease, now: u64, cost: u64) -> Result<(), LeaseBalance> {
-        let spent = self
-            .lease_balance
-            .fetch_update(Relaxed, Relaxed, |balance| {
-                let earned = LeaseBalance(balance).accrued(lease, now, cost);
-                earned.can_afford(lease, cost).then(|| earned.minus(cost).0)
-            });
+        let spent = self.lease_balance.try_update(Relaxed, Relaxed, |balance| {
+            let earned = LeaseBalance(balance).accrued(lease, now, cost);
+            earned.can_afford(lease, cost).then(|| earned.minus(cost).0)
+        });
         spent.map(|_| ()).map_err(LeaseBalance)
     }
 
     /// Returns tokens to the lease's balance after another limit refused the request.
     pub(crate) fn return_to_lease(&self, cost: u64) {
         if self.packed_lease().is_binding() {
-            let _ = self
-                .lease_balance
-                .fetch_update(Relaxed, Relaxed, |balance| {
-                    Some(LeaseBalance(balance).plus(cost).0)
-                });
+            let _ = self.lease_balance.try_update(Relaxed, Relaxed, |balance| {
+                Some(LeaseBalance(balance).plus(cost).0)
+            });
         }
     }
 
@@ -297,18 +291,16 @@ impl BucketCell {
     pub(crate) fn set_lease(&self, packed: PackedLease, initial: f32, now: u64) {
         let previous = self.packed_lease();
         let was_binding = previous.is_binding();
-        let _ = self
-            .lease_balance
-            .fetch_update(Relaxed, Relaxed, |balance| {
-                Some(
-                    if was_binding {
-                        LeaseBalance(balance).accrued(previous.lease(), now, 0)
-                    } else {
-                        LeaseBalance::new(initial, now)
-                    }
-                    .0,
-                )
-            });
+        let _ = self.lease_balance.try_update(Relaxed, Relaxed, |balance| {
+            Some(
+                if was_binding {
+                    LeaseBalance(balance).accrued(previous.lease(), now, 0)
+                } else {
+                    LeaseBalance::new(initial, now)
+                }
+                .0,
+            )
+        });
         self.lease.store(packed.0, Relaxed);
     }
 
@@ -344,7 +336,7 @@ impl BucketCell {
     }
 
     pub(crate) fn confirm(&self, admitted: u32) {
-        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
+        let _ = self.watch.try_update(Relaxed, Relaxed, |watch| {
             Some(watch & u64::from(u32::MAX) | u64::from(admitted) << 32)
         });
     }
@@ -378,7 +370,7 @@ impl BucketCell {
             return false;
         }
 
-        let taken = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
+        let taken = self.watch.try_update(Relaxed, Relaxed, |watch| {
             let ahead = (watch >> UNREPORTED_SHIFT).wrapping_sub(now) & UNREPORTED_TIME;
 
             // A time further ahead than possible lies in the past.
@@ -398,7 +390,7 @@ impl BucketCell {
     pub(crate) fn report_everything(&self, rule: BucketRule, now: u64) {
         let until =
             (now >> UNREPORTED_UNIT) + (rule.tolerance >> UNREPORTED_UNIT) + REPORT_ALL_TIME;
-        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
+        let _ = self.watch.try_update(Relaxed, Relaxed, |watch| {
             Some(with_unreported_until(watch, until))
         });
     }
@@ -505,7 +497,7 @@ impl BucketCell {
             (packed & !OWN_USAGE <= window)
                 .then(|| window | next(usage_in(packed, time)).min(OWN_USAGE))
         };
-        let (Ok(before) | Err(before)) = self.refused.fetch_update(Relaxed, Relaxed, update);
+        let (Ok(before) | Err(before)) = self.refused.try_update(Relaxed, Relaxed, update);
         usage_in(before, time)
     }
 
@@ -521,7 +513,7 @@ impl BucketCell {
     pub(crate) fn set_used_by_others(&self, window: u64, window_start: u64, others: u64) {
         self.lease_balance.store(window_start, Release);
         self.lease.store(others, Relaxed);
-        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
+        let _ = self.watch.try_update(Relaxed, Relaxed, |watch| {
             Some(with_unreported_until(watch, window))
         });
     }

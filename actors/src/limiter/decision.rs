@@ -10,7 +10,7 @@ use std::{cmp::Reverse, time::Duration};
 
 /// A list with one entry for each limit of a request. Few requests have more than four limits, so
 /// it rarely allocates.
-pub(crate) type PerLimit<T> = SmallVec<[T; 4]>;
+pub(crate) type PerLimit<T> = SmallVec<T, 4>;
 
 /// The result for one request over all its limits.
 #[derive(Clone, Debug)]

@@ -113,7 +113,7 @@ impl Limiter {
             ((requests as u32) < allowed).then(|| requests.wrapping_add(ONE_ADMITTED_AND_HELD))
         };
 
-        let is_taken = counter.requests.fetch_update(SeqCst, SeqCst, take).is_ok();
+        let is_taken = counter.requests.try_update(SeqCst, SeqCst, take).is_ok();
         if !is_taken {
             counter.refused.fetch_add(1, Relaxed);
         }

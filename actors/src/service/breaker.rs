@@ -246,7 +246,7 @@ impl Breaker {
         }
 
         count
-            .fetch_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1))
+            .try_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1))
             .ok()?;
         Some(Permit(Some((Arc::clone(self), kind))))
     }
@@ -280,7 +280,7 @@ impl Breaker {
 
         self.counts
             .out
-            .fetch_update(Relaxed, Relaxed, |out| (out < max).then_some(out + 1))
+            .try_update(Relaxed, Relaxed, |out| (out < max).then_some(out + 1))
             .is_ok()
     }
 

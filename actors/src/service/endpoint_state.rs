@@ -576,7 +576,7 @@ impl EndpointState {
         };
 
         // Fails only if there is nothing to change.
-        let _ = self.hot.latency.fetch_update(Relaxed, Relaxed, update);
+        let _ = self.hot.latency.try_update(Relaxed, Relaxed, update);
     }
 
     /// Counts an outcome for the breaker's error ratio, and opens the breaker if a failure makes
@@ -594,7 +594,7 @@ impl EndpointState {
         let before = self
             .cold
             .window
-            .fetch_update(Relaxed, Relaxed, update)
+            .try_update(Relaxed, Relaxed, update)
             .unwrap_or_default();
         let window = ErrorWindow(before).with_outcome(failed, stamp, length);
         if failed
@@ -617,7 +617,7 @@ impl EndpointState {
     /// after its response head counts once.
     fn revoke_for_error_ratio(&self) {
         // Fails only if the window has no success.
-        let _ = self.cold.window.fetch_update(Relaxed, Relaxed, |word| {
+        let _ = self.cold.window.try_update(Relaxed, Relaxed, |word| {
             Some(ErrorWindow(word).without_success()?.0)
         });
     }

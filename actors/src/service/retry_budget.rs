@@ -114,7 +114,7 @@ impl RetryBudget {
         let ticks = self.clock.ticks(now);
         let from_reserve = self.rule.is_some_and(|rule| {
             self.reserve
-                .fetch_update(Relaxed, Relaxed, |word| {
+                .try_update(Relaxed, Relaxed, |word| {
                     rule.take(BucketState(word), ticks, 1)
                         .ok()
                         .map(|word| word.0)
@@ -138,7 +138,7 @@ impl RetryBudget {
 
     fn update(&self, change: impl Fn(BudgetBalance) -> Option<BudgetBalance>) -> bool {
         self.balance
-            .fetch_update(Relaxed, Relaxed, |word| {
+            .try_update(Relaxed, Relaxed, |word| {
                 change(BudgetBalance::unpack(word)).map(BudgetBalance::pack)
             })
             .is_ok()

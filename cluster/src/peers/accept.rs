@@ -25,7 +25,6 @@ use proto::{
     frame,
 };
 use std::{
-    convert::Infallible,
     future::{pending, poll_fn},
     net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -152,8 +151,7 @@ async fn handle_connection(
 
     // tonic would end the server, and with it this connection, as soon as no further connection can
     // arrive. The stream therefore never ends.
-    let incoming =
-        stream::once(async { Ok::<_, Infallible>(closable) }).chain(stream::once(pending()));
+    let incoming = stream::once(async { Ok::<_, !>(closable) }).chain(stream::once(pending()));
     let unused = async {
         while timeout(
             inner.options.unlinked_connection_timeout,

@@ -5,7 +5,6 @@ use crate::{BoxStream, peer_authenticator::is_peer_untrusted};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use std::{
-    convert::Infallible,
     future::{Future, Ready, ready},
     io,
     pin::Pin,
@@ -24,9 +23,9 @@ use tonic::{codegen::Service, transport::server::Connected};
 /// The end of a peer connection that tonic uses. It fails once its `StreamHandle` is dropped.
 pub(super) struct ClosableStream {
     stream: BoxStream,
-    held: oneshot::Receiver<Infallible>,
+    held: oneshot::Receiver<!>,
     cut: bool,
-    _gone: oneshot::Sender<Infallible>,
+    _gone: oneshot::Sender<!>,
     outcome: Arc<StreamOutcome>,
 }
 
@@ -50,8 +49,8 @@ impl StreamOutcome {
 
 /// The owner's handle to a peer connection: dropping it closes the connection.
 pub(super) struct StreamHandle {
-    _held: oneshot::Sender<Infallible>,
-    gone: oneshot::Receiver<Infallible>,
+    _held: oneshot::Sender<!>,
+    gone: oneshot::Receiver<!>,
     outcome: Arc<StreamOutcome>,
 }
 

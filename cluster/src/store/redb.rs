@@ -18,8 +18,8 @@ use super::{KeyValueStore, StoreError, StoredRecords};
 use crate::{Disk, DiskFile, lock};
 use copy_on_write::CopyOnWriteFile;
 use redb::{
-    Builder, Database, DatabaseError, Error, ReadableDatabase, ReadableTable, StorageBackend,
-    TableDefinition, backends::InMemoryBackend,
+    BackendError, Builder, Database, DatabaseError, Error, ReadableDatabase, ReadableTable,
+    StorageBackend, TableDefinition, backends::InMemoryBackend,
 };
 use std::{
     fmt, io,
@@ -147,8 +147,8 @@ impl RedbFile {
             Error::DatabaseAlreadyOpen => StoreError::InUse { file },
             Error::Corrupted(_)
             | Error::RepairAborted
-            | Error::TableTypeMismatch { .. }
-            | Error::TypeDefinitionChanged { .. } => StoreError::Damaged { file },
+            | Error::TableTypeMismatch(_)
+            | Error::TypeDefinitionChanged(_) => StoreError::Damaged { file },
             error => StoreError::Disk {
                 file,
                 error: error.to_string().into(),
@@ -183,15 +183,16 @@ impl KeyValueStore for RedbFile {
         };
 
         let failed = |error| StoreError::io(&self.file, &error);
+        let failed_in_memory = |error: BackendError| failed(error.into());
         let copy = InMemoryBackend::new();
-        copy.set_len(length).map_err(failed)?;
+        copy.set_len(length).map_err(failed_in_memory)?;
 
         let mut part = vec![0; PART];
         for offset in (0..length).step_by(PART) {
             let rest = usize::try_from(length - offset).unwrap_or(PART).min(PART);
-            file.read_at(offset, &mut part[..rest])
-                .and_then(|()| copy.write(offset, &part[..rest]))
-                .map_err(failed)?;
+            file.read_at(offset, &mut part[..rest]).map_err(failed)?;
+            copy.write(offset, &part[..rest])
+                .map_err(failed_in_memory)?;
         }
 
         // Other processes may write again.
@@ -298,23 +299,23 @@ impl InMemoryFile {
 }
 
 impl StorageBackend for InMemoryFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         self.0.set_len(length)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.0.write(offset, data)
     }
 }
@@ -405,23 +406,23 @@ impl fmt::Debug for OpenFile {
 }
 
 impl StorageBackend for OpenFile {
-    fn len(&self) -> io::Result<u64> {
-        self.locked()?.length()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.locked()?.length()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.locked()?.read_at(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.locked()?.read_at(offset, out)?)
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
-        self.locked()?.resize(length)
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        Ok(self.locked()?.resize(length)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.locked()?.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.locked()?.sync()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.locked()?.write_at(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.locked()?.write_at(offset, data)?)
     }
 }

@@ -284,7 +284,7 @@ pub(super) fn placeholder(name: &str) -> String {
     let plain = plain.trim_matches('-');
     format!(
         "{:x<32}",
-        &plain[plain.len().saturating_sub(60)..].trim_start_matches('-')
+        plain[plain.len().saturating_sub(60)..].trim_start_matches('-')
     )
 }
 

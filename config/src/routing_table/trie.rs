@@ -233,15 +233,12 @@ pub(crate) struct SegmentHasher(u64);
 
 impl Hasher for SegmentHasher {
     fn write(&mut self, bytes: &[u8]) {
-        let mut chunks = bytes.chunks_exact(8);
-        for chunk in &mut chunks {
-            self.mix(u64::from_le_bytes(
-                chunk.try_into().expect("a chunk has eight bytes"),
-            ));
+        let (chunks, rest) = bytes.as_chunks();
+        for chunk in chunks {
+            self.mix(u64::from_le_bytes(*chunk));
         }
 
         let mut last = [0; 8];
-        let rest = chunks.remainder();
         last[..rest.len()].copy_from_slice(rest);
         self.mix(u64::from_le_bytes(last));
     }

@@ -34,7 +34,6 @@ use serde_json::Value;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
-    convert::Infallible,
     io::{self, Read},
 };
 
@@ -566,7 +565,7 @@ fn resolved_id(
 }
 
 /// The id of a key that is given as `shl_live_ID_SECRET`, or the text itself.
-fn id_of(written: &str) -> Result<String, Infallible> {
+fn id_of(written: &str) -> Result<String, !> {
     let id = written
         .strip_prefix("shl_")
         .and_then(|rest| rest.split('_').nth(1));

@@ -78,6 +78,10 @@ impl ErrorClass {
     }
 }
 
+#[expect(
+    clippy::single_range_in_vec_init,
+    reason = "each class has a list of ranges"
+)]
 const CLASSES: [ErrorClass; 5] = [
     ErrorClass {
         name: "5xx",

@@ -350,7 +350,7 @@ impl Watch {
     }
 
     /// Lists the Kubernetes objects of this kind, and then watches them until that fails.
-    async fn follow(&self) -> Result<std::convert::Infallible, ApiError> {
+    async fn follow(&self) -> Result<!, ApiError> {
         let (collection, mut version) = self.list_in_served_version().await?;
         loop {
             let begun = self.world.now();

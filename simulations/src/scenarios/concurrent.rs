@@ -32,7 +32,6 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use std::{
     collections::HashMap,
-    convert::Infallible,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::{
@@ -336,7 +335,7 @@ struct TenantCaller {
 
 impl TenantCaller {
     async fn run(mut self, number: usize, mut rng: SeededRng) {
-        for turn in number.. {
+        for turn in number..usize::MAX {
             let now = shim::elapsed();
             let (node, lasts) = match self.tenant {
                 Tenant::Flood if (MOVES[0]..MOVES[2]).contains(&now) => {
@@ -412,7 +411,7 @@ async fn serve(counts: Arc<LiveCounts>) -> turmoil::Result {
 async fn answer(
     request: Request<Incoming>,
     counts: Arc<LiveCounts>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let text = |name: &str| {
         request
             .headers()

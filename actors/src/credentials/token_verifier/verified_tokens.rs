@@ -34,7 +34,7 @@ pub(super) struct VerifiedTokens {
     next: AtomicUsize,
 }
 
-type Shard = SmallVec<[(u32, Arc<VerifiedToken>); 2]>;
+type Shard = SmallVec<(u32, Arc<VerifiedToken>), 2>;
 
 pub(super) struct VerifiedToken {
     text: TokenText,

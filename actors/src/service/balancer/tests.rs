@@ -433,8 +433,8 @@ fn a_retry_prefers_a_farther_level_to_the_same_endpoint() {
 fn in_panic_health_is_ignored_and_the_shares_say_so() {
     for method in methods() {
         let mut fixture = BalancerFixture::levels(&method, &[0; 5], &[4]);
-        for at in 0..3 {
-            fixture.loads[at].set_eligible(false);
+        for load in &fixture.loads[..3] {
+            load.set_eligible(false);
         }
 
         assert_eq!(

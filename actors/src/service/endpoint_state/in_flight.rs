@@ -146,7 +146,7 @@ impl InFlightRequest {
         let before = load
             .hot
             .run
-            .fetch_update(Relaxed, Relaxed, |run| Some(next(run).0))
+            .try_update(Relaxed, Relaxed, |run| Some(next(run).0))
             .unwrap_or_default();
 
         if let Some(reached) = breaker.reached_threshold(next(before)) {

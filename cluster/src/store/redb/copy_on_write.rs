@@ -1,7 +1,7 @@
 //! A file for redb that is never modified: writes are kept in memory.
 
 use crate::{DiskFile, lock};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::{
     collections::BTreeMap,
     fmt, io,
@@ -69,17 +69,17 @@ fn pages(mut offset: u64, mut length: usize) -> impl Iterator<Item = (u64, usize
 }
 
 impl StorageBackend for CopyOnWriteFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.over().length)
     }
 
-    fn read(&self, offset: u64, mut out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, mut out: &mut [u8]) -> Result<(), BackendError> {
         let over = self.over();
         if offset
             .checked_add(out.len() as u64)
             .is_none_or(|end| end > over.length)
         {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
 
         for (page, from, some) in pages(offset, out.len()) {
@@ -94,7 +94,7 @@ impl StorageBackend for CopyOnWriteFile {
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let mut over = self.over();
         if length < over.length {
             over.pages.split_off(&length.div_ceil(PAGE as u64));
@@ -107,11 +107,11 @@ impl StorageBackend for CopyOnWriteFile {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, mut data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, mut data: &[u8]) -> Result<(), BackendError> {
         let mut over = self.over();
         over.length = over.length.max(offset + data.len() as u64);
         for (page, from, some) in pages(offset, data.len()) {

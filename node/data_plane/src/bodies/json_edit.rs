@@ -33,7 +33,7 @@ type Edited<'t> = Result<Cow<'t, str>, JsonError>;
 type Steps<'p> = &'p [JsonStep];
 
 /// The remaining steps of each JSON path that has matched up to the current value.
-type OpenPaths<'p> = SmallVec<[Steps<'p>; 8]>;
+type OpenPaths<'p> = SmallVec<Steps<'p>, 8>;
 
 /// Applies edits to a JSON body. `values` has the JSON for each path of `set`; `None` removes the
 /// field.
@@ -329,7 +329,7 @@ impl Editor<'_> {
 
     fn filter_object(&mut self, paths: &[Steps<'_>], keeps: bool) -> Result<(), JsonError> {
         // Each with whether a member of just its name has come.
-        let mut open = SmallVec::<[(Steps<'_>, bool); 8]>::new();
+        let mut open = SmallVec::<(Steps<'_>, bool), 8>::new();
         for mut steps in paths.iter().copied() {
             while let [first @ (JsonStep::Each | JsonStep::AnyDepth), rest @ ..] = steps {
                 // PHP writes a list with gaps as an object, so what is removed from a list is

@@ -30,10 +30,11 @@ pub(super) fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
 /// Returns the JSON text of the member `name` of an object. `parts` has the texts of the object's
 /// names and values, alternating. Of two with the same name, the last counts.
 pub(super) fn member<'j>(parts: &[&'j str], name: &str) -> Option<&'j str> {
-    parts
-        .chunks_exact(2)
-        .rfind(|pair| serde_json::from_str::<String>(pair[0]).is_ok_and(|own| own == name))
-        .map(|pair| pair[1])
+    let (pairs, _) = parts.as_chunks();
+    pairs
+        .iter()
+        .rfind(|[own, _]| serde_json::from_str::<String>(own).is_ok_and(|own| own == name))
+        .map(|[_, value]| *value)
 }
 
 /// Returns the JSON texts that an object has for a protobuf field, under either name of each field
@@ -43,11 +44,10 @@ pub(crate) fn protobuf_field<'j>(json: &'j str, names: &[[&str; 2]]) -> Vec<&'j 
     for spellings in names {
         let mut inner = Vec::new();
         for members in values.iter().filter_map(|value| parts(value, '{')) {
-            for pair in members.chunks_exact(2) {
-                if serde_json::from_str::<String>(pair[0])
-                    .is_ok_and(|own| spellings.contains(&&*own))
+            for [name, value] in members.as_chunks().0 {
+                if serde_json::from_str::<String>(name).is_ok_and(|own| spellings.contains(&&*own))
                 {
-                    inner.push(pair[1]);
+                    inner.push(*value);
                 }
             }
         }

@@ -84,7 +84,7 @@ impl ReservedMemory {
             || self
                 .budget
                 .used
-                .fetch_update(Relaxed, Relaxed, |used| {
+                .try_update(Relaxed, Relaxed, |used| {
                     Some(used + more).filter(|used| *used <= max)
                 })
                 .is_ok();

@@ -267,7 +267,7 @@ impl Reservation {
         let more = bytes.saturating_sub(self.bytes);
         let has_room = self
             .reserved
-            .fetch_update(Relaxed, Relaxed, |all| {
+            .try_update(Relaxed, Relaxed, |all| {
                 Some(all + more).filter(|all| *all <= self.max)
             })
             .is_ok();

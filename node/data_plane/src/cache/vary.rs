@@ -70,7 +70,7 @@ pub(crate) fn variant(
                     .collect()
             };
 
-            let mut entries: SmallVec<[SmallVec<[u8; 24]>; 8]> = entries.map(normal).collect();
+            let mut entries: SmallVec<SmallVec<u8, 24>, 8> = entries.map(normal).collect();
 
             // Endpoints take the first of equally weighted languages, so their order stays.
             if *name == header::ACCEPT_ENCODING {
@@ -92,7 +92,7 @@ pub(crate) fn variant(
         name.as_str()
             .bytes()
             .map(|it| if it.is_ascii_alphanumeric() { it } else { b'-' })
-            .collect::<SmallVec<[u8; 32]>>()
+            .collect::<SmallVec<u8, 32>>()
     };
 
     for (other, value) in request {

@@ -35,7 +35,6 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use std::{
-    convert::Infallible,
     future::Future,
     pin::Pin,
     sync::Arc,
@@ -101,7 +100,7 @@ async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) 
             parts.extensions.insert(RawTarget(target.into()));
         }
 
-        async move { Ok::<_, Infallible>(answer(caller, &mut parts, body, handover, takes_files).await) }
+        async move { Ok::<_, !>(answer(caller, &mut parts, body, handover, takes_files).await) }
     });
 
     let connection = builder(caller)
@@ -230,7 +229,7 @@ async fn refuse(mut io: GuardedStream, caller: &Arc<ConnectionContext>, why: Rej
     let service = service_fn(|request: Request<Incoming>| {
         caller.timer.set_body_length(BodyLength::Known(0));
         let response = request::reject_unread(caller, &request.into_parts().0, why.clone());
-        async move { Ok::<_, Infallible>(response) }
+        async move { Ok::<_, !>(response) }
     });
     let connection = builder(caller)
         .serve_connection(TokioIo::new(io), service)

@@ -153,7 +153,7 @@ impl NodePressure {
     fn update(&self, change: impl Fn(Pressure) -> Pressure) {
         // An error says that nothing has changed. Nothing is written then, because every worker has
         // the word in its cache.
-        let _ = self.word.fetch_update(SeqCst, SeqCst, |word| {
+        let _ = self.word.try_update(SeqCst, SeqCst, |word| {
             Some(change(Pressure::from_word(word)).to_word()).filter(|new| *new != word)
         });
     }

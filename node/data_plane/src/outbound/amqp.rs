@@ -24,7 +24,6 @@ use cluster::{World, backoff::Backoff};
 use config::{AmqpQueue, AmqpSignIn, EndpointProtocol, QueueConfig, QueueStore};
 use failure::AmqpFailure;
 use std::{
-    convert::Infallible,
     future::pending,
     path::Path,
     sync::Arc,
@@ -82,7 +81,7 @@ impl<'a> AmqpClient<'a> {
         })
     }
 
-    pub(crate) async fn run(&self, receives: bool) -> Infallible {
+    pub(crate) async fn run(&self, receives: bool) -> ! {
         // These futures are so large that their copies fill the stack of an unoptimised build.
         let sending = self.keep_connected(
             |status| &mut status.cannot_send,
@@ -104,12 +103,12 @@ impl<'a> AmqpClient<'a> {
         }
     }
 
-    async fn keep_connected<C: Future<Output = Ended>, W: Future<Output = Infallible>>(
+    async fn keep_connected<C: Future<Output = Ended>, W: Future<Output = !>>(
         &self,
         is_down: fn(&mut BrokerStatus) -> &mut bool,
         connect: impl Fn() -> C,
         while_down: impl Fn() -> W,
-    ) -> Infallible {
+    ) -> ! {
         let (mut retries, world) = (
             Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX),
             &self.outbound.world,
@@ -140,9 +139,9 @@ impl<'a> AmqpClient<'a> {
         }
     }
 
-    async fn fetch_tokens(&self) -> Infallible {
+    async fn fetch_tokens(&self) -> ! {
         let Some(tokens) = &self.tokens else {
-            return pending().await;
+            pending::<!>().await
         };
 
         let (

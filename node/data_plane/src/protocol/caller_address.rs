@@ -264,7 +264,7 @@ impl RequestOrigin {
 
     /// Returns the forwarded addresses that trusted proxies have reported, the farthest from shoal
     /// (the caller's) first.
-    fn trusted_chain(&self, headers: &HeaderMap) -> SmallVec<[IpAddr; 4]> {
+    fn trusted_chain(&self, headers: &HeaderMap) -> SmallVec<IpAddr, 4> {
         let mut chain = SmallVec::new();
         match self.chain {
             ForwardedChain::None => {}

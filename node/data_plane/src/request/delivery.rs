@@ -22,7 +22,6 @@ use config::{AuthMethod, QueueConfig, QueueStore, is_identity_header};
 use http::HeaderName;
 use serde_json::{Value, json};
 use std::{
-    convert::Infallible,
     future::pending,
     sync::{Arc, Weak},
     time::{Duration, Instant},
@@ -97,7 +96,7 @@ impl BackgroundTask for QueueTask {
             let (Some(queue), Some(environment)) =
                 (self.queue.upgrade(), self.environment.upgrade())
             else {
-                return pending().await;
+                pending::<!>().await
             };
 
             // `serve` never returns.
@@ -123,11 +122,7 @@ impl BackgroundTask for QueueTask {
 
 /// Runs one queue: its disk writes or broker connections, and its deliveries. If a reload changes
 /// the queue's broker, starts over with the messages that the files or the broker hold.
-async fn serve(
-    queue: Arc<Queue>,
-    environment: Arc<RequestEnvironment>,
-    outbound: &Outbound,
-) -> Infallible {
+async fn serve(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, outbound: &Outbound) -> ! {
     loop {
         let mut revisions = environment.snapshot.changes();
         let config = broker_config(&queue, &environment);
@@ -187,9 +182,9 @@ async fn connect(
     config: Option<&QueueConfig>,
     environment: &RequestEnvironment,
     outbound: &Outbound,
-) -> Infallible {
+) -> ! {
     let Some(config) = config else {
-        return pending().await;
+        pending::<!>().await
     };
 
     // The files are opened, by an empty operation on them, even for a queue in a broker, because
@@ -211,10 +206,10 @@ async fn connect(
     let receives = config.deliver.is_some();
 
     if let Some(client) = AmqpClient::new(outbound, queue, config, &node) {
-        return client.run(receives).await;
+        client.run(receives).await
     }
     if !matches!(config.store, QueueStore::Redis { .. }) {
-        return pending().await;
+        pending::<!>().await
     }
 
     let stream = RedisQueue {

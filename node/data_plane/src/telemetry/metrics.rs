@@ -267,7 +267,7 @@ impl Metrics {
     fn reserve(&self, weight: usize) -> bool {
         let max = self.series_max.load(Relaxed);
         self.series
-            .fetch_update(Relaxed, Relaxed, |series| {
+            .try_update(Relaxed, Relaxed, |series| {
                 (series + weight <= max).then_some(series + weight)
             })
             .is_ok()

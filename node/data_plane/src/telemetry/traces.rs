@@ -252,8 +252,8 @@ fn read_hex(bytes: &mut [u8], text: &[u8]) -> Option<()> {
         _ => None,
     };
 
-    for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
+    for (byte, &[high, low]) in bytes.iter_mut().zip(text.as_chunks().0) {
+        *byte = digit(high)? << 4 | digit(low)?;
     }
     Some(())
 }

@@ -251,7 +251,7 @@ impl Usage {
         }
 
         self.meet_first_members().await;
-        for round in 0_usize.. {
+        for round in 0..usize::MAX {
             let mut members = self.members();
             let me = members
                 .iter()

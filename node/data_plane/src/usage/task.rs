@@ -257,7 +257,7 @@ impl Usage {
 
     /// Fetches the last uses of API keys from the other members in turn.
     async fn keep_key_uses(self: &Arc<Self>) {
-        for round in 0_u64.. {
+        for round in 0..u64::MAX {
             if !self.environment.keys.is_empty() {
                 self.with_state(Self::exchange_key_uses).await;
                 let members = self.members();

@@ -8,7 +8,6 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::{
-    convert::Infallible,
     fmt::Write,
     future::poll_fn,
     io,
@@ -100,7 +99,7 @@ impl DemoService {
                                 let _place = places.acquire().await;
                                 tokio::time::sleep(SHOP_WORK).await;
                             }
-                            Ok::<_, Infallible>(answer)
+                            Ok::<_, !>(answer)
                         }
                     });
 
@@ -193,12 +192,12 @@ enum DemoBody {
 
 impl Body for DemoBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         match self.get_mut() {
             Self::Whole(whole) => Poll::Ready(whole.take().map(|whole| Ok(Frame::data(whole)))),
             Self::Ticks { interval, sent } => {

@@ -23,7 +23,6 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 use std::{
-    convert::Infallible,
     io::{self, Read as _},
     net::Ipv4Addr,
     time::Duration,
@@ -134,7 +133,7 @@ impl Endpoint {
         let is_h2 = stream.fill_buf().await?.starts_with(b"PRI ");
         if self.port == EXT_PROC_PORT {
             let service = service_fn(async |request: Request<Incoming>| {
-                Ok::<_, Infallible>(ext_proc::answer(request.into_body()))
+                Ok::<_, !>(ext_proc::answer(request.into_body()))
             });
             return http2::Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(stream), service)

@@ -18,7 +18,6 @@ use proto::{
     unary,
 };
 use serde_json::Value;
-use std::convert::Infallible;
 
 pub(super) const EXT_PROC_PORT: u16 = 4401;
 
@@ -50,7 +49,7 @@ struct Dialogue {
     person: Option<String>,
 }
 
-pub(super) fn answer(messages: Incoming) -> Response<UnsyncBoxBody<Bytes, Infallible>> {
+pub(super) fn answer(messages: Incoming) -> Response<UnsyncBoxBody<Bytes, !>> {
     let dialogue = Dialogue {
         messages,
         unread: BytesMut::new(),

@@ -12,7 +12,6 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::{
-    convert::Infallible,
     net::Ipv4Addr,
     sync::{
         Arc,
@@ -82,7 +81,7 @@ async fn accept(listener: TcpListener, h2: bool, places: ServicePlaces) {
 async fn answer(
     request: Request<Incoming>,
     places: ServicePlaces,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     places.work(request.headers()).await;
 
     // An error here ends the connection for both sides.

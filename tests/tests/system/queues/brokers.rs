@@ -443,7 +443,7 @@ async fn a_group_in_redis_keeps_its_order_through_a_restart_and_a_change_of_type
     let noted = taken.clone();
     let origin = Origin::start(move |exchange| {
         let is_taken = takes
-            .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
+            .try_update(SeqCst, SeqCst, |left| left.checked_sub(1))
             .is_ok();
         noted.lock().expect("no panic").push_str(if is_taken {
             &exchange.request.target[5..]

@@ -1,6 +1,6 @@
 //! Checks that the commands of the manual build what is tested.
 
-use super::{none, numbered, read, root, texts};
+use super::{none, numbered, root, texts};
 use std::{collections::BTreeSet, process::Command};
 
 /// Each dependency of these packages with its features, as cargo resolves them. What only runs
@@ -62,38 +62,20 @@ fn the_demo_and_the_simulator_share_the_build_of_the_tests() {
     );
 }
 
-/// `cargo install --git` does not read `.cargo/config.toml`, and no `cargo install` reads
-/// `Cargo.lock` unless it is told to.
+/// No `cargo install` reads `Cargo.lock` unless it is told to.
 #[test]
-fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_its_allocator() {
-    let config: toml::Table = read(".cargo/config.toml").parse().expect("it is TOML");
-    let with_flag = format!(
-        "CFLAGS={} cargo install",
-        config["env"]["CFLAGS"].as_str().expect("it has the flag")
-    );
-
+fn every_command_that_installs_shoal_gives_it_the_tested_crates() {
     let mut found = Vec::new();
     for file in texts().filter(|file| file.path.ends_with(".md") || file.path.starts_with("node/"))
     {
-        for (number, line) in
-            numbered(&file.text).filter(|(_, line)| line.contains("cargo install -"))
-        {
-            let is_shoal_by_git = line.contains("--git") && !line.contains("shoal-simulations");
-            if !line.contains("cargo install --locked")
-                || is_shoal_by_git && !line.contains(&with_flag)
-            {
+        for (number, line) in numbered(&file.text) {
+            if line.contains("cargo install -") && !line.contains("cargo install --locked") {
                 found.push(format!("{}:{number}", file.path));
             }
         }
     }
 
-    none(
-        found,
-        &format!(
-            "write `cargo install --locked --path node` or \
-             `{with_flag} --locked --git ADDRESS shoal`"
-        ),
-    );
+    none(found, "write `cargo install --locked`");
 }
 
 #[test]

@@ -20,7 +20,7 @@ const NAMES_MAX: usize = 5_000;
 /// request stops.
 const OF_ANSWER_MAX: usize = 1_000;
 
-type Requests = SmallVec<[u64; REQUESTS_NEEDED]>;
+type Requests = SmallVec<u64, REQUESTS_NEEDED>;
 
 #[derive(Default)]
 pub(crate) struct CommonNames {

@@ -22,7 +22,6 @@ use prost::Message as _;
 use proto::cache::{CacheQuestion, CacheReply, HEAD_BYTES_MAX, ReplyKind};
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
@@ -156,7 +155,7 @@ impl ClusterNode {
 
     /// Keeps a connection to each peer of the region whose link is not silent, while a route has a
     /// cache.
-    pub(super) async fn connect_cache_peers(self: &Arc<Self>) -> Infallible {
+    pub(super) async fn connect_cache_peers(self: &Arc<Self>) -> ! {
         let mut tasks = JoinSet::new();
         let mut running = BTreeMap::<Arc<str>, AbortHandle>::new();
         loop {

@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     net::SocketAddr,
     sync::Arc,
 };
@@ -60,7 +59,7 @@ impl ClusterNode {
         })
     }
 
-    pub(super) async fn sync_keyring(&self) -> Infallible {
+    pub(super) async fn sync_keyring(&self) -> ! {
         let mut changes = self.peers.changes();
         let (mut own, mut told, mut attempts) = (None, BTreeSet::new(), BTreeMap::new());
         loop {

@@ -13,7 +13,6 @@ use cluster::{
 };
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -198,9 +197,9 @@ impl ClusterNode {
         self.replace_keyring(|ours| Some(self.store.keyring()?.merged(ours?)));
     }
 
-    pub(super) async fn maintain_keyring(&self) -> Infallible {
+    pub(super) async fn maintain_keyring(&self) -> ! {
         if matches!(*self.certificate_source(), CertificateSource::None) {
-            return std::future::pending().await;
+            std::future::pending::<!>().await
         }
 
         let peppers = async { tokio::join!(self.move_used_keys(), self.settle_removed_peppers()) };

@@ -9,7 +9,7 @@ use cluster::{
     peers::{AskRequest, Frame, PeerInfo},
     purges::{OtherCaches, PurgeMessage, PurgePosition},
 };
-use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use tokio::time::{sleep, timeout};
 
 pub(super) const PAGE_PATH: &str = "/purges/reached";
@@ -25,7 +25,7 @@ const POSITIONS_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_WAIT: Duration = Duration::from_millis(2500);
 
 impl ClusterNode {
-    pub(super) async fn spread_purges(&self) -> Infallible {
+    pub(super) async fn spread_purges(&self) -> ! {
         let mut tell_at = self.world.now();
         let mut told = Vec::new();
         loop {

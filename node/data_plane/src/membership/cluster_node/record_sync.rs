@@ -35,7 +35,6 @@ use differing_peers::{DifferingPeers, UNDER_WAY};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, VecDeque},
-    convert::Infallible,
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -175,7 +174,7 @@ impl ClusterNode {
         .0 {}
     }
 
-    async fn merge_batches(&self, records: &Arc<ReplicatedRecords>) -> Infallible {
+    async fn merge_batches(&self, records: &Arc<ReplicatedRecords>) -> ! {
         loop {
             let next = self.record_sync.waiting().pop_front();
             let Some(ReceivedBatch {

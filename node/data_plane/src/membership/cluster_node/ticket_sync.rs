@@ -4,7 +4,7 @@ use super::{ClusterNode, keyring_use::TICK};
 use bytes::Bytes;
 use cluster::peers::{AskRequest, PeerInfo};
 use futures_util::future::join_all;
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 pub(super) const PAGE_PATH: &str = "/ticket-keys";
 
@@ -19,9 +19,9 @@ impl ClusterNode {
     }
 
     /// Sends all keys to each new peer, and to all peers when this node has made one.
-    pub(super) async fn share_ticket_keys(&self) -> Infallible {
+    pub(super) async fn share_ticket_keys(&self) -> ! {
         let Some(environment) = self.environment() else {
-            return std::future::pending().await;
+            std::future::pending::<!>().await
         };
 
         let mut changes = self.peers.changes();

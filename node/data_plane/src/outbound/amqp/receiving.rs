@@ -15,7 +15,7 @@ use fe2o3_amqp::{
     session::SessionHandle,
 };
 use futures_util::future::OptionFuture;
-use std::{collections::BTreeMap, convert::Infallible};
+use std::collections::BTreeMap;
 use tokio::time::sleep;
 
 impl AmqpClient<'_> {
@@ -62,7 +62,7 @@ impl AmqpClient<'_> {
         receiver: &mut Receiver,
         mut locks: Option<Locks>,
         session: &mut SessionHandle<()>,
-    ) -> Result<Infallible, AmqpFailure> {
+    ) -> Result<!, AmqpFailure> {
         let link = &self.queue.broker;
         let world = &self.outbound.world;
         let mut held = BTreeMap::<Position, DeliveryInfo>::new();

@@ -11,7 +11,7 @@ use fe2o3_amqp::{
         messaging::Outcome,
     },
 };
-use std::{convert::Infallible, future::pending};
+use std::future::pending;
 use tokio::{task::JoinSet, time::timeout};
 
 impl AmqpClient<'_> {
@@ -38,7 +38,7 @@ impl AmqpClient<'_> {
         Ended { attached, why }
     }
 
-    pub(super) async fn refuse_messages(&self) -> Infallible {
+    pub(super) async fn refuse_messages(&self) -> ! {
         let mut outgoing = self.queue.broker.outgoing.lock().await;
         while let Some(Outgoing { reply, .. }) = outgoing.recv().await {
             _ = reply.send(Err(QueueRefusal::Unavailable));

@@ -13,7 +13,7 @@ use actors::service::pods::ServicePods;
 use arc_swap::ArcSwap;
 use cluster::{World, backoff::backoff};
 use config::{KubernetesService, KubernetesServicePort};
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
@@ -70,7 +70,7 @@ pub(super) struct ServiceChanges {
 }
 
 impl ServiceChanges {
-    pub(super) async fn run(self) -> Infallible {
+    pub(super) async fn run(self) -> ! {
         let (mut failures, mut refusals) = (0, 0);
         loop {
             let begun = self.world.now();
@@ -139,7 +139,7 @@ impl ServiceChanges {
         Ok(())
     }
 
-    async fn poll(&self) -> Infallible {
+    async fn poll(&self) -> ! {
         loop {
             self.reads
                 .read_if_a_port_is_missing(self.pods.borrow().as_deref());

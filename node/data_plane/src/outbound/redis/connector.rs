@@ -22,7 +22,6 @@ use cluster::{
 use config::RedisServer;
 use redis::{Script, aio::MultiplexedConnection};
 use std::{
-    convert::Infallible,
     sync::{Arc, LazyLock, OnceLock, atomic::AtomicU32},
     time::Duration,
 };
@@ -108,7 +107,7 @@ impl RedisStore {
 
 impl Connector<'_> {
     /// `is_reported` is whether the latest log line says that Redis is unusable.
-    async fn keep_connected(&self, is_reported: &mut bool) -> Infallible {
+    async fn keep_connected(&self, is_reported: &mut bool) -> ! {
         let mut servers = self.sign_in.settings.servers.iter().cycle();
         let mut retries = Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX);
 
@@ -224,7 +223,7 @@ impl Connector<'_> {
         &self,
         target: &RedisTarget,
         on_stable: impl FnOnce(),
-    ) -> Result<Infallible, ServerFailure> {
+    ) -> Result<!, ServerFailure> {
         let server = &target.server;
         let login = self.sign_in.login().await?;
         let (link, mut driver) = self
@@ -275,7 +274,7 @@ impl Connector<'_> {
         link: &RedisLink,
         target: &RedisTarget,
         on_stable: impl FnOnce(),
-    ) -> Result<Infallible, ServerFailure> {
+    ) -> Result<!, ServerFailure> {
         let world = self.dialer.world;
         let mut on_stable = Some(on_stable);
         let mut learnt_at = world.now();

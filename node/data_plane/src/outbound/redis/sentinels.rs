@@ -13,7 +13,6 @@ use cluster::{lock, log::LogLevel};
 use config::{RedisSentinel, RedisServer};
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     future::pending,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
@@ -107,16 +106,16 @@ impl<'a> Sentinels<'a> {
         let _ = self.followed.subscribe().wait_for(has_switched).await;
     }
 
-    pub(super) async fn follow(&self) -> Infallible {
+    pub(super) async fn follow(&self) -> ! {
         let Some(sentinel) = &self.sign_in.settings.sentinel else {
-            return pending().await;
+            pending::<!>().await
         };
         let all = (0..self.sign_in.settings.servers.len())
             .map(|number| Box::pin(self.keep_asking(number, sentinel)));
         futures_util::future::select_all(all).await.0
     }
 
-    async fn keep_asking(&self, number: usize, sentinel: &RedisSentinel) -> Infallible {
+    async fn keep_asking(&self, number: usize, sentinel: &RedisSentinel) -> ! {
         loop {
             let Err(why) = self.run_connection(number, sentinel).await;
             self.note(number, Err(why));
@@ -124,11 +123,7 @@ impl<'a> Sentinels<'a> {
         }
     }
 
-    async fn run_connection(
-        &self,
-        number: usize,
-        sentinel: &RedisSentinel,
-    ) -> Result<Infallible, String> {
+    async fn run_connection(&self, number: usize, sentinel: &RedisSentinel) -> Result<!, String> {
         let target = RedisTarget::configured(&self.sign_in.settings.servers[number]);
         let sign_in = SignIn {
             tokens: None,

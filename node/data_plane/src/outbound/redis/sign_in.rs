@@ -13,7 +13,7 @@ use cluster::{World, log::LogLevel};
 use config::{RedisConfig, RedisSentinel, RedisServer, Secret};
 use redis::{RedisConnectionInfo, RedisError, aio::MultiplexedConnection};
 use serde_json::Value;
-use std::{convert::Infallible, future::pending, sync::Arc};
+use std::{future::pending, sync::Arc};
 use tokio::time::{sleep, timeout};
 
 /// Authenticates Redis connections under one set of settings, with a password or with access
@@ -34,9 +34,9 @@ pub(super) struct RedisLogin {
 }
 
 impl SignIn<'_> {
-    pub(super) async fn fetch_tokens(self, dialer: RedisDialer<'_>) -> Infallible {
+    pub(super) async fn fetch_tokens(self, dialer: RedisDialer<'_>) -> ! {
         let Some(tokens) = self.tokens else {
-            return pending().await;
+            pending::<!>().await
         };
 
         let RedisDialer {
@@ -98,9 +98,9 @@ impl SignIn<'_> {
         mut link: MultiplexedConnection,
         server: &RedisServer,
         login: RedisLogin,
-    ) -> Infallible {
+    ) -> ! {
         let Some(tokens) = self.tokens else {
-            return pending().await;
+            pending::<!>().await
         };
 
         let (mut accepted, mut is_reported) = (login.password, false);

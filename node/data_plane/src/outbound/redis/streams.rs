@@ -13,7 +13,6 @@ use cluster::World;
 use redis::{Cmd, FromRedisValue, RedisResult, Script, aio::MultiplexedConnection, cmd};
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     num::NonZeroU32,
     sync::LazyLock,
     time::{Duration, Instant, UNIX_EPOCH},
@@ -253,7 +252,7 @@ impl RedisQueue<'_> {
 
     /// Tracks the length of the queue's Redis stream, and reads from it if `receives`. `consumer`
     /// is the name of the node.
-    pub(crate) async fn run(&self, consumer: &str, receives: bool) -> Infallible {
+    pub(crate) async fn run(&self, consumer: &str, receives: bool) -> ! {
         let (held, settled) = Default::default();
         let mut reader = Reader {
             consumer,

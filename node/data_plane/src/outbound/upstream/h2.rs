@@ -196,7 +196,7 @@ impl UpstreamH2 {
 
         self.state
             .streams
-            .fetch_update(Relaxed, Relaxed, |streams| {
+            .try_update(Relaxed, Relaxed, |streams| {
                 (streams < allowed).then_some(streams + 1)
             })
             .ok()?;

@@ -51,7 +51,7 @@ impl PoolState {
     /// Returns a permit if fewer than `max` are in use.
     pub(super) fn acquire(self: &Arc<Self>, max: usize) -> Option<UpstreamPermit> {
         self.open
-            .fetch_update(Relaxed, Relaxed, |open| (open < max).then_some(open + 1))
+            .try_update(Relaxed, Relaxed, |open| (open < max).then_some(open + 1))
             .ok()?;
         let signal = Arc::new(CloseSignal::default());
         let mut signals = self.close_signals();

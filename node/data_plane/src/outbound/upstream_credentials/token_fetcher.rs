@@ -19,7 +19,6 @@ use cluster::{BoxFuture, World, log};
 use config::{EndpointProtocol, Secret, ServiceName};
 use serde_json::Value;
 use std::{
-    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -81,7 +80,7 @@ impl TokenFetcher<'_> {
     pub(crate) async fn run(
         self,
         tls: impl Fn() -> Result<Option<Arc<UpstreamTls>>, TlsError>,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             self.tokens.until_due(self.world).await;
             let asked = self.world.now();

@@ -73,7 +73,7 @@ impl FlowControlWindows {
             || self
                 .budget
                 .taken
-                .fetch_update(Relaxed, Relaxed, room)
+                .try_update(Relaxed, Relaxed, room)
                 .is_err()
         {
             return false;

@@ -239,7 +239,7 @@ fn path_readings<'c>(checked: &'c CheckedRequest<'_>) -> Option<&'c Vec<String>>
 
 /// The destinations that may get a request: the route's own services, and then its fallbacks.
 struct Candidates<'a> {
-    all: SmallVec<[Chosen<'a>; 8]>,
+    all: SmallVec<Chosen<'a>, 8>,
     /// How many of `all` are the route's own.
     sides: usize,
     /// The time at which the health of the services is read. `None` if all count as usable.
@@ -252,7 +252,7 @@ impl<'a> Candidates<'a> {
         takes_request: impl Fn(&Fallback) -> bool,
         hooks: &impl ChoiceHooks,
     ) -> Self {
-        let mut all: SmallVec<_> = Chosen::sides_of(live).collect();
+        let mut all: SmallVec<_, _> = Chosen::sides_of(live).collect();
         let sides = all.len();
         let fallbacks = live
             .fallbacks()

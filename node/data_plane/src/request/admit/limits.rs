@@ -113,7 +113,7 @@ fn peek_limits(
 
     // The body names the operation and has not been read yet. The operation may cost less than its
     // route, so the lowest cost is assumed.
-    let cheapest: SmallVec<[_; 4]> = checks
+    let cheapest: SmallVec<_, 4> = checks
         .iter()
         .map(|check| LimitCheck { cost: 1, ..*check })
         .collect();
@@ -149,7 +149,7 @@ fn check_limits<'a>(
     take: impl FnOnce(&[LimitCheck<'_>]) -> Option<Decision>,
 ) -> Result<LimitResult<'a>, Rejection> {
     let mut result = LimitResult::none(live);
-    let mut checks = SmallVec::<[LimitCheck<'_>; 4]>::new();
+    let mut checks = SmallVec::<LimitCheck<'_>, 4>::new();
     for (index, limited) in live.limits.iter().enumerate() {
         let mut hasher = limited.policy.key_hasher();
         let has_whole_key = keys.hash(&limited.limit.key, &mut hasher);

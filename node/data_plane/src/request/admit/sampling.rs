@@ -173,7 +173,7 @@ fn kept_headers(
         .flat_map(|aside| &aside.underscored)
         .map(|(name, _)| (name, None));
 
-    KeptHeaders::new(&kept.chain(underscored).collect::<SmallVec<[_; 16]>>())
+    KeptHeaders::new(&kept.chain(underscored).collect::<SmallVec<_, 16>>())
 }
 
 /// Returns the value of a header, unless it is secret or too long.

@@ -47,7 +47,7 @@ impl UploadStorage {
     /// Counts `bytes` as used and returns true, unless the total would exceed `space`.
     fn reserve(&self, bytes: u64, space: ByteSize) -> bool {
         self.used
-            .fetch_update(Relaxed, Relaxed, |used| {
+            .try_update(Relaxed, Relaxed, |used| {
                 (used + bytes <= space.0).then_some(used + bytes)
             })
             .is_ok()

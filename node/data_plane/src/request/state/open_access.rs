@@ -48,7 +48,7 @@ pub(in crate::request) struct OpenAccess {
     connection: Arc<ConnectionContext>,
     session: Option<Arc<SessionHandle>>,
     /// The providers that have accepted the caller and are not in shadow mode.
-    proofs: SmallVec<[(Arc<AuthProvider>, Arc<Identity>); 1]>,
+    proofs: SmallVec<(Arc<AuthProvider>, Arc<Identity>), 1>,
 }
 
 impl RequestContext {

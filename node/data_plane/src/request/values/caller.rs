@@ -29,7 +29,7 @@ const USER_CLAIMS: [&str; 9] = [
 pub(in crate::request) struct Caller<'a> {
     /// The identity of all credentials together, as endpoints are told it.
     pub(in crate::request) identity: &'a Identity,
-    proofs: SmallVec<[Proof<'a>; 2]>,
+    proofs: SmallVec<Proof<'a>, 2>,
     /// Whether no provider of the route is in shadow mode. Such a provider lets a caller pass whose
     /// credential it has refused, and the endpoint may know that credential.
     is_enforced: bool,

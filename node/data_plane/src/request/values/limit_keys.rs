@@ -253,7 +253,7 @@ impl KeyInputs<'_> {
     pub(in crate::request) fn counted_keys(
         &self,
         limited: &LiveLimit,
-    ) -> Result<SmallVec<[KeyHash; 1]>, Rejection> {
+    ) -> Result<SmallVec<KeyHash, 1>, Rejection> {
         let identified = true;
         if !self.is_subject_to(&limited.limit, identified) {
             return Ok(SmallVec::new());
@@ -270,7 +270,7 @@ impl KeyInputs<'_> {
                 Ok(SmallVec::from_vec(keys))
             }
             MissingKeyPolicy::Refuse if !is_complete => Err(Rejection::LimitKey),
-            _ => Ok(SmallVec::from_buf([hasher.finish()])),
+            _ => Ok(SmallVec::from([hasher.finish()])),
         }
     }
 

@@ -143,7 +143,7 @@ impl GaugeFn for GaugeValue {
     fn increment(&self, value: f64) {
         let moved = |bits| Some((f64::from_bits(bits) + value).to_bits());
         self.base
-            .fetch_update(AcqRel, Acquire, moved)
+            .try_update(AcqRel, Acquire, moved)
             .expect("the function always returns a value");
     }
 

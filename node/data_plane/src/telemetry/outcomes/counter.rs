@@ -231,7 +231,7 @@ impl OutcomeCounter {
 
     fn take_sample(&self, column: usize) -> bool {
         self.samples[column]
-            .fetch_update(Relaxed, Relaxed, |taken| {
+            .try_update(Relaxed, Relaxed, |taken| {
                 (taken < SAMPLES_MAX).then_some(taken + 1)
             })
             .is_ok()

@@ -8,7 +8,7 @@ use super::{
 };
 use std::collections::BTreeSet;
 
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const SEPARATORS: [u8; 4] = *b",;\t|";
 
 /// How many rows at the top of a table are searched for the names of the columns.
 const TITLE_ROWS_MAX: usize = 20;

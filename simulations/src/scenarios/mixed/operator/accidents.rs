@@ -6,7 +6,7 @@ use super::{
         NODES,
         features::with_feature,
         ledger::SpanKind,
-        routes::{Document, SLOTS},
+        routes::Document,
         texts::{self, secret_file},
     },
     Operator, PAUSE,
@@ -305,8 +305,8 @@ impl Operator {
             ..before
         });
 
-        for slot in 0..SLOTS.len() {
-            let Some(route) = &mut closed.routes[slot] else {
+        for (slot, route) in closed.routes.iter_mut().enumerate() {
+            let Some(route) = route else {
                 continue;
             };
             let features = with_feature(&route.features, "auth");

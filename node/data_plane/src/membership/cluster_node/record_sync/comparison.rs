@@ -88,7 +88,8 @@ impl Comparison<'_> {
         let mut differing = Vec::new();
         let mut empty = BTreeMap::new();
         let theirs = decode_hashes(&self.fetch("leaves", branches).await?);
-        for (branch, theirs) in branches.iter().copied().zip(theirs.chunks_exact(BRANCHES)) {
+        let (theirs, _) = theirs.as_chunks::<BRANCHES>();
+        for (branch, theirs) in branches.iter().copied().zip(theirs) {
             let ours = self
                 .read_replica(move |replica| replica.leaves(branch).to_vec())
                 .await;

@@ -38,9 +38,12 @@ pub(in super::super) async fn page(
 fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
     let (page, reply_max) = TransferPace::read_path(page)?;
     let leaves = || {
-        of.chunks_exact(2)
+        let (leaves, _) = of.as_chunks();
+        leaves
+            .iter()
             .take(ASKED_MAX)
-            .map(|leaf| u16::from_be_bytes([leaf[0], leaf[1]]))
+            .copied()
+            .map(u16::from_be_bytes)
     };
 
     Some(match page {
@@ -68,10 +71,8 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
             into.freeze()
         }),
         "these" => {
-            let ids = of
-                .chunks_exact(16)
-                .take(ASKED_MAX)
-                .filter_map(|id| id.try_into().ok().map(RecordId));
+            let (ids, _) = of.as_chunks();
+            let ids = ids.iter().take(ASKED_MAX).copied().map(RecordId);
             records.with_replica(|replica| replica.batch(ids, reply_max))
         }
         "whole" => records.with_replica(|replica| {
@@ -91,11 +92,11 @@ fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
 const VERSION_LENGTH: usize = 24;
 
 pub(super) fn decode_versions(bytes: &[u8]) -> Vec<(RecordId, u64)> {
-    let one = |bytes: &[u8]| {
+    let one = |bytes: &[u8; VERSION_LENGTH]| {
         let (id, version) = bytes.split_first_chunk::<16>()?;
         Some((RecordId(*id), u64::from_le_bytes(version.try_into().ok()?)))
     };
-    bytes.chunks_exact(VERSION_LENGTH).filter_map(one).collect()
+    bytes.as_chunks().0.iter().filter_map(one).collect()
 }
 
 fn encode_hashes(hashes: &[u128]) -> Bytes {
@@ -103,10 +104,8 @@ fn encode_hashes(hashes: &[u128]) -> Bytes {
 }
 
 pub(super) fn decode_hashes(bytes: &[u8]) -> Vec<u128> {
-    bytes
-        .chunks_exact(16)
-        .filter_map(|sum| sum.try_into().ok().map(u128::from_le_bytes))
-        .collect()
+    let (hashes, _) = bytes.as_chunks();
+    hashes.iter().copied().map(u128::from_le_bytes).collect()
 }
 
 pub(super) fn big_endian(leaves: &[u16]) -> Vec<u8> {

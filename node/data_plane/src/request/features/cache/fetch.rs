@@ -90,10 +90,6 @@ pub(super) struct FetchReply {
     pub(super) attempts: Attempts,
 }
 
-#[expect(
-    clippy::large_enum_variant,
-    reason = "there is one for each fetch, which is sent once"
-)]
 pub(super) enum Fetched {
     /// A response with its complete body.
     Whole {

@@ -151,32 +151,32 @@ pub(super) fn describe(headers: &mut HeaderMap, outcome: &CacheOutcome, live: &L
 
 /// Formats `Cache-Status`, as in `shoal; hit; ttl=30` or `shoal; fwd=uri-miss; stored; ttl=60`.
 fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
-    let mut text = SmallVec::<[u8; 96]>::new();
+    let mut text = SmallVec::<u8, 96>::new();
 
     match (outcome.result, outcome.forward) {
-        (CacheResult::Bypass, _) => text.extend_from_slice(b"shoal; fwd=bypass"),
-        (CacheResult::Collapsed, _) => text.extend_from_slice(b"shoal; fwd=miss; collapsed"),
+        (CacheResult::Bypass, _) => text.extend_from_slice_copy(b"shoal; fwd=bypass"),
+        (CacheResult::Collapsed, _) => text.extend_from_slice_copy(b"shoal; fwd=miss; collapsed"),
         (CacheResult::Hit | CacheResult::Region | CacheResult::Stale, None) => {
-            text.extend_from_slice(b"shoal; hit");
+            text.extend_from_slice_copy(b"shoal; hit");
         }
         (_, reason) => {
             let reason = reason.unwrap_or(ForwardReason::UriMiss);
-            text.extend_from_slice(b"shoal; fwd=");
-            text.extend_from_slice(reason.as_str().as_bytes());
+            text.extend_from_slice_copy(b"shoal; fwd=");
+            text.extend_from_slice_copy(reason.as_str().as_bytes());
         }
     }
 
     if outcome.result == CacheResult::Revalidated {
-        text.extend_from_slice(b"; fwd-status=304");
+        text.extend_from_slice_copy(b"; fwd-status=304");
     }
 
     if outcome.not_stored.is_none() {
         if matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated) {
-            text.extend_from_slice(b"; stored");
+            text.extend_from_slice_copy(b"; stored");
         }
         if let Some(ttl) = outcome.ttl {
-            text.extend_from_slice(b"; ttl=");
-            text.extend_from_slice(itoa::Buffer::new().format(ttl).as_bytes());
+            text.extend_from_slice_copy(b"; ttl=");
+            text.extend_from_slice_copy(itoa::Buffer::new().format(ttl).as_bytes());
         }
     }
 
@@ -186,8 +186,8 @@ fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
         (None, _) => None,
     };
     if let Some(detail) = detail {
-        text.extend_from_slice(b"; detail=");
-        text.extend_from_slice(detail.as_bytes());
+        text.extend_from_slice_copy(b"; detail=");
+        text.extend_from_slice_copy(detail.as_bytes());
     }
 
     HeaderValue::from_bytes(&text).expect("these words are a value")

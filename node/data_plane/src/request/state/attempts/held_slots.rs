@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 /// The slots that one request holds in concurrency limits. Dropping them gives them back. Most
 /// requests hold none, and then nothing is allocated.
 #[derive(Default)]
-pub(crate) struct HeldSlots(pub(in crate::request) Option<Box<SmallVec<[HeldSlot; 2]>>>);
+pub(crate) struct HeldSlots(pub(in crate::request) Option<Box<SmallVec<HeldSlot, 2>>>);
 
 pub(in crate::request) struct HeldSlot {
     /// The index of the limit among the route's concurrency limits.

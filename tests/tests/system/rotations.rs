@@ -268,3 +268,60 @@ async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rota
     .await;
     eventually("third is not ready", async || !is_ready(third.main()).await).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operator_has_stopped() {
+    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
+    let mut node = ProcessNode::new(folder.path(), 215, "a", ROUTES);
+    node.run(&current, &["cluster", "init"]).await;
+    node.start(&current, None).await;
+
+    let key = |client: &str| format!("an-imported-key-of-{client}");
+    let import = async |clients: &[&str], flags: &str, code: i32, part: &str| {
+        let rows: String = clients
+            .iter()
+            .map(|client| format!("{},{client}\n", key(client)))
+            .collect();
+        fs::write(
+            folder.path().join("keys.csv"),
+            format!("key,client\n{rows}"),
+        )
+        .expect("a file");
+
+        let line = format!("keys import keys.csv --source old{flags}");
+        says(&node, &line, code, part).await;
+    };
+
+    let all = ["plain", "revoked", "paused"];
+    import(&all, "", 0, "3 new").await;
+    says(&node, &format!("keys revoke {}", key("revoked")), 0, "").await;
+    says(&node, "clients change paused --disable", 0, "").await;
+
+    let rotate = "cluster rotate pepper --yes";
+    says(&node, rotate, 0, "--drop-credentials 2").await;
+    says(&node, &format!("{rotate} --drop-credentials 2"), 0, "").await;
+
+    // The node forgets the pepper some seconds later.
+    let preview = "keys import keys.csv --source old --dry-run";
+    until_says(&node, preview, "(clients: paused, revoked)").await;
+
+    import(&["plain"], " --force --prune", 0, "does not list").await;
+    import(&["plain", "new"], "", 0, "1 new").await;
+
+    let all = ["plain", "new", "revoked", "paused"];
+    import(&all, "", 1, "(clients: paused, revoked)").await;
+    import(&all, " --force", 0, "2 new").await;
+    import(&all, " --force --prune", 0, "4 unchanged").await;
+    import(&["later"], "", 0, "1 new").await;
+
+    says(&node, "clients change paused --enable", 0, "").await;
+    for (client, status) in [
+        ("plain", 204),
+        ("later", 204),
+        ("revoked", 401),
+        ("paused", 401),
+    ] {
+        let found = status_of(&key(client), node.main()).await;
+        assert_eq!(found, status, "{client}");
+    }
+}

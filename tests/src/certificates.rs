@@ -44,8 +44,11 @@ impl Authority {
         params
             .distinguished_name
             .push(DnType::CommonName, "tests' own authority");
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
-            .expect("a certificate");
+        let issuer = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        )
+        .expect("a certificate");
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::write(folder.path().join("ca.pem"), issuer.pem()).expect("a file");
         Self { issuer, folder }
@@ -73,7 +76,7 @@ impl Authority {
         change: impl FnOnce(&mut CertificateParams),
     ) -> Files {
         let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(names).expect("names");
         change(&mut params);
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate");
@@ -93,7 +96,7 @@ impl Authority {
     /// Creates a self-signed certificate that is marked as a CA, as `openssl req -x509` does.
     pub fn issue_by_itself(&self, called: &str, names: &[&str]) -> Files {
         let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::new(names).expect("names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         self.write(
@@ -167,11 +170,14 @@ impl Authority {
             .distinguished_name
             .push(DnType::CommonName, "tests' intermediate authority");
 
-        let between =
-            CertifiedIssuer::signed_by(params, KeyPair::generate().expect("a key"), &self.issuer)
-                .expect("a certificate");
+        let between = CertifiedIssuer::signed_by(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+            &self.issuer,
+        )
+        .expect("a certificate");
         let (key, mut params) = (
-            KeyPair::generate().expect("a key"),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
             CertificateParams::new([name.to_string()]).expect("a name"),
         );
         let certificate = params.signed_by(&key, &between).expect("a certificate");

@@ -29,7 +29,7 @@ pub struct SigningKey {
 impl SigningKey {
     /// A key on the curve P-256.
     pub fn new(id: &str) -> Self {
-        let pair = KeyPair::generate().expect("a key");
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let point = pair.der_bytes();
         let published = json!({
             "kty": "EC",

@@ -513,7 +513,7 @@ fn a_file_can_be_checked_without_its_secrets() {
 #[test]
 fn a_certificate_that_expires_soon_is_a_warning() {
     let directory = tempfile::tempdir().expect("a folder");
-    let key = rcgen::KeyPair::generate().expect("a key");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut terms = rcgen::CertificateParams::new(vec!["shop.test".to_string()]).expect("a name");
     for (days, expected) in [(3, 1), (30, 0)] {
         terms.not_after =

@@ -636,7 +636,7 @@ impl OfflineWorld {
         reason = "an instant to count from; nothing depends on which"
     )]
     fn new() -> Arc<Self> {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let names = vec!["a.test".to_string(), "*.a.test".to_string()];
         let mut certificate = CertificateParams::new(names).expect("names");
         certificate.not_before = rcgen::date_time_ymd(2000, 1, 1);

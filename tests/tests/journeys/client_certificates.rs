@@ -35,8 +35,11 @@ impl Partners {
             .distinguished_name
             .push(DnType::CommonName, "partners");
 
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
-            .expect("a certificate");
+        let issuer = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        )
+        .expect("a certificate");
         let (ca, log) = (
             server.folder().join("partners.pem"),
             server.folder().join("access.log"),
@@ -73,7 +76,7 @@ impl Partners {
 
     fn issue(&self, common_name: &str) -> Files {
         let (key, mut params) = (
-            KeyPair::generate().expect("a key"),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
             CertificateParams::new(["A.test".into(), "b.shop.test".into()]).expect("names"),
         );
         params.subject_alt_names.push(SanType::URI(

@@ -29,7 +29,7 @@ struct Company {
 
 impl Company {
     async fn new() -> Self {
-        let pair = KeyPair::generate().expect("a P-256 key");
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a P-256 key");
         let point = pair.public_key_raw();
         let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
         let set = json!({ "keys": [{ "kty": "EC", "crv": "P-256", "kid": "1", "x": x, "y": y }] });

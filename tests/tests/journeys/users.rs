@@ -303,7 +303,7 @@ async fn a_client_gets_a_secret_that_no_route_accepts() {
 
     let (folder, pair) = (
         tempfile::tempdir().expect("a folder"),
-        KeyPair::generate().expect("a key"),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
     );
     let file = folder.path().join("key.pem");
     let store = format!(

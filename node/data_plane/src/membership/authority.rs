@@ -84,7 +84,11 @@ pub enum AuthorityError {
 
 impl RootAuthority {
     pub fn create(cluster: &str, wall: SystemTime) -> Result<Self, AuthorityError> {
-        Self::of(KeyPair::generate()?, cluster, wall)
+        Self::of(
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            cluster,
+            wall,
+        )
     }
 
     pub fn of(key: KeyPair, cluster: &str, wall: SystemTime) -> Result<Self, AuthorityError> {
@@ -137,7 +141,13 @@ impl RootAuthority {
         life: Duration,
         wall: SystemTime,
     ) -> Result<RegionAuthority, AuthorityError> {
-        self.authority_of(KeyPair::generate()?, cluster, region, life, wall)
+        self.authority_of(
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+            cluster,
+            region,
+            life,
+            wall,
+        )
     }
 
     pub fn authority_of(
@@ -285,7 +295,7 @@ impl CertificateSigner {
 
 impl SigningRequest {
     pub fn create(node: &str) -> Result<Self, AuthorityError> {
-        Self::of(KeyPair::generate()?, node)
+        Self::of(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, node)
     }
 
     pub fn of(key: KeyPair, node: &str) -> Result<Self, AuthorityError> {

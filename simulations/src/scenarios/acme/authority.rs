@@ -73,9 +73,11 @@ impl SimAuthority {
     pub(super) fn new(seed: u64, trace: &Trace) -> Self {
         let mut root = CertificateParams::default();
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let root =
-            CertifiedIssuer::self_signed(root, KeyPair::generate().expect("a key can be made"))
-                .expect("its parts are valid");
+        let root = CertifiedIssuer::self_signed(
+            root,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key can be made"),
+        )
+        .expect("its parts are valid");
 
         Self(Arc::new(Mutex::new(AuthorityState {
             root,

@@ -166,7 +166,7 @@ impl Ordering<'_> {
             return Ok((key.ok_or_else(|| other(OrderError::UnreadableKey))?, sealed));
         }
 
-        let key = KeyPair::generate().map_err(other)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(other)?;
         let sealed = self.seal(key.serialized_der())?;
         self.keep(OpenOrder {
             key: Some(sealed.clone()),

@@ -314,7 +314,7 @@ async fn an_invalid_certificate_does_not_replace_the_current_one() {
 
 /// A self-signed certificate with these names.
 fn self_signed(uris: &[&str], dns: &[&str]) -> Credentials {
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params =
         CertificateParams::new(dns.iter().map(|name| name.to_string()).collect::<Vec<_>>())
             .expect("names");
@@ -433,7 +433,7 @@ async fn certificates_from_elsewhere_are_verified_by_their_own_authority() {
     );
     let issuer = issuer.expect("an authority");
     let outside = |name: &str| {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let params = CertificateParams::new([name.to_string()]).expect("a name");
         let chain = params
             .signed_by(&key, &issuer)
@@ -538,7 +538,9 @@ fn an_authority_signs_only_requests_that_are_signed_by_their_own_key() {
     assert_eq!(
         RootAuthority::read(
             shop.root.pem(),
-            &KeyPair::generate().expect("a key").serialize_pem()
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .expect("a key")
+                .serialize_pem()
         )
         .err(),
         Some(AuthorityError::KeyMismatch)

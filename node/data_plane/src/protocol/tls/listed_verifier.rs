@@ -140,7 +140,7 @@ mod tests {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         change(&mut params);
         params
-            .self_signed(&KeyPair::generate().expect("a key"))
+            .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"))
             .expect("a certificate")
             .der()
             .clone()
@@ -209,12 +209,18 @@ mod tests {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
 
-        let company = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
-            .expect("a certificate");
+        let company = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        )
+        .expect("a certificate");
         let [one, other] = [(); 2].map(|()| {
             let params = CertificateParams::new(["a.test".to_owned()]).expect("a name");
             params
-                .signed_by(&KeyPair::generate().expect("a key"), &company)
+                .signed_by(
+                    &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+                    &company,
+                )
                 .expect("a certificate")
                 .der()
                 .clone()

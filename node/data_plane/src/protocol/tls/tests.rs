@@ -20,8 +20,11 @@ impl TestAuthority {
     fn new() -> Self {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
-            .expect("a certificate");
+        let issuer = CertifiedIssuer::self_signed(
+            params,
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+        )
+        .expect("a certificate");
         let disk = HashMap::from([(PathBuf::from("ca"), issuer.pem().into_bytes())]);
         Self { issuer, disk }
     }
@@ -36,7 +39,11 @@ impl TestAuthority {
     }
 
     fn issue(&mut self, names: &str, change: impl FnOnce(&mut CertificateParams)) {
-        self.issue_for(&KeyPair::generate().expect("a key"), names, change);
+        self.issue_for(
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"),
+            names,
+            change,
+        );
     }
 
     fn issue_for(

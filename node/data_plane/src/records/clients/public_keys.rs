@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn public_keys_certificates_and_key_sets_are_taken() {
-        let pair = KeyPair::generate().expect("a key");
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let certificate = CertificateParams::default()
             .self_signed(&pair)
             .expect("a certificate")
@@ -183,7 +183,9 @@ mod tests {
     #[test]
     fn what_only_the_client_may_have_is_refused() {
         refused(
-            &KeyPair::generate().expect("a key").serialize_pem(),
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .expect("a key")
+                .serialize_pem(),
             "private key",
         );
 

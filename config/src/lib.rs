@@ -27,6 +27,7 @@ mod findings;
 mod gateway;
 mod gateway_config;
 mod header_names;
+mod header_text;
 mod json_path;
 mod loader;
 mod log_levels;
@@ -89,6 +90,7 @@ pub use gateway_config::{
     DocumentInputs, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig,
 };
 pub use header_names::NamedHeaders;
+pub use header_text::header_text;
 pub use json_path::{JsonPath, JsonStep};
 pub use log_levels::{LOG_VARIABLE, LogArea, LogFilter, LogFilterError, LogLevel};
 pub use names::{

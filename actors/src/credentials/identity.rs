@@ -158,7 +158,7 @@ impl Identity {
         plan: Option<Arc<str>>,
     ) -> Self {
         let scopes_header = (!scopes.is_empty())
-            .then(|| HeaderValue::from_str(&scopes.join(" ")).ok())
+            .then(|| config::header_text(scopes.join(" ")).ok())
             .flatten();
         let credential_header = header(credential.id());
         let mut identity = Self {

@@ -352,7 +352,7 @@ fn link(target: &str, relation: &str) -> HeaderValue {
 }
 
 fn header_value(text: String) -> HeaderValue {
-    HeaderValue::try_from(text).expect("dates and links are header values")
+    crate::header_text(text).expect("dates and links are header values")
 }
 
 fn http_date(time: Timestamp) -> String {

@@ -16,7 +16,6 @@ use CredentialsKind::{
     Basic, Bearer, Exchange, Header, ManagedIdentity as Managed, OAuth2, OnBehalfOf,
     WorkloadIdentity as Workload,
 };
-use http::HeaderValue;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 const ENTRA_ID: &str = "https://login.microsoftonline.com";
@@ -353,7 +352,7 @@ pub(super) fn header_value(
     r: &mut ConfigReader<'_>,
 ) -> Option<Secret> {
     let secret = secret?;
-    if HeaderValue::from_str(secret.reveal()).is_err() {
+    if crate::header_text(secret.reveal()).is_err() {
         let problem = r.problems.error(
             codes::BAD_TEXT,
             secret.at,

@@ -10,7 +10,6 @@ use crate::{
     sections::FileRole,
     source_text::Spanned,
 };
-use http::HeaderValue;
 use std::{path::Path, sync::Arc, time::Duration};
 
 const REFRESH_MIN: Duration = Duration::from_secs(1);
@@ -107,7 +106,7 @@ fn identity_of_environment(r: &ConfigReader<'_>) -> UpstreamCredentials {
     let header = variable("IDENTITY_HEADER", r);
     let endpoint = variable("IDENTITY_ENDPOINT", r);
     if let (Some(endpoint), Some(header)) = (endpoint, header)
-        && HeaderValue::from_str(&header).is_ok()
+        && crate::header_text(&header).is_ok()
     {
         identity.endpoint = endpoint;
         identity.identity_header = Some(Secret::new(header));

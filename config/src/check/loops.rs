@@ -10,7 +10,7 @@ use crate::{
     ServiceConfig, ValueMatch, allowances::known_socket_address, file::ConfigReader,
     problem::codes, routing_table::SegmentHashBuilder,
 };
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, Method};
 use std::{
     collections::HashMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -224,7 +224,7 @@ impl SampleRequest {
         let mut headers = HeaderMap::new();
         for (name, wanted) in &matcher.headers {
             if !matches!(wanted, ValueMatch::Absent) {
-                headers.append(name, HeaderValue::try_from(sample_value(wanted)?).ok()?);
+                headers.append(name, crate::header_text(sample_value(wanted)?).ok()?);
             }
         }
 

@@ -486,7 +486,7 @@ fn split_by_shares(
 fn error_service(draft: &ErrorServiceDraft) -> ErrorService {
     let mut headers = Vec::new();
     for (name, text) in &draft.headers {
-        if let Ok(value) = HeaderValue::try_from(text) {
+        if let Ok(value) = crate::header_text(text) {
             headers.push((HeaderName::from_static(name), value));
         }
     }

@@ -13,7 +13,7 @@ use crate::{
     problem::codes,
     source_text::{Span, Spanned},
 };
-use http::{HeaderName, HeaderValue};
+use http::HeaderName;
 use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};
 
 /// The default time limit for one export.
@@ -360,7 +360,7 @@ impl Variables<'_, '_> {
     fn parse_headers(&mut self, text: &str) -> Option<Vec<(HeaderName, Secret)>> {
         let mut headers = Vec::new();
         for (name, value) in pairs(text)? {
-            if HeaderValue::from_str(&value).is_err() {
+            if crate::header_text(&value).is_err() {
                 return None;
             }
             let name = self.r.header_names.parse(&name).ok()?;

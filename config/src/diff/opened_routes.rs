@@ -317,7 +317,12 @@ fn route_for_sample_request<'g>(
     let headers: HeaderMap = matcher
         .headers
         .iter()
-        .filter_map(|(name, wanted)| Some((name.clone(), sample_value(wanted)?.parse().ok()?)))
+        .filter_map(|(name, wanted)| {
+            Some((
+                name.clone(),
+                crate::header_text(sample_value(wanted)?).ok()?,
+            ))
+        })
         .collect();
     let query: Vec<String> = matcher
         .query

@@ -334,7 +334,7 @@ impl ConfigValue for HostChoice {
                         .help(help);
                 }
 
-                HeaderValue::from_str(text).ok().map(Self::Name)
+                crate::header_text(text).ok().map(Self::Name)
             }
             text => {
                 let message = format!("invalid host `{text}`");

@@ -201,7 +201,7 @@ impl ConfigValue for ProbeHost {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         let host = if is_authority(text) {
-            HeaderValue::from_str(text).ok()
+            crate::header_text(text).ok()
         } else {
             None
         };

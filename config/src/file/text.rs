@@ -427,7 +427,7 @@ impl ConfigValue for HeaderValueText {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let value = HeaderValue::from_str(text).ok();
+        let value = crate::header_text(text).ok();
         if value.is_none() {
             let key = r.current_key();
             r.problems

@@ -531,7 +531,7 @@ impl AdminNode {
         surroundings: &CliContext,
     ) -> Result<HttpResponse, SendFailure> {
         if let Some(authorization) = authorization {
-            request = request.header(header::AUTHORIZATION, authorization);
+            request = request.header(header::AUTHORIZATION, authorization.as_bytes());
         }
 
         let mut body = Bytes::new();

@@ -502,3 +502,17 @@ async fn the_callers_address_is_in_the_first_named_header_that_a_trusted_proxy_s
         );
     }
 }
+
+#[tokio::test]
+async fn a_configured_value_that_is_not_ascii_is_sent_as_utf_8() {
+    let origin = Origin::ok().await;
+    let keys = r#"request.set = { x-fixed = "Zürich", x-joined = "Köln {query.q}" }"#;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), keys)).await;
+
+    get(gateway.main(), "/?q=1").await;
+
+    let head = origin.request().raw_head;
+    for line in ["x-fixed: Zürich\r\n", "x-joined: Köln 1\r\n"] {
+        assert!(head.contains(line), "{head}");
+    }
+}

@@ -47,7 +47,7 @@ fn check(sender: WebhookSender, lines: &str, now: u64, expected: &str) {
         .map(|(name, value)| {
             (
                 name.parse::<HeaderName>().expect("a name"),
-                value.parse().expect("a value"),
+                config::header_text(value).expect("a value"),
             )
         })
         .collect();

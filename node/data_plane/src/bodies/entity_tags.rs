@@ -4,7 +4,7 @@
 
 use config::BodyStep;
 use fnv::FnvHasher;
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, header};
 use std::hash::Hasher;
 
 const START: &str = "~e";
@@ -39,7 +39,7 @@ pub(crate) fn add_suffix(headers: &mut HeaderMap, suffix: &str) {
         .filter(|start| start.contains('"'));
     headers.extend(
         start
-            .and_then(|start| HeaderValue::try_from(format!("{start}{suffix}\"")).ok())
+            .and_then(|start| config::header_text(format!("{start}{suffix}\"")).ok())
             .map(|tag| (header::ETAG, tag)),
     );
 }
@@ -110,7 +110,7 @@ fn rewrite(
 
     let was_there = headers.remove(&name).is_some();
     headers.extend(
-        HeaderValue::try_from(tags.join(", "))
+        config::header_text(tags.join(", "))
             .ok()
             .filter(|tags| !tags.is_empty())
             .map(|tags| (name, tags)),

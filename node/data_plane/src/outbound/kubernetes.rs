@@ -222,7 +222,7 @@ impl KubernetesApi {
 
             let token = std::str::from_utf8(&token).map_err(|_| invalid())?.trim();
             let mut authorization =
-                HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid())?;
+                config::header_text(format!("Bearer {token}")).map_err(|_| invalid())?;
             authorization.set_sensitive(true);
             Ok((tls, authorization))
         };

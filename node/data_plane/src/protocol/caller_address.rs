@@ -152,7 +152,7 @@ impl RequestOrigin {
                 .last()
             {
                 self.scheme = first.scheme.unwrap_or(self.scheme);
-                self.host = first.host.and_then(|host| HeaderValue::from_str(host).ok());
+                self.host = first.host.and_then(|host| config::header_text(host).ok());
             }
         }
 

@@ -174,7 +174,7 @@ fn conclude(
     }
 
     results.set(&config.name, None);
-    if let Ok(name) = HeaderValue::from_str(&config.name) {
+    if let Ok(name) = config::header_text(&config.name) {
         context.service_edits.extend([
             HeaderEdit::Add(X_MISSING_LOOKUPS, name),
             HeaderEdit::Set(header::CACHE_CONTROL, HeaderValue::from_static("no-store")),

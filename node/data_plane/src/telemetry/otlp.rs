@@ -179,7 +179,7 @@ impl Collector {
 
         let mut headers = HeaderMap::new();
         for (name, value) in &config.headers {
-            let mut value = HeaderValue::from_str(value.reveal())
+            let mut value = config::header_text(value.reveal())
                 .expect("the configuration has checked the value");
             value.set_sensitive(true);
             headers.insert(name, value);

@@ -132,7 +132,7 @@ mod tests {
             .map(|id| {
                 (
                     X_REQUEST_ID.clone(),
-                    HeaderValue::from_str(id).expect("a value"),
+                    config::header_text(id).expect("a value"),
                 )
             })
             .collect();

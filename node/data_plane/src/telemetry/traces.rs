@@ -279,7 +279,6 @@ impl<const N: usize> fmt::Debug for HexText<N> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::HeaderValue;
     use proptest::prelude::*;
 
     /// Returns the trace that is read from these headers, as `trace span`; `None` if the ids were
@@ -288,7 +287,7 @@ mod tests {
         let header = |(name, value): &(&'static str, &str)| {
             (
                 HeaderName::from_static(name),
-                HeaderValue::from_str(value).expect("a value"),
+                config::header_text(value).expect("a value"),
             )
         };
 

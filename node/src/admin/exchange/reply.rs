@@ -71,8 +71,7 @@ pub(crate) fn page_and_link<T>(
         .as_ref()
         .map(|next| format!("<{path}&cursor={next}>; rel=\"next\""));
     let link = link.map(|link| {
-        HeaderValue::try_from(link)
-            .expect("a cursor is made of digits, and a query came as a header")
+        config::header_text(link).expect("a cursor is made of digits, and a query came as a header")
     });
 
     (

@@ -32,7 +32,7 @@ use cluster::{
 };
 use config::{DOCUMENT_MAX, DocumentContent, check_document_name};
 use data_plane::records::audit::{AuditChanges, AuditEvent};
-use http::{HeaderValue, StatusCode, header};
+use http::{StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use std::{net::SocketAddr, sync::Arc};
@@ -458,7 +458,7 @@ fn report_reply(report: &ChangeReport, path: &str) -> Reply<ChangeReport> {
     };
 
     let reply = Reply::json(report).status(status);
-    match HeaderValue::from_str(path) {
+    match config::header_text(path) {
         Ok(location) if is_created => reply.header(header::LOCATION, location),
         _ => reply,
     }

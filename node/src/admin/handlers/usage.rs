@@ -129,12 +129,10 @@ impl UsageQuestion {
             Reply::json(&page)
         };
 
-        Ok(
-            match link.and_then(|link| HeaderValue::try_from(link).ok()) {
-                Some(link) => reply.header(header::LINK, link),
-                None => reply,
-            },
-        )
+        Ok(match link.and_then(|link| config::header_text(link).ok()) {
+            Some(link) => reply.header(header::LINK, link),
+            None => reply,
+        })
     }
 }
 

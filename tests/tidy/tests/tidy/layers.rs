@@ -135,6 +135,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "spelling",
             "networks",
             "client_values",
+            "header_text",
             "null_words",
             "percent",
             "panics",

@@ -78,7 +78,7 @@ impl LiveProvider {
                     "shoal"
                 };
 
-                HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""))
+                config::header_text(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""))
                     .expect("the realm was checked")
             }
             _ if matches!(provider.method, AuthMethod::Certificate(_)) => {
@@ -86,7 +86,7 @@ impl LiveProvider {
             }
             _ if provider.login().is_some() => {
                 let path = provider.login().map_or("", |login| &login.path);
-                HeaderValue::try_from(format!("Login realm=\"shoal\", start=\"{path}/start\""))
+                config::header_text(format!("Login realm=\"shoal\", start=\"{path}/start\""))
                     .expect("the path was checked")
             }
             name if provider.is_webhook() => {

@@ -617,7 +617,7 @@ pub(crate) fn limit_policies<'a>(
     if policies.is_empty() {
         None
     } else {
-        HeaderValue::try_from(policies.join(", ")).ok()
+        config::header_text(policies.join(", ")).ok()
     }
 }
 

@@ -144,7 +144,7 @@ fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Byt
 
     let request = Request::get(format!("{}{separator}{}", identity.endpoint, form(&fields)));
     match &identity.identity_header {
-        Some(value) => request.header("x-identity-header", value.reveal()),
+        Some(value) => request.header("x-identity-header", value.reveal().as_bytes()),
         None => request.header("metadata", "true"),
     }
     .body(Full::default())
@@ -203,7 +203,7 @@ pub(crate) fn basic_authorization(user: &str, password: &str) -> HeaderValue {
 /// Creates a header value marked as sensitive, so that it is neither printed nor indexed by HTTP/2
 /// header compression.
 pub(crate) fn secret_value(text: &str) -> Option<HeaderValue> {
-    let mut value = HeaderValue::from_str(text).ok()?;
+    let mut value = config::header_text(text).ok()?;
     value.set_sensitive(true);
     Some(value)
 }

@@ -158,7 +158,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(
             FORWARDED,
-            HeaderValue::from_str(value).expect("the test's value is one"),
+            config::header_text(value).expect("the test's value is one"),
         );
 
         let shown = |element: &ForwardedElement| {

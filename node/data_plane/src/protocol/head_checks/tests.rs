@@ -124,6 +124,11 @@ fn an_unambiguous_head_is_accepted() {
 }
 
 #[test]
+fn the_parser_of_http2_refuses_a_quote_in_a_name() {
+    assert!(HeaderName::from_lowercase(b"a\"b").is_err());
+}
+
+#[test]
 fn an_ambiguous_head_is_refused() {
     use RequestHeadError::*;
 
@@ -229,7 +234,6 @@ fn an_ambiguous_head_is_refused() {
         ),
         ("GET / HTTP/1.1\nhost: a\nx_forwarded_for: 1", Underscore),
         ("GET https://a/ HTTP/2\ncontent_length: 1", Underscore),
-        ("GET https://a/ HTTP/2\na\"b: 1", Name),
         ("GET https://a/ HTTP/2\nx:  padded", Value),
         ("GET https://a/ HTTP/2\nx: padded\t", Value),
         (

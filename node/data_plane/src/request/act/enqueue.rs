@@ -415,7 +415,7 @@ fn accepted(
         response = response.header("preference-applied", "respond-async");
     }
     if let Some(path) = page {
-        response = response.header(header::LOCATION, path);
+        response = response.header(header::LOCATION, path.as_bytes());
     }
 
     if enqueue.status == StatusCode::OK.as_u16() {

@@ -280,7 +280,7 @@ mod tests {
         let headers = headers.iter().map(|(name, value)| {
             (
                 HeaderName::try_from(*name).expect("a name"),
-                HeaderValue::from_str(value).expect("a value"),
+                config::header_text(value).expect("a value"),
             )
         });
         let headers: HeaderMap = headers.collect();

@@ -120,7 +120,7 @@ pub(in crate::request) fn with_challenge(
         Rejection::Forbidden(AccessDenial::Scope)
         | Rejection::TokenForbidden(AccessDenial::Scope, _) => {
             let text = format!("Bearer error=\"insufficient_scope\", {parameters}");
-            if let Ok(challenge) = HeaderValue::try_from(text) {
+            if let Ok(challenge) = config::header_text(text) {
                 why = Rejection::TokenForbidden(AccessDenial::Scope, challenge);
             }
         }
@@ -171,7 +171,7 @@ fn lead_with_bearer(challenges: &mut Vec<HeaderValue>, parameters: &str) {
         }
     }
 
-    if let Ok(challenge) = HeaderValue::try_from(text) {
+    if let Ok(challenge) = config::header_text(text) {
         challenges.insert(0, challenge);
     }
 }

@@ -268,7 +268,7 @@ fn describe_coding(coding: ContentCoding, headers: &mut HeaderMap) {
 /// and malformed ETags.
 fn with_suffix(tag: &HeaderValue, coding: ContentCoding) -> Option<HeaderValue> {
     let opaque = tag.to_str().ok()?.strip_prefix('"')?.strip_suffix('"')?;
-    HeaderValue::try_from(format!("\"{opaque}~{}\"", coding.name())).ok()
+    config::header_text(format!("\"{opaque}~{}\"", coding.name())).ok()
 }
 
 /// Removes the chosen compression suffixes, such as `~gzip`, from the ETags in a header. Returns

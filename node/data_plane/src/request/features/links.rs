@@ -20,7 +20,7 @@ use crate::{
     },
 };
 use config::{HostHeaderPolicy, LinkRewrite, PathRewrite, PathTemplatePart, Route};
-use http::{HeaderMap, HeaderName, HeaderValue, header, uri::Authority};
+use http::{HeaderMap, HeaderName, header, uri::Authority};
 
 const HTTP_PORT: u16 = 80;
 const HTTPS_PORT: u16 = 443;
@@ -341,7 +341,7 @@ fn edit_each(headers: &mut HeaderMap, name: HeaderName, edit: impl Fn(&str) -> O
     for value in values.iter_mut() {
         if let Ok(text) = str::from_utf8(value.as_bytes())
             && let Some(edited) = edit(text)
-            && let Ok(edited) = HeaderValue::try_from(edited)
+            && let Ok(edited) = config::header_text(edited)
         {
             *value = edited;
         }

@@ -159,7 +159,7 @@ pub(in crate::request) fn location_header(
         location.push('?');
         location.push_str(&checked.query);
     }
-    HeaderValue::try_from(location)
+    config::header_text(location)
         .map_err(|_| Rejection::BadTarget("the redirect location is not a valid URI"))
 }
 

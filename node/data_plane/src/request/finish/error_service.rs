@@ -46,7 +46,7 @@ impl CallerHeaders {
         }
 
         if let Some(target) = parts.uri.path_and_query()
-            && let Ok(target) = HeaderValue::try_from(target.as_str())
+            && let Ok(target) = config::header_text(target.as_str())
         {
             headers.insert("x-original-uri", target);
         }

@@ -132,7 +132,7 @@ fn redirect_to(status: u16, address: &str, parameters: &[(&str, &str)]) -> PageR
         "?"
     };
 
-    let location = HeaderValue::try_from(format!("{address}{separator}{}", form(parameters)))
+    let location = config::header_text(format!("{address}{separator}{}", form(parameters)))
         .map_err(|_| invalid("the redirect URL is not a valid header value"))?;
     Ok(redirect::response(status, location))
 }

@@ -223,7 +223,7 @@ pub(in crate::request) fn set(
     let cookie = format!("{name}={number:016x}{mark:016x}; {attributes}{max_age}{secure}");
     headers.append(
         header::SET_COOKIE,
-        HeaderValue::try_from(cookie).expect("the name and the attributes were checked"),
+        config::header_text(cookie).expect("the name and the attributes were checked"),
     );
 }
 

@@ -60,7 +60,7 @@ impl QueryRedaction {
         };
 
         let shown = format!("{start}?{}", self.shown(query));
-        HeaderValue::try_from(shown).unwrap_or(HeaderValue::from_static(REDACTED))
+        config::header_text(shown).unwrap_or(HeaderValue::from_static(REDACTED))
     }
 
     fn is_secret(&self, name: &str) -> bool {

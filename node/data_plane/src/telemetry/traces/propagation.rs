@@ -193,7 +193,7 @@ mod tests {
             .map(|(name, value)| {
                 (
                     HeaderName::from_static(name),
-                    HeaderValue::from_str(value).expect("a value"),
+                    config::header_text(value).expect("a value"),
                 )
             })
             .collect()

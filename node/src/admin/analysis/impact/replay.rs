@@ -143,7 +143,7 @@ impl<'a> Replayer<'a> {
             snapshot,
             outdated_providers,
             wall,
-            required_cookies: HeaderValue::try_from(Vec::from_iter(cookies).join("; "))
+            required_cookies: config::header_text(Vec::from_iter(cookies).join("; "))
                 .ok()
                 .filter(|cookies| !cookies.is_empty()),
         }

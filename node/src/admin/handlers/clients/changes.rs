@@ -33,7 +33,7 @@ use cluster::{
 use config::{AdminRole, ClientNames};
 use data_plane::records::clients::{self, AppliedChange, ChangeContext, ChangeError, StateCheck};
 use futures_util::future::join_all;
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderName, StatusCode, header};
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -111,7 +111,7 @@ impl AdminRequest<'_> {
         )];
 
         if status == StatusCode::CREATED
-            && let Ok(location) = HeaderValue::try_from(content.path())
+            && let Ok(location) = config::header_text(content.path())
         {
             headers.push((header::LOCATION, location));
         }

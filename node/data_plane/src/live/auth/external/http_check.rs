@@ -143,7 +143,7 @@ pub(super) fn envoy_request(
 }
 
 fn text(text: &str) -> HeaderValue {
-    HeaderValue::try_from(text).expect("a normalised address has no control characters")
+    config::header_text(text).expect("a normalised address has no control characters")
 }
 
 impl ExternalAuthRequest<'_> {
@@ -315,7 +315,7 @@ fn login(
     };
 
     let login = login.replace("{method}", &escaped(asked.method.as_str()));
-    HeaderValue::try_from(
+    config::header_text(
         login
             .replace("{url}", &escaped(&asked.url()))
             .replace("{path}", &escaped(&path)),

@@ -43,7 +43,7 @@ pub(super) fn request(
     if let Some(mut token) = policy
         .token
         .as_ref()
-        .and_then(|token| HeaderValue::try_from(format!("Bearer {}", token.reveal())).ok())
+        .and_then(|token| config::header_text(format!("Bearer {}", token.reveal())).ok())
     {
         token.set_sensitive(true);
         request.headers_mut().insert(header::AUTHORIZATION, token);

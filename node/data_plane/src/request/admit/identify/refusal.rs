@@ -257,7 +257,7 @@ pub(super) fn forbidden(why: AccessDenial, is_token: bool, access: &AccessRules)
         text += &format!(", scope=\"{}\"", scopes.join(" "));
     }
 
-    let challenge = HeaderValue::try_from(text).expect("visible characters are a value");
+    let challenge = config::header_text(text).expect("visible characters are a value");
     Rejection::TokenForbidden(why, challenge)
 }
 
@@ -283,7 +283,7 @@ fn explain_in_challenge(
         .iter_mut()
         .find(|challenge| **challenge == provider.challenge);
     if let Some(own) = own
-        && let Ok(explained) = HeaderValue::try_from(text)
+        && let Ok(explained) = config::header_text(text)
     {
         *own = explained;
     }

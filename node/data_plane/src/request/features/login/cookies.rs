@@ -275,7 +275,7 @@ impl CookieJar<'_> {
             "{}={value}; Path=/; Max-Age={lifetime}; HttpOnly; SameSite=Lax{secure}",
             self.name(part)
         );
-        let Ok(mut cookie) = HeaderValue::try_from(cookie) else {
+        let Ok(mut cookie) = config::header_text(cookie) else {
             return;
         };
 

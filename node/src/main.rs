@@ -10,6 +10,10 @@ fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 
+    // Freed memory goes back to the system after one second instead of four.
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_mult, 1);
+    data_plane::world::allocator::set_memory_release(|| mimalloc::collect(false));
+
     // Every connection needs a file descriptor. If the limit cannot be raised, listeners pause
     // whenever none is left.
     let _ = rlimit::increase_nofile_limit(u64::MAX);

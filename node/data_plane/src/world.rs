@@ -7,6 +7,7 @@
 )]
 
 pub mod address_guard;
+pub mod allocator;
 mod blocking;
 mod descriptors;
 mod directory_owner;

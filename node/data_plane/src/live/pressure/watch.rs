@@ -20,7 +20,7 @@ use crate::{
         events::{Event, EventKind},
         metrics::PressureMetrics,
     },
-    world::workers::WorkerSet,
+    world::{allocator::release_freed_memory, workers::WorkerSet},
 };
 use cluster::{
     World, lock, log,
@@ -340,12 +340,4 @@ fn is_due(last: &mut Option<Instant>, interval: Duration, now: Instant) -> bool 
         *last = Some(now);
     }
     is_due
-}
-
-/// Makes the allocator return freed memory, by allocating and freeing 1 MiB. mimalloc returns
-/// memory to the system a second after it was freed, but checks that only when it frees another of
-/// its pages, which an idle node does not. A block of 1 MiB has a page of its own. It is never
-/// written, and so takes no memory.
-fn release_freed_memory() {
-    drop(std::hint::black_box(Vec::<u8>::with_capacity(MIB as usize)));
 }

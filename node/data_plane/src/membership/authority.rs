@@ -6,6 +6,7 @@
 //! that the key of one region cannot sign for nodes of another. `tls` accepts the first name only
 //! if the second agrees.
 
+use crate::protocol::tls::generate_key;
 use ::cluster::{
     join_token::AuthorityHash,
     store::{Credentials, RegionAuthority},
@@ -84,11 +85,7 @@ pub enum AuthorityError {
 
 impl RootAuthority {
     pub fn create(cluster: &str, wall: SystemTime) -> Result<Self, AuthorityError> {
-        Self::of(
-            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
-            cluster,
-            wall,
-        )
+        Self::of(generate_key()?, cluster, wall)
     }
 
     pub fn of(key: KeyPair, cluster: &str, wall: SystemTime) -> Result<Self, AuthorityError> {
@@ -141,13 +138,7 @@ impl RootAuthority {
         life: Duration,
         wall: SystemTime,
     ) -> Result<RegionAuthority, AuthorityError> {
-        self.authority_of(
-            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
-            cluster,
-            region,
-            life,
-            wall,
-        )
+        self.authority_of(generate_key()?, cluster, region, life, wall)
     }
 
     pub fn authority_of(
@@ -295,7 +286,7 @@ impl CertificateSigner {
 
 impl SigningRequest {
     pub fn create(node: &str) -> Result<Self, AuthorityError> {
-        Self::of(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, node)
+        Self::of(generate_key()?, node)
     }
 
     pub fn of(key: KeyPair, node: &str) -> Result<Self, AuthorityError> {

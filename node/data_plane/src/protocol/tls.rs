@@ -65,6 +65,12 @@ static FROM_TLS13: [&SupportedProtocolVersion; 1] = [&TLS13];
 /// How many sessions a listener keeps for callers without session tickets.
 const SESSIONS_MAX: usize = 1_024;
 
+/// Generates the key of a certificate. rcgen's default curve changes between its releases, and
+/// members verify a renewal only with P-256.
+pub(crate) fn generate_key() -> Result<rcgen::KeyPair, rcgen::Error> {
+    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 /// Reads a whole file.
 pub type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<Vec<u8>>;
 

@@ -7,7 +7,7 @@ use super::{
     schedule::{self, ATTEMPT_MAX, OrderFailure},
 };
 use crate::{
-    protocol::tls::{IssuedCertificate, TlsError},
+    protocol::tls::{IssuedCertificate, TlsError, generate_key},
     records::acme::{
         AcmeGroup as _, OpenOrder, PendingChallenge, SealedKey, StoredAccount, StoredCertificate,
         account_id, name_id,
@@ -166,7 +166,7 @@ impl Ordering<'_> {
             return Ok((key.ok_or_else(|| other(OrderError::UnreadableKey))?, sealed));
         }
 
-        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(other)?;
+        let key = generate_key().map_err(other)?;
         let sealed = self.seal(key.serialized_der())?;
         self.keep(OpenOrder {
             key: Some(sealed.clone()),

@@ -101,6 +101,8 @@ pub struct ApiKeyRegistry {
     aliases: RwLock<BTreeMap<ApiKeyId, ApiKeyId>>,
     /// The imported keys that an operator has disabled or restricted, alone or with their client.
     restricted_imports: Mutex<BTreeSet<ApiKeyId>>,
+    /// The peppers that any imported key has had. It grows by one with a rotation.
+    import_peppers: Mutex<BTreeSet<KeyId>>,
     /// The fast keyed hash that recognises API keys which were verified before. Its coefficients
     /// are derived from the first pepper (a secret of the cluster) that the node received.
     short: OnceLock<ShortHash>,
@@ -178,6 +180,7 @@ impl Default for ApiKeyRegistry {
             moves_imported: AtomicBool::new(false),
             aliases: RwLock::default(),
             restricted_imports: Mutex::default(),
+            import_peppers: Mutex::default(),
             short: OnceLock::new(),
             has_imported: AtomicBool::new(false),
             shortcuts: OnceLock::new(),
@@ -549,9 +552,11 @@ impl ApiKeyRegistry {
         let proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
         let hash = BASE64.decode(proof.hash.as_bytes()).ok()?.try_into().ok()?;
         let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
+        let pepper = proof.pepper.parse().ok()?;
         let is_imported = proof.source.is_some();
         if is_imported {
             self.has_imported.store(true, Relaxed);
+            lock(&self.import_peppers).insert(pepper);
         }
 
         Some(ApiKey {
@@ -571,7 +576,7 @@ impl ApiKeyRegistry {
             },
             is_imported,
             ended: record.end.is_some(),
-            pepper: proof.pepper.parse().ok()?,
+            pepper,
             hash,
             used: AtomicU32::new(0),
             used_anywhere: AtomicU32::new(0),

@@ -294,6 +294,8 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
 
     let all = ["plain", "revoked", "paused"];
     import(&all, "", 0, "3 new").await;
+    let listed = node.order("GET /v1/apikeys?client=plain", "").await.json();
+    let old_id = listed["items"][0]["id"].as_str().expect("an id");
     says(&node, &format!("keys revoke {}", key("revoked")), 0, "").await;
     says(&node, "clients change paused --disable", 0, "").await;
 
@@ -308,10 +310,14 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
     import(&["plain"], " --force --prune", 0, "does not list").await;
     import(&["plain", "new"], "", 0, "1 new").await;
 
+    let revoke_old = format!("keys revoke {old_id}");
+    says(&node, &revoke_old, 1, "a new id of client `plain`").await;
+
     let all = ["plain", "new", "revoked", "paused"];
-    import(&all, "", 1, "(clients: paused, revoked)").await;
-    import(&all, " --force", 0, "2 new").await;
-    import(&all, " --force --prune", 0, "4 unchanged").await;
+    import(&all, "", 0, "disabled a new key of client `revoked`").await;
+    import(&all, " --forget-revoked plain", 1, "nothing to forget").await;
+    import(&all, " --forget-revoked revoked", 0, "4 unchanged").await;
+    import(&all, " --forget-revoked revoked", 1, "nothing to forget").await;
     import(&["later"], "", 0, "1 new").await;
 
     says(&node, "clients change paused --enable", 0, "").await;

@@ -89,6 +89,11 @@ fn id_of_hash(hash: &[u8; 32]) -> ApiKeyId {
 }
 
 impl ApiKey {
+    /// Returns the id that a first import under its present pepper would give the key.
+    pub fn id_by_hash(&self) -> ApiKeyId {
+        self.alias().unwrap_or(self.id)
+    }
+
     /// For an imported key that has moved to another pepper, returns the id that a first import
     /// would give it now.
     pub fn alias(&self) -> Option<ApiKeyId> {
@@ -119,6 +124,33 @@ impl ApiKeyRegistry {
         ids.into_iter()
             .filter_map(|id| self.get(id))
             .filter(|key| !self.can_verify(key))
+            .collect()
+    }
+
+    /// Whether this is an imported key that nobody has revoked, and that an import would take for a
+    /// new key: a rotation has dropped it, or its pepper is gone.
+    pub fn is_lost_import(&self, key: &ApiKey) -> bool {
+        key.is_imported && (key.terms.dropped || (!key.ended && !self.can_verify(key)))
+    }
+
+    /// Returns a client's keys that are [lost](Self::is_lost_import).
+    pub fn lost_imports_of(&self, client: &str) -> Vec<Arc<ApiKey>> {
+        // Each batch of an import asks, so without a rotation the client's keys are not read.
+        let active = self.peppers.load().first().map(|pepper| pepper.id);
+        let is_active = |pepper: &KeyId| Some(*pepper) == active;
+        if lock(&self.import_peppers).iter().all(is_active) {
+            return Vec::new();
+        }
+
+        let mut keys = self.keys_of_client(client);
+        keys.retain(|key| self.is_lost_import(key));
+        keys
+    }
+
+    /// Returns the imported keys that have another pepper, and are valid or may be enabled again.
+    pub fn imports_without(&self, pepper: KeyId, wall: SystemTime) -> Vec<Arc<ApiKey>> {
+        self.all()
+            .filter(|key| key.is_imported && key.pepper != pepper && key.is_of_use(wall))
             .collect()
     }
 

@@ -29,11 +29,15 @@ pub struct KeyImport {
     /// those clients are disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
-    /// Whether later imports may ignore the keys of `unverifiable_clients`. Set it only after an
-    /// import has listed all keys of the source. A client without a key in this batch still stops
-    /// later imports that list it.
+    /// Confirms that the source lists the keys of `unverifiable_clients` under no other client, so
+    /// that later imports need no `force`. New keys of those clients are still disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub forget_unverifiable: bool,
+    pub confirm_unverifiable: bool,
+    /// Clients whose new keys later imports do not disable any more. Name a client only after an
+    /// import has listed all its keys, or its revoked ones were deleted at the source.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = IMPORTED_AT_ONCE))]
+    pub forget_revoked: Vec<String>,
 }
 
 /// An API key as the exporting system has it. Settings that are left out stay as they are; `null`
@@ -90,8 +94,9 @@ pub struct KeyToImport {
 pub struct KeyImportReport {
     pub keys: Vec<ImportedKeyReport>,
     pub missing: Vec<ImportedKeyReport>,
-    /// The clients with a key of this source that an operator has revoked, rotated, disabled or restricted under a
-    /// pepper that was removed since. Any new key may be one of these.
+    /// The clients with a key of this source that an operator has revoked, rotated, disabled or
+    /// restricted under a pepper that was removed since. Until `confirm_unverifiable`, any new key
+    /// may be one of these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unverifiable_clients: BTreeSet<Arc<str>>,
     /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and

@@ -8,6 +8,7 @@
 pub(crate) mod accounts;
 mod changes;
 pub mod import;
+mod outdated_ids;
 mod public_keys;
 mod reports;
 mod secrets;
@@ -531,6 +532,8 @@ pub fn revoke_key(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
+        outdated_ids::check_current(records, id)?;
+
         // A key that a rotation has dropped would come back with the next import.
         let note = records.note_withdrawal(over.id, context.author);
         let mut done = unchanged(over, |record| changed_key(records, record))?;
@@ -675,10 +678,11 @@ fn key_record(
     id: &str,
     context: &ChangeContext<'_>,
 ) -> Result<Record, ChangeError> {
+    outdated_ids::check_current(records, id)?;
     if records.is_dropped(id, context.author) {
         return Err(ChangeError::Invalid(format!(
-            "key `{id}` was dropped with its pepper, and an import brings it back with a new id; \
-             before that import, `shoal keys revoke {id}` keeps it out; after it, use the new id"
+            "key `{id}` was dropped with its pepper, and the next import brings it back with a new \
+             id; change it then, or keep it out with `shoal keys revoke {id}`"
         )));
     }
 

@@ -4,7 +4,8 @@
 //!
 //! A key is recognised by its id, which depends on the pepper. Each import that lists the key notes
 //! its id under the active pepper. If a pepper is removed before that, only the key's client is
-//! still known, and an operator has to confirm imports of new keys from its source.
+//! still known. Its new keys are then imported disabled, until an operator has the key forgotten.
+//! The source may also have renamed the client, so an operator has to confirm once that it has not.
 
 use super::ReplicatedRecords;
 use actors::credentials::{
@@ -27,8 +28,8 @@ struct WithdrawnKey {
     client: Arc<str>,
     /// The id of the pepper under which the key is recognised.
     pepper: String,
-    /// Whether an operator has confirmed, after the pepper's removal, an import that did not list
-    /// the client.
+    /// Whether an operator has confirmed, after the pepper's removal, that the source lists the key
+    /// under no other client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_confirmed: bool,
 }
@@ -55,11 +56,31 @@ impl WithdrawnKeys {
 pub(super) struct UnverifiableKey {
     pub(super) source: Arc<str>,
     pub(super) client: Arc<str>,
-    /// Whether the key stops only imports that list its client.
+    /// Whether the key no longer stops imports from its source.
     pub(super) is_confirmed: bool,
     pepper: String,
-    /// The record that keeps the operator's decision.
-    record: (RecordId, RecordKind),
+    /// The record that notes the withdrawal. It may not exist yet.
+    note: RecordId,
+}
+
+impl UnverifiableKey {
+    /// Returns the edit for an operator's confirmation that the source lists the key under no other
+    /// client. The key is not forgotten, because a later file may have more keys of its client.
+    pub(super) fn confirm(&self, author: &Arc<str>) -> RecordEdit {
+        let confirmed = WithdrawnKey {
+            source: self.source.clone(),
+            client: self.client.clone(),
+            pepper: self.pepper.clone(),
+            is_confirmed: true,
+        };
+
+        note(self.note, &confirmed, author)
+    }
+
+    /// Returns the edit after which imports no longer take the key into account.
+    pub(super) fn forget(&self, author: &Arc<str>) -> RecordEdit {
+        end_of(self.note, author)
+    }
 }
 
 impl ReplicatedRecords {
@@ -73,7 +94,7 @@ impl ReplicatedRecords {
             is_confirmed: false,
         };
 
-        self.new_note(key.alias().unwrap_or(key.id), &withdrawn, author)
+        self.new_note(key.id_by_hash(), &withdrawn, author)
     }
 
     /// Returns the edits that note the withdrawal of a client's keys that a rotation has dropped.
@@ -92,10 +113,20 @@ impl ReplicatedRecords {
         key.is_some_and(|key| key.is_restricted_import())
     }
 
-    /// Returns the source of an imported key.
-    fn source_of(&self, key: &ApiKey) -> Option<Arc<str>> {
+    /// Returns the record that notes the withdrawal of a key, even if it has ended.
+    pub(super) fn withdrawal_of(&self, key: &ApiKey) -> Option<Record> {
+        let id = note_id(key.id_by_hash());
+        self.with_replica(|replica| replica.get(id))
+    }
+
+    /// Returns what is stored to verify a key, with the source of an imported one.
+    pub(super) fn proof_of(&self, key: &ApiKey) -> Option<ApiKeyProof> {
         let record = self.with_replica(|replica| replica.get(key.id.record_id()))?;
-        from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP))?.source
+        from_json(record.content(API_KEY_PROOF_GROUP))
+    }
+
+    fn source_of(&self, key: &ApiKey) -> Option<Arc<str>> {
+        self.proof_of(key)?.source
     }
 
     /// Whether the key with these ids, one for each pepper, was withdrawn.
@@ -134,8 +165,7 @@ impl ReplicatedRecords {
 
         for key in older {
             if self.is_withdrawn(std::slice::from_ref(key)) {
-                let old = (note_id(key.id_by_hash()), RecordKind::WITHDRAWN_KEY);
-                edits.push(end_of(old, author));
+                edits.push(end_of(note_id(key.id_by_hash()), author));
             }
         }
 
@@ -146,12 +176,16 @@ impl ReplicatedRecords {
     pub(super) fn unverifiable_keys(&self, held: &[KeyId]) -> Vec<UnverifiableKey> {
         let mut found = Vec::new();
         for key in self.keys.unverifiable_restricted_imports() {
+            if self.withdrawal_of(&key).is_some() {
+                continue;
+            }
+
             found.push(UnverifiableKey {
                 source: self.source_of(&key).unwrap_or_default(),
                 client: key.client.name.clone(),
                 is_confirmed: false,
                 pepper: key.pepper.to_string(),
-                record: (key.id.record_id(), RecordKind::API_KEY),
+                note: note_id(key.id_by_hash()),
             });
         }
 
@@ -163,45 +197,12 @@ impl ReplicatedRecords {
                     client: key.client.clone(),
                     is_confirmed: key.is_confirmed,
                     pepper: key.pepper.clone(),
-                    record: (*id, RecordKind::WITHDRAWN_KEY),
+                    note: *id,
                 });
             }
         }
 
         found
-    }
-
-    /// Returns the edits for an operator's confirmation of an import. The key is forgotten if the
-    /// import lists its client, whose new keys are then disabled. Otherwise the file may have been
-    /// incomplete, so the key goes on stopping imports that list the client.
-    pub(super) fn confirm(
-        &self,
-        key: &UnverifiableKey,
-        is_listed: bool,
-        author: &Arc<str>,
-    ) -> Vec<RecordEdit> {
-        if is_listed {
-            return vec![end_of(key.record, author)];
-        }
-        if key.is_confirmed {
-            return Vec::new();
-        }
-
-        let confirmed = WithdrawnKey {
-            source: key.source.clone(),
-            client: key.client.clone(),
-            pepper: key.pepper.clone(),
-            is_confirmed: true,
-        };
-        let (id, kind) = key.record;
-        if kind == RecordKind::WITHDRAWN_KEY {
-            return vec![note(id, &confirmed, author)];
-        }
-
-        let mut edits = vec![end_of(key.record, author)];
-        let id = ApiKeyId::from_record_id(id);
-        edits.extend(id.and_then(|id| self.new_note(id, &confirmed, author)));
-        edits
     }
 
     /// Whether a key has ended with its pepper, so that the next import creates it again.
@@ -233,10 +234,10 @@ fn note(id: RecordId, key: &WithdrawnKey, author: &Arc<str>) -> RecordEdit {
     }
 }
 
-fn end_of((id, kind): (RecordId, RecordKind), author: &Arc<str>) -> RecordEdit {
+fn end_of(note: RecordId, author: &Arc<str>) -> RecordEdit {
     RecordEdit {
-        id,
-        kind,
+        id: note,
+        kind: RecordKind::WITHDRAWN_KEY,
         author: author.clone(),
         groups: Vec::new(),
         end: true,

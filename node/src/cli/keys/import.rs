@@ -85,6 +85,10 @@ pub(in crate::cli) struct Args {
     /// have keys that were revoked under a removed pepper.
     #[arg(long)]
     force: bool,
+    /// Forget this client's keys that were revoked or restricted under a removed pepper, so that
+    /// later imports do not disable its new keys. Can be repeated.
+    #[arg(long, value_name = "CLIENT")]
+    forget_revoked: Vec<String>,
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
@@ -106,10 +110,8 @@ struct ImportPreview {
     warnings: BTreeSet<String>,
     /// The clients with a revoked or restricted key that the node can no longer recognise.
     unverifiable_clients: BTreeSet<Arc<str>>,
-    /// Whether the import confirms that later ones may ignore the keys of these clients.
-    forgets: bool,
-    /// One key for each of these clients that the file lists.
-    listed_clients: BTreeMap<Arc<str>, KeyToImport>,
+    /// Whether the import confirms that the source lists their keys under no other client.
+    confirms: bool,
 }
 
 /// The summary of an API key import, as `-o json` prints it.
@@ -188,11 +190,13 @@ pub(super) fn import(
         "/v1/apikeys?limit=500&source={}",
         percent_encoded(&args.source)
     );
-    let mut valid: Vec<ApiKeyReport> = args.admin.fetch_all(&path, context)?.content;
-    valid.retain(|key| key.state == "active");
+    let stored: Vec<ApiKeyReport> = args.admin.fetch_all(&path, context)?.content;
+    let in_state = |state: &'static str| stored.iter().filter(move |key| key.state == state);
+    let valid: Vec<&ApiKeyReport> = in_state("active").collect();
 
     let missing: Vec<&ApiKeyReport> = valid
         .iter()
+        .copied()
         .filter(|key| !preview.ids.contains(&key.id))
         .collect();
 
@@ -223,14 +227,16 @@ pub(super) fn import(
             );
             gone.push(key.id.clone());
         }
+
+        // The file lacks such a key, or gives it a new id.
+        gone.extend(in_state("unprovable").map(|key| key.id.clone()));
     }
 
-    // Only a file with all keys of the source has shown each key that may be a revoked one.
+    // Only a file with all keys of the source has shown under which names it lists its clients.
     let is_complete = args.prune && !is_cut_off && !lacks_many;
-    preview.forgets = args.force && is_complete && !preview.unverifiable_clients.is_empty();
-    preview.find_unverifiable_clients(&rows);
+    preview.confirms = args.force && is_complete && !preview.unverifiable_clients.is_empty();
     if args.force
-        && let Some(warning) = preview.absence_warning()
+        && let Some(warning) = preview.absence_warning(&rows)
     {
         writeln!(terminal.err, "warning: {warning}")?;
     }
@@ -268,6 +274,14 @@ pub(super) fn import(
         OutputFormat::Text => {
             writeln!(terminal.out, "{} in {name}", count(rows.len(), "key"))?;
             write!(terminal.out, "{}", preview.text(args.dry_run))?;
+            if args.prune
+                && let old @ 1.. = in_state("unprovable").count()
+            {
+                writeln!(
+                    terminal.out,
+                    "{old:>8} disabled (old ids of a removed pepper)"
+                )?;
+            }
             if !args.prune && !missing.is_empty() {
                 let missing = missing.len();
                 writeln!(
@@ -400,6 +414,7 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
         let order = KeyImport {
             source: args.source.clone(),
             keys: batch.to_vec(),
+            forget_revoked: args.forget_revoked.clone(),
             ..KeyImport::default()
         };
         let report = args
@@ -452,18 +467,13 @@ fn write(
 
     let mut orders: Vec<KeyImport> = keys.chain(missing).collect();
 
-    if preview.forgets {
-        let listed: Vec<_> = preview.listed_clients.values().cloned().collect();
-        let mut confirmations = batches(&listed);
-        if confirmations.is_empty() {
-            confirmations.push(&[]);
-        }
-
-        orders.extend(confirmations.into_iter().map(|batch| KeyImport {
-            keys: batch.to_vec(),
-            forget_unverifiable: true,
-            ..empty.clone()
-        }));
+    // Last, so that it holds only once all keys of the file are stored.
+    if preview.confirms || !args.forget_revoked.is_empty() {
+        orders.push(KeyImport {
+            confirm_unverifiable: preview.confirms,
+            forget_revoked: args.forget_revoked.clone(),
+            ..empty
+        });
     }
 
     let mut last = None;
@@ -524,18 +534,11 @@ impl ImportPreview {
         !self.unverifiable_clients.is_empty() && self.outcomes.contains_key(&KeyOutcome::Created)
     }
 
-    fn find_unverifiable_clients(&mut self, rows: &[KeyRow]) {
-        for row in rows {
-            if let Some(client) = self.unverifiable_clients.get(&*row.client) {
-                self.listed_clients
-                    .insert(client.clone(), row.key_to_import());
-            }
-        }
-    }
-
-    fn absence_warning(&self) -> Option<String> {
+    fn absence_warning(&self, rows: &[KeyRow]) -> Option<String> {
         let mut absent = self.unverifiable_clients.clone();
-        absent.retain(|client| !self.listed_clients.contains_key(client));
+        for row in rows {
+            absent.remove(&*row.client);
+        }
 
         (!absent.is_empty()).then(|| {
             format!(

@@ -10,11 +10,14 @@
 //! record, so that the old pepper can be removed. After `shoal cluster rotate`, it keeps its
 //! record.
 
+mod lost_decisions;
+
 use api::clients::import::IMPORTED_AT_ONCE;
 use aws_lc_rs::digest::{SHA256, digest};
 use config::{null_words, unix_millis};
 use hex::FromHex;
 
+use self::lost_decisions::LostDecisions;
 use super::{
     CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, changes, client_for,
     client_record_id, find_key, last_revoked, list, name, reference, scope, text, unready,
@@ -70,8 +73,7 @@ struct Planner<'a> {
     owners: BTreeMap<Arc<str>, (KeyOwner, FoundClient)>,
     /// The ids of the API keys that the import batch has named so far.
     named: BTreeSet<String>,
-    /// The clients of which any new key may be one that an operator has withdrawn or restricted.
-    unverifiable_clients: BTreeSet<Arc<str>>,
+    lost: LostDecisions<'a>,
 }
 
 /// Compares a batch of API keys to import with the stored records, and returns the edits needed
@@ -81,7 +83,12 @@ pub fn plan(
     import: KeyImport,
     author: &Arc<str>,
 ) -> Result<ImportPlan, ChangeError> {
-    if import.keys.len() > IMPORTED_AT_ONCE || import.missing.len() > IMPORTED_AT_ONCE {
+    let lengths = [
+        import.keys.len(),
+        import.missing.len(),
+        import.forget_revoked.len(),
+    ];
+    if lengths.iter().any(|length| *length > IMPORTED_AT_ONCE) {
         return Err(ChangeError::Invalid(format!(
             "a batch must contain at most {IMPORTED_AT_ONCE} keys; split the import into several \
              batches"
@@ -95,8 +102,13 @@ pub fn plan(
     }
 
     let source: Arc<str> = name("source", &import.source)?.into();
-    let mut unverifiable = records.unverifiable_keys(&peppers);
-    unverifiable.retain(|key| !key.is_confirmed || key.source == source);
+    let lost = LostDecisions::new(records, &peppers);
+    let decided = lost.edits(&import, author)?;
+    let mut plan = ImportPlan {
+        unverifiable_clients: lost.unconfirmed_clients(&source),
+        ..ImportPlan::default()
+    };
+
     let mut planner = Planner {
         records,
         source,
@@ -104,9 +116,8 @@ pub fn plan(
         wall: records.wall(),
         owners: BTreeMap::new(),
         named: BTreeSet::new(),
-        unverifiable_clients: unverifiable.iter().map(|key| key.client.clone()).collect(),
+        lost,
     };
-    let mut plan = ImportPlan::default();
     for key in import.keys {
         let report = planner.key(key, &mut plan.edits)?;
         plan.keys.push(report);
@@ -117,20 +128,7 @@ pub fn plan(
         plan.missing.push(report);
     }
 
-    for key in unverifiable {
-        if key.source != planner.source {
-            continue;
-        }
-
-        let is_listed = planner.owners.contains_key(&key.client);
-        if is_listed || !key.is_confirmed {
-            plan.unverifiable_clients.insert(key.client.clone());
-        }
-        if import.forget_unverifiable {
-            plan.edits.extend(records.confirm(&key, is_listed, author));
-        }
-    }
-
+    plan.edits.extend(decided);
     Ok(plan)
 }
 
@@ -336,7 +334,7 @@ impl Planner<'_> {
     }
 
     fn key_of(
-        &self,
+        &mut self,
         key: KeyToImport,
         owner: &KeyOwner,
         edits: &mut Vec<RecordEdit>,
@@ -409,6 +407,10 @@ impl Planner<'_> {
         let before = current
             .map(|current| current.terms.clone())
             .unwrap_or_default();
+        let doubt = match current {
+            None => self.lost.doubt_about(&key),
+            Some(_) => None,
+        };
         let mut terms = imported_terms(key, before.clone())?;
         if terms.blocked.is_some() && !terms.disabled {
             detail.get_or_insert_with(|| {
@@ -419,13 +421,9 @@ impl Planner<'_> {
             });
         }
 
-        if current.is_none() && self.unverifiable_clients.contains(&client) {
+        if let Some(doubt) = doubt {
             (terms.disabled, terms.missing) = (true, false);
-            *detail = Some(format!(
-                "disabled a new key of client `{client}`, because it may be one that an operator \
-                 has revoked or restricted under a removed pepper; if it is not, enable it with \
-                 `shoal keys change ID --enable`"
-            ));
+            *detail = Some(doubt.warning(&client));
         }
 
         let is_moved = current.is_some_and(|current| {
@@ -525,8 +523,7 @@ impl Planner<'_> {
         };
 
         // An earlier note of the key may have gone with its pepper.
-        let is_at_risk = expires <= unix_millis(self.wall)
-            || self.unverifiable_clients.contains(wanted.client.as_str());
+        let is_at_risk = expires <= unix_millis(self.wall) || self.lost.concern(&wanted.client);
 
         is_at_risk && (wanted.expires.is_none() || self.records.is_restricted(held.record.id))
     }

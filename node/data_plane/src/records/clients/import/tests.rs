@@ -7,6 +7,7 @@ use crate::{
 };
 use cluster::keyring::{KeyId, KeyPurpose, Keyring, SecretKey};
 use serde_json::{Value, json};
+use std::time::Duration;
 
 struct Fixture {
     records: ReplicatedRecords,
@@ -87,6 +88,12 @@ impl Fixture {
         self.records.keys.set_peppers(&self.keyring);
     }
 
+    /// Replaces the pepper, with no import in between.
+    fn lose_pepper(&mut self) {
+        let old = self.add_pepper();
+        self.remove_pepper(old);
+    }
+
     /// Returns a node that has all records but those of keys, as after their removal.
     fn without_keys(&self) -> Self {
         let later = Self::new();
@@ -120,6 +127,10 @@ fn by(author: &Arc<str>) -> ChangeContext<'_> {
 
 fn change<T: serde::de::DeserializeOwned>(members: Value) -> T {
     serde_json::from_value(members).expect("a change")
+}
+
+fn key_of(client: &str, text: &str) -> Value {
+    json!({ "sha256": hex::encode(digest(&SHA256, text.as_bytes())), "client": client })
 }
 
 /// The SHA-256 hashes of `abc` and `def`.
@@ -246,7 +257,7 @@ fn a_revoked_or_rotated_key_is_not_imported_again_once_its_record_is_removed() {
     let keys = json!([{ "sha256": ABC, "client": "acme" }, { "sha256": DEF, "client": "bolt" }]);
     node.import(keys.clone());
     node.revoke("abc");
-    let overlap = std::time::Duration::ZERO;
+    let overlap = Duration::ZERO;
     rotate(
         &node.records,
         &node.id_of("def"),
@@ -301,18 +312,17 @@ fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper
             "disable client" => drop(change_client(records, "acme", change(disable), &by_ana)),
             _ => drop(revoke_client(records, "acme", &by_ana)),
         }
-        let old = node.add_pepper();
-        node.remove_pepper(old);
+        node.lose_pepper();
 
         // Another source cannot confirm anything for this one.
-        node.apply(json!({ "source": "tyk", "force": true, "forget_unverifiable": true }))
+        node.apply(json!({ "source": "tyk", "force": true, "confirm_unverifiable": true }))
             .expect("nothing to do");
         let renamed = json!([{ "sha256": ABC, "client": "bolt" }]);
         assert!(node.import_from("kong", renamed).is_err(), "{decision}");
 
         let keys = json!([{ "sha256": ABC, "client": "acme", "disabled": false }]);
         let confirmed =
-            json!({ "source": "kong", "keys": keys, "force": true, "forget_unverifiable": true });
+            json!({ "source": "kong", "keys": keys, "force": true, "confirm_unverifiable": true });
         node.apply(confirmed).expect("it is confirmed");
         node.import(keys);
         node.import(json!([{ "sha256": DEF, "client": "bolt" }]));
@@ -336,8 +346,7 @@ fn a_lost_pepper_needs_no_confirmation_if_no_decision_is_lost_with_it() {
         change_client(&node.records, "acme", wanted, &by(&ana)).expect("there is room");
     }
     node.drop_key(&node.id_of("abc"));
-    let old = node.add_pepper();
-    node.remove_pepper(old);
+    node.lose_pepper();
 
     node.import(expiring);
     assert_eq!(node.client_of("abc"), Some("acme".into()));
@@ -382,15 +391,152 @@ fn a_confirmed_file_that_lacks_a_client_does_not_let_its_key_in_later() {
             let (ana, disable) = ("ana".into(), change(json!({ "disabled": true })));
             change_key(&node.records, &node.id_of("abc"), disable, &by(&ana)).expect("room");
         }
-        let old = node.add_pepper();
-        node.remove_pepper(old);
+        node.lose_pepper();
 
-        node.apply(json!({ "source": "kong", "force": true, "forget_unverifiable": true }))
+        node.apply(json!({ "source": "kong", "force": true, "confirm_unverifiable": true }))
             .expect("it is confirmed");
         node.import(json!([{ "sha256": DEF, "client": "bolt" }]));
 
-        assert!(node.import_from("kong", acme).is_err(), "{is_revoked}");
+        node.import(acme);
+        assert_eq!(node.client_of("abc"), None, "{is_revoked}");
     }
+}
+
+#[test]
+fn a_confirmed_file_with_some_keys_of_a_client_does_not_let_its_revoked_key_in_later() {
+    for source in ["kong", "tyk"] {
+        let mut node = Fixture::new();
+        node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
+        node.revoke("abc");
+        node.lose_pepper();
+
+        let some = json!([key_of("acme", "def")]);
+        let confirmed =
+            json!({ "source": "kong", "keys": some, "force": true, "confirm_unverifiable": true });
+        node.apply(confirmed).expect("it is confirmed");
+
+        let rest = json!([key_of("acme", "abc"), key_of("bolt", "ghi")]);
+        node.import_from(source, rest).expect("it needs no force");
+        assert_eq!(
+            (node.client_of("abc"), node.client_of("ghi")),
+            (None, Some("bolt".into()))
+        );
+    }
+}
+
+#[test]
+fn new_keys_of_a_client_are_valid_again_once_an_operator_has_its_lost_keys_forgotten() {
+    for is_revoked in [true, false] {
+        let mut node = Fixture::new();
+        node.import(json!([key_of("acme", "abc")]));
+        if is_revoked {
+            node.revoke("abc");
+        } else {
+            let (ana, disable) = ("ana".into(), change(json!({ "disabled": true })));
+            change_key(&node.records, &node.id_of("abc"), disable, &by(&ana)).expect("room");
+        }
+        node.lose_pepper();
+
+        let forget = |source: &str, client: &str| {
+            let keys = json!([key_of("acme", "abc")]);
+            node.apply(
+                json!({ "source": source, "keys": keys, "force": true, "forget_revoked": [client] }),
+            )
+        };
+        assert!(forget("tyk", "acme").is_err());
+        assert!(forget("kong", "bolt").is_err());
+        forget("kong", "acme").expect("there is a key to forget");
+        assert!(forget("kong", "acme").is_err());
+
+        node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
+        assert_eq!(
+            (node.client_of("abc"), node.client_of("def")),
+            (None, Some("acme".into()))
+        );
+    }
+}
+
+#[test]
+fn a_file_without_a_column_does_not_lift_the_restriction_of_a_lost_key() {
+    let restrictions = [
+        ("networks", json!(["192.0.2.0/24"]), json!([])),
+        ("expires", json!(4_000_000_000_000_u64), Value::Null),
+        ("disabled", json!(true), json!(false)),
+    ];
+
+    for (column, restricted, lifted) in restrictions {
+        for has_column in [false, true] {
+            let mut node = Fixture::new();
+            let mut key = key_of("acme", "abc");
+            key[column] = restricted.clone();
+            node.import(json!([key]));
+            node.lose_pepper();
+
+            let mut key = key_of("acme", "abc");
+            if has_column {
+                key[column] = lifted.clone();
+            }
+            node.import(json!([key]));
+            assert_eq!(node.client_of("abc").is_some(), has_column, "{column}");
+        }
+    }
+}
+
+#[test]
+fn no_command_succeeds_for_an_id_that_an_import_has_replaced() {
+    for way in ["dropped", "pepper removed", "imported with both peppers"] {
+        for client in ["acme", "renamed"] {
+            let mut node = Fixture::new();
+            node.import(json!([key_of("acme", "abc")]));
+            let old = node.id_of("abc");
+
+            let pepper = node.add_pepper();
+            if way == "dropped" {
+                node.drop_key(&old);
+            }
+            if way != "imported with both peppers" {
+                node.remove_pepper(pepper);
+            }
+            node.import(json!([key_of(client, "abc")]));
+
+            let (ana, new, root) = ("ana".into(), node.id_of("abc"), node.records.root());
+            let (records, by_ana) = (&node.records, by(&ana));
+            let disable = change(json!({ "disabled": true }));
+            let place = if client == "acme" { &new } else { "another" };
+            for error in [
+                revoke_key(records, &old, &by_ana).err(),
+                change_key(records, &old, disable, &by_ana).err(),
+                rotate(records, &old, Duration::ZERO, &by_ana).err(),
+            ] {
+                assert!(
+                    matches!(&error, Some(ChangeError::Invalid(why)) if why.contains(place)),
+                    "{way}, {client}: {error:?}"
+                );
+            }
+            assert_eq!(records.root(), root, "{way}, {client}");
+
+            node.revoke("abc");
+            assert_eq!(node.client_of("abc"), None);
+        }
+    }
+}
+
+#[test]
+fn a_lost_key_can_be_revoked_while_no_import_can_have_replaced_it() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc")]));
+    let (ana, old) = ("ana".into(), node.id_of("abc"));
+    node.lose_pepper();
+    node.import_from("tyk", json!([key_of("acme", "def")]))
+        .expect("a new key");
+
+    for _repeated in 0..2 {
+        revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
+    }
+    assert!(
+        node.import_from("kong", json!([key_of("acme", "abc")]))
+            .is_err()
+    );
 }
 
 #[test]

@@ -227,6 +227,20 @@ impl ProcessNode {
         self.process.take().expect("it runs").end().await;
     }
 
+    /// Returns the resident memory of its process in KiB, without the pages of the program itself.
+    pub fn anonymous_kib(&self) -> u64 {
+        let process = self.process.as_ref().and_then(|process| process.0.id());
+        let path = format!("/proc/{}/status", process.expect("it runs"));
+        let status = read_to_string(path).expect("the system is Linux");
+
+        let mut words = status.split_whitespace();
+        words.find(|word| *word == "RssAnon:");
+        words
+            .next()
+            .and_then(|kib| kib.parse().ok())
+            .expect("a size")
+    }
+
     /// Sends it a signal, such as `STOP`.
     pub async fn signal(&self, name: &str) {
         self.process.as_ref().expect("it runs").signal(name).await;

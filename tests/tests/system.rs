@@ -49,6 +49,7 @@ mod system {
     mod kubernetes;
     mod logins;
     mod mcp;
+    mod memory;
     mod mirrors;
     mod names;
     mod oauth;

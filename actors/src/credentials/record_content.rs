@@ -174,6 +174,9 @@ pub struct ApiKeyTerms {
     /// create such a key again.
     #[serde(skip_serializing_if = "is_false")]
     pub dropped: bool,
+    /// The id that an import has given this key under another pepper.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_id: Option<Arc<str>>,
     #[serde(flatten)]
     pub rest: UnknownFields,
 }

@@ -605,6 +605,12 @@ const TABLE: &[(&str, &str)] = &[
          because a member is down or runs an older release. The cluster keeps working at every \
          step of a rotation; run the same command again on any member to resume.",
     ),
+    (
+        "E9064",
+        "The id belongs to an imported API key from before a rotation of the pepper. A later import \
+         may have given the key a new id, which a command for the old id would not affect. Run \
+         `shoal keys list CLIENT` to find the new id, or pass the whole key instead.",
+    ),
 ];
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use super::{
     admin_client::{AdminClient, Received, percent_encoded},
     error,
 };
+use actors::credentials::api_keys::ApiKeyId;
 use api::members::ClusterMember;
 use api::{
     List,
@@ -426,6 +427,7 @@ pub(super) fn keys(
             let revoked =
                 admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
+            warn(&revoked.notes, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
         Verb::Verify { admin, output } => {
@@ -545,30 +547,47 @@ pub(super) fn clients(
     Ok(Exit::Ok)
 }
 
-/// Asks the node for the id of an imported key, whose text does not contain it. Returns any other
-/// text as it is.
+/// Asks the node for the id of an imported key, whose text does not contain it, and may look like an
+/// id. Returns any other id as it is.
 fn resolved_id(
     written: &str,
     admin: &AdminClient,
     context: &CliContext,
 ) -> Result<String, CliError> {
-    if actors::credentials::api_keys::ApiKeyId::parse(written).is_some() {
-        return Ok(written.into());
-    }
-
     let shown = ShownApiKey {
         key: written.into(),
     };
     let verdict =
-        admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &shown, context)?;
-    Ok(verdict.content.id.unwrap_or_else(|| written.into()))
+        admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &shown, context);
+
+    match verdict.map(|verdict| verdict.content.id) {
+        Ok(Some(id)) => Ok(id),
+        _ if ApiKeyId::parse(written).is_some() => Ok(written.into()),
+        Ok(None) => Err(unknown_key()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Does not repeat the argument, because it may be a key that this node cannot verify.
+fn unknown_key() -> CliError {
+    CliError {
+        exit: Exit::Failed,
+        code: error::known_code("E9041"),
+        message: "the argument is neither an API key id nor a key that this node knows".into(),
+        help: Some(
+            "find the id with `shoal keys list CLIENT`; a key whose pepper was removed is found \
+             only by its id"
+                .into(),
+        ),
+    }
 }
 
 /// The id of a key that is given as `shl_live_ID_SECRET`, or the text itself.
 fn id_of(written: &str) -> Result<String, !> {
     let id = written
         .strip_prefix("shl_")
-        .and_then(|rest| rest.split('_').nth(1));
+        .and_then(|rest| rest.split('_').nth(1))
+        .filter(|id| ApiKeyId::parse(id).is_some());
     Ok(id.unwrap_or(written).to_string())
 }
 

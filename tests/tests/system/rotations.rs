@@ -311,13 +311,13 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
     import(&["plain", "new"], "", 0, "1 new").await;
 
     let revoke_old = format!("keys revoke {old_id}");
-    says(&node, &revoke_old, 1, "a new id of client `plain`").await;
+    says(&node, &revoke_old, 1, "a new id (client `plain`: ").await;
 
     let all = ["plain", "new", "revoked", "paused"];
     import(&all, "", 0, "disabled a new key of client `revoked`").await;
-    import(&all, " --forget-revoked plain", 1, "nothing to forget").await;
+    import(&all, " --forget-revoked plain", 2, "nothing to forget").await;
     import(&all, " --forget-revoked revoked", 0, "4 unchanged").await;
-    import(&all, " --forget-revoked revoked", 1, "nothing to forget").await;
+    import(&all, " --forget-revoked revoked", 2, "nothing to forget").await;
     import(&["later"], "", 0, "1 new").await;
 
     says(&node, "clients change paused --enable", 0, "").await;

@@ -18,6 +18,7 @@ use crate::credentials::{identity::Client, record_content::ApiKeyProof};
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
 use cluster::{keyring::KeyId, lock, replica::RecordId};
 use config::unix_millis;
+use smallvec::SmallVec;
 use std::{
     array,
     sync::{
@@ -114,6 +115,18 @@ impl ApiKey {
 
         is_in_use && is_restricted
     }
+
+    /// Whether the key was revoked or dropped.
+    pub fn is_ended(&self) -> bool {
+        self.ended
+    }
+
+    /// Whether an operator has revoked or disabled this record of an imported key.
+    fn is_stopped(&self) -> bool {
+        let terms = &self.terms;
+        let is_disabled = terms.disabled && !terms.missing && terms.retires.is_none();
+        !terms.dropped && (self.ended || is_disabled)
+    }
 }
 
 impl ApiKeyRegistry {
@@ -145,13 +158,6 @@ impl ApiKeyRegistry {
         let mut keys = self.keys_of_client(client);
         keys.retain(|key| self.is_lost_import(key));
         keys
-    }
-
-    /// Returns the imported keys that have another pepper, and are valid or may be enabled again.
-    pub fn imports_without(&self, pepper: KeyId, wall: SystemTime) -> Vec<Arc<ApiKey>> {
-        self.all()
-            .filter(|key| key.is_imported && key.pepper != pepper && key.is_of_use(wall))
-            .collect()
     }
 
     pub(super) fn update_restricted_imports(&self, id: ApiKeyId, key: Option<&ApiKey>) {
@@ -270,18 +276,19 @@ impl ApiKeyRegistry {
         };
 
         // The active pepper is tried again at the end, because the key may move to it meanwhile.
-        let mut found = peppers
+        let found: SmallVec<Arc<ApiKey>, 4> = peppers
             .iter()
             .chain(peppers.iter().take(usize::from(peppers.len() > 1)))
-            .filter_map(with_pepper);
-        let first = found.next()?;
-        let key = if first.check_valid_at(now).is_ok() {
-            first
-        } else {
-            found
-                .find(|key| key.check_valid_at(now).is_ok())
-                .unwrap_or(first)
-        };
+            .filter_map(with_pepper)
+            .collect();
+
+        // With a restored pepper, a key may have two records that know nothing of each other.
+        let key = found
+            .iter()
+            .find(|key| key.is_stopped())
+            .or_else(|| found.iter().find(|key| key.check_valid_at(now).is_ok()))
+            .or(found.first())?
+            .clone();
 
         self.note_move(&key, &signed_text(sha256.as_ref()));
         if let Some(short) = short {

@@ -40,7 +40,7 @@ pub struct MovedHash {
 
 impl ApiKey {
     /// Whether the key is valid, or may be enabled again.
-    pub(super) fn is_of_use(&self, wall: SystemTime) -> bool {
+    fn is_of_use(&self, wall: SystemTime) -> bool {
         !self.ended
             && !matches!(
                 self.check_valid(wall),

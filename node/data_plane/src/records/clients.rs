@@ -20,6 +20,7 @@ pub mod users;
 mod verify;
 
 pub use self::{
+    outdated_ids::OutdatedId,
     public_keys::{remove_public_keys, set_public_keys},
     reports::{client_report, conflicts, format_date, key_report, record_json, user_report},
     secrets::renew_secret,
@@ -116,6 +117,8 @@ pub enum ChangeError {
     NoApiKey(String),
     /// The key or client was revoked, which is final.
     Revoked(String),
+    /// An import may have given the key a new id.
+    OutdatedId(OutdatedId),
     /// A different command has used the same `Idempotency-Key`.
     IdempotencyKeyReused,
     /// The record has changed since the caller read it.
@@ -333,9 +336,13 @@ fn created_key(records: &ReplicatedRecords, record: &Record) -> Option<CreatedAp
 }
 
 fn changed_key(records: &ReplicatedRecords, record: &Record) -> Option<ChangedApiKey> {
+    let id = ApiKeyId::from_record_id(record.id)?;
     Some(ChangedApiKey {
         api_key: key_report(records, record)?,
-        notes: RecordChangeNotes::default(),
+        notes: RecordChangeNotes {
+            warning: outdated_ids::warning(records, id),
+            held_by: None,
+        },
     })
 }
 
@@ -466,6 +473,7 @@ pub fn rotate(
     };
     let terms = ApiKeyTerms {
         retires: None,
+        new_id: None,
         ..terms
     };
 
@@ -576,7 +584,7 @@ pub fn change_client(
     let group = (CLIENT_PROFILE_GROUP, to_json(&profile));
     let mut edits = vec![edit_of(&before, group, context)];
     if profile.disabled {
-        edits.extend(records.note_dropped_keys(name, context.author));
+        edits.extend(note_dropped_keys(records, name, context));
     }
 
     apply_edits(records, edits, before.id, changed_client)
@@ -646,9 +654,21 @@ pub fn revoke_client(
         .filter_map(|key| records.note_withdrawal(key.id, context.author))
         .collect();
     edits.extend(notes);
-    edits.extend(records.note_dropped_keys(name, context.author));
+    edits.extend(note_dropped_keys(records, name, context));
 
     apply_edits(records, edits, before.id, changed_client)
+}
+
+/// Returns the edits that keep an import from bringing back a client's dropped keys.
+fn note_dropped_keys(
+    records: &ReplicatedRecords,
+    client: &str,
+    context: &ChangeContext<'_>,
+) -> Vec<RecordEdit> {
+    outdated_ids::dropped_keys_not_back(records, client)
+        .iter()
+        .filter_map(|key| records.note_withdrawal(key.id.record_id(), context.author))
+        .collect()
 }
 
 fn edit_of(record: &Record, group: (u32, Bytes), context: &ChangeContext<'_>) -> RecordEdit {

@@ -119,23 +119,33 @@ impl ReplicatedRecords {
         ids: Vec<RecordId>,
         author: &Arc<str>,
     ) -> Result<Vec<Record>, RecordWriteError> {
-        let mut edits = Vec::new();
-        for id in ids {
-            edits.push(RecordEdit {
-                id,
-                kind,
-                author: author.clone(),
-                groups: self.terms_of_dropped(id).into_iter().collect(),
-                end: true,
-            });
+        let edits = ids
+            .into_iter()
+            .flat_map(|id| self.drop_edits(kind, id, author));
+        self.write(edits.collect())
+    }
 
-            // An import may bring a dropped key back, but not without its restrictions.
-            if self.is_restricted(id) {
-                edits.extend(self.note_withdrawal(id, author));
-            }
+    /// Returns the edits that end a record because of its pepper.
+    pub(super) fn drop_edits(
+        &self,
+        kind: RecordKind,
+        id: RecordId,
+        author: &Arc<str>,
+    ) -> Vec<RecordEdit> {
+        let mut edits = vec![RecordEdit {
+            id,
+            kind,
+            author: author.clone(),
+            groups: self.terms_of_dropped(id).into_iter().collect(),
+            end: true,
+        }];
+
+        // An import may bring a dropped key back, but not without its restrictions.
+        if self.is_restricted(id) {
+            edits.extend(self.note_withdrawal(id, author));
         }
 
-        self.write(edits)
+        edits
     }
 
     /// Returns the terms that mark an imported key as dropped. `None` for any other record.

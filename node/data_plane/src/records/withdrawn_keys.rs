@@ -97,16 +97,6 @@ impl ReplicatedRecords {
         self.new_note(key.id_by_hash(), &withdrawn, author)
     }
 
-    /// Returns the edits that note the withdrawal of a client's keys that a rotation has dropped.
-    pub(super) fn note_dropped_keys(&self, client: &str, author: &Arc<str>) -> Vec<RecordEdit> {
-        let mut keys = self.keys.keys_of_client(client);
-        keys.retain(|key| key.terms.dropped);
-
-        keys.iter()
-            .filter_map(|key| self.note_withdrawal(key.id.record_id(), author))
-            .collect()
-    }
-
     /// Whether this is the record of an imported key that an operator has restricted.
     pub(super) fn is_restricted(&self, id: RecordId) -> bool {
         let key = ApiKeyId::from_record_id(id).and_then(|id| self.keys.get(id));
@@ -119,13 +109,18 @@ impl ReplicatedRecords {
         self.with_replica(|replica| replica.get(id))
     }
 
+    /// Returns the edit after which imports no longer take a lost key into account.
+    pub(super) fn forget(&self, key: &ApiKey, author: &Arc<str>) -> RecordEdit {
+        end_of(note_id(key.id_by_hash()), author)
+    }
+
     /// Returns what is stored to verify a key, with the source of an imported one.
     pub(super) fn proof_of(&self, key: &ApiKey) -> Option<ApiKeyProof> {
         let record = self.with_replica(|replica| replica.get(key.id.record_id()))?;
         from_json(record.content(API_KEY_PROOF_GROUP))
     }
 
-    fn source_of(&self, key: &ApiKey) -> Option<Arc<str>> {
+    pub(super) fn source_of(&self, key: &ApiKey) -> Option<Arc<str>> {
         self.proof_of(key)?.source
     }
 

@@ -127,6 +127,10 @@ pub(crate) enum AdminError {
     Revoked {
         name: String,
     },
+    /// The id of an imported key that may have a new one.
+    OutdatedKeyId {
+        detail: String,
+    },
     /// Another request had the same `Idempotency-Key`.
     IdempotencyKeyReused,
     /// The object does not match the request's `If-Match`, or exists already.
@@ -243,6 +247,7 @@ impl AdminError {
             Self::Owned { .. } => (StatusCode::CONFLICT, "E9061"),
             Self::NoQueue { .. } => (StatusCode::NOT_FOUND, "E9062"),
             Self::Keyring(_) => (StatusCode::CONFLICT, "E9063"),
+            Self::OutdatedKeyId { .. } => (StatusCode::CONFLICT, "E9064"),
         }
     }
 
@@ -284,6 +289,7 @@ impl AdminError {
             Self::NoUser { .. } => "user not found",
             Self::NoApiKey { .. } => "API key not found",
             Self::Revoked { .. } => "permanently revoked",
+            Self::OutdatedKeyId { .. } => "the API key may have a new id",
             Self::IdempotencyKeyReused => {
                 "Idempotency-Key was already used for a different request"
             }
@@ -439,6 +445,7 @@ impl AdminError {
             Self::NoApiKey { id } => Some(format!(
                 "unknown API key id `{id}`; /v1/apikeys lists all keys"
             )),
+            Self::OutdatedKeyId { detail } => Some(detail.clone()),
             Self::Revoked { name } => Some(format!(
                 "`{name}` was revoked and cannot be reused; create a new one"
             )),

@@ -190,13 +190,11 @@ pub(super) fn import(
         "/v1/apikeys?limit=500&source={}",
         percent_encoded(&args.source)
     );
-    let stored: Vec<ApiKeyReport> = args.admin.fetch_all(&path, context)?.content;
-    let in_state = |state: &'static str| stored.iter().filter(move |key| key.state == state);
-    let valid: Vec<&ApiKeyReport> = in_state("active").collect();
+    let mut valid: Vec<ApiKeyReport> = args.admin.fetch_all(&path, context)?.content;
+    valid.retain(|key| key.state == "active");
 
     let missing: Vec<&ApiKeyReport> = valid
         .iter()
-        .copied()
         .filter(|key| !preview.ids.contains(&key.id))
         .collect();
 
@@ -227,9 +225,6 @@ pub(super) fn import(
             );
             gone.push(key.id.clone());
         }
-
-        // The file lacks such a key, or gives it a new id.
-        gone.extend(in_state("unprovable").map(|key| key.id.clone()));
     }
 
     // Only a file with all keys of the source has shown under which names it lists its clients.
@@ -274,20 +269,27 @@ pub(super) fn import(
         OutputFormat::Text => {
             writeln!(terminal.out, "{} in {name}", count(rows.len(), "key"))?;
             write!(terminal.out, "{}", preview.text(args.dry_run))?;
-            if args.prune
-                && let old @ 1.. = in_state("unprovable").count()
-            {
-                writeln!(
-                    terminal.out,
-                    "{old:>8} disabled (old ids of a removed pepper)"
-                )?;
-            }
             if !args.prune && !missing.is_empty() {
                 let missing = missing.len();
                 writeln!(
                     terminal.out,
                     "{missing:>8} missing from the file but still valid; pass `--prune` to disable \
                      them"
+                )?;
+            }
+
+            if preview.confirms {
+                let clients = client_list(&preview.unverifiable_clients);
+                writeln!(
+                    terminal.out,
+                    "confirmed that these clients have no other names: {clients}"
+                )?;
+            }
+            if !args.forget_revoked.is_empty() {
+                let clients = args.forget_revoked.join(", ");
+                writeln!(
+                    terminal.out,
+                    "later imports will not disable new keys of: {clients}"
                 )?;
             }
 

@@ -12,6 +12,7 @@ fn only_the_id_of_a_whole_key_is_sent() {
         ("7KqXw2TnB4sP", "7KqXw2TnB4sP"),
         ("shl_live_7KqXw2TnB4sP_secret", "7KqXw2TnB4sP"),
         ("shl_live", "shl_live"),
+        ("shl_live_imported", "shl_live_imported"),
     ] {
         assert_eq!(id_of(written).as_deref(), Ok(expected));
     }

@@ -36,6 +36,7 @@ use api::clients::import::{
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, LazyLock},
@@ -102,10 +103,10 @@ pub fn plan(
     }
 
     let source: Arc<str> = name("source", &import.source)?.into();
-    let lost = LostDecisions::new(records, &peppers);
+    let lost = LostDecisions::new(records, &peppers, source.clone());
     let decided = lost.edits(&import, author)?;
     let mut plan = ImportPlan {
-        unverifiable_clients: lost.unconfirmed_clients(&source),
+        unverifiable_clients: lost.unconfirmed_clients(),
         ..ImportPlan::default()
     };
 
@@ -128,7 +129,9 @@ pub fn plan(
         plan.missing.push(report);
     }
 
-    plan.edits.extend(decided);
+    // A record can be written only once at a time, and the operator's decision counts.
+    plan.edits.retain(|edit| !decided.contains_key(&edit.id));
+    plan.edits.extend(decided.into_values());
     Ok(plan)
 }
 
@@ -139,6 +142,7 @@ pub fn apply(
     author: &Arc<str>,
 ) -> Result<(ImportPlan, Vec<Record>, Option<AuditChanges>), ChangeError> {
     let (source, is_forced) = (import.source.clone(), import.force);
+    let (confirms, forgotten) = (import.confirm_unverifiable, import.forget_revoked.clone());
     let mut plan = plan(records, import, author)?;
     if let Some((at, why)) = plan
         .reports()
@@ -172,10 +176,16 @@ pub fn apply(
         *counts.entry(report.outcome).or_default() += 1;
     }
 
-    let changes = counts.into_iter().fold(
+    let mut changes = counts.into_iter().fold(
         AuditChanges::summary("source", source),
         |changes, (outcome, count)| changes.with(outcome.as_str(), count),
     );
+    if confirms {
+        changes = changes.with("confirmed", json!(plan.unverifiable_clients));
+    }
+    if !forgotten.is_empty() {
+        changes = changes.with("forgotten", forgotten);
+    }
 
     Ok((plan, changed, Some(changes)))
 }
@@ -262,6 +272,8 @@ impl Planner<'_> {
             return Ok(KeyOwner::Revoked);
         }
 
+        edits.extend(self.lost.drop_old_records(&client, self.author));
+
         let context = ChangeContext {
             author: self.author,
             is_admin: false,
@@ -341,8 +353,7 @@ impl Planner<'_> {
         detail: &mut Option<String>,
     ) -> Result<(KeyOutcome, Vec<String>), ChangeError> {
         let known = self.records.keys.imported_key(&sha256(&key.sha256)?);
-        let target = known.first().ok_or_else(unready)?;
-        let held = self.held_keys(&known)?;
+        let (target, held) = self.held_keys(&known)?;
         let mut sources = held
             .iter()
             .filter_map(|held| held.proof.as_ref())
@@ -370,7 +381,9 @@ impl Planner<'_> {
         let is_revoked = held.iter().any(|held| held.record.end.is_some());
         let is_rotated = !held.is_empty() && held.iter().all(|held| held.terms.retires.is_some());
         let may_lose_decision = held.iter().any(|held| self.may_lose_decision(held, &key));
-        if is_revoked || is_rotated || may_lose_decision || self.records.is_withdrawn(&known) {
+        let may_be_revoked = matches!(owner, KeyOwner::Revoked) && self.lost.concern(&client);
+        let is_decided = is_revoked || is_rotated || may_lose_decision || may_be_revoked;
+        if is_decided || self.records.is_withdrawn(&known) {
             edits.extend(
                 self.records
                     .renew_withdrawal(&known, &self.source, &client, self.author),
@@ -404,9 +417,11 @@ impl Planner<'_> {
             .find(|held| held.terms.retires.is_none_or(|retires| retires > now))
             .or(held.first());
 
-        let before = current
+        let mut before = current
             .map(|current| current.terms.clone())
             .unwrap_or_default();
+        before.new_id = None;
+
         let doubt = match current {
             None => self.lost.doubt_about(&key),
             Some(_) => None,
@@ -480,6 +495,7 @@ impl Planner<'_> {
         if let Some(old) = current.filter(|current| current.record.id != target.id.record_id()) {
             let retired = ApiKeyTerms {
                 retires: Some(now),
+                new_id: Some(target.id.to_string().into()),
                 ..old.terms.clone()
             };
             edits.push(self.edit(
@@ -492,8 +508,12 @@ impl Planner<'_> {
         Ok((outcome, ids()))
     }
 
-    /// Returns the records of a key under all peppers, without one that a rotation has dropped.
-    fn held_keys(&self, known: &[ImportedApiKey]) -> Result<Vec<HeldKey>, ChangeError> {
+    /// Returns the id and hash under which a key is to be stored, and its records under all
+    /// peppers. Both leave out a record that was dropped.
+    fn held_keys<'k>(
+        &self,
+        known: &'k [ImportedApiKey],
+    ) -> Result<(&'k ImportedApiKey, Vec<HeldKey>), ChangeError> {
         let records: Vec<_> = self.records.with_replica(|replica| {
             let ids = known.iter().map(|key| key.id.record_id());
             ids.filter_map(|id| replica.get(id)).collect()
@@ -504,7 +524,7 @@ impl Planner<'_> {
             .partition(|held| held.terms.dropped);
 
         // Until its pepper is gone, the key would count as revoked, and stay so for good.
-        if !dropped.is_empty() && self.records.is_withdrawn(known) {
+        if !dropped.is_empty() && held.is_empty() && self.records.is_withdrawn(known) {
             return Err(ChangeError::Invalid(
                 "key was restricted and has been dropped, but the cluster still has its pepper; \
                  retry 10 s after `shoal cluster rotate pepper` has completed"
@@ -512,7 +532,17 @@ impl Planner<'_> {
             ));
         }
 
-        Ok(held)
+        let is_dropped =
+            |key: &ImportedApiKey| dropped.iter().any(|it| it.record.id == key.id.record_id());
+        let Some(target) = known.iter().find(|key| !is_dropped(key)) else {
+            return Err(ChangeError::Invalid(
+                "key was dropped under the only pepper of this node; add a new one with `shoal \
+                 cluster rotate pepper`"
+                    .into(),
+            ));
+        };
+
+        Ok((target, held))
     }
 
     /// Whether a key that expires has an expiry or a restriction that the import would not give it

@@ -1,82 +1,135 @@
 //! Refuses a command for an imported API key by an id that the key may no longer have.
 //!
 //! An import gives a key a new id after a rotation of the pepper by hand, after a drop, and when
-//! its pepper is gone. A command for the old id would succeed, and leave the key as it is. Nothing
-//! links the two records, so any key that the source has got since may be the same one.
+//! its pepper is gone. A command for the old id would succeed, and leave the key as it is. Only in
+//! the first case does the old record name the new one. Otherwise any key that its client has got
+//! since may be the same one.
 
 use super::ChangeError;
 use crate::records::ReplicatedRecords;
 use actors::credentials::api_keys::{ApiKey, ApiKeyId};
 use config::unix_millis;
+use std::{fmt, sync::Arc};
 
 /// How many ids an error lists.
 const IDS_SHOWN: usize = 5;
 
+/// How far the clock of the node that imports a key may be behind that of the node that has dropped
+/// it, in milliseconds.
+const CLOCK_SKEW: u64 = 60_000;
+
+/// The id of an imported key that may have a new one.
+#[derive(Debug)]
+pub struct OutdatedId {
+    id: ApiKeyId,
+    client: Arc<str>,
+    /// The client's keys that may be the same key.
+    new_ids: Vec<ApiKeyId>,
+}
+
+impl fmt::Display for OutdatedId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut shown: Vec<_> = self.new_ids.iter().map(ApiKeyId::to_string).collect();
+        if let Some(more) = shown.get_mut(IDS_SHOWN) {
+            *more = "…".into();
+        }
+
+        write!(
+            f,
+            "id `{}` is from before a rotation of the pepper, and an import may have given the key \
+             a new id (client `{}`: {}); nothing was changed; use the new id, which `shoal keys \
+             verify` prints for the key",
+            self.id,
+            self.client,
+            shown.join(", ")
+        )
+    }
+}
+
 pub(super) fn check_current(records: &ReplicatedRecords, id: &str) -> Result<(), ChangeError> {
-    let old = ApiKeyId::parse(id).and_then(|id| records.keys.get(id));
-    let Some(old) = old.filter(|old| is_outdated(records, old)) else {
+    let Some(old) = ApiKeyId::parse(id).and_then(|id| records.keys.get(id)) else {
         return Ok(());
     };
 
-    let mut candidates = records.keys.imports_without(old.pepper, records.wall());
-    candidates.sort_by_key(|key| (key.client.name != old.client.name, key.id));
-    let may_succeed = successor_check(records, &old);
-    let successors: Vec<_> = candidates
-        .iter()
-        .filter(|key| may_succeed(key))
+    let new_ids = possible_new_ids(records, &old);
+    if new_ids.is_empty() {
+        return Ok(());
+    }
+
+    Err(ChangeError::OutdatedId(OutdatedId {
+        id: old.id,
+        client: old.client.name.clone(),
+        new_ids,
+    }))
+}
+
+/// Returns the warning for a command that has changed a key whose pepper is gone.
+pub(super) fn warning(records: &ReplicatedRecords, id: ApiKeyId) -> Option<String> {
+    let key = records.keys.get(id)?;
+    let warning = "this key's pepper was removed; if an import has listed the key under another \
+                   client since, it has a new id there, which this command does not affect";
+
+    has_lost_pepper(records, &key).then(|| warning.into())
+}
+
+/// Returns a client's dropped keys, if it has no key that may be one of them under a new id.
+pub(super) fn dropped_keys_not_back(records: &ReplicatedRecords, client: &str) -> Vec<Arc<ApiKey>> {
+    let mut dropped = records.keys.keys_of_client(client);
+    dropped.retain(|key| key.terms.dropped);
+
+    let latest = dropped.iter().max_by_key(|key| ended_at(records, key));
+    if latest.is_some_and(|key| !possible_new_ids(records, key).is_empty()) {
+        dropped.clear();
+    }
+
+    dropped
+}
+
+fn has_lost_pepper(records: &ReplicatedRecords, key: &ApiKey) -> bool {
+    key.is_imported && (key.terms.dropped || !records.keys.can_verify(key))
+}
+
+fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<ApiKeyId> {
+    if let Some(id) = old.terms.new_id.as_deref().and_then(ApiKeyId::parse) {
+        let is_revoked = |new: Arc<ApiKey>| new.is_ended() && !new.terms.dropped;
+        if records.keys.get(id).is_some_and(is_revoked) {
+            return Vec::new();
+        }
+        return vec![id];
+    }
+
+    if !has_lost_pepper(records, old) {
+        return Vec::new();
+    }
+    let Some(old_made) = records.proof_of(old).map(|proof| proof.made) else {
+        return Vec::new();
+    };
+
+    // Earlier releases retired a record without naming the new one, which has the same age.
+    let is_retired = old.terms.retires.is_some();
+    let since = match ended_at(records, old) {
+        Some(ended) if !is_retired => old_made.max(ended.saturating_sub(CLOCK_SKEW)),
+        _ => old_made,
+    };
+    let is_later = |key: &ApiKey| {
+        records.proof_of(key).is_some_and(|proof| {
+            // A key of the same import that has moved to another pepper has kept its id.
+            let is_sibling = key.alias().is_some() && proof.made == old_made && !is_retired;
+            proof.made >= since && !is_sibling
+        })
+    };
+
+    let keys = records.keys.keys_of_client(&old.client.name);
+    keys.iter()
+        .filter(|key| key.is_imported && key.pepper != old.pepper && !key.is_ended())
+        .filter(|key| is_later(key))
+        .map(|key| key.id)
         .take(IDS_SHOWN + 1)
-        .collect();
-    if successors.is_empty() {
-        return Ok(());
-    }
-
-    let mut own_ids: Vec<_> = successors
-        .iter()
-        .filter(|key| key.client.name == old.client.name)
-        .map(|key| key.id.to_string())
-        .collect();
-    if let Some(more) = own_ids.get_mut(IDS_SHOWN) {
-        *more = "…".into();
-    }
-    let place = if own_ids.is_empty() {
-        "under another client".to_string()
-    } else {
-        format!("of client `{}` ({})", old.client.name, own_ids.join(", "))
-    };
-
-    Err(ChangeError::Invalid(format!(
-        "id `{id}` is from before a rotation of the pepper, and an import may have given the key a \
-         new id {place}; nothing was changed; use the new id, which `shoal keys verify` prints for \
-         the key"
-    )))
+        .collect()
 }
 
-/// Whether the record verifies its key no more, for a reason other than an operator's decision.
-fn is_outdated(records: &ReplicatedRecords, key: &ApiKey) -> bool {
-    let Some(retires) = key.terms.retires.filter(|_| key.is_imported) else {
-        return records.keys.is_lost_import(key);
-    };
-
-    // An import retires a record at once. `shoal keys rotate` leaves a note of the withdrawal.
-    let is_rotated = records
-        .withdrawal_of(key)
-        .is_some_and(|note| note.end.is_none());
-    retires <= unix_millis(records.wall()) && !is_rotated
-}
-
-/// Returns a check whether a key of another pepper may be `old` under a new id.
-fn successor_check(records: &ReplicatedRecords, old: &ApiKey) -> impl Fn(&ApiKey) -> bool {
-    let old_proof = records.proof_of(old);
-    let record = records.with_replica(|replica| replica.get(old.id.record_id()));
-    let dropped = record.and_then(|record| Some(unix_millis(record.end?.stamp.wall_time())));
-
-    move |key| {
-        let (Some(old), Some(proof)) = (&old_proof, records.proof_of(key)) else {
-            return false;
-        };
-
-        // A key that has moved to another pepper with its id was there beside the old one.
-        let is_sibling = key.alias().is_some() && proof.made <= dropped.unwrap_or(old.made);
-        proof.source == old.source && proof.made >= old.made && !is_sibling
-    }
+/// Returns when a key was revoked or dropped, in milliseconds since 1970.
+fn ended_at(records: &ReplicatedRecords, key: &ApiKey) -> Option<u64> {
+    let record = records.with_replica(|replica| replica.get(key.id.record_id()))?;
+    Some(unix_millis(record.end?.stamp.wall_time()))
 }

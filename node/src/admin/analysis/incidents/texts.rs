@@ -289,7 +289,8 @@ fn of_kind(kind: ProblemKind) -> Option<(&'static str, &'static str)> {
         ),
         ApiKeysRefused => (
             "Node {} is missing the pepper for some API keys",
-            "Configure the node with the same keyring as the other nodes.",
+            "Configure the node with the same keyring as the other nodes. If the pepper was \
+             removed on purpose, import the keys again or replace them.",
         ),
         RecordsFull => (
             "Storage for {} is nearly full",

@@ -5,8 +5,12 @@
 
 use super::ChangeError;
 use crate::records::{ReplicatedRecords, withdrawn_keys::UnverifiableKey};
+use actors::credentials::api_keys::ApiKey;
 use api::clients::import::{KeyImport, KeyToImport};
-use cluster::{keyring::KeyId, replica::RecordEdit};
+use cluster::{
+    keyring::KeyId,
+    replica::{RecordEdit, RecordId, RecordKind},
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -14,6 +18,7 @@ use std::{
 
 pub(super) struct LostDecisions<'a> {
     records: &'a ReplicatedRecords,
+    source: Arc<str>,
     /// The decisions of operators.
     keys: Vec<UnverifiableKey>,
     /// The clients of `keys`.
@@ -24,7 +29,7 @@ pub(super) struct LostDecisions<'a> {
 
 /// The kinds of restriction that earlier imports gave to a client's lost keys. A file without the
 /// column would have left them as they were.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq)]
 struct EarlierRestrictions {
     has_networks: bool,
     has_expiry: bool,
@@ -39,10 +44,11 @@ pub(super) enum Doubt {
 
 impl<'a> LostDecisions<'a> {
     /// `peppers` are those of the node.
-    pub(super) fn new(records: &'a ReplicatedRecords, peppers: &[KeyId]) -> Self {
+    pub(super) fn new(records: &'a ReplicatedRecords, peppers: &[KeyId], source: Arc<str>) -> Self {
         let keys = records.unverifiable_keys(peppers);
         Self {
             records,
+            source,
             clients: keys.iter().map(|key| key.client.clone()).collect(),
             keys,
             restrictions: BTreeMap::new(),
@@ -55,8 +61,8 @@ impl<'a> LostDecisions<'a> {
     }
 
     /// Returns the clients whose keys this source may list under another name.
-    pub(super) fn unconfirmed_clients(&self, source: &str) -> BTreeSet<Arc<str>> {
-        self.of_source(source)
+    pub(super) fn unconfirmed_clients(&self) -> BTreeSet<Arc<str>> {
+        self.of_source()
             .filter(|key| !key.is_confirmed)
             .map(|key| key.client.clone())
             .collect()
@@ -67,17 +73,24 @@ impl<'a> LostDecisions<'a> {
         &self,
         import: &KeyImport,
         author: &Arc<str>,
-    ) -> Result<Vec<RecordEdit>, ChangeError> {
+    ) -> Result<BTreeMap<RecordId, RecordEdit>, ChangeError> {
         let forgotten: BTreeSet<&str> = import.forget_revoked.iter().map(String::as_str).collect();
         let mut unmatched = forgotten.clone();
         let mut edits = Vec::new();
 
-        for key in self.of_source(&import.source) {
+        for key in self.of_source() {
             if forgotten.contains(&*key.client) {
                 unmatched.remove(&*key.client);
                 edits.push(key.forget(author));
             } else if import.confirm_unverifiable && !key.is_confirmed {
                 edits.push(key.confirm(author));
+            }
+        }
+
+        for client in forgotten {
+            for key in restricted_by_files(self.records, client) {
+                unmatched.remove(client);
+                edits.push(self.records.forget(&key, author));
             }
         }
 
@@ -92,7 +105,23 @@ impl<'a> LostDecisions<'a> {
             )));
         }
 
-        Ok(edits)
+        Ok(edits.into_iter().map(|edit| (edit.id, edit)).collect())
+    }
+
+    /// Returns the edits that drop the records of a client's keys whose pepper is gone. The import
+    /// gives those keys new records, and with the pepper restored the old ones would be valid again
+    /// whatever has become of the new.
+    pub(super) fn drop_old_records(&self, client: &str, author: &Arc<str>) -> Vec<RecordEdit> {
+        let mut edits = Vec::new();
+        for key in self.records.keys.lost_imports_of(client) {
+            let is_open = !key.is_ended() && key.terms.new_id.is_none();
+            if is_open && self.records.source_of(&key).as_ref() == Some(&self.source) {
+                let id = key.id.record_id();
+                edits.extend(self.records.drop_edits(RecordKind::API_KEY, id, author));
+            }
+        }
+
+        edits
     }
 
     /// Call this for a key that has no record.
@@ -104,7 +133,9 @@ impl<'a> LostDecisions<'a> {
         let earlier = self
             .restrictions
             .entry(key.client.clone())
-            .or_insert_with(|| EarlierRestrictions::of(self.records, &key.client));
+            .or_insert_with(|| {
+                EarlierRestrictions::of(&restricted_by_files(self.records, &key.client))
+            });
 
         if earlier.has_networks && key.networks.is_none() {
             Some(Doubt::MissingColumn("networks"))
@@ -117,20 +148,28 @@ impl<'a> LostDecisions<'a> {
         }
     }
 
-    fn of_source(&self, source: &str) -> impl Iterator<Item = &UnverifiableKey> {
-        self.keys.iter().filter(move |key| *key.source == *source)
+    fn of_source(&self) -> impl Iterator<Item = &UnverifiableKey> {
+        self.keys.iter().filter(|key| key.source == self.source)
     }
 }
 
-impl EarlierRestrictions {
-    fn of(records: &ReplicatedRecords, client: &str) -> Self {
-        let mut found = Self::default();
-        for key in records.keys.lost_imports_of(client) {
-            // A retired record has a successor, and an operator decides about a withdrawn key.
-            if key.terms.retires.is_some() || records.withdrawal_of(&key).is_some() {
-                continue;
-            }
+/// Returns a client's lost keys that have a restriction of the kind that a file sets.
+fn restricted_by_files(records: &ReplicatedRecords, client: &str) -> Vec<Arc<ApiKey>> {
+    let mut keys = records.keys.lost_imports_of(client);
 
+    // A retired record has a successor, and an operator decides about a withdrawn key.
+    keys.retain(|key| {
+        EarlierRestrictions::of([key]) != EarlierRestrictions::default()
+            && key.terms.retires.is_none()
+            && records.withdrawal_of(key).is_none()
+    });
+    keys
+}
+
+impl EarlierRestrictions {
+    fn of<'k>(keys: impl IntoIterator<Item = &'k Arc<ApiKey>>) -> Self {
+        let mut found = Self::default();
+        for key in keys {
             found.has_networks |= !key.terms.source_networks.is_empty();
             found.has_expiry |= key.terms.expires.is_some();
             found.is_blocked |= key.terms.disabled && key.terms.blocked.is_some();
@@ -147,14 +186,15 @@ impl Doubt {
                 "an operator revoked or restricted under a removed pepper".into()
             }
             Self::MissingColumn(column) => format!(
-                "was restricted under a removed pepper by the column `{column}`, which this file \
-                 lacks"
+                "was restricted under a removed pepper by `{column}`, which this file does not set \
+                 for it"
             ),
         };
 
         format!(
             "disabled a new key of client `{client}`, because it may be one that {cause}; if it is \
-             not, enable it with `shoal keys change ID --enable`"
+             not, enable it with `shoal keys change ID --enable`; `--forget-revoked {client}` ends \
+             this check for later imports"
         )
     }
 }

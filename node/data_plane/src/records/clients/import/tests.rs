@@ -478,60 +478,124 @@ fn a_file_without_a_column_does_not_lift_the_restriction_of_a_lost_key() {
             }
             node.import(json!([key]));
             assert_eq!(node.client_of("abc").is_some(), has_column, "{column}");
+
+            node.apply(json!({ "source": "kong", "forget_revoked": ["acme"] }))
+                .expect("there is a key to forget");
+            node.import(json!([key_of("acme", "def")]));
+            assert!(node.client_of("def").is_some(), "{column}");
         }
     }
 }
 
 #[test]
 fn no_command_succeeds_for_an_id_that_an_import_has_replaced() {
-    for way in ["dropped", "pepper removed", "imported with both peppers"] {
-        for client in ["acme", "renamed"] {
-            let mut node = Fixture::new();
-            node.import(json!([key_of("acme", "abc")]));
-            let old = node.id_of("abc");
+    for way in ["dropped", "pepper removed", "other source", "both peppers"] {
+        let mut node = Fixture::new();
+        node.import(json!([key_of("acme", "abc")]));
+        let old = node.id_of("abc");
 
-            let pepper = node.add_pepper();
-            if way == "dropped" {
-                node.drop_key(&old);
-            }
-            if way != "imported with both peppers" {
-                node.remove_pepper(pepper);
-            }
-            node.import(json!([key_of(client, "abc")]));
-
-            let (ana, new, root) = ("ana".into(), node.id_of("abc"), node.records.root());
-            let (records, by_ana) = (&node.records, by(&ana));
-            let disable = change(json!({ "disabled": true }));
-            let place = if client == "acme" { &new } else { "another" };
-            for error in [
-                revoke_key(records, &old, &by_ana).err(),
-                change_key(records, &old, disable, &by_ana).err(),
-                rotate(records, &old, Duration::ZERO, &by_ana).err(),
-            ] {
-                assert!(
-                    matches!(&error, Some(ChangeError::Invalid(why)) if why.contains(place)),
-                    "{way}, {client}: {error:?}"
-                );
-            }
-            assert_eq!(records.root(), root, "{way}, {client}");
-
-            node.revoke("abc");
-            assert_eq!(node.client_of("abc"), None);
+        let pepper = node.add_pepper();
+        if way == "dropped" {
+            node.drop_key(&old);
         }
+        if way != "both peppers" {
+            node.remove_pepper(pepper);
+        }
+        let source = if way == "other source" { "tyk" } else { "kong" };
+        node.import_from(source, json!([key_of("acme", "abc")]))
+            .expect("nothing is refused");
+
+        let (ana, new, root) = ("ana".into(), node.id_of("abc"), node.records.root());
+        let (records, by_ana) = (&node.records, by(&ana));
+        let disable = change(json!({ "disabled": true }));
+        for error in [
+            revoke_key(records, &old, &by_ana).err(),
+            change_key(records, &old, disable, &by_ana).err(),
+            rotate(records, &old, Duration::ZERO, &by_ana).err(),
+        ] {
+            assert!(
+                matches!(&error, Some(ChangeError::OutdatedId(id)) if id.to_string().contains(&new)),
+                "{way}: {error:?}"
+            );
+        }
+        assert_eq!(records.root(), root, "{way}");
+
+        node.revoke("abc");
+        revoke_key(records, &old, &by_ana).expect("no id is valid any more");
+        assert_eq!(node.client_of("abc"), None);
     }
 }
 
 #[test]
-fn a_lost_key_can_be_revoked_while_no_import_can_have_replaced_it() {
+fn a_restored_pepper_does_not_bring_back_a_key_that_was_revoked_under_its_new_id() {
+    for client in ["acme", "renamed"] {
+        let mut node = Fixture::new();
+        node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
+        node.lose_pepper();
+        let keys = json!([key_of(client, "abc"), key_of(client, "def")]);
+        node.import(keys.clone());
+        node.revoke("abc");
+
+        let first = Fixture::new().keyring;
+        let id = first.active_key_id(KeyPurpose::Pepper);
+        let pepper = first.get(KeyPurpose::Pepper, id).expect("it is held");
+        let restored = node.keyring.add(KeyPurpose::Pepper, pepper.clone());
+        node.keyring
+            .activate(KeyPurpose::Pepper, restored.expect("there is room"))
+            .expect("it is held");
+        node.records.keys.set_peppers(&node.keyring);
+        assert_eq!(node.client_of("abc"), None, "{client}");
+
+        node.import(keys);
+        assert_eq!(
+            (node.client_of("abc"), node.client_of("def")),
+            (None, Some(client.into()))
+        );
+    }
+}
+
+#[test]
+fn the_key_of_a_revoked_client_is_recognised_again_once_an_import_has_listed_it() {
+    let mut node = Fixture::new();
+    let keys = json!([key_of("acme", "abc")]);
+    node.import(keys.clone());
+    revoke_client(&node.records, "acme", &by(&"ana".into())).expect("there is room");
+    node.lose_pepper();
+
+    node.apply(json!({ "source": "kong", "keys": keys, "confirm_unverifiable": true }))
+        .expect("it is confirmed");
+    assert_eq!(node.import(json!([key_of("renamed", "abc")])).0, "revoked");
+}
+
+#[test]
+fn pausing_a_client_whose_dropped_key_is_back_stops_no_later_import() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc")]));
+    node.drop_key(&node.id_of("abc"));
+    node.lose_pepper();
+    node.import(json!([key_of("acme", "abc")]));
+
+    let ana = "ana".into();
+    for disabled in [true, false] {
+        let wanted = change(json!({ "disabled": disabled }));
+        change_client(&node.records, "acme", wanted, &by(&ana)).expect("there is room");
+    }
+
+    node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
+    assert_eq!(node.client_of("def"), Some("acme".into()));
+}
+
+#[test]
+fn a_lost_key_can_be_revoked_until_its_client_gets_a_new_key() {
     let mut node = Fixture::new();
     node.import(json!([key_of("acme", "abc")]));
     let (ana, old) = ("ana".into(), node.id_of("abc"));
     node.lose_pepper();
-    node.import_from("tyk", json!([key_of("acme", "def")]))
-        .expect("a new key");
+    node.import(json!([key_of("bolt", "def")]));
 
     for _repeated in 0..2 {
-        revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
+        let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
+        assert!(done.reply.notes.warning.is_some());
     }
     assert!(
         node.import_from("kong", json!([key_of("acme", "abc")]))

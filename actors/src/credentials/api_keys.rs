@@ -431,6 +431,7 @@ impl ApiKeyRegistry {
             }
         }
 
+        let mut successors_of_stopped = Vec::new();
         for (shard, keys) in changed {
             let shard = self
                 .shards
@@ -447,6 +448,7 @@ impl ApiKeyRegistry {
                 self.update_ids_by_client(before.as_deref(), key.as_deref());
 
                 if let Some(key) = key {
+                    successors_of_stopped.extend(key.successor_if_stopped());
                     if let Some(before) = before {
                         key.used.store(before.used.load(Relaxed), Relaxed);
                         key.used_anywhere
@@ -458,6 +460,13 @@ impl ApiKeyRegistry {
 
             next.shrink_to_fit();
             shard.store(Arc::new(next));
+        }
+
+        // Only a full verification sees all records of a key.
+        for id in successors_of_stopped {
+            if let Some(key) = self.get(id) {
+                key.remember_proof(0);
+            }
         }
     }
 
@@ -631,7 +640,7 @@ impl ApiKey {
         if self.purpose != ApiKeyPurpose::Operator && !client.is_known() {
             return Err(KeyRefusal::Unknown);
         }
-        if self.ended || client.is_ended() {
+        if self.ended || self.terms.dropped || client.is_ended() {
             return Err(KeyRefusal::Revoked);
         }
         if self.terms.valid_until().is_some_and(|ends| ends <= now) {

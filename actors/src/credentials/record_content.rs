@@ -170,8 +170,8 @@ pub struct ApiKeyTerms {
     /// has set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub source_networks: Vec<IpNet>,
-    /// Whether a rotation has ended this imported key only to remove its pepper. An import may
-    /// create such a key again.
+    /// Whether this record of an imported key is invalid only because of its pepper: a rotation has
+    /// ended it, or an import has set it aside. An import may create such a key again.
     #[serde(skip_serializing_if = "is_false")]
     pub dropped: bool,
     /// The id that an import has given this key under another pepper.

@@ -107,7 +107,8 @@ impl ApiKey {
     /// its client.
     pub fn is_restricted_import(&self) -> bool {
         let terms = &self.terms;
-        let is_in_use = self.is_imported && !self.ended && terms.retires.is_none();
+        let is_in_use =
+            self.is_imported && !self.ended && !terms.dropped && terms.retires.is_none();
         let is_restricted = (terms.disabled && !terms.missing)
             || self.client.is_shut_out()
             || terms.networks != terms.source_networks
@@ -116,7 +117,20 @@ impl ApiKey {
         is_in_use && is_restricted
     }
 
-    /// Whether the key was revoked or dropped.
+    /// Returns the id that an import has given the key in place of this one.
+    pub fn new_id(&self) -> Option<ApiKeyId> {
+        ApiKeyId::parse(self.terms.new_id.as_deref()?)
+    }
+
+    pub(super) fn successor_if_stopped(&self) -> Option<ApiKeyId> {
+        if self.is_stopped() {
+            self.new_id()
+        } else {
+            None
+        }
+    }
+
+    /// Whether the key's record has ended, by a revocation or a rotation.
     pub fn is_ended(&self) -> bool {
         self.ended
     }
@@ -141,7 +155,7 @@ impl ApiKeyRegistry {
     }
 
     /// Whether this is an imported key that nobody has revoked, and that an import would take for a
-    /// new key: a rotation has dropped it, or its pepper is gone.
+    /// new key: it was dropped, or its pepper is gone.
     pub fn is_lost_import(&self, key: &ApiKey) -> bool {
         key.is_imported && (key.terms.dropped || (!key.ended && !self.can_verify(key)))
     }

@@ -33,7 +33,8 @@ use self::changes::{NOTE_MAX, list, name, reference, scope, text};
 use crate::records::{RecordWriteError, ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
     api_keys::{
-        ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id,
+        ApiKey, ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV,
+        client_record_id,
     },
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
@@ -474,6 +475,7 @@ pub fn rotate(
     let terms = ApiKeyTerms {
         retires: None,
         new_id: None,
+        dropped: false,
         ..terms
     };
 
@@ -539,9 +541,8 @@ pub fn revoke_key(
     id: &str,
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
+    outdated_ids::check_current(records, id)?;
     if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
-        outdated_ids::check_current(records, id)?;
-
         // A key that a rotation has dropped would come back with the next import.
         let note = records.note_withdrawal(over.id, context.author);
         let mut done = unchanged(over, |record| changed_key(records, record))?;
@@ -551,7 +552,7 @@ pub fn revoke_key(
 
         return Ok(done);
     }
-    let before = key_record(records, id, context)?;
+    let before = permitted_key_record(records, id, context)?;
 
     // A later import looks for the key under its alias, which is known only as long as the key's
     // content is kept.
@@ -584,7 +585,11 @@ pub fn change_client(
     let group = (CLIENT_PROFILE_GROUP, to_json(&profile));
     let mut edits = vec![edit_of(&before, group, context)];
     if profile.disabled {
-        edits.extend(note_dropped_keys(records, name, context));
+        // Keys that are back are disabled with their client, and need no note.
+        let dropped = dropped_keys(records, name);
+        if !outdated_ids::may_be_back(records, &dropped) {
+            edits.extend(note_withdrawals(records, &dropped, context));
+        }
     }
 
     apply_edits(records, edits, before.id, changed_client)
@@ -654,19 +659,27 @@ pub fn revoke_client(
         .filter_map(|key| records.note_withdrawal(key.id, context.author))
         .collect();
     edits.extend(notes);
-    edits.extend(note_dropped_keys(records, name, context));
+
+    let mut dropped = dropped_keys(records, name);
+    dropped.retain(|key| key.is_ended());
+    edits.extend(note_withdrawals(records, &dropped, context));
 
     apply_edits(records, edits, before.id, changed_client)
 }
 
-/// Returns the edits that keep an import from bringing back a client's dropped keys.
-fn note_dropped_keys(
+fn dropped_keys(records: &ReplicatedRecords, client: &str) -> Vec<Arc<ApiKey>> {
+    let mut keys = records.keys.keys_of_client(client);
+    keys.retain(|key| key.terms.dropped);
+    keys
+}
+
+/// Returns the edits that keep an import from bringing these keys back.
+fn note_withdrawals(
     records: &ReplicatedRecords,
-    client: &str,
+    keys: &[Arc<ApiKey>],
     context: &ChangeContext<'_>,
 ) -> Vec<RecordEdit> {
-    outdated_ids::dropped_keys_not_back(records, client)
-        .iter()
+    keys.iter()
         .filter_map(|key| records.note_withdrawal(key.id.record_id(), context.author))
         .collect()
 }
@@ -691,8 +704,7 @@ fn end_of(record: &Record, context: &ChangeContext<'_>) -> RecordEdit {
     }
 }
 
-/// Returns the record of a client's API key for a command that changes it. Fails if the key is
-/// unknown or revoked, if the command's precondition fails, or if the operator may not change it.
+/// As [`permitted_key_record`], and fails if the record no longer stands for its imported key.
 fn key_record(
     records: &ReplicatedRecords,
     id: &str,
@@ -706,6 +718,16 @@ fn key_record(
         )));
     }
 
+    permitted_key_record(records, id, context)
+}
+
+/// Returns the record of a client's API key for a command that changes it. Fails if the key is
+/// unknown or revoked, if the command's precondition fails, or if the operator may not change it.
+fn permitted_key_record(
+    records: &ReplicatedRecords,
+    id: &str,
+    context: &ChangeContext<'_>,
+) -> Result<Record, ChangeError> {
     let record = record_of(records, id, false, context)?;
     let secret = from_json(record.content(API_KEY_PROOF_GROUP))
         .filter(|proof: &ApiKeyProof| proof.is_secret);

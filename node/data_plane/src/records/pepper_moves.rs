@@ -119,32 +119,33 @@ impl ReplicatedRecords {
         ids: Vec<RecordId>,
         author: &Arc<str>,
     ) -> Result<Vec<Record>, RecordWriteError> {
-        let edits = ids
-            .into_iter()
-            .flat_map(|id| self.drop_edits(kind, id, author));
-        self.write(edits.collect())
-    }
-
-    /// Returns the edits that end a record because of its pepper.
-    pub(super) fn drop_edits(
-        &self,
-        kind: RecordKind,
-        id: RecordId,
-        author: &Arc<str>,
-    ) -> Vec<RecordEdit> {
-        let mut edits = vec![RecordEdit {
-            id,
-            kind,
-            author: author.clone(),
-            groups: self.terms_of_dropped(id).into_iter().collect(),
-            end: true,
-        }];
-
-        // An import may bring a dropped key back, but not without its restrictions.
-        if self.is_restricted(id) {
-            edits.extend(self.note_withdrawal(id, author));
+        let mut edits = Vec::new();
+        for id in ids {
+            edits.push(RecordEdit {
+                id,
+                kind,
+                author: author.clone(),
+                groups: self.terms_of_dropped(id).into_iter().collect(),
+                end: true,
+            });
+            edits.extend(self.note_restrictions(id, author));
         }
 
+        self.write(edits)
+    }
+
+    /// Returns the edits that drop an imported key without ending its record. Its pepper may be
+    /// missing on this node only, and then an import on another node has to be able to undo this.
+    pub(super) fn set_aside(&self, id: RecordId, author: &Arc<str>) -> Vec<RecordEdit> {
+        let mut edits = vec![RecordEdit {
+            id,
+            kind: RecordKind::API_KEY,
+            author: author.clone(),
+            groups: self.terms_of_dropped(id).into_iter().collect(),
+            end: false,
+        }];
+
+        edits.extend(self.note_restrictions(id, author));
         edits
     }
 

@@ -22,7 +22,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 const GROUP: u32 = 1;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct WithdrawnKey {
     source: Arc<str>,
     client: Arc<str>,
@@ -32,6 +32,10 @@ struct WithdrawnKey {
     /// under no other client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_confirmed: bool,
+    /// Whether an operator has had the key forgotten. The note does not end, so that the key can be
+    /// withdrawn again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_forgotten: bool,
 }
 
 /// The withdrawn keys, by the ids of the records that note them.
@@ -45,8 +49,8 @@ impl WithdrawnKeys {
             return;
         }
 
-        match from_json(record.content(GROUP)) {
-            Some(key) if record.end.is_none() => self.0.insert(record.id, key),
+        match from_json::<WithdrawnKey>(record.content(GROUP)) {
+            Some(key) if record.end.is_none() && !key.is_forgotten => self.0.insert(record.id, key),
             _ => self.0.remove(&record.id),
         };
     }
@@ -72,6 +76,7 @@ impl UnverifiableKey {
             client: self.client.clone(),
             pepper: self.pepper.clone(),
             is_confirmed: true,
+            is_forgotten: false,
         };
 
         note(self.note, &confirmed, author)
@@ -79,7 +84,7 @@ impl UnverifiableKey {
 
     /// Returns the edit after which imports no longer take the key into account.
     pub(super) fn forget(&self, author: &Arc<str>) -> RecordEdit {
-        end_of(self.note, author)
+        forgotten(self.note, author)
     }
 }
 
@@ -91,7 +96,7 @@ impl ReplicatedRecords {
             source: self.source_of(&key)?,
             client: key.client.name.clone(),
             pepper: key.pepper.to_string(),
-            is_confirmed: false,
+            ..WithdrawnKey::default()
         };
 
         self.new_note(key.id_by_hash(), &withdrawn, author)
@@ -103,7 +108,19 @@ impl ReplicatedRecords {
         key.is_some_and(|key| key.is_restricted_import())
     }
 
-    /// Returns the record that notes the withdrawal of a key, even if it has ended.
+    /// Returns the edit that keeps an import from bringing a dropped key back without the
+    /// restrictions of an operator.
+    pub(super) fn note_restrictions(&self, id: RecordId, author: &Arc<str>) -> Option<RecordEdit> {
+        let key = self.keys.get(ApiKeyId::from_record_id(id)?)?;
+        if !key.is_restricted_import() || self.withdrawal_of(&key).is_some() {
+            return None;
+        }
+
+        self.note_withdrawal(id, author)
+    }
+
+    /// Returns the record that notes the withdrawal of a key, even a forgotten one. It has ended if an
+    /// import has moved the note to a later pepper.
     pub(super) fn withdrawal_of(&self, key: &ApiKey) -> Option<Record> {
         let id = note_id(key.id_by_hash());
         self.with_replica(|replica| replica.get(id))
@@ -111,7 +128,7 @@ impl ReplicatedRecords {
 
     /// Returns the edit after which imports no longer take a lost key into account.
     pub(super) fn forget(&self, key: &ApiKey, author: &Arc<str>) -> RecordEdit {
-        end_of(note_id(key.id_by_hash()), author)
+        forgotten(note_id(key.id_by_hash()), author)
     }
 
     /// Returns what is stored to verify a key, with the source of an imported one.
@@ -150,7 +167,7 @@ impl ReplicatedRecords {
                 source: source.clone(),
                 client: client.clone(),
                 pepper: active.pepper.to_string(),
-                is_confirmed: false,
+                ..WithdrawnKey::default()
             };
             match self.new_note(active.id_by_hash(), &withdrawn, author) {
                 Some(edit) => edits.push(edit),
@@ -200,7 +217,7 @@ impl ReplicatedRecords {
         found
     }
 
-    /// Whether a key has ended with its pepper, so that the next import creates it again.
+    /// Whether a key was dropped and not withdrawn, so that the next import creates it again.
     pub(super) fn is_dropped(&self, id: &str, author: &Arc<str>) -> bool {
         let Some(key) = ApiKeyId::parse(id).and_then(|id| self.keys.get(id)) else {
             return false;
@@ -209,13 +226,15 @@ impl ReplicatedRecords {
         key.terms.dropped && self.note_withdrawal(key.id.record_id(), author).is_some()
     }
 
-    /// Returns `None` if the edit would be refused, and the revocation with it.
+    /// Returns `None` if the key has a note, or the edit would be refused and the revocation with it.
     fn new_note(&self, id: ApiKeyId, key: &WithdrawnKey, author: &Arc<str>) -> Option<RecordEdit> {
         let id = note_id(id);
-        let is_possible =
-            self.with_replica(|replica| replica.fill() < 1.0 && replica.get(id).is_none());
+        let is_noted = lock(&self.withdrawn_keys).0.contains_key(&id);
+        let is_possible = self.with_replica(|replica| {
+            replica.fill() < 1.0 && replica.get(id).is_none_or(|note| note.end.is_none())
+        });
 
-        is_possible.then(|| note(id, key, author))
+        (is_possible && !is_noted).then(|| note(id, key, author))
     }
 }
 
@@ -227,6 +246,15 @@ fn note(id: RecordId, key: &WithdrawnKey, author: &Arc<str>) -> RecordEdit {
         groups: vec![(GROUP, to_json(key))],
         end: false,
     }
+}
+
+fn forgotten(id: RecordId, author: &Arc<str>) -> RecordEdit {
+    let forgotten = WithdrawnKey {
+        is_forgotten: true,
+        ..WithdrawnKey::default()
+    };
+
+    note(id, &forgotten, author)
 }
 
 fn end_of(note: RecordId, author: &Arc<str>) -> RecordEdit {

@@ -272,7 +272,7 @@ impl Planner<'_> {
             return Ok(KeyOwner::Revoked);
         }
 
-        edits.extend(self.lost.drop_old_records(&client, self.author));
+        edits.extend(self.lost.set_aside_old_records(&client, self.author));
 
         let context = ChangeContext {
             author: self.author,
@@ -379,7 +379,8 @@ impl Planner<'_> {
         let now = unix_millis(self.wall);
         let client: Arc<str> = key.client.as_str().into();
         let is_revoked = held.iter().any(|held| held.record.end.is_some());
-        let is_rotated = !held.is_empty() && held.iter().all(|held| held.terms.retires.is_some());
+        let is_rotated = held.iter().all(|held| held.terms.retires.is_some())
+            && held.iter().any(|held| held.terms.new_id.is_none());
         let may_lose_decision = held.iter().any(|held| self.may_lose_decision(held, &key));
         let may_be_revoked = matches!(owner, KeyOwner::Revoked) && self.lost.concern(&client);
         let is_decided = is_revoked || is_rotated || may_lose_decision || may_be_revoked;
@@ -417,16 +418,19 @@ impl Planner<'_> {
             .find(|held| held.terms.retires.is_none_or(|retires| retires > now))
             .or(held.first());
 
-        let mut before = current
+        let before = current
             .map(|current| current.terms.clone())
             .unwrap_or_default();
-        before.new_id = None;
-
         let doubt = match current {
             None => self.lost.doubt_about(&key),
             Some(_) => None,
         };
         let mut terms = imported_terms(key, before.clone())?;
+        terms.dropped = false;
+        if current.is_some_and(|current| current.record.id != target.id.record_id()) {
+            terms.new_id = None;
+        }
+
         if terms.blocked.is_some() && !terms.disabled {
             detail.get_or_insert_with(|| {
                 format!(
@@ -509,7 +513,7 @@ impl Planner<'_> {
     }
 
     /// Returns the id and hash under which a key is to be stored, and its records under all
-    /// peppers. Both leave out a record that was dropped.
+    /// peppers. Both leave out a record that a rotation has dropped.
     fn held_keys<'k>(
         &self,
         known: &'k [ImportedApiKey],
@@ -518,10 +522,18 @@ impl Planner<'_> {
             let ids = known.iter().map(|key| key.id.record_id());
             ids.filter_map(|id| replica.get(id)).collect()
         });
-        let (dropped, held): (Vec<_>, Vec<_>) = records
+        let (dropped, mut held): (Vec<_>, Vec<_>) = records
             .into_iter()
             .map(HeldKey::new)
             .partition(|held| held.terms.dropped);
+
+        // With its pepper restored, a record that was only set aside is the key's own again.
+        let (dropped, set_aside): (Vec<_>, Vec<_>) = dropped
+            .into_iter()
+            .partition(|held| held.record.end.is_some());
+        if held.is_empty() {
+            held = set_aside;
+        }
 
         // Until its pepper is gone, the key would count as revoked, and stay so for good.
         if !dropped.is_empty() && held.is_empty() && self.records.is_withdrawn(known) {

@@ -8,6 +8,7 @@
 use super::ChangeError;
 use crate::records::ReplicatedRecords;
 use actors::credentials::api_keys::{ApiKey, ApiKeyId};
+use cluster::replica::Record;
 use config::unix_millis;
 use std::{fmt, sync::Arc};
 
@@ -72,25 +73,23 @@ pub(super) fn warning(records: &ReplicatedRecords, id: ApiKeyId) -> Option<Strin
     has_lost_pepper(records, &key).then(|| warning.into())
 }
 
-/// Returns a client's dropped keys, if it has no key that may be one of them under a new id.
-pub(super) fn dropped_keys_not_back(records: &ReplicatedRecords, client: &str) -> Vec<Arc<ApiKey>> {
-    let mut dropped = records.keys.keys_of_client(client);
-    dropped.retain(|key| key.terms.dropped);
-
+/// Whether the client of these dropped keys has a key that may be one of them under a new id.
+pub(super) fn may_be_back(records: &ReplicatedRecords, dropped: &[Arc<ApiKey>]) -> bool {
     let latest = dropped.iter().max_by_key(|key| ended_at(records, key));
-    if latest.is_some_and(|key| !possible_new_ids(records, key).is_empty()) {
-        dropped.clear();
-    }
-
-    dropped
+    latest.is_some_and(|key| !possible_new_ids(records, key).is_empty())
 }
 
 fn has_lost_pepper(records: &ReplicatedRecords, key: &ApiKey) -> bool {
     key.is_imported && (key.terms.dropped || !records.keys.can_verify(key))
 }
 
+fn is_revoked_under_later_pepper(records: &ReplicatedRecords, key: &ApiKey) -> bool {
+    let is_moved = |note: Record| note.end.is_some();
+    key.is_ended() && !key.terms.dropped && records.withdrawal_of(key).is_some_and(is_moved)
+}
+
 fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<ApiKeyId> {
-    if let Some(id) = old.terms.new_id.as_deref().and_then(ApiKeyId::parse) {
+    if let Some(id) = old.new_id() {
         let is_revoked = |new: Arc<ApiKey>| new.is_ended() && !new.terms.dropped;
         if records.keys.get(id).is_some_and(is_revoked) {
             return Vec::new();
@@ -98,7 +97,7 @@ fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<ApiKeyId> 
         return vec![id];
     }
 
-    if !has_lost_pepper(records, old) {
+    if !has_lost_pepper(records, old) || is_revoked_under_later_pepper(records, old) {
         return Vec::new();
     }
     let Some(old_made) = records.proof_of(old).map(|proof| proof.made) else {
@@ -121,7 +120,8 @@ fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<ApiKeyId> 
 
     let keys = records.keys.keys_of_client(&old.client.name);
     keys.iter()
-        .filter(|key| key.is_imported && key.pepper != old.pepper && !key.is_ended())
+        .filter(|key| key.is_imported && key.pepper != old.pepper)
+        .filter(|key| !key.is_ended() && !key.terms.dropped)
         .filter(|key| is_later(key))
         .map(|key| key.id)
         .take(IDS_SHOWN + 1)

@@ -9,7 +9,7 @@ use actors::credentials::api_keys::ApiKey;
 use api::clients::import::{KeyImport, KeyToImport};
 use cluster::{
     keyring::KeyId,
-    replica::{RecordEdit, RecordId, RecordKind},
+    replica::{RecordEdit, RecordId},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -108,16 +108,27 @@ impl<'a> LostDecisions<'a> {
         Ok(edits.into_iter().map(|edit| (edit.id, edit)).collect())
     }
 
-    /// Returns the edits that drop the records of a client's keys whose pepper is gone. The import
-    /// gives those keys new records, and with the pepper restored the old ones would be valid again
-    /// whatever has become of the new.
-    pub(super) fn drop_old_records(&self, client: &str, author: &Arc<str>) -> Vec<RecordEdit> {
+    /// Returns the edits that set aside the records of a client's keys whose pepper is gone. The
+    /// import gives those keys new records, and with the pepper restored the old ones would be valid
+    /// again whatever has become of the new.
+    pub(super) fn set_aside_old_records(&self, client: &str, author: &Arc<str>) -> Vec<RecordEdit> {
+        let keys = &self.records.keys;
+        let mut lost = keys.lost_imports_of(client);
+        lost.retain(|key| !key.terms.dropped && key.new_id().is_none());
+        if lost.is_empty() {
+            return Vec::new();
+        }
+
+        // These have a newer pepper than this node, which is behind in a rotation by hand.
+        let mut verifiable = keys.keys_of_client(client);
+        verifiable.retain(|key| keys.can_verify(key));
+        let newer: BTreeSet<_> = verifiable.iter().filter_map(|key| key.new_id()).collect();
+
         let mut edits = Vec::new();
-        for key in self.records.keys.lost_imports_of(client) {
-            let is_open = !key.is_ended() && key.terms.new_id.is_none();
-            if is_open && self.records.source_of(&key).as_ref() == Some(&self.source) {
-                let id = key.id.record_id();
-                edits.extend(self.records.drop_edits(RecordKind::API_KEY, id, author));
+        for key in lost {
+            let is_ours = self.records.source_of(&key).as_ref() == Some(&self.source);
+            if is_ours && !newer.contains(&key.id) {
+                edits.extend(self.records.set_aside(key.id.record_id(), author));
             }
         }
 

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::{
-    records::clients::{change_client, change_key, revoke_client, revoke_key, rotate},
+    records::clients::{
+        change_client, change_key, create_client, revoke_client, revoke_key, rotate,
+    },
     world::RealWorld,
 };
 use cluster::keyring::{KeyId, KeyPurpose, Keyring, SecretKey};
@@ -565,6 +567,75 @@ fn the_key_of_a_revoked_client_is_recognised_again_once_an_import_has_listed_it(
     node.apply(json!({ "source": "kong", "keys": keys, "confirm_unverifiable": true }))
         .expect("it is confirmed");
     assert_eq!(node.import(json!([key_of("renamed", "abc")])).0, "revoked");
+}
+
+#[test]
+fn an_import_on_a_node_that_lacks_the_new_pepper_loses_no_key() {
+    let mut node = Fixture::new();
+    let behind = Fixture::new().keyring;
+    let keys = json!([key_of("acme", "abc"), key_of("acme", "def")]);
+    node.import(json!([key_of("acme", "abc")]));
+    let old = node.add_pepper();
+    node.import(keys.clone());
+
+    node.records.keys.set_peppers(&behind);
+    node.import(keys.clone());
+    node.records.keys.set_peppers(&node.keyring);
+    let are_valid = |node: &Fixture| ["abc", "def"].map(|key| node.client_of(key).is_some());
+    assert_eq!(are_valid(&node), [true; 2]);
+
+    node.import(keys);
+    node.remove_pepper(old);
+    assert_eq!(are_valid(&node), [true; 2]);
+}
+
+#[test]
+fn a_key_can_be_revoked_again_after_a_rotation_with_an_import() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc")]));
+    let id = node.id_of("abc");
+    node.revoke("abc");
+
+    let old = node.add_pepper();
+    node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
+    node.remove_pepper(old);
+
+    revoke_key(&node.records, &id, &by(&"ana".into())).expect("it is revoked");
+}
+
+#[test]
+fn a_key_that_was_set_aside_or_forgotten_can_still_be_kept_out() {
+    let mut node = Fixture::new();
+    let mut expiring = key_of("acme", "abc");
+    expiring["expires"] = json!(4_000_000_000_000_u64);
+    node.import(json!([expiring]));
+    let (ana, id) = ("ana".into(), node.id_of("abc"));
+    node.lose_pepper();
+
+    node.apply(json!({ "source": "kong", "forget_revoked": ["acme"] }))
+        .expect("there is a key to forget");
+    node.import(json!([key_of("acme", "def")]));
+    node.revoke("def");
+    revoke_key(&node.records, &id, &by(&ana)).expect("it is revoked");
+
+    assert!(node.import_from("kong", json!([expiring])).is_err());
+}
+
+#[test]
+fn a_revoked_client_keeps_out_a_dropped_key_that_no_import_had_brought_back() {
+    let mut node = Fixture::new();
+    let keys = json!([key_of("acme", "abc"), key_of("acme", "def")]);
+    node.import(keys.clone());
+    for key in ["abc", "def"] {
+        node.drop_key(&node.id_of(key));
+    }
+    node.lose_pepper();
+    node.import(json!([key_of("acme", "def")]));
+
+    let ana = "ana".into();
+    revoke_client(&node.records, "acme", &by(&ana)).expect("there is room");
+    create_client(&node.records, "acme", change(json!({})), &by(&ana)).expect("it is free");
+    assert!(node.import_from("kong", keys).is_err());
 }
 
 #[test]

@@ -10,6 +10,7 @@
 //! record, so that the old pepper can be removed. After `shoal cluster rotate`, it keeps its
 //! record.
 
+mod held_keys;
 mod lost_decisions;
 
 use api::clients::import::IMPORTED_AT_ONCE;
@@ -17,14 +18,17 @@ use aws_lc_rs::digest::{SHA256, digest};
 use config::{null_words, unix_millis};
 use hex::FromHex;
 
-use self::lost_decisions::LostDecisions;
+use self::{
+    held_keys::{HeldKey, held_keys},
+    lost_decisions::LostDecisions,
+};
 use super::{
     CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, changes, client_for,
     client_record_id, find_key, last_revoked, list, name, reference, scope, text, unready,
 };
 use crate::records::{ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
-    api_keys::{ApiKeyId, ImportedApiKey},
+    api_keys::ImportedApiKey,
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
         ClientProfile, from_json, to_json,
@@ -353,7 +357,7 @@ impl Planner<'_> {
         detail: &mut Option<String>,
     ) -> Result<(KeyOutcome, Vec<String>), ChangeError> {
         let known = self.records.keys.imported_key(&sha256(&key.sha256)?);
-        let (target, held) = self.held_keys(&known)?;
+        let (target, held) = held_keys(self.records, &known)?;
         let mut sources = held
             .iter()
             .filter_map(|held| held.proof.as_ref())
@@ -512,51 +516,6 @@ impl Planner<'_> {
         Ok((outcome, ids()))
     }
 
-    /// Returns the id and hash under which a key is to be stored, and its records under all
-    /// peppers. Both leave out a record that a rotation has dropped.
-    fn held_keys<'k>(
-        &self,
-        known: &'k [ImportedApiKey],
-    ) -> Result<(&'k ImportedApiKey, Vec<HeldKey>), ChangeError> {
-        let records: Vec<_> = self.records.with_replica(|replica| {
-            let ids = known.iter().map(|key| key.id.record_id());
-            ids.filter_map(|id| replica.get(id)).collect()
-        });
-        let (dropped, mut held): (Vec<_>, Vec<_>) = records
-            .into_iter()
-            .map(HeldKey::new)
-            .partition(|held| held.terms.dropped);
-
-        // With its pepper restored, a record that was only set aside is the key's own again.
-        let (dropped, set_aside): (Vec<_>, Vec<_>) = dropped
-            .into_iter()
-            .partition(|held| held.record.end.is_some());
-        if held.is_empty() {
-            held = set_aside;
-        }
-
-        // Until its pepper is gone, the key would count as revoked, and stay so for good.
-        if !dropped.is_empty() && held.is_empty() && self.records.is_withdrawn(known) {
-            return Err(ChangeError::Invalid(
-                "key was restricted and has been dropped, but the cluster still has its pepper; \
-                 retry 10 s after `shoal cluster rotate pepper` has completed"
-                    .into(),
-            ));
-        }
-
-        let is_dropped =
-            |key: &ImportedApiKey| dropped.iter().any(|it| it.record.id == key.id.record_id());
-        let Some(target) = known.iter().find(|key| !is_dropped(key)) else {
-            return Err(ChangeError::Invalid(
-                "key was dropped under the only pepper of this node; add a new one with `shoal \
-                 cluster rotate pepper`"
-                    .into(),
-            ));
-        };
-
-        Ok((target, held))
-    }
-
     /// Whether a key that expires has an expiry or a restriction that the import would not give it
     /// again once its record is removed.
     fn may_lose_decision(&self, held: &HeldKey, wanted: &KeyToImport) -> bool {
@@ -680,30 +639,6 @@ impl Planner<'_> {
             groups,
             end: false,
         }
-    }
-}
-
-/// The decoded record of a stored API key.
-struct HeldKey {
-    /// The data that verifies the API key. `None` if the key was revoked and only its revocation is
-    /// left.
-    proof: Option<ApiKeyProof>,
-    terms: ApiKeyTerms,
-    record: Record,
-}
-
-impl HeldKey {
-    fn new(record: Record) -> Self {
-        let terms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
-        Self {
-            proof: from_json(record.content(API_KEY_PROOF_GROUP)),
-            terms,
-            record,
-        }
-    }
-
-    fn id(&self) -> Option<String> {
-        ApiKeyId::from_record_id(self.record.id).map(|id| id.to_string())
     }
 }
 

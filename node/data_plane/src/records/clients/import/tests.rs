@@ -7,6 +7,7 @@ use crate::{
     },
     world::RealWorld,
 };
+use actors::credentials::api_keys::ApiKeyId;
 use cluster::keyring::{KeyId, KeyPurpose, Keyring, SecretKey};
 use serde_json::{Value, json};
 use std::time::Duration;

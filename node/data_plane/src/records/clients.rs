@@ -511,7 +511,10 @@ pub fn revoke_client(
         let keys = replica
             .iter()
             .filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
-        edits.extend(keys.filter(is_theirs).map(|key| end_of(&key, context)));
+        edits.extend(
+            keys.filter(is_theirs)
+                .map(|key| revocation_of(&key, context)),
+        );
     });
 
     let ended = edits[1..].iter();
@@ -552,6 +555,18 @@ fn edit_of(record: &Record, group: (u32, Bytes), context: &ChangeContext<'_>) ->
         groups: vec![group],
         end: false,
     }
+}
+
+/// Ends the record of a key. One that an import has set aside then counts as revoked, not dropped.
+fn revocation_of(key: &Record, context: &ChangeContext<'_>) -> RecordEdit {
+    let mut edit = end_of(key, context);
+    let mut terms: ApiKeyTerms = from_json(key.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
+    if terms.dropped {
+        terms.dropped = false;
+        edit.groups.push((API_KEY_TERMS_GROUP, to_json(&terms)));
+    }
+
+    edit
 }
 
 fn end_of(record: &Record, context: &ChangeContext<'_>) -> RecordEdit {

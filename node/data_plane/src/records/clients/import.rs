@@ -430,7 +430,6 @@ impl Planner<'_> {
             Some(_) => None,
         };
         let mut terms = imported_terms(key, before.clone())?;
-        terms.dropped = false;
         if current.is_some_and(|current| current.record.id != target.id.record_id()) {
             terms.new_id = None;
         }

@@ -3,7 +3,7 @@
 use super::{
     AppliedChange, ChangeContext, ChangeError, apply_edits, changed_key, changes, check_may_change,
     edit_of, end_of, find_key, first, format_date, made_before, new_key_id, outdated_ids,
-    record_of, store_key, unchanged, unready,
+    record_of, revocation_of, store_key, unchanged, unready,
 };
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
@@ -147,13 +147,15 @@ pub fn revoke_key(
     let alias = ApiKeyId::parse(id)
         .and_then(|id| records.keys.get(id)?.alias())
         .map(|alias| alias.record_id());
-    let ends = [before.id].into_iter().chain(alias).map(|id| RecordEdit {
+    let end_of_alias = alias.map(|id| RecordEdit {
         id,
         ..end_of(&before, context)
     });
 
-    let edits = ends.chain(records.note_withdrawal(before.id, context.author));
-    apply_edits(records, edits.collect(), before.id, |record| {
+    let mut edits = vec![revocation_of(&before, context)];
+    edits.extend(end_of_alias);
+    edits.extend(records.note_withdrawal(before.id, context.author));
+    apply_edits(records, edits, before.id, |record| {
         changed_key(records, record)
     })
 }

@@ -83,6 +83,14 @@ fn has_lost_pepper(records: &ReplicatedRecords, key: &ApiKey) -> bool {
     key.is_imported && (key.terms.dropped || !records.keys.can_verify(key))
 }
 
+/// Imports of earlier releases did not name the new id. `shoal keys rotate` leaves a note.
+fn is_retired_by_earlier_release(records: &ReplicatedRecords, key: &ApiKey) -> bool {
+    let now = unix_millis(records.wall());
+    let is_retired = key.terms.retires.is_some_and(|retires| retires <= now);
+
+    key.is_imported && is_retired && records.withdrawal_of(key).is_none()
+}
+
 fn is_revoked_under_later_pepper(records: &ReplicatedRecords, key: &ApiKey) -> bool {
     let is_moved = |note: Record| note.end.is_some();
     key.is_ended() && !key.terms.dropped && records.withdrawal_of(key).is_some_and(is_moved)
@@ -97,14 +105,15 @@ fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<ApiKeyId> 
         return vec![id];
     }
 
-    if !has_lost_pepper(records, old) || is_revoked_under_later_pepper(records, old) {
+    let is_outdated = has_lost_pepper(records, old) || is_retired_by_earlier_release(records, old);
+    if !is_outdated || is_revoked_under_later_pepper(records, old) {
         return Vec::new();
     }
     let Some(old_made) = records.proof_of(old).map(|proof| proof.made) else {
         return Vec::new();
     };
 
-    // Earlier releases retired a record without naming the new one, which has the same age.
+    // The successor of a retired record has the same age.
     let is_retired = old.terms.retires.is_some();
     let since = match ended_at(records, old) {
         Some(ended) if !is_retired => old_made.max(ended.saturating_sub(CLOCK_SKEW)),

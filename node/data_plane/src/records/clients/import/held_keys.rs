@@ -34,8 +34,8 @@ impl HeldKey {
     }
 }
 
-/// Returns the id and hash under which a key is to be stored, and its records under all
-/// peppers. Both leave out a record that a rotation has dropped.
+/// Returns the id and hash under which a key is to be stored, and its records under all peppers,
+/// without the dropped ones.
 pub(super) fn held_keys<'k>(
     records: &ReplicatedRecords,
     known: &'k [ImportedApiKey],
@@ -44,18 +44,13 @@ pub(super) fn held_keys<'k>(
         let ids = known.iter().map(|key| key.id.record_id());
         ids.filter_map(|id| replica.get(id)).collect()
     });
-    let (dropped, mut held): (Vec<_>, Vec<_>) = found
+    let (mut dropped, held): (Vec<_>, Vec<_>) = found
         .into_iter()
         .map(HeldKey::new)
         .partition(|held| held.terms.dropped);
 
-    // With its pepper restored, a record that was only set aside is the key's own again.
-    let (dropped, set_aside): (Vec<_>, Vec<_>) = dropped
-        .into_iter()
-        .partition(|held| held.record.end.is_some());
-    if held.is_empty() {
-        held = set_aside;
-    }
+    // A record that was only set aside can take the key again, as a new one.
+    dropped.retain(|held| held.record.end.is_some());
 
     // Until its pepper is gone, the key would count as revoked, and stay so for good.
     if !dropped.is_empty() && held.is_empty() && records.is_withdrawn(known) {

@@ -119,15 +119,20 @@ impl<'a> LostDecisions<'a> {
             return Vec::new();
         }
 
-        // These have a newer pepper than this node, which is behind in a rotation by hand.
-        let mut verifiable = keys.keys_of_client(client);
-        verifiable.retain(|key| keys.can_verify(key));
-        let newer: BTreeSet<_> = verifiable.iter().filter_map(|key| key.new_id()).collect();
+        // A node that is behind in a rotation by hand lacks the peppers that keys have moved to.
+        let mut newer_peppers = BTreeSet::new();
+        for key in keys.keys_of_client(client) {
+            if let Some(successor) = key.new_id().and_then(|id| keys.get(id))
+                && keys.can_verify(&key)
+            {
+                newer_peppers.insert(successor.pepper);
+            }
+        }
 
         let mut edits = Vec::new();
         for key in lost {
             let is_ours = self.records.source_of(&key).as_ref() == Some(&self.source);
-            if is_ours && !newer.contains(&key.id) {
+            if is_ours && !newer_peppers.contains(&key.pepper) {
                 edits.extend(self.records.set_aside(key.id.record_id(), author));
             }
         }

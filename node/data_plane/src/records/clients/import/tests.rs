@@ -73,10 +73,12 @@ impl Fixture {
 
     /// Activates a new pepper, and returns the old one.
     fn add_pepper(&mut self) -> KeyId {
+        self.activate(SecretKey::new([7; 32]))
+    }
+
+    fn activate(&mut self, pepper: SecretKey) -> KeyId {
         let old = self.keyring.active_key_id(KeyPurpose::Pepper);
-        let added = self
-            .keyring
-            .add(KeyPurpose::Pepper, SecretKey::new([7; 32]));
+        let added = self.keyring.add(KeyPurpose::Pepper, pepper);
         self.keyring
             .activate(KeyPurpose::Pepper, added.expect("there is room"))
             .expect("it is held");
@@ -95,6 +97,13 @@ impl Fixture {
     fn lose_pepper(&mut self) {
         let old = self.add_pepper();
         self.remove_pepper(old);
+    }
+
+    /// Activates the pepper that the node began with, and returns the one that was active.
+    fn restore_first_pepper(&mut self) -> KeyId {
+        let first = Self::new().keyring;
+        let id = first.active_key_id(KeyPurpose::Pepper);
+        self.activate(first.get(KeyPurpose::Pepper, id).expect("a pepper").clone())
     }
 
     /// Returns a node that has all records but those of keys, as after their removal.
@@ -539,14 +548,7 @@ fn a_restored_pepper_does_not_bring_back_a_key_that_was_revoked_under_its_new_id
         node.import(keys.clone());
         node.revoke("abc");
 
-        let first = Fixture::new().keyring;
-        let id = first.active_key_id(KeyPurpose::Pepper);
-        let pepper = first.get(KeyPurpose::Pepper, id).expect("it is held");
-        let restored = node.keyring.add(KeyPurpose::Pepper, pepper.clone());
-        node.keyring
-            .activate(KeyPurpose::Pepper, restored.expect("there is room"))
-            .expect("it is held");
-        node.records.keys.set_peppers(&node.keyring);
+        node.restore_first_pepper();
         assert_eq!(node.client_of("abc"), None, "{client}");
 
         node.import(keys);
@@ -637,6 +639,43 @@ fn a_revoked_client_keeps_out_a_dropped_key_that_no_import_had_brought_back() {
     revoke_client(&node.records, "acme", &by(&ana)).expect("there is room");
     create_client(&node.records, "acme", change(json!({})), &by(&ana)).expect("it is free");
     assert!(node.import_from("kong", keys).is_err());
+}
+
+#[test]
+fn a_record_that_was_set_aside_takes_its_key_again_only_as_a_new_one() {
+    for is_revoked in [true, false] {
+        let mut node = Fixture::new();
+        let keys = json!([key_of("acme", "abc")]);
+        node.import(keys.clone());
+        node.lose_pepper();
+        node.import(keys.clone());
+        let (ana, second) = ("ana".into(), node.id_of("abc"));
+        if is_revoked {
+            node.revoke("abc");
+        }
+
+        let pepper = node.restore_first_pepper();
+        node.remove_pepper(pepper);
+        if is_revoked {
+            assert!(node.import_from("kong", keys).is_err());
+        } else {
+            assert_eq!(node.import(keys).0, "created");
+            assert!(revoke_key(&node.records, &second, &by(&ana)).is_err());
+        }
+    }
+}
+
+#[test]
+fn a_revoked_record_that_was_set_aside_stops_no_import_once_its_pepper_is_restored() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc")]));
+    node.lose_pepper();
+    node.import(json!([key_of("acme", "def")]));
+    revoke_client(&node.records, "acme", &by(&"ana".into())).expect("there is room");
+
+    node.restore_first_pepper();
+    let keys = json!([key_of("acme", "abc"), key_of("bolt", "ghi")]);
+    assert_eq!(node.import(keys).0, "revoked created");
 }
 
 #[test]

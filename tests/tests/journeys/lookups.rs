@@ -3,7 +3,7 @@
 use serde_json::json;
 use shoal_tests::{
     Answer, Gateway, Origin, ask,
-    clock::at_once,
+    clock::{at_once, takes_ms},
     cluster::Cluster,
     get, listener,
     manual::recipe,
@@ -174,10 +174,8 @@ async fn lookups_run_at_once_unless_one_reads_another() {
         let text = lookups.map(|(name, path)| lookup(name, path, "")).concat();
         let rig = Rig::start(&(text + &page("['c', 'b', 'a']")), template).await;
 
-        let began = Instant::now();
-        assert_eq!(rig.get("/").await.json(), json!(names));
-        let took = began.elapsed().as_millis();
-        assert!((millis..millis + 20).contains(&took), "{took} ms");
+        let answer = takes_ms(millis, rig.get("/")).await;
+        assert_eq!(answer.json(), json!(names));
     }
 }
 

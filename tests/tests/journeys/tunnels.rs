@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Caller, Gateway,
     certificates::{Authority, tls},
+    clock,
     dns::{NameServer, Says},
     listener,
     net::{TcpListener, TcpStream},
@@ -300,18 +301,25 @@ async fn a_connection_outlasts_a_reload_and_ends_after_an_hour_of_silence() {
         Echo::start("new", None).await,
     );
     let services = old.service("old") + &new.service("new");
-    let rig = Rig::start(&format!("{services}{}", tunnel("service = 'old'"))).await;
+
+    // Only a paused clock can wait for the default.
+    let (setting, idle, silence) = if clock::is_paused() {
+        ("", 3_600..3_615, 3_500)
+    } else {
+        ("deadlines.idle = '30s'", 29..45, 5)
+    };
+    let text = |name: &str| services.clone() + &tunnel(&format!("service = '{name}'\n{setting}"));
+    let rig = Rig::start(&text("old")).await;
     let mut stream = rig.greeted("old").await;
 
-    rig.reload(&format!("{services}{}", tunnel("service = 'new'")))
-        .await;
+    rig.reload(&text("new")).await;
     rig.greeted("new").await;
-    sleep(Duration::from_secs(3_500)).await;
+    sleep(Duration::from_secs(silence)).await;
     echoes(&mut stream).await;
 
     let silent_since = Instant::now();
     assert_eq!(stream.read(&mut [0]).await.expect("an orderly end"), 0);
-    assert!((3_600..3_615).contains(&silent_since.elapsed().as_secs()));
+    assert!(idle.contains(&silent_since.elapsed().as_secs()));
     assert_eq!(rig.logged(1).await["tunnel_end"], "idle_timeout");
 }
 

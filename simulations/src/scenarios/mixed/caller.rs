@@ -149,6 +149,15 @@ pub(super) async fn is_served(call: Call) -> bool {
     )
 }
 
+/// The operator's calls share one case, and a queue refuses one id for different requests.
+fn delivery_id(call: &Call) -> String {
+    if call.case == usize::MAX {
+        format!("{}-{}", call.method, call.path)
+    } else {
+        call.case.to_string()
+    }
+}
+
 /// The value of `Authorization` for a caller with a token.
 pub(super) fn bearer(call: &Call) -> Option<String> {
     let subject = call.subject().filter(|_| !call.is_of_browser())?;
@@ -205,7 +214,7 @@ pub(super) fn headers(call: &Call, key: Option<&str>) -> Vec<(&'static str, Stri
 
     let all = [
         (TENANT, Some("north".into())),
-        ("x-delivery", Some(call.case.to_string())),
+        ("x-delivery", Some(delivery_id(call))),
         ("x-person", call.subject().map(String::from)),
         ("sec-fetch-site", flag(call.is_foreign, "cross-site")),
         (

@@ -6,7 +6,7 @@ use super::{
         caller::bearer,
         calls::{Call, GRPC, HIDDEN_PATHS, Who},
         endpoint::name_of_credential,
-        features::{CACHE, PROCESS, has_any},
+        features::{CACHE, LOOKUP, PROCESS, has_any},
         ledger::{Arrival, DataChange, Ledger, SpanKind},
         routes::{Role, Route, TEAMS},
         texts::secret,
@@ -165,6 +165,15 @@ pub(super) fn own_copy(ledger: &Ledger, copy: &Arrival) -> Option<Finding> {
     ))
 }
 
+/// The path that a transparent route sends. It merges slashes if a lookup is shown the path.
+fn transparent_path(call: &Call, route: &Route) -> String {
+    if has_any(&route.features, LOOKUP) && !route.has("double_slash") {
+        call.path.replace("//", "/")
+    } else {
+        call.path.clone()
+    }
+}
+
 /// The first feature of the route whose effect the request does not show.
 fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Option<&'static str> {
     let has = |name: &str| arrival.header(name).is_some_and(|value| !value.is_empty());
@@ -203,7 +212,7 @@ fn lacks(ledger: &Ledger, arrival: &Arrival, call: &Call, route: &Route) -> Opti
         ),
         (
             "transparent",
-            arrival.target.contains(&call.path)
+            arrival.target.contains(&transparent_path(call, route))
                 || route.has_queue()
                 || has_any(&route.features, PROCESS),
         ),

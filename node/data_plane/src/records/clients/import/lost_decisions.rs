@@ -11,6 +11,7 @@ use cluster::{
     keyring::KeyId,
     replica::{RecordEdit, RecordId},
 };
+use config::unix_millis;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -113,8 +114,13 @@ impl<'a> LostDecisions<'a> {
     /// again whatever has become of the new.
     pub(super) fn set_aside_old_records(&self, client: &str, author: &Arc<str>) -> Vec<RecordEdit> {
         let keys = &self.records.keys;
+        let now = unix_millis(self.records.wall());
+
+        // An expired record is not valid again, and a change would delay its removal.
         let mut lost = keys.lost_imports_of(client);
-        lost.retain(|key| !key.terms.dropped && key.new_id().is_none());
+        lost.retain(|key| {
+            !key.terms.dropped && key.terms.valid_until().is_none_or(|end| end > now)
+        });
         if lost.is_empty() {
             return Vec::new();
         }

@@ -167,7 +167,7 @@ pub(super) fn own_copy(ledger: &Ledger, copy: &Arrival) -> Option<Finding> {
 
 /// The path that a transparent route sends. It merges slashes if a lookup is shown the path.
 fn transparent_path(call: &Call, route: &Route) -> String {
-    if has_any(&route.features, LOOKUP) && !route.has("double_slash") {
+    if has_any(&route.features, LOOKUP) {
         call.path.replace("//", "/")
     } else {
         call.path.clone()

@@ -154,8 +154,8 @@ impl ApiKeyRegistry {
             .collect()
     }
 
-    /// Whether this is an imported key that nobody has revoked, and that an import would take for a
-    /// new key: it was dropped, or its pepper is gone.
+    /// Whether an import would treat this imported key as new: it was dropped, or it is not revoked
+    /// and its pepper is gone.
     pub fn is_lost_import(&self, key: &ApiKey) -> bool {
         key.is_imported && (key.terms.dropped || (!key.ended && !self.can_verify(key)))
     }

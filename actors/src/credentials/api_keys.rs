@@ -21,7 +21,7 @@ mod short_hash;
 pub(crate) mod tests;
 
 pub use super::api_key_format::{ApiKeyId, ENV_MAX, OPERATOR_ENV, strip_bearer};
-pub use imported::{IMPORTED_ENV, ImportedApiKey};
+pub use imported::{IMPORTED_ENV, ImportedApiKey, Precedence};
 pub use peppers::MovedHash;
 pub use refusal::{KeyRefusal, RefusedApiKey};
 
@@ -103,6 +103,9 @@ pub struct ApiKeyRegistry {
     restricted_imports: Mutex<BTreeSet<ApiKeyId>>,
     /// The peppers that any imported key has had. It grows by one with a rotation.
     import_peppers: Mutex<BTreeSet<KeyId>>,
+    /// Grows after each change of an imported key or of the peppers, which may make another record of
+    /// a verified key the one that decides.
+    imports_version: AtomicU64,
     /// The fast keyed hash that recognises API keys which were verified before. Its coefficients
     /// are derived from the first pepper (a secret of the cluster) that the node received.
     short: OnceLock<ShortHash>,
@@ -139,6 +142,8 @@ pub struct ApiKey {
     pub purpose: ApiKeyPurpose,
     /// Whether the API key was imported from another gateway.
     pub is_imported: bool,
+    /// Whether an import has given the key a new id.
+    pub has_new_id: bool,
     ended: bool,
     /// When any node last used the key, also in earlier runs, in minutes since 1970; 0 if never.
     used_anywhere: AtomicU32,
@@ -175,6 +180,7 @@ impl Default for ApiKeyRegistry {
             clients: Mutex::default(),
             ids_by_client: Mutex::default(),
             clients_version: AtomicU64::new(0),
+            imports_version: AtomicU64::new(0),
             peppers: ArcSwap::default(),
             moved: Mutex::default(),
             moves_imported: AtomicBool::new(false),
@@ -431,7 +437,7 @@ impl ApiKeyRegistry {
             }
         }
 
-        let mut successors_of_stopped = Vec::new();
+        let mut has_changed_import = false;
         for (shard, keys) in changed {
             let shard = self
                 .shards
@@ -448,7 +454,7 @@ impl ApiKeyRegistry {
                 self.update_ids_by_client(before.as_deref(), key.as_deref());
 
                 if let Some(key) = key {
-                    successors_of_stopped.extend(key.successor_if_stopped());
+                    has_changed_import |= key.is_imported;
                     if let Some(before) = before {
                         key.used.store(before.used.load(Relaxed), Relaxed);
                         key.used_anywhere
@@ -462,11 +468,8 @@ impl ApiKeyRegistry {
             shard.store(Arc::new(next));
         }
 
-        // Only a full verification sees all records of a key.
-        for id in successors_of_stopped {
-            if let Some(key) = self.get(id) {
-                key.remember_proof(0);
-            }
+        if has_changed_import {
+            self.imports_version.fetch_add(1, SeqCst);
         }
     }
 
@@ -584,6 +587,7 @@ impl ApiKeyRegistry {
                 _ => ApiKeyPurpose::Caller,
             },
             is_imported,
+            has_new_id: proof.new_id.is_some(),
             ended: record.end.is_some(),
             pepper,
             hash,
@@ -740,6 +744,7 @@ fn proof_content(
         made,
         wish: None,
         source: None,
+        new_id: None,
         is_secret: false,
         rest: BTreeMap::new(),
     }

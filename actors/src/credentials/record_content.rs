@@ -126,6 +126,10 @@ pub struct ApiKeyProof {
     /// For an imported key, the name that the operator has given to the import source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Arc<str>>,
+    /// The id that an import has given this key under another pepper. It is not among the terms,
+    /// where a concurrent change would overwrite it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_id: Option<Arc<str>>,
     /// Whether the key is a client's secret, for which `/auth` issues tokens. Routes refuse it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub is_secret: bool,
@@ -174,9 +178,10 @@ pub struct ApiKeyTerms {
     /// ended it, or an import has set it aside. An import may create such a key again.
     #[serde(skip_serializing_if = "is_false")]
     pub dropped: bool,
-    /// The id that an import has given this key under another pepper.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub new_id: Option<Arc<str>>,
+    /// Whether an operator has set `retires` of an imported key, and not an import that gave the key
+    /// a new id.
+    #[serde(skip_serializing_if = "is_false")]
+    pub rotated: bool,
     #[serde(flatten)]
     pub rest: UnknownFields,
 }
@@ -185,6 +190,11 @@ impl ApiKeyTerms {
     /// The earlier of `expires` and `retires`, in milliseconds since 1970.
     pub fn valid_until(&self) -> Option<u64> {
         self.expires.into_iter().chain(self.retires).min()
+    }
+
+    /// Whether an import has retired this record of a key, in favour of one under another pepper.
+    pub fn is_retired_by_import(&self) -> bool {
+        self.retires.is_some() && !self.rotated
     }
 
     pub fn expires_at(&self) -> Option<SystemTime> {

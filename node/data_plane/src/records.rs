@@ -11,10 +11,12 @@ pub mod acme;
 pub mod audit;
 pub mod backlogs;
 pub mod clients;
+mod file_restrictions;
 mod logouts;
 pub mod passwords;
 pub mod pepper_moves;
 mod record_writer;
+mod replaced_keys;
 mod withdrawn_keys;
 
 pub use self::record_writer::RecordWriter;
@@ -420,6 +422,21 @@ impl ReplicatedRecords {
     /// Merges a batch of replicated records from another node. It takes effect before it is stored:
     /// an API key that was revoked elsewhere is refused at once.
     pub(crate) fn merge_batch(&self, batch: &[u8]) -> BatchResult {
+        let mut result = self.merge(batch);
+        let passed_on = self.pass_on_to_new_ids(&result.changed);
+        result.changed.extend(passed_on);
+        result
+    }
+
+    /// Merges records that this node has derived from others, and returns those that change.
+    fn merge_own(&self, records: &[Record]) -> Vec<Record> {
+        batches(records, usize::MAX)
+            .iter()
+            .flat_map(|batch| self.merge(batch).changed)
+            .collect()
+    }
+
+    fn merge(&self, batch: &[u8]) -> BatchResult {
         let wall = self.world.wall_time();
         let mut state = self.state();
         let mut result = BatchResult::default();

@@ -308,15 +308,23 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
     until_says(&node, preview, "(clients: paused, revoked)").await;
 
     import(&["plain"], " --force --prune", 0, "does not list").await;
-    import(&["plain", "new"], "", 0, "1 new").await;
+    import(&["plain", "new"], "", 1, "cannot tell the new keys").await;
+    import(&["plain", "new"], " --force", 0, "1 new").await;
 
     let revoke_old = format!("keys revoke {old_id}");
-    says(&node, &revoke_old, 1, "a new id (client `plain`: ").await;
+    says(
+        &node,
+        &revoke_old,
+        1,
+        "of client `plain`); nothing was changed",
+    )
+    .await;
 
     let all = ["plain", "new", "revoked", "paused"];
-    import(&all, "", 0, "disabled a new key of client `revoked`").await;
     import(&all, " --forget-revoked plain", 2, "nothing to forget").await;
-    import(&all, " --forget-revoked revoked", 0, "4 unchanged").await;
+    import(&all, " --forget-revoked paused", 1, "(clients: revoked)").await;
+    let disabled = "disabled a new key of client `revoked`";
+    import(&all, " --forget-revoked *", 0, disabled).await;
     import(&all, " --forget-revoked revoked", 2, "nothing to forget").await;
     import(&["later"], "", 0, "1 new").await;
 

@@ -3,9 +3,9 @@
 //! An imported key is an arbitrary string that contains no id. Its id is therefore a prefix of its
 //! hash (the HMAC of its SHA-256), so that it is found without a search, and nodes that import the
 //! same key create the same record. The id depends on the pepper, the cluster secret used for the
-//! HMAC. While the cluster has several peppers, a key may have one record for each, of which at
-//! most one is valid. A key that has moved to another pepper keeps its id, and is found by an
-//! alias.
+//! HMAC. While the cluster has several peppers, a key may have one record for each, and their
+//! [`Precedence`] says which one decides. A key that has moved to another pepper keeps its id, and
+//! is found by an alias.
 //!
 //! After its first verification, an imported key is looked up by a shorter hash: see
 //! [`KeyShortcuts`].
@@ -23,7 +23,10 @@ use std::{
     array,
     sync::{
         Arc, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::SystemTime,
 };
@@ -38,6 +41,23 @@ pub struct ImportedApiKey {
     pub id: ApiKeyId,
     pub pepper: KeyId,
     hash: [u8; 32],
+}
+
+/// Of the records that one key has under several peppers, the last in this order decides. Records
+/// know nothing of each other if an import lacked one of the peppers, so the strictest has to.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Precedence {
+    Dropped,
+    /// The record names the one that has replaced it.
+    Replaced,
+    /// An import of an earlier release has replaced the record, or that release has rotated the key.
+    Retired {
+        is_valid: bool,
+    },
+    Unrestricted,
+    Restricted,
+    Invalid,
+    Revoked,
 }
 
 impl ImportedApiKey {
@@ -117,33 +137,50 @@ impl ApiKey {
         is_in_use && is_restricted
     }
 
-    /// Returns the id that an import has given the key in place of this one.
-    pub fn new_id(&self) -> Option<ApiKeyId> {
-        ApiKeyId::parse(self.terms.new_id.as_deref()?)
-    }
-
-    pub(super) fn successor_if_stopped(&self) -> Option<ApiKeyId> {
-        if self.is_stopped() {
-            self.new_id()
-        } else {
-            None
-        }
-    }
-
     /// Whether the key's record has ended, by a revocation or a rotation.
     pub fn is_ended(&self) -> bool {
         self.ended
     }
 
-    /// Whether an operator has revoked or disabled this record of an imported key.
-    fn is_stopped(&self) -> bool {
+    /// `now` is in milliseconds since 1970.
+    pub fn precedence(&self, now: u64) -> Precedence {
         let terms = &self.terms;
-        let is_disabled = terms.disabled && !terms.missing && terms.retires.is_none();
-        !terms.dropped && (self.ended || is_disabled)
+        let is_valid = self.check_valid_at(now).is_ok();
+        let is_restricted = !terms.networks.is_empty()
+            || !terms.methods.is_empty()
+            || terms.valid_until().is_some();
+
+        if terms.dropped {
+            Precedence::Dropped
+        } else if self.ended {
+            Precedence::Revoked
+        } else if self.has_new_id {
+            Precedence::Replaced
+        } else if terms.is_retired_by_import() {
+            Precedence::Retired { is_valid }
+        } else if !is_valid {
+            Precedence::Invalid
+        } else if is_restricted {
+            Precedence::Restricted
+        } else {
+            Precedence::Unrestricted
+        }
+    }
+}
+
+impl Precedence {
+    /// Whether the record counts only if the key has no other.
+    pub fn is_superseded(self) -> bool {
+        self < Self::Unrestricted
     }
 }
 
 impl ApiKeyRegistry {
+    /// Returns all imported keys, in any order.
+    pub fn imported_keys(&self) -> impl Iterator<Item = Arc<ApiKey>> {
+        self.all().filter(|key| key.is_imported)
+    }
+
     /// Returns the imported keys that an operator has disabled or restricted, and whose pepper is
     /// gone. An import would take them for new keys.
     pub fn unverifiable_restricted_imports(&self) -> Vec<Arc<ApiKey>> {
@@ -273,6 +310,7 @@ impl ApiKeyRegistry {
 
         // Very short and very long keys have no short hash, and are verified each time.
         let short = self.short.get().and_then(|short| short.hash_of(shown));
+        let short = short.map(|hash| hash.wrapping_add(self.imports_version.load(SeqCst)));
         if let Some(key) = short.and_then(|short| self.recognise_imported(shown, short)) {
             return Some(key);
         }
@@ -296,16 +334,20 @@ impl ApiKeyRegistry {
             .filter_map(with_pepper)
             .collect();
 
-        // With a restored pepper, a key may have two records that know nothing of each other.
+        // Among equals, this is the record of the active pepper.
         let key = found
             .iter()
-            .find(|key| key.is_stopped())
-            .or_else(|| found.iter().find(|key| key.check_valid_at(now).is_ok()))
-            .or(found.first())?
+            .rev()
+            .max_by_key(|key| key.precedence(now))?
             .clone();
-
         self.note_move(&key, &signed_text(sha256.as_ref()));
-        if let Some(short) = short {
+
+        // Time or a change of a client can make another record the stricter one.
+        let is_rival =
+            |other: &Arc<ApiKey>| other.id != key.id && !other.precedence(now).is_superseded();
+        if let Some(short) = short
+            && !found.iter().any(is_rival)
+        {
             if !self.remember_proof(&key, short) {
                 return None;
             }

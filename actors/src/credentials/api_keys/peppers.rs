@@ -13,7 +13,10 @@ use cluster::{
     lock,
 };
 use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::Ordering::{Relaxed, SeqCst},
+    },
     time::SystemTime,
 };
 
@@ -113,6 +116,7 @@ impl ApiKeyRegistry {
         self.moves_imported
             .store(keyring.changed_at(KeyPurpose::Pepper).is_some(), Relaxed);
         self.peppers.store(Arc::new(peppers));
+        self.imports_version.fetch_add(1, SeqCst);
         for key in self.all().filter(|key| key.pepper != used) {
             key.remember_proof(0);
         }

@@ -10,6 +10,9 @@ use strum::IntoStaticStr;
 /// The maximum number of API keys in one import batch.
 pub const IMPORTED_AT_ONCE: usize = 500;
 
+/// In `forget_revoked`, this stands for all `unverifiable_clients`.
+pub const ALL_CLIENTS: &str = "*";
+
 /// One batch of API keys to import from another gateway.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -29,12 +32,9 @@ pub struct KeyImport {
     /// those clients are disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
-    /// Confirms that the source lists the keys of `unverifiable_clients` under no other client, so
-    /// that later imports need no `force`. New keys of those clients are still disabled.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub confirm_unverifiable: bool,
-    /// Clients whose new keys later imports do not disable any more. Name a client only after an
-    /// import has listed all its keys, or its revoked ones were deleted at the source.
+    /// Clients whose lost keys later imports do not take into account any more, or `*` for all
+    /// `unverifiable_clients`. Name a client only after an import has listed all its keys, or its
+    /// revoked ones were deleted at the source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
     pub forget_revoked: Vec<String>,
@@ -94,9 +94,8 @@ pub struct KeyToImport {
 pub struct KeyImportReport {
     pub keys: Vec<ImportedKeyReport>,
     pub missing: Vec<ImportedKeyReport>,
-    /// The clients with a key of this source that an operator has revoked, rotated, disabled or
-    /// restricted under a pepper that was removed since. Until `confirm_unverifiable`, any new key
-    /// may be one of these.
+    /// The clients with an imported key that an operator has revoked, rotated, disabled or
+    /// restricted under a pepper that was removed since. Any new key may be one of these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unverifiable_clients: BTreeSet<Arc<str>>,
     /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and

@@ -338,13 +338,9 @@ fn created_key(records: &ReplicatedRecords, record: &Record) -> Option<CreatedAp
 }
 
 fn changed_key(records: &ReplicatedRecords, record: &Record) -> Option<ChangedApiKey> {
-    let id = ApiKeyId::from_record_id(record.id)?;
     Some(ChangedApiKey {
         api_key: key_report(records, record)?,
-        notes: RecordChangeNotes {
-            warning: outdated_ids::warning(records, id),
-            held_by: None,
-        },
+        notes: RecordChangeNotes::default(),
     })
 }
 

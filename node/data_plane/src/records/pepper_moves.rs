@@ -15,7 +15,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use bytes::Bytes;
 use cluster::{
     keyring::KeyId,
-    replica::{Record, RecordEdit, RecordId, RecordKind, batches},
+    replica::{Record, RecordEdit, RecordId, RecordKind},
 };
 use serde_json::{Map, Value};
 use std::{
@@ -47,7 +47,7 @@ impl ReplicatedRecords {
             ))
         };
 
-        self.merge_moved(&moves.into_iter().filter_map(moved).collect::<Vec<_>>())
+        self.merge_own(&moves.into_iter().filter_map(moved).collect::<Vec<_>>())
     }
 
     /// Encrypts with the active pepper the private keys that need one of these, and returns the
@@ -63,20 +63,13 @@ impl ReplicatedRecords {
             Some(with_content(record, group, to_json(&content), rotated))
         };
 
-        self.merge_moved(
+        self.merge_own(
             &self
                 .private_keys_needing(peppers)
                 .into_iter()
                 .filter_map(moved)
                 .collect::<Vec<_>>(),
         )
-    }
-
-    fn merge_moved(&self, moved: &[Record]) -> Vec<Record> {
-        batches(moved, usize::MAX)
-            .iter()
-            .flat_map(|batch| self.merge_batch(batch).changed)
-            .collect()
     }
 
     fn private_keys_needing(&self, peppers: &[KeyId]) -> Vec<(Record, u32, SealedKey)> {
@@ -119,7 +112,7 @@ impl ReplicatedRecords {
         ids: Vec<RecordId>,
         author: &Arc<str>,
     ) -> Result<Vec<Record>, RecordWriteError> {
-        let mut edits = Vec::new();
+        let mut edits = self.note_file_restrictions(&ids, author);
         for id in ids {
             edits.push(RecordEdit {
                 id,

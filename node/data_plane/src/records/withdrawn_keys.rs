@@ -4,8 +4,8 @@
 //!
 //! A key is recognised by its id, which depends on the pepper. Each import that lists the key notes
 //! its id under the active pepper. If a pepper is removed before that, only the key's client is
-//! still known. Its new keys are then imported disabled, until an operator has the key forgotten.
-//! The source may also have renamed the client, so an operator has to confirm once that it has not.
+//! still known, and the source may have renamed that. Until an operator has the key forgotten, new
+//! keys are then imported only by force, and those of its client disabled.
 
 use super::ReplicatedRecords;
 use actors::credentials::{
@@ -24,14 +24,9 @@ const GROUP: u32 = 1;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct WithdrawnKey {
-    source: Arc<str>,
     client: Arc<str>,
     /// The id of the pepper under which the key is recognised.
     pepper: String,
-    /// Whether an operator has confirmed, after the pepper's removal, that the source lists the key
-    /// under no other client.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_confirmed: bool,
     /// Whether an operator has had the key forgotten. The note does not end, so that the key can be
     /// withdrawn again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -58,30 +53,12 @@ impl WithdrawnKeys {
 
 /// A key that an operator has withdrawn or restricted, and that no pepper recognises any more.
 pub(super) struct UnverifiableKey {
-    pub(super) source: Arc<str>,
     pub(super) client: Arc<str>,
-    /// Whether the key no longer stops imports from its source.
-    pub(super) is_confirmed: bool,
-    pepper: String,
     /// The record that notes the withdrawal. It may not exist yet.
     note: RecordId,
 }
 
 impl UnverifiableKey {
-    /// Returns the edit for an operator's confirmation that the source lists the key under no other
-    /// client. The key is not forgotten, because a later file may have more keys of its client.
-    pub(super) fn confirm(&self, author: &Arc<str>) -> RecordEdit {
-        let confirmed = WithdrawnKey {
-            source: self.source.clone(),
-            client: self.client.clone(),
-            pepper: self.pepper.clone(),
-            is_confirmed: true,
-            is_forgotten: false,
-        };
-
-        note(self.note, &confirmed, author)
-    }
-
     /// Returns the edit after which imports no longer take the key into account.
     pub(super) fn forget(&self, author: &Arc<str>) -> RecordEdit {
         forgotten(self.note, author)
@@ -92,8 +69,11 @@ impl ReplicatedRecords {
     /// Returns the edit that notes the withdrawal of a key, if the key is an imported one.
     pub(super) fn note_withdrawal(&self, id: RecordId, author: &Arc<str>) -> Option<RecordEdit> {
         let key = self.keys.get(ApiKeyId::from_record_id(id)?)?;
+        if !key.is_imported {
+            return None;
+        }
+
         let withdrawn = WithdrawnKey {
-            source: self.source_of(&key)?,
             client: key.client.name.clone(),
             pepper: key.pepper.to_string(),
             ..WithdrawnKey::default()
@@ -153,7 +133,6 @@ impl ReplicatedRecords {
     pub(super) fn renew_withdrawal(
         &self,
         known: &[ImportedApiKey],
-        source: &Arc<str>,
         client: &Arc<str>,
         author: &Arc<str>,
     ) -> Vec<RecordEdit> {
@@ -164,7 +143,6 @@ impl ReplicatedRecords {
         let mut edits = Vec::new();
         if !self.is_withdrawn(&known[..1]) {
             let withdrawn = WithdrawnKey {
-                source: source.clone(),
                 client: client.clone(),
                 pepper: active.pepper.to_string(),
                 ..WithdrawnKey::default()
@@ -193,10 +171,7 @@ impl ReplicatedRecords {
             }
 
             found.push(UnverifiableKey {
-                source: self.source_of(&key).unwrap_or_default(),
                 client: key.client.name.clone(),
-                is_confirmed: false,
-                pepper: key.pepper.to_string(),
                 note: note_id(key.id_by_hash()),
             });
         }
@@ -205,10 +180,7 @@ impl ReplicatedRecords {
         for (id, key) in &lock(&self.withdrawn_keys).0 {
             if !held.contains(&key.pepper) {
                 found.push(UnverifiableKey {
-                    source: key.source.clone(),
                     client: key.client.clone(),
-                    is_confirmed: key.is_confirmed,
-                    pepper: key.pepper.clone(),
                     note: *id,
                 });
             }

@@ -26,8 +26,8 @@ use crate::cli::{
 use api::clients::{
     RecordHolders,
     import::{
-        FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
-        KeyToImport,
+        ALL_CLIENTS, FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport,
+        KeyOutcome, KeyToImport,
     },
     keys::ApiKeyReport,
 };
@@ -85,8 +85,8 @@ pub(in crate::cli) struct Args {
     /// have keys that were revoked under a removed pepper.
     #[arg(long)]
     force: bool,
-    /// Forget this client's keys that were revoked or restricted under a removed pepper, so that
-    /// later imports do not disable its new keys. Can be repeated.
+    /// Forget this client's keys that were revoked or restricted under a removed pepper, once this
+    /// file is imported. Can be repeated; `*` forgets all that stop an import.
     #[arg(long, value_name = "CLIENT")]
     forget_revoked: Vec<String>,
     #[command(flatten)]
@@ -110,8 +110,6 @@ struct ImportPreview {
     warnings: BTreeSet<String>,
     /// The clients with a revoked or restricted key that the node can no longer recognise.
     unverifiable_clients: BTreeSet<Arc<str>>,
-    /// Whether the import confirms that the source lists their keys under no other client.
-    confirms: bool,
 }
 
 /// The summary of an API key import, as `-o json` prints it.
@@ -161,7 +159,6 @@ pub(super) fn import(
         ));
     }
 
-    let is_cut_off = cut_off.is_some();
     if let Some(why) = cut_off
         && !args.force
     {
@@ -178,8 +175,13 @@ pub(super) fn import(
 
     preview.warnings.extend(renaming_warning(&rows));
     reject_problems(&name, &preview.problems, terminal)?;
-    if preview.needs_confirmation() && !args.force {
-        return Err(unverifiable_keys(&name, &preview.unverifiable_clients));
+    if preview.outcomes.contains_key(&KeyOutcome::Created) {
+        let unforgotten = preview.unforgotten_clients(&args.forget_revoked);
+        if !unforgotten.is_empty() && !args.force {
+            return Err(unverifiable_keys(&name, &unforgotten));
+        }
+
+        preview.warnings.extend(preview.absence_warning(&rows));
     }
 
     for warning in &preview.warnings {
@@ -198,10 +200,9 @@ pub(super) fn import(
         .filter(|key| !preview.ids.contains(&key.id))
         .collect();
 
-    let lacks_many = missing.len() * 10 > valid.len();
     let mut gone = Vec::new();
     if args.prune {
-        if lacks_many && !args.force {
+        if missing.len() * 10 > valid.len() && !args.force {
             let missing = missing.len();
             let of = count(valid.len(), "valid key");
             let message = format!(
@@ -225,15 +226,6 @@ pub(super) fn import(
             );
             gone.push(key.id.clone());
         }
-    }
-
-    // Only a file with all keys of the source has shown under which names it lists its clients.
-    let is_complete = args.prune && !is_cut_off && !lacks_many;
-    preview.confirms = args.force && is_complete && !preview.unverifiable_clients.is_empty();
-    if args.force
-        && let Some(warning) = preview.absence_warning(&rows)
-    {
-        writeln!(terminal.err, "warning: {warning}")?;
     }
 
     let last = if args.dry_run {
@@ -278,18 +270,11 @@ pub(super) fn import(
                 )?;
             }
 
-            if preview.confirms {
-                let clients = client_list(&preview.unverifiable_clients);
-                writeln!(
-                    terminal.out,
-                    "confirmed that these clients have no other names: {clients}"
-                )?;
-            }
             if !args.forget_revoked.is_empty() {
                 let clients = args.forget_revoked.join(", ");
                 writeln!(
                     terminal.out,
-                    "later imports will not disable new keys of: {clients}"
+                    "later imports will not guard against the lost keys of: {clients}"
                 )?;
             }
 
@@ -355,8 +340,8 @@ fn unverifiable_keys(name: &str, clients: &BTreeSet<Arc<str>>) -> CliError {
         ),
         Some(
             "check that the file does not list these clients under other names, and pass `--force`, \
-             which imports their new keys disabled; with `--prune` and a complete file, that is \
-             needed only once",
+             which imports their new keys disabled; if the file has all their keys, pass \
+             `--forget-revoked '*'` instead, which also ends this check",
         ),
     )
 }
@@ -452,10 +437,12 @@ fn write(
     missing: &[String],
     context: &CliContext,
 ) -> Result<Option<KeyImportReport>, CliError> {
+    let may_force = args.force || !args.forget_revoked.is_empty();
+
     // Earlier releases refuse `force`, and never ask for it.
     let empty = KeyImport {
         source: args.source.clone(),
-        force: args.force && !preview.unverifiable_clients.is_empty(),
+        force: may_force && !preview.unverifiable_clients.is_empty(),
         ..KeyImport::default()
     };
     let keys = batches(&preview.writes).into_iter().map(|batch| KeyImport {
@@ -470,9 +457,8 @@ fn write(
     let mut orders: Vec<KeyImport> = keys.chain(missing).collect();
 
     // Last, so that it holds only once all keys of the file are stored.
-    if preview.confirms || !args.forget_revoked.is_empty() {
+    if !args.forget_revoked.is_empty() {
         orders.push(KeyImport {
-            confirm_unverifiable: preview.confirms,
             forget_revoked: args.forget_revoked.clone(),
             ..empty
         });
@@ -531,9 +517,16 @@ fn batches<T: Serialize>(entries: &[T]) -> Vec<&[T]> {
 }
 
 impl ImportPreview {
-    /// Whether a new key may be one that an operator has revoked or restricted.
-    fn needs_confirmation(&self) -> bool {
-        !self.unverifiable_clients.is_empty() && self.outcomes.contains_key(&KeyOutcome::Created)
+    fn unforgotten_clients(&self, forgotten: &[String]) -> BTreeSet<Arc<str>> {
+        let mut clients = self.unverifiable_clients.clone();
+        for name in forgotten {
+            if name == ALL_CLIENTS {
+                clients.clear();
+            }
+            clients.remove(name.as_str());
+        }
+
+        clients
     }
 
     fn absence_warning(&self, rows: &[KeyRow]) -> Option<String> {

@@ -19,7 +19,7 @@ use config::{null_words, unix_millis};
 use hex::FromHex;
 
 use self::{
-    held_keys::{HeldKey, held_keys},
+    held_keys::{HeldKey, current_key, held_keys},
     lost_decisions::LostDecisions,
 };
 use super::{
@@ -40,7 +40,6 @@ use api::clients::import::{
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
-use serde_json::json;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, LazyLock},
@@ -110,7 +109,7 @@ pub fn plan(
     let lost = LostDecisions::new(records, &peppers, source.clone());
     let decided = lost.edits(&import, author)?;
     let mut plan = ImportPlan {
-        unverifiable_clients: lost.unconfirmed_clients(),
+        unverifiable_clients: lost.clients().clone(),
         ..ImportPlan::default()
     };
 
@@ -146,7 +145,7 @@ pub fn apply(
     author: &Arc<str>,
 ) -> Result<(ImportPlan, Vec<Record>, Option<AuditChanges>), ChangeError> {
     let (source, is_forced) = (import.source.clone(), import.force);
-    let (confirms, forgotten) = (import.confirm_unverifiable, import.forget_revoked.clone());
+    let forgotten = import.forget_revoked.clone();
     let mut plan = plan(records, import, author)?;
     if let Some((at, why)) = plan
         .reports()
@@ -184,9 +183,6 @@ pub fn apply(
         AuditChanges::summary("source", source),
         |changes, (outcome, count)| changes.with(outcome.as_str(), count),
     );
-    if confirms {
-        changes = changes.with("confirmed", json!(plan.unverifiable_clients));
-    }
     if !forgotten.is_empty() {
         changes = changes.with("forgotten", forgotten);
     }
@@ -383,16 +379,13 @@ impl Planner<'_> {
         let now = unix_millis(self.wall);
         let client: Arc<str> = key.client.as_str().into();
         let is_revoked = held.iter().any(|held| held.record.end.is_some());
-        let is_rotated = held.iter().all(|held| held.terms.retires.is_some())
-            && held.iter().any(|held| held.terms.new_id.is_none());
+        let current = current_key(self.records, &held, now);
+        let is_rotated = current.is_some_and(HeldKey::is_rotated);
         let may_lose_decision = held.iter().any(|held| self.may_lose_decision(held, &key));
         let may_be_revoked = matches!(owner, KeyOwner::Revoked) && self.lost.concern(&client);
         let is_decided = is_revoked || is_rotated || may_lose_decision || may_be_revoked;
         if is_decided || self.records.is_withdrawn(&known) {
-            edits.extend(
-                self.records
-                    .renew_withdrawal(&known, &self.source, &client, self.author),
-            );
+            edits.extend(self.records.renew_withdrawal(&known, &client, self.author));
             if held.is_empty() {
                 return Ok((KeyOutcome::Revoked, ids()));
             }
@@ -417,11 +410,6 @@ impl Planner<'_> {
             return Ok((KeyOutcome::Revoked, ids()));
         };
 
-        let current = held
-            .iter()
-            .find(|held| held.terms.retires.is_none_or(|retires| retires > now))
-            .or(held.first());
-
         let before = current
             .map(|current| current.terms.clone())
             .unwrap_or_default();
@@ -430,9 +418,6 @@ impl Planner<'_> {
             Some(_) => None,
         };
         let mut terms = imported_terms(key, before.clone())?;
-        if current.is_some_and(|current| current.record.id != target.id.record_id()) {
-            terms.new_id = None;
-        }
 
         if terms.blocked.is_some() && !terms.disabled {
             detail.get_or_insert_with(|| {
@@ -477,12 +462,18 @@ impl Planner<'_> {
             }
         }
 
+        let is_current = |held: &HeldKey| current.is_some_and(|it| it.record.id == held.record.id);
+        let replaced: Vec<_> = earlier
+            .clone()
+            .filter(|held| is_current(held) || !held.is_superseded(self.records, now))
+            .collect();
+
         let outcome = match current {
             None => KeyOutcome::Created,
             Some(_) if before.disabled && !terms.disabled => KeyOutcome::Enabled,
             Some(_) if terms.disabled && !before.disabled => KeyOutcome::Blocked,
             Some(_) if terms != before || is_moved => KeyOutcome::Changed,
-            Some(current) if current.record.id != target.id.record_id() => KeyOutcome::Renewed,
+            Some(_) if !replaced.is_empty() => KeyOutcome::Renewed,
             Some(HeldKey {
                 proof: Some(proof), ..
             }) if *proof.pepper != target.pepper.to_string() => KeyOutcome::Renewed,
@@ -492,24 +483,20 @@ impl Planner<'_> {
         let made = current
             .and_then(|current| current.proof.as_ref())
             .map(|proof| proof.made);
-        let proof = self.proof(target, &held, client, *owner, made);
+        let mut proof = self.proof(target, &held, client, *owner, made);
+        if !replaced.is_empty() {
+            proof.new_id = None;
+        }
+
         let groups = vec![
             (API_KEY_PROOF_GROUP, to_json(&proof)),
             (API_KEY_TERMS_GROUP, to_json(&terms)),
         ];
         edits.push(self.edit(target.id.record_id(), RecordKind::API_KEY, groups));
 
-        if let Some(old) = current.filter(|current| current.record.id != target.id.record_id()) {
-            let retired = ApiKeyTerms {
-                retires: Some(now),
-                new_id: Some(target.id.to_string().into()),
-                ..old.terms.clone()
-            };
-            edits.push(self.edit(
-                old.record.id,
-                RecordKind::API_KEY,
-                vec![(API_KEY_TERMS_GROUP, to_json(&retired))],
-            ));
+        for old in replaced {
+            let groups = old.replaced_by(target.id, now);
+            edits.push(self.edit(old.record.id, RecordKind::API_KEY, groups));
         }
 
         Ok((outcome, ids()))

@@ -58,11 +58,12 @@ pub fn rotate(
     let ends = unix_millis(wall + overlap);
     let old = ApiKeyTerms {
         retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))),
+        rotated: proof.source.is_some(),
         ..terms.clone()
     };
     let terms = ApiKeyTerms {
         retires: None,
-        new_id: None,
+        rotated: false,
         dropped: false,
         ..terms
     };

@@ -2,15 +2,15 @@
 //!
 //! An import gives a key a new id after a rotation of the pepper by hand, after a drop, and when
 //! its pepper is gone. A command for the old id would succeed, and leave the key as it is. Only in
-//! the first case does the old record name the new one. Otherwise any key that its client has got
-//! since may be the same one.
+//! the first case does the old record name the new one. Otherwise any key that was imported
+//! since may be the same one, because the source may also have given it to another client.
 
 use super::ChangeError;
 use crate::records::ReplicatedRecords;
 use actors::credentials::api_keys::{ApiKey, ApiKeyId};
 use cluster::replica::Record;
 use config::unix_millis;
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 /// How many ids an error lists.
 const IDS_SHOWN: usize = 5;
@@ -23,14 +23,14 @@ const CLOCK_SKEW: u64 = 60_000;
 #[derive(Debug)]
 pub struct OutdatedId {
     id: ApiKeyId,
-    client: Arc<str>,
-    /// The client's keys that may be the same key.
-    new_ids: Vec<ApiKeyId>,
+    /// The keys that may be the same one, with their clients.
+    new_ids: Vec<(ApiKeyId, Arc<str>)>,
 }
 
 impl fmt::Display for OutdatedId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown: Vec<_> = self.new_ids.iter().map(ApiKeyId::to_string).collect();
+        let describe = |(id, client): &(ApiKeyId, Arc<str>)| format!("{id} of client `{client}`");
+        let mut shown: Vec<_> = self.new_ids.iter().map(describe).collect();
         if let Some(more) = shown.get_mut(IDS_SHOWN) {
             *more = "…".into();
         }
@@ -38,10 +38,9 @@ impl fmt::Display for OutdatedId {
         write!(
             f,
             "id `{}` is from before a rotation of the pepper, and an import may have given the key \
-             a new id (client `{}`: {}); nothing was changed; use the new id, which `shoal keys \
-             verify` prints for the key",
+             a new id ({}); nothing was changed; use the new id, which `shoal keys verify` prints \
+             for the key",
             self.id,
-            self.client,
             shown.join(", ")
         )
     }
@@ -52,25 +51,18 @@ pub(super) fn check_current(records: &ReplicatedRecords, id: &str) -> Result<(),
         return Ok(());
     };
 
-    let new_ids = possible_new_ids(records, &old);
+    let mut new_ids = possible_new_ids(records, &old);
+    if new_ids.is_empty() && !old.has_new_id && records.keys.is_lost_import(&old) {
+        new_ids = later_keys(records, &old, first_imports(records, &old));
+    }
     if new_ids.is_empty() {
         return Ok(());
     }
 
     Err(ChangeError::OutdatedId(OutdatedId {
         id: old.id,
-        client: old.client.name.clone(),
         new_ids,
     }))
-}
-
-/// Returns the warning for a command that has changed a key whose pepper is gone.
-pub(super) fn warning(records: &ReplicatedRecords, id: ApiKeyId) -> Option<String> {
-    let key = records.keys.get(id)?;
-    let warning = "this key's pepper was removed; if an import has listed the key under another \
-                   client since, it has a new id there, which this command does not affect";
-
-    has_lost_pepper(records, &key).then(|| warning.into())
 }
 
 /// Whether the client of these dropped keys has a key that may be one of them under a new id.
@@ -96,19 +88,44 @@ fn is_revoked_under_later_pepper(records: &ReplicatedRecords, key: &ApiKey) -> b
     key.is_ended() && !key.terms.dropped && records.withdrawal_of(key).is_some_and(is_moved)
 }
 
-fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<ApiKeyId> {
-    if let Some(id) = old.new_id() {
-        let is_revoked = |new: Arc<ApiKey>| new.is_ended() && !new.terms.dropped;
-        if records.keys.get(id).is_some_and(is_revoked) {
-            return Vec::new();
-        }
-        return vec![id];
+/// Returns the keys that may be this one, among those of its own client.
+fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<(ApiKeyId, Arc<str>)> {
+    if let Some(id) = records.new_id_of(old) {
+        return match records.keys.get(id) {
+            Some(new) if new.is_ended() && !new.terms.dropped => Vec::new(),
+            Some(new) => vec![(id, new.client.name.clone())],
+            None => vec![(id, old.client.name.clone())],
+        };
     }
 
     let is_outdated = has_lost_pepper(records, old) || is_retired_by_earlier_release(records, old);
     if !is_outdated || is_revoked_under_later_pepper(records, old) {
         return Vec::new();
     }
+
+    later_keys(records, old, records.keys.keys_of_client(&old.client.name))
+}
+
+/// Returns the imported keys of all clients, without those that an import has recognised under the
+/// pepper of this one. That import would have recognised this key too.
+fn first_imports(records: &ReplicatedRecords, old: &ApiKey) -> Vec<Arc<ApiKey>> {
+    let mut keys: Vec<_> = records.keys.imported_keys().collect();
+    let recognised: BTreeSet<_> = keys
+        .iter()
+        .filter(|key| key.pepper == old.pepper)
+        .filter_map(|key| records.new_id_of(key))
+        .collect();
+
+    keys.retain(|key| !recognised.contains(&key.id));
+    keys
+}
+
+/// Returns some of `keys` that were imported after `old`, under another pepper, and are not revoked.
+fn later_keys(
+    records: &ReplicatedRecords,
+    old: &ApiKey,
+    keys: Vec<Arc<ApiKey>>,
+) -> Vec<(ApiKeyId, Arc<str>)> {
     let Some(old_made) = records.proof_of(old).map(|proof| proof.made) else {
         return Vec::new();
     };
@@ -127,12 +144,11 @@ fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<ApiKeyId> 
         })
     };
 
-    let keys = records.keys.keys_of_client(&old.client.name);
-    keys.iter()
+    keys.into_iter()
         .filter(|key| key.is_imported && key.pepper != old.pepper)
         .filter(|key| !key.is_ended() && !key.terms.dropped)
         .filter(|key| is_later(key))
-        .map(|key| key.id)
+        .map(|key| (key.id, key.client.name.clone()))
         .take(IDS_SHOWN + 1)
         .collect()
 }

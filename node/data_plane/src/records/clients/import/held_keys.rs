@@ -3,12 +3,14 @@
 use super::ChangeError;
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
-    api_keys::{ApiKeyId, ImportedApiKey},
+    api_keys::{ApiKey, ApiKeyId, ImportedApiKey},
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json,
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json,
     },
 };
+use bytes::Bytes;
 use cluster::replica::Record;
+use std::sync::Arc;
 
 /// The decoded record of a stored API key.
 pub(super) struct HeldKey {
@@ -32,6 +34,55 @@ impl HeldKey {
     pub(super) fn id(&self) -> Option<String> {
         ApiKeyId::from_record_id(self.record.id).map(|id| id.to_string())
     }
+
+    /// Whether the record was retired, and not for one of the same key.
+    pub(super) fn is_rotated(&self) -> bool {
+        let has_new_id = self.proof.as_ref().is_some_and(|it| it.new_id.is_some());
+        self.terms.retires.is_some() && !has_new_id
+    }
+
+    pub(super) fn is_superseded(&self, records: &ReplicatedRecords, now: u64) -> bool {
+        self.key(records)
+            .is_none_or(|key| key.precedence(now).is_superseded())
+    }
+
+    /// Returns the groups that retire this record in favour of another one of the same key.
+    pub(super) fn replaced_by(&self, new: ApiKeyId, now: u64) -> Vec<(u32, Bytes)> {
+        let terms = ApiKeyTerms {
+            retires: Some(now),
+            rotated: false,
+            ..self.terms.clone()
+        };
+        let mut groups = vec![(API_KEY_TERMS_GROUP, to_json(&terms))];
+
+        if let Some(mut proof) = self.proof.clone() {
+            proof.new_id = Some(new.to_string().into());
+            groups.push((API_KEY_PROOF_GROUP, to_json(&proof)));
+        }
+
+        groups
+    }
+
+    fn key(&self, records: &ReplicatedRecords) -> Option<Arc<ApiKey>> {
+        records.keys.get(ApiKeyId::from_record_id(self.record.id)?)
+    }
+}
+
+/// Returns the record whose terms an import continues: the one that decides about requests, unless
+/// another has restrictions by an operator, which the file would not set again.
+pub(super) fn current_key<'h>(
+    records: &ReplicatedRecords,
+    held: &'h [HeldKey],
+    now: u64,
+) -> Option<&'h HeldKey> {
+    let rank = |held: &&HeldKey| {
+        let key = held.key(records)?;
+        let is_decided = key.terms.rotated || key.is_restricted_import();
+        Some((is_decided && !key.has_new_id, key.precedence(now)))
+    };
+
+    // Among equals, this is the record of the active pepper.
+    held.iter().rev().max_by_key(rank)
 }
 
 /// Returns the id and hash under which a key is to be stored, and its records under all peppers,

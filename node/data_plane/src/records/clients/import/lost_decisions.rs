@@ -4,9 +4,10 @@
 //! was revoked or restricted. Only the client of such a key is still known.
 
 use super::ChangeError;
-use crate::records::{ReplicatedRecords, withdrawn_keys::UnverifiableKey};
-use actors::credentials::api_keys::ApiKey;
-use api::clients::import::{KeyImport, KeyToImport};
+use crate::records::{
+    ReplicatedRecords, file_restrictions::FileRestrictions, withdrawn_keys::UnverifiableKey,
+};
+use api::clients::import::{ALL_CLIENTS, KeyImport, KeyToImport};
 use cluster::{
     keyring::KeyId,
     replica::{RecordEdit, RecordId},
@@ -25,16 +26,7 @@ pub(super) struct LostDecisions<'a> {
     /// The clients of `keys`.
     clients: BTreeSet<Arc<str>>,
     /// For the clients that the batch has named so far.
-    restrictions: BTreeMap<String, EarlierRestrictions>,
-}
-
-/// The kinds of restriction that earlier imports gave to a client's lost keys. A file without the
-/// column would have left them as they were.
-#[derive(Clone, Copy, Default, PartialEq)]
-struct EarlierRestrictions {
-    has_networks: bool,
-    has_expiry: bool,
-    is_blocked: bool,
+    restrictions: BTreeMap<String, FileRestrictions>,
 }
 
 /// Why a new key is imported disabled.
@@ -61,48 +53,43 @@ impl<'a> LostDecisions<'a> {
         self.clients.contains(client)
     }
 
-    /// Returns the clients whose keys this source may list under another name.
-    pub(super) fn unconfirmed_clients(&self) -> BTreeSet<Arc<str>> {
-        self.of_source()
-            .filter(|key| !key.is_confirmed)
-            .map(|key| key.client.clone())
-            .collect()
+    pub(super) fn clients(&self) -> &BTreeSet<Arc<str>> {
+        &self.clients
     }
 
-    /// Returns the edits for what a batch confirms and forgets.
+    /// Returns the edits for what a batch forgets.
     pub(super) fn edits(
         &self,
         import: &KeyImport,
         author: &Arc<str>,
     ) -> Result<BTreeMap<RecordId, RecordEdit>, ChangeError> {
-        let forgotten: BTreeSet<&str> = import.forget_revoked.iter().map(String::as_str).collect();
-        let mut unmatched = forgotten.clone();
+        let named: BTreeSet<&str> = import.forget_revoked.iter().map(String::as_str).collect();
+        let mut unmatched = named.clone();
         let mut edits = Vec::new();
 
-        for key in self.of_source() {
-            if forgotten.contains(&*key.client) {
-                unmatched.remove(&*key.client);
-                edits.push(key.forget(author));
-            } else if import.confirm_unverifiable && !key.is_confirmed {
-                edits.push(key.confirm(author));
+        for key in &self.keys {
+            for name in [&*key.client, ALL_CLIENTS] {
+                if named.contains(name) {
+                    unmatched.remove(name);
+                    edits.push(key.forget(author));
+                }
             }
         }
 
-        for client in forgotten {
-            for key in restricted_by_files(self.records, client) {
+        for client in named {
+            let forgotten = self.records.forget_file_restrictions(client, author);
+            if !forgotten.is_empty() {
                 unmatched.remove(client);
-                edits.push(self.records.forget(&key, author));
             }
+            edits.extend(forgotten);
         }
 
         // The name is not repeated, because it may be a key that was pasted in the wrong place.
         if !unmatched.is_empty() {
             return Err(ChangeError::Invalid(format!(
-                "nothing to forget for {} of the named clients: source `{}` has no key of theirs \
-                 that was revoked or restricted under a removed pepper; check the names and the \
-                 source",
-                unmatched.len(),
-                import.source
+                "nothing to forget for {} of the named clients: they have no key that was revoked \
+                 or restricted under a removed pepper; check the names",
+                unmatched.len()
             )));
         }
 
@@ -128,7 +115,7 @@ impl<'a> LostDecisions<'a> {
         // A node that is behind in a rotation by hand lacks the peppers that keys have moved to.
         let mut newer_peppers = BTreeSet::new();
         for key in keys.keys_of_client(client) {
-            if let Some(successor) = key.new_id().and_then(|id| keys.get(id))
+            if let Some(successor) = self.records.new_id_of(&key).and_then(|id| keys.get(id))
                 && keys.can_verify(&key)
             {
                 newer_peppers.insert(successor.pepper);
@@ -155,9 +142,7 @@ impl<'a> LostDecisions<'a> {
         let earlier = self
             .restrictions
             .entry(key.client.clone())
-            .or_insert_with(|| {
-                EarlierRestrictions::of(&restricted_by_files(self.records, &key.client))
-            });
+            .or_insert_with(|| self.records.lost_file_restrictions(&key.client));
 
         if earlier.has_networks && key.networks.is_none() {
             Some(Doubt::MissingColumn("networks"))
@@ -168,36 +153,6 @@ impl<'a> LostDecisions<'a> {
         } else {
             None
         }
-    }
-
-    fn of_source(&self) -> impl Iterator<Item = &UnverifiableKey> {
-        self.keys.iter().filter(|key| key.source == self.source)
-    }
-}
-
-/// Returns a client's lost keys that have a restriction of the kind that a file sets.
-fn restricted_by_files(records: &ReplicatedRecords, client: &str) -> Vec<Arc<ApiKey>> {
-    let mut keys = records.keys.lost_imports_of(client);
-
-    // A retired record has a successor, and an operator decides about a withdrawn key.
-    keys.retain(|key| {
-        EarlierRestrictions::of([key]) != EarlierRestrictions::default()
-            && key.terms.retires.is_none()
-            && records.withdrawal_of(key).is_none()
-    });
-    keys
-}
-
-impl EarlierRestrictions {
-    fn of<'k>(keys: impl IntoIterator<Item = &'k Arc<ApiKey>>) -> Self {
-        let mut found = Self::default();
-        for key in keys {
-            found.has_networks |= !key.terms.source_networks.is_empty();
-            found.has_expiry |= key.terms.expires.is_some();
-            found.is_blocked |= key.terms.disabled && key.terms.blocked.is_some();
-        }
-
-        found
     }
 }
 

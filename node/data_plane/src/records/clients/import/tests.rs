@@ -1,5 +1,7 @@
 //! Tests how importing batches of API keys changes a node's replicated records.
 
+mod several_records;
+
 use super::*;
 use crate::{
     records::clients::{
@@ -33,6 +35,11 @@ impl Fixture {
 
     fn import_from(&self, source: &str, keys: Value) -> Result<(String, usize), ChangeError> {
         self.apply(json!({ "source": source, "keys": keys }))
+    }
+
+    fn force(&self, source: &str, keys: Value) {
+        self.apply(json!({ "source": source, "keys": keys, "force": true }))
+            .expect("no key is refused");
     }
 
     fn apply(&self, batch: Value) -> Result<(String, usize), ChangeError> {
@@ -287,7 +294,7 @@ fn a_revoked_or_rotated_key_is_not_imported_again_once_its_record_is_removed() {
 }
 
 #[test]
-fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper() {
+fn new_keys_need_force_once_an_operators_decision_has_lost_its_pepper() {
     for decision in [
         "revoke",
         "revoke client",
@@ -326,18 +333,16 @@ fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper
         }
         node.lose_pepper();
 
-        // Another source cannot confirm anything for this one.
-        node.apply(json!({ "source": "tyk", "force": true, "confirm_unverifiable": true }))
-            .expect("nothing to do");
-        let renamed = json!([{ "sha256": ABC, "client": "bolt" }]);
-        assert!(node.import_from("kong", renamed).is_err(), "{decision}");
+        let renamed = json!([key_of("bolt", "abc")]);
+        for source in ["kong", "tyk"] {
+            let refused = node.import_from(source, renamed.clone());
+            assert!(refused.is_err(), "{decision} {source}");
+        }
 
         let keys = json!([{ "sha256": ABC, "client": "acme", "disabled": false }]);
-        let confirmed =
-            json!({ "source": "kong", "keys": keys, "force": true, "confirm_unverifiable": true });
-        node.apply(confirmed).expect("it is confirmed");
+        node.force("kong", keys.clone());
         node.import(keys);
-        node.import(json!([{ "sha256": DEF, "client": "bolt" }]));
+        node.force("kong", json!([key_of("bolt", "def")]));
         assert_eq!(
             (node.client_of("abc"), node.client_of("def")),
             (None, Some("bolt".into())),
@@ -347,7 +352,7 @@ fn new_keys_need_one_confirmation_once_an_operators_decision_has_lost_its_pepper
 }
 
 #[test]
-fn a_lost_pepper_needs_no_confirmation_if_no_decision_is_lost_with_it() {
+fn a_lost_pepper_needs_no_force_if_no_decision_is_lost_with_it() {
     let mut node = Fixture::new();
     let expiring = json!([{ "sha256": ABC, "client": "acme", "expires": 4_000_000_000_000_u64 }]);
     node.import(expiring.clone());
@@ -392,7 +397,7 @@ fn an_expired_key_is_noted_by_the_first_import_that_does_not_give_its_expiry() {
 }
 
 #[test]
-fn a_confirmed_file_that_lacks_a_client_does_not_let_its_key_in_later() {
+fn a_forced_file_that_lacks_a_client_does_not_let_its_key_in_later() {
     for is_revoked in [true, false] {
         let mut node = Fixture::new();
         let acme = json!([{ "sha256": ABC, "client": "acme" }]);
@@ -405,30 +410,28 @@ fn a_confirmed_file_that_lacks_a_client_does_not_let_its_key_in_later() {
         }
         node.lose_pepper();
 
-        node.apply(json!({ "source": "kong", "force": true, "confirm_unverifiable": true }))
-            .expect("it is confirmed");
-        node.import(json!([{ "sha256": DEF, "client": "bolt" }]));
+        node.force("kong", json!([key_of("bolt", "def")]));
+        let renamed = json!([key_of("renamed", "abc")]);
+        assert!(node.import_from("kong", renamed).is_err());
 
-        node.import(acme);
+        node.force("kong", acme);
         assert_eq!(node.client_of("abc"), None, "{is_revoked}");
     }
 }
 
 #[test]
-fn a_confirmed_file_with_some_keys_of_a_client_does_not_let_its_revoked_key_in_later() {
+fn a_forced_file_with_some_keys_of_a_client_does_not_let_its_revoked_key_in_later() {
     for source in ["kong", "tyk"] {
         let mut node = Fixture::new();
         node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
         node.revoke("abc");
         node.lose_pepper();
 
-        let some = json!([key_of("acme", "def")]);
-        let confirmed =
-            json!({ "source": "kong", "keys": some, "force": true, "confirm_unverifiable": true });
-        node.apply(confirmed).expect("it is confirmed");
-
-        let rest = json!([key_of("acme", "abc"), key_of("bolt", "ghi")]);
-        node.import_from(source, rest).expect("it needs no force");
+        node.force("kong", json!([key_of("acme", "def")]));
+        node.force(
+            source,
+            json!([key_of("acme", "abc"), key_of("bolt", "ghi")]),
+        );
         assert_eq!(
             (node.client_of("abc"), node.client_of("ghi")),
             (None, Some("bolt".into()))
@@ -438,7 +441,7 @@ fn a_confirmed_file_with_some_keys_of_a_client_does_not_let_its_revoked_key_in_l
 
 #[test]
 fn new_keys_of_a_client_are_valid_again_once_an_operator_has_its_lost_keys_forgotten() {
-    for is_revoked in [true, false] {
+    for (is_revoked, name) in [(true, "acme"), (false, "acme"), (true, "*")] {
         let mut node = Fixture::new();
         node.import(json!([key_of("acme", "abc")]));
         if is_revoked {
@@ -449,16 +452,15 @@ fn new_keys_of_a_client_are_valid_again_once_an_operator_has_its_lost_keys_forgo
         }
         node.lose_pepper();
 
-        let forget = |source: &str, client: &str| {
+        let forget = |client: &str| {
             let keys = json!([key_of("acme", "abc")]);
             node.apply(
-                json!({ "source": source, "keys": keys, "force": true, "forget_revoked": [client] }),
+                json!({ "source": "kong", "keys": keys, "force": true, "forget_revoked": [client] }),
             )
         };
-        assert!(forget("tyk", "acme").is_err());
-        assert!(forget("kong", "bolt").is_err());
-        forget("kong", "acme").expect("there is a key to forget");
-        assert!(forget("kong", "acme").is_err());
+        assert!(forget("bolt").is_err());
+        forget(name).expect("there is a key to forget");
+        assert!(forget(name).is_err());
 
         node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
         assert_eq!(
@@ -477,11 +479,16 @@ fn a_file_without_a_column_does_not_lift_the_restriction_of_a_lost_key() {
     ];
 
     for (column, restricted, lifted) in restrictions {
-        for has_column in [false, true] {
+        for (has_column, is_dropped) in [(false, false), (true, false), (false, true), (true, true)]
+        {
             let mut node = Fixture::new();
             let mut key = key_of("acme", "abc");
             key[column] = restricted.clone();
             node.import(json!([key]));
+            if is_dropped {
+                node.drop_key(&node.records.keys.keys_of_client("acme")[0].id.to_string());
+                node = node.without_keys();
+            }
             node.lose_pepper();
 
             let mut key = key_of("acme", "abc");
@@ -501,7 +508,13 @@ fn a_file_without_a_column_does_not_lift_the_restriction_of_a_lost_key() {
 
 #[test]
 fn no_command_succeeds_for_an_id_that_an_import_has_replaced() {
-    for way in ["dropped", "pepper removed", "other source", "both peppers"] {
+    for way in [
+        "dropped",
+        "pepper removed",
+        "other source",
+        "renamed",
+        "both peppers",
+    ] {
         let mut node = Fixture::new();
         node.import(json!([key_of("acme", "abc")]));
         let old = node.id_of("abc");
@@ -514,7 +527,8 @@ fn no_command_succeeds_for_an_id_that_an_import_has_replaced() {
             node.remove_pepper(pepper);
         }
         let source = if way == "other source" { "tyk" } else { "kong" };
-        node.import_from(source, json!([key_of("acme", "abc")]))
+        let client = if way == "renamed" { "bolt" } else { "acme" };
+        node.import_from(source, json!([key_of(client, "abc")]))
             .expect("nothing is refused");
 
         let (ana, new, root) = ("ana".into(), node.id_of("abc"), node.records.root());
@@ -567,8 +581,7 @@ fn the_key_of_a_revoked_client_is_recognised_again_once_an_import_has_listed_it(
     revoke_client(&node.records, "acme", &by(&"ana".into())).expect("there is room");
     node.lose_pepper();
 
-    node.apply(json!({ "source": "kong", "keys": keys, "confirm_unverifiable": true }))
-        .expect("it is confirmed");
+    node.import(keys);
     assert_eq!(node.import(json!([key_of("renamed", "abc")])).0, "revoked");
 }
 
@@ -697,16 +710,16 @@ fn pausing_a_client_whose_dropped_key_is_back_stops_no_later_import() {
 }
 
 #[test]
-fn a_lost_key_can_be_revoked_until_its_client_gets_a_new_key() {
+fn a_lost_key_can_be_revoked_until_an_import_brings_a_new_key() {
     let mut node = Fixture::new();
-    node.import(json!([key_of("acme", "abc")]));
+    node.import(json!([key_of("acme", "abc"), key_of("bolt", "def")]));
     let (ana, old) = ("ana".into(), node.id_of("abc"));
-    node.lose_pepper();
+    let pepper = node.add_pepper();
     node.import(json!([key_of("bolt", "def")]));
+    node.remove_pepper(pepper);
 
     for _repeated in 0..2 {
-        let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
-        assert!(done.reply.notes.warning.is_some());
+        revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
     }
     assert!(
         node.import_from("kong", json!([key_of("acme", "abc")]))

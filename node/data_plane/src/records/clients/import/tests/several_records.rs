@@ -1,0 +1,117 @@
+//! Tests imported keys that have a record under each of two peppers.
+
+use super::*;
+use cluster::replica::batches;
+
+const RESTRICTIONS: [&str; 5] = ["revoke", "disable", "rotate", "expiry", "networks"];
+
+impl Fixture {
+    fn restrict(&self, text: &str, how: &str) {
+        let (ana, id) = ("ana".into(), self.id_of(text));
+        let wanted = match how {
+            "revoke" => return self.revoke(text),
+            "rotate" => {
+                rotate(&self.records, &id, Duration::ZERO, &by(&ana)).expect("a new key");
+                return;
+            }
+            "disable" => json!({ "disabled": true }),
+            "expiry" => json!({ "expires_in": "1h" }),
+            _ => json!({ "networks": ["192.0.2.0/24"] }),
+        };
+
+        change_key(&self.records, &id, change(wanted), &by(&ana)).expect("there is room");
+    }
+
+    /// Whether a key is accepted from any address, now and in two hours.
+    fn is_unrestricted(&self, text: &str) -> bool {
+        let address = [198, 51, 100, 1].into();
+        [0, 7_200].into_iter().all(|seconds| {
+            let wall = self.records.wall() + Duration::from_secs(seconds);
+            let key = self.records.keys.authenticate(text.as_bytes(), wall);
+            key.is_ok_and(|key| key.check_access(address, &http::Method::GET).is_ok())
+        })
+    }
+
+    fn receive_from(&self, other: &Self) {
+        let records: Vec<_> = other.records.with_replica(|it| it.iter().collect());
+        for batch in batches(&records, usize::MAX) {
+            assert_eq!(self.records.merge_batch(&batch).refused, 0);
+        }
+    }
+}
+
+#[test]
+fn a_restored_pepper_lifts_no_restriction_of_a_keys_new_record() {
+    for (source, client) in [("tyk", "acme"), ("kong", "renamed")] {
+        for how in RESTRICTIONS {
+            let mut node = Fixture::new();
+            node.import(json!([key_of("acme", "abc")]));
+            node.lose_pepper();
+            let keys = json!([key_of(client, "abc")]);
+            node.force(source, keys.clone());
+            node.restrict("abc", how);
+
+            let second = node.restore_first_pepper();
+            assert!(!node.is_unrestricted("abc"), "{source} {how}");
+
+            if source == "kong" {
+                node.import(keys);
+                assert!(!node.is_unrestricted("abc"), "imported: {how}");
+                node.remove_pepper(second);
+                assert!(!node.is_unrestricted("abc"), "removed: {how}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_file_blocks_a_key_that_has_two_valid_records() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc")]));
+    node.lose_pepper();
+    let mut key = key_of("renamed", "abc");
+    node.import(json!([key]));
+    node.restore_first_pepper();
+
+    for is_blocked in [true, false] {
+        key["disabled"] = is_blocked.into();
+        node.import(json!([key]));
+        assert_eq!(node.is_unrestricted("abc"), !is_blocked);
+        assert_eq!(node.import(json!([key])), ("unchanged".into(), 0));
+    }
+}
+
+#[test]
+fn a_change_of_the_old_id_during_a_partition_reaches_the_new_one() {
+    for how in RESTRICTIONS {
+        for is_pepper_gone_first in [false, true] {
+            let (mut near, mut far) = (Fixture::new(), Fixture::new());
+            let keys = json!([key_of("acme", "abc"), key_of("acme", "def")]);
+            near.import(keys.clone());
+            far.receive_from(&near);
+            let old = near.add_pepper();
+            far.add_pepper();
+
+            near.import(keys);
+            assert!(near.is_unrestricted("abc"));
+            // Of two concurrent changes the later counts, by the millisecond.
+            let imported = unix_millis(near.records.wall());
+            std::iter::repeat_with(|| unix_millis(far.records.wall()))
+                .take(100_000_000)
+                .find(|now| *now > imported);
+            far.restrict("abc", how);
+
+            if is_pepper_gone_first {
+                near.remove_pepper(old);
+            }
+            near.receive_from(&far);
+            far.receive_from(&near);
+            assert_eq!(near.records.root(), far.records.root(), "{how}");
+            assert!(!near.is_unrestricted("abc"), "{how}");
+
+            far.remove_pepper(old);
+            assert!(!far.is_unrestricted("abc"), "{how}");
+            assert!(far.is_unrestricted("def"), "{how}");
+        }
+    }
+}

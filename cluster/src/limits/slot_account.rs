@@ -45,6 +45,11 @@ const TAKEOVER_WAIT: Duration = Duration::from_millis(700);
 /// that a sum is often too high for a moment.
 const EXCESS_SECONDS_PER_NODE: f64 = 0.2;
 
+/// One refusal adds too little excess to a small limit. So the slots are also divided if lasting
+/// requests fill the limit for this long after a refusal. The wait lets the report arrive of a
+/// request that has ended just before.
+const FULL_AFTER_REFUSAL: Duration = Duration::from_millis(50);
+
 /// The time constant, in seconds, with which admitted and refused requests are forgotten.
 const REQUESTS_DECAY_SECONDS: f64 = 0.5;
 
@@ -71,6 +76,8 @@ pub struct SlotAccount {
     refused: f64,
     /// The requests beyond the concurrency limit, integrated over time in seconds.
     excess: f64,
+    /// When a refusal was reported, if lasting requests have filled the limit since.
+    refused_when_full: Option<Instant>,
     division: Option<Division>,
 }
 
@@ -109,6 +116,7 @@ impl SlotAccount {
             admitted: 0.0,
             refused: 0.0,
             excess: 0.0,
+            refused_when_full: None,
             division: None,
         }
     }
@@ -153,6 +161,9 @@ impl SlotAccount {
 
         self.admitted += f64::from(report.admitted);
         self.refused += f64::from(report.refused);
+        if report.refused > 0 {
+            self.refused_when_full.get_or_insert(now);
+        }
     }
 
     /// Computes how many concurrency slots of this key each node may use, and returns the grants to
@@ -238,7 +249,7 @@ impl SlotAccount {
     /// Whether the slots granted to nodes for this concurrency limit key may change with time
     /// alone, without a new usage report.
     pub fn is_changing(&self) -> bool {
-        self.is_divided() || self.excess > 0.0
+        self.is_divided() || self.excess > 0.0 || self.refused_when_full.is_some()
     }
 
     /// Whether no node reports usage of the concurrency limit key, and no node has a restricted
@@ -293,7 +304,8 @@ impl SlotAccount {
         // The half lets the excess of a key that is exactly at its limit drain.
         self.excess = (self.excess + (demand - limit - 0.5) * step).clamp(0.0, excess_max);
 
-        if self.excess >= excess_max || self.is_exact && self.sum(|claim| claim.report.wanted) > 0 {
+        let is_wanted_exactly = self.is_exact && self.sum(|claim| claim.report.wanted) > 0;
+        if self.take_refusal_when_full(now) || self.excess >= excess_max || is_wanted_exactly {
             self.division
                 .get_or_insert(Division {
                     begins: now,
@@ -317,6 +329,17 @@ impl SlotAccount {
                 }
             }
         }
+    }
+
+    /// Whether the limit has stayed full for [`FULL_AFTER_REFUSAL`]. Each refusal counts once.
+    fn take_refusal_when_full(&mut self, now: Instant) -> bool {
+        if self.sum(|claim| claim.report.lasting) < u64::from(self.limit) {
+            self.refused_when_full = None;
+        }
+
+        self.refused_when_full
+            .take_if(|refused| now >= *refused + FULL_AFTER_REFUSAL)
+            .is_some()
     }
 
     /// Grants no concurrency slots to the nodes that have no share. While the limit key moves to a

@@ -317,6 +317,33 @@ fn a_caller_that_returns_below_its_limit_may_use_any_node_again() {
 }
 
 #[test]
+fn a_caller_that_returns_to_a_limit_of_one_may_use_any_node_again() {
+    for case @ (nodes, delay_ms, lasts_ms) in [(5, 2, 500), (5, 100, 500), (2, 2, 2_000)] {
+        let mut cluster = TestCluster::new(nodes, 1, delay_ms);
+        let nodes = 0..nodes as u64;
+        cluster.call(4, nodes.clone(), lasts_ms, 2_000);
+        cluster.call(1, nodes.clone(), lasts_ms, 20_000);
+
+        let measured = cluster.call(1, nodes, lasts_ms, 10_000);
+        assert_eq!(measured.refused, 0, "{case:?}");
+    }
+}
+
+#[test]
+fn one_refusal_at_a_small_limit_keeps_the_key_within_the_bound() {
+    let mut cluster = TestCluster::new(2, 3, 2);
+    let held = [0; 3].map(|node| cluster.nodes[node].take(0));
+    cluster.pass(200);
+    assert!(cluster.nodes[0].take(0).is_none());
+    cluster.pass(100);
+    drop(held);
+
+    cluster.pass(1_500);
+    let taken: Vec<_> = cluster.nodes.iter().flat_map(TestNode::take_all).collect();
+    assert!(taken.len() <= 4, "{}", taken.len());
+}
+
+#[test]
 fn the_bound_holds_while_the_owner_dies_or_restarts() {
     for down_ms in [500, 5_000] {
         let mut cluster = TestCluster::new(5, 10, 2);

@@ -189,7 +189,7 @@ impl Operator {
     }
 
     /// Expects the cluster to list no problems, except for queued messages that were lost or left
-    /// behind under a queue's old name.
+    /// behind under a queue's old name, and for the mirrors that really are dead.
     pub(super) async fn expect_no_problem(&mut self) {
         let actions = self.ledger.lock().actions(Duration::ZERO, NEVER);
         let lasting = [
@@ -200,9 +200,14 @@ impl Operator {
             ),
         ];
         let is_true = |problem: &Value| {
-            lasting.iter().any(|(kind, by)| {
-                problem["kind"] == *kind && by.iter().any(|action| actions.contains(action))
-            })
+            // Once its endpoint is ejected, such a service stays down without further copies.
+            let service = problem["service"].as_str().unwrap_or_default();
+            let is_dead_mirror = problem["kind"] == "service_down" && service.ends_with("-dead");
+
+            is_dead_mirror
+                || lasting.iter().any(|(kind, by)| {
+                    problem["kind"] == *kind && by.iter().any(|action| actions.contains(action))
+                })
         };
 
         let node = self.some_node();

@@ -42,6 +42,7 @@ use arc_swap::{ArcSwap, Guard};
 use aws_lc_rs::hmac;
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use cluster::{
+    hybrid_clock::Hlc,
     keyring::KeyId,
     lock,
     replica::{Record, RecordId, RecordKind},
@@ -138,6 +139,7 @@ pub struct ApiKey {
     proven: AtomicU64,
     pub client: Arc<Client>,
     pub terms: Arc<ApiKeyTerms>,
+    terms_changed: Hlc,
     pub pepper: KeyId,
     pub purpose: ApiKeyPurpose,
     /// Whether the API key was imported from another gateway.
@@ -564,6 +566,7 @@ impl ApiKeyRegistry {
         let proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
         let hash = BASE64.decode(proof.hash.as_bytes()).ok()?.try_into().ok()?;
         let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
+        let terms_group = record.groups.get(&API_KEY_TERMS_GROUP);
         let pepper = proof.pepper.parse().ok()?;
         let is_imported = proof.source.is_some();
         if is_imported {
@@ -580,6 +583,7 @@ impl ApiKeyRegistry {
             } else {
                 Arc::new(terms)
             },
+            terms_changed: terms_group.map(|group| group.stamp).unwrap_or_default(),
             purpose: match &*proof.env {
                 _ if is_imported => ApiKeyPurpose::Caller,
                 OPERATOR_ENV => ApiKeyPurpose::Operator,

@@ -156,6 +156,9 @@ pub struct ApiKeyTerms {
     /// When the key expires, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
+    /// The expiry that an operator has given to an imported key. An import does not go beyond it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operator_expires: Option<u64>,
     /// When the API key stops being valid because another key has replaced it, in milliseconds
     /// since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]

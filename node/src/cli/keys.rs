@@ -212,7 +212,7 @@ pub(super) struct KeyTermsArgs {
     /// Restrict the key to this HTTP method. May be repeated. Default: any method.
     #[arg(long = "method", value_name = "METHOD")]
     methods: Vec<String>,
-    /// Key lifetime, such as 90d. Default: never expires.
+    /// Key lifetime, such as 90d, or `never`, which is the default.
     #[arg(long, value_name = "DURATION")]
     expires: Option<String>,
 }
@@ -253,6 +253,10 @@ impl EnableArgs {
 }
 
 impl KeyTermsArgs {
+    fn lifetime(&self) -> Option<String> {
+        self.expires.clone().filter(|text| text != "never")
+    }
+
     fn new_key(&self, client: &str, env: Option<String>) -> NewApiKey {
         NewApiKey {
             client: client.into(),
@@ -262,7 +266,7 @@ impl KeyTermsArgs {
             plan: self.plan.clone(),
             networks: given(&self.networks),
             methods: given(&self.methods),
-            expires_in: self.expires.clone(),
+            expires_in: self.lifetime(),
             disabled: None,
         }
     }
@@ -274,7 +278,7 @@ impl KeyTermsArgs {
             plan: self.plan.clone().map(Some),
             networks: given(&self.networks).map(Some),
             methods: given(&self.methods).map(Some),
-            expires_in: self.expires.clone().map(Some),
+            expires_in: self.expires.is_some().then(|| self.lifetime()),
             disabled: switch.disabled(),
         }
     }
@@ -428,7 +432,8 @@ pub(super) fn keys(
                 admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
             warn(&revoked.notes, terminal)?;
-            return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
+            let exit = missing.exit_status(revoked.notes.held_by.as_ref(), terminal)?;
+            return changes::check_no_new_id(&revoked).map(|()| exit);
         }
         Verb::Verify { admin, output } => {
             let mut shown = String::new();

@@ -323,10 +323,18 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
     let all = ["plain", "new", "revoked", "paused"];
     import(&all, " --forget-revoked plain", 2, "nothing to forget").await;
     import(&all, " --forget-revoked paused", 1, "(clients: revoked)").await;
+    let absent = "(clients: paused, revoked)";
+    import(&["other"], " --forget-revoked *", 1, absent).await;
     let disabled = "disabled a new key of client `revoked`";
     import(&all, " --forget-revoked *", 0, disabled).await;
     import(&all, " --forget-revoked revoked", 2, "nothing to forget").await;
-    import(&["later"], "", 0, "1 new").await;
+    import(&["later"], " --forget-revoked *", 0, "1 new").await;
+    let later = key("later");
+    for (lifetime, status) in [("0s", 401), ("never", 204)] {
+        let change = format!("keys change {later} --expires {lifetime}");
+        says(&node, &change, 0, "").await;
+        assert_eq!(status_of(&later, node.main()).await, status);
+    }
 
     says(&node, "clients change paused --enable", 0, "").await;
     for (client, status) in [
@@ -338,4 +346,35 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
         let found = status_of(&key(client), node.main()).await;
         assert_eq!(found, status, "{client}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn during_a_rotation_an_import_of_new_keys_is_refused_while_a_member_is_unreachable() {
+    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
+    let [mut a, mut b] =
+        [(41, "a"), (42, "b")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
+    a.run(&current, &["cluster", "init"]).await;
+    a.start(&current, None).await;
+    let token = a.run(&current, &["cluster", "token"]).await;
+    b.start(&current, Some(&token)).await;
+    until_says(&a, "status", "2 nodes").await;
+
+    let write = |client: &str| {
+        let content = format!("key,client\nan-imported-key-of-{client},{client}\n");
+        fs::write(folder.path().join("keys.csv"), content).expect("a file");
+    };
+    let import = "keys import keys.csv --source old";
+    write("acme");
+    says(&a, import, 0, "1 new").await;
+    says(&a, "cluster rotate pepper --yes", 0, "--drop-credentials 1").await;
+
+    b.kill().await;
+    write("bolt");
+    let refusal = "member `b` is unreachable";
+    until_says(&a, &format!("{import} --dry-run"), refusal).await;
+    says(&a, import, 2, refusal).await;
+    says(&a, &format!("{import} --accept-missing"), 0, "1 new").await;
+
+    write("acme");
+    says(&a, import, 0, "1 re-hashed").await;
 }

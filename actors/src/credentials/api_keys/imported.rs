@@ -16,7 +16,7 @@ use super::{
 };
 use crate::credentials::{identity::Client, record_content::ApiKeyProof};
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
-use cluster::{keyring::KeyId, lock, replica::RecordId};
+use cluster::{hybrid_clock::Hlc, keyring::KeyId, lock, replica::RecordId};
 use config::unix_millis;
 use smallvec::SmallVec;
 use std::{
@@ -43,20 +43,23 @@ pub struct ImportedApiKey {
     hash: [u8; 32],
 }
 
-/// Of the records that one key has under several peppers, the last in this order decides. Records
-/// know nothing of each other if an import lacked one of the peppers, so the strictest has to.
+/// Of the records that one key has under several peppers, the last in this order decides, for
+/// requests and for imports. Records know nothing of each other if an import lacked one of the
+/// peppers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Precedence {
     Dropped,
-    /// The record names the one that has replaced it.
-    Replaced,
-    /// An import of an earlier release has replaced the record, or that release has rotated the key.
+    /// An import has retired the record, or an earlier release has rotated the key.
     Retired {
         is_valid: bool,
     },
-    Unrestricted,
-    Restricted,
-    Invalid,
+    /// The record has a successor, and was changed by a node that did not know that.
+    Replaced,
+    /// The restrictions of an operator count, and otherwise the later change.
+    InUse {
+        is_restricted: bool,
+        changed: Hlc,
+    },
     Revoked,
 }
 
@@ -127,8 +130,8 @@ impl ApiKey {
     /// its client.
     pub fn is_restricted_import(&self) -> bool {
         let terms = &self.terms;
-        let is_in_use =
-            self.is_imported && !self.ended && !terms.dropped && terms.retires.is_none();
+        let is_replaced = terms.retires.is_some() || self.has_new_id;
+        let is_in_use = self.is_imported && !self.ended && !terms.dropped && !is_replaced;
         let is_restricted = (terms.disabled && !terms.missing)
             || self.client.is_shut_out()
             || terms.networks != terms.source_networks
@@ -145,25 +148,21 @@ impl ApiKey {
     /// `now` is in milliseconds since 1970.
     pub fn precedence(&self, now: u64) -> Precedence {
         let terms = &self.terms;
-        let is_valid = self.check_valid_at(now).is_ok();
-        let is_restricted = !terms.networks.is_empty()
-            || !terms.methods.is_empty()
-            || terms.valid_until().is_some();
-
         if terms.dropped {
             Precedence::Dropped
         } else if self.ended {
             Precedence::Revoked
+        } else if terms.is_retired_by_import() {
+            let is_valid = self.check_valid_at(now).is_ok();
+            Precedence::Retired { is_valid }
         } else if self.has_new_id {
             Precedence::Replaced
-        } else if terms.is_retired_by_import() {
-            Precedence::Retired { is_valid }
-        } else if !is_valid {
-            Precedence::Invalid
-        } else if is_restricted {
-            Precedence::Restricted
         } else {
-            Precedence::Unrestricted
+            let has_end = terms.rotated || terms.operator_expires.is_some();
+            Precedence::InUse {
+                is_restricted: has_end || self.is_restricted_import(),
+                changed: self.terms_changed,
+            }
         }
     }
 }
@@ -171,7 +170,7 @@ impl ApiKey {
 impl Precedence {
     /// Whether the record counts only if the key has no other.
     pub fn is_superseded(self) -> bool {
-        self < Self::Unrestricted
+        self <= Self::Replaced
     }
 }
 
@@ -342,7 +341,7 @@ impl ApiKeyRegistry {
             .clone();
         self.note_move(&key, &signed_text(sha256.as_ref()));
 
-        // Time or a change of a client can make another record the stricter one.
+        // A change of its client can give another record precedence.
         let is_rival =
             |other: &Arc<ApiKey>| other.id != key.id && !other.precedence(now).is_superseded();
         if let Some(short) = short

@@ -45,6 +45,7 @@ impl ApiKey {
     /// Whether the key is valid, or may be enabled again.
     fn is_of_use(&self, wall: SystemTime) -> bool {
         !self.ended
+            && !self.has_new_id
             && !matches!(
                 self.check_valid(wall),
                 Err(KeyRefusal::Revoked | KeyRefusal::Expired)
@@ -57,7 +58,8 @@ impl ApiKeyRegistry {
     /// hashed them is not in the keyring.
     pub fn count_unverifiable(&self, wall: SystemTime) -> usize {
         self.all()
-            .filter(|key| key.check_valid(wall).is_ok() && !self.can_verify(key))
+            .filter(|key| key.check_valid(wall).is_ok() && !key.has_new_id)
+            .filter(|key| !self.can_verify(key))
             .count()
     }
 

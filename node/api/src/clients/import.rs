@@ -10,9 +10,6 @@ use strum::IntoStaticStr;
 /// The maximum number of API keys in one import batch.
 pub const IMPORTED_AT_ONCE: usize = 500;
 
-/// In `forget_revoked`, this stands for all `unverifiable_clients`.
-pub const ALL_CLIENTS: &str = "*";
-
 /// One batch of API keys to import from another gateway.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -32,8 +29,11 @@ pub struct KeyImport {
     /// those clients are disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
-    /// Clients whose lost keys later imports do not take into account any more, or `*` for all
-    /// `unverifiable_clients`. Name a client only after an import has listed all its keys, or its
+    /// Whether to give keys new ids after a change of the pepper although a member is unreachable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_missing: bool,
+    /// Clients whose lost keys later imports do not take into account any more.
+    /// Name a client only after an import has listed all its keys, or its
     /// revoked ones were deleted at the source.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
@@ -98,6 +98,11 @@ pub struct KeyImportReport {
     /// restricted under a pepper that was removed since. Any new key may be one of these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unverifiable_clients: BTreeSet<Arc<str>>,
+    /// Only for an empty batch: the clients with a key under a removed pepper that a file had
+    /// restricted, or that the pepper would make valid again. Check that the source has not renamed
+    /// them before you import new clients.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub clients_with_lost_keys: BTreeSet<Arc<str>>,
     /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and
     /// if something was written.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -340,7 +340,7 @@ fn created_key(records: &ReplicatedRecords, record: &Record) -> Option<CreatedAp
 fn changed_key(records: &ReplicatedRecords, record: &Record) -> Option<ChangedApiKey> {
     Some(ChangedApiKey {
         api_key: key_report(records, record)?,
-        notes: RecordChangeNotes::default(),
+        ..ChangedApiKey::default()
     })
 }
 

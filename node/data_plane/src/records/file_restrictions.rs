@@ -11,7 +11,10 @@ use actors::credentials::{
 };
 use cluster::replica::{RecordEdit, RecordId, RecordKind};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Notes of withdrawn keys are of the same kind, and use group 1.
 const GROUP: u32 = 2;
@@ -23,6 +26,13 @@ pub(super) struct FileRestrictions {
     pub(super) has_networks: bool,
     pub(super) has_expiry: bool,
     pub(super) is_blocked: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Note {
+    client: Arc<str>,
+    #[serde(flatten)]
+    restrictions: FileRestrictions,
 }
 
 impl FileRestrictions {
@@ -45,6 +55,16 @@ impl ReplicatedRecords {
         }
 
         found
+    }
+
+    /// Reads all records.
+    pub(super) fn clients_with_noted_file_restrictions(&self) -> BTreeSet<Arc<str>> {
+        self.unended(&[RecordKind::WITHDRAWN_KEY])
+            .iter()
+            .filter_map(|record| from_json::<Note>(record.content(GROUP)))
+            .filter(|note| !note.restrictions.is_empty())
+            .map(|note| note.client)
+            .collect()
     }
 
     /// Returns the edits that note the restrictions of these records, which are being dropped.
@@ -103,7 +123,7 @@ impl ReplicatedRecords {
         keys
     }
 
-    fn is_restricted_by_file(&self, key: &ApiKey) -> bool {
+    pub(super) fn is_restricted_by_file(&self, key: &ApiKey) -> bool {
         let mut restrictions = FileRestrictions::default();
         restrictions.add(key);
 
@@ -111,16 +131,22 @@ impl ReplicatedRecords {
         key.is_imported
             && !restrictions.is_empty()
             && key.terms.retires.is_none()
+            && !key.has_new_id
             && self.withdrawal_of(key).is_none()
     }
 }
 
 fn note(client: &str, restrictions: FileRestrictions, author: &Arc<str>) -> RecordEdit {
+    let note = Note {
+        client: client.into(),
+        restrictions,
+    };
+
     RecordEdit {
         id: note_id(client),
         kind: RecordKind::WITHDRAWN_KEY,
         author: author.clone(),
-        groups: vec![(GROUP, to_json(&restrictions))],
+        groups: vec![(GROUP, to_json(&note))],
         end: false,
     }
 }

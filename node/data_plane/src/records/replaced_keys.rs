@@ -10,7 +10,7 @@ use actors::credentials::{
     record_content::{API_KEY_TERMS_GROUP, ApiKeyTerms, from_json},
 };
 use cluster::replica::{Record, RecordKind};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// How many new ids a change passes, one for each rotation during the partition.
 const STEPS_MAX: usize = 8;
@@ -22,7 +22,13 @@ impl ReplicatedRecords {
             return None;
         }
 
-        ApiKeyId::parse(&self.proof_of(key)?.new_id?)
+        // An earlier release leaves the name of the successor when it takes a rotation back.
+        let id = ApiKeyId::parse(&self.proof_of(key)?.new_id?)?;
+        let is_retired_for_this = |new: Arc<ApiKey>| {
+            new.terms.is_retired_by_import() && !new.has_new_id && key.terms.retires.is_none()
+        };
+
+        (!self.keys.get(id).is_some_and(is_retired_for_this)).then_some(id)
     }
 
     /// Passes on the changes among these merged records, and returns the records that this changes.

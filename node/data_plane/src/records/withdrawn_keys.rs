@@ -111,14 +111,10 @@ impl ReplicatedRecords {
         forgotten(note_id(key.id_by_hash()), author)
     }
 
-    /// Returns what is stored to verify a key, with the source of an imported one.
+    /// Returns what is stored to verify a key, with the new id of an imported one.
     pub(super) fn proof_of(&self, key: &ApiKey) -> Option<ApiKeyProof> {
         let record = self.with_replica(|replica| replica.get(key.id.record_id()))?;
         from_json(record.content(API_KEY_PROOF_GROUP))
-    }
-
-    pub(super) fn source_of(&self, key: &ApiKey) -> Option<Arc<str>> {
-        self.proof_of(key)?.source
     }
 
     /// Whether the key with these ids, one for each pepper, was withdrawn.

@@ -3,7 +3,10 @@
 
 use super::text::{minute, or_dash};
 use crate::cli::{CliError, Exit, OutputFormat, Terminal, admin_client::Received, count};
-use api::clients::{RecordChangeNotes, RecordHolders, keys::CreatedApiKey};
+use api::clients::{
+    RecordChangeNotes, RecordHolders,
+    keys::{ChangedApiKey, CreatedApiKey},
+};
 use std::io;
 
 /// Members that do not know of a revocation yet go on accepting the key.
@@ -114,7 +117,14 @@ pub(in crate::cli) fn print_secret(
         key.id, key.client
     )?;
 
-    if let Some(old) = &made.replaces {
+    if made.replaces.is_some() && key.state != "active" {
+        writeln!(
+            terminal.err,
+            "warning: the new {kind} is {}, like the one that it replaces; see `shoal keys change \
+             --help`",
+            key.state
+        )?;
+    } else if let Some(old) = &made.replaces {
         writeln!(
             terminal.err,
             "{} stays valid until {}",
@@ -124,6 +134,29 @@ pub(in crate::cli) fn print_secret(
     }
 
     Ok(())
+}
+
+/// Fails if a revoked key may still be valid under another id.
+pub(super) fn check_no_new_id(revoked: &ChangedApiKey) -> Result<(), CliError> {
+    if revoked.possible_new_ids.is_empty() {
+        return Ok(());
+    }
+
+    Err(CliError {
+        exit: Exit::Failed,
+        code: "E9064",
+        message: format!(
+            "revoked id `{}`, but its pepper is gone, and an import may have given the key a new id \
+             under another client (such as {})",
+            revoked.api_key.id,
+            revoked.possible_new_ids.join(", ")
+        ),
+        help: Some(
+            "if the source has renamed the client or moved the key, revoke the new id too; `shoal \
+             keys verify` prints it for the key"
+                .into(),
+        ),
+    })
 }
 
 /// Prints the warning of a reply, if it has one.

@@ -8,6 +8,7 @@ mod client_names;
 mod key_file;
 mod key_state;
 mod kong;
+mod lost_keys;
 mod row;
 mod table;
 pub(in crate::cli) mod yaml;
@@ -26,8 +27,8 @@ use crate::cli::{
 use api::clients::{
     RecordHolders,
     import::{
-        ALL_CLIENTS, FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport,
-        KeyOutcome, KeyToImport,
+        FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
+        KeyToImport,
     },
     keys::ApiKeyReport,
 };
@@ -86,9 +87,12 @@ pub(in crate::cli) struct Args {
     #[arg(long)]
     force: bool,
     /// Forget this client's keys that were revoked or restricted under a removed pepper, once this
-    /// file is imported. Can be repeated; `*` forgets all that stop an import.
+    /// file is imported. Can be repeated; `*` stands for the file's clients, and with `--force` for all.
     #[arg(long, value_name = "CLIENT")]
     forget_revoked: Vec<String>,
+    /// Give keys new ids after a change of the pepper although a member is unreachable.
+    #[arg(long)]
+    accept_missing: bool,
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
@@ -175,13 +179,10 @@ pub(super) fn import(
 
     preview.warnings.extend(renaming_warning(&rows));
     reject_problems(&name, &preview.problems, terminal)?;
+    lost_keys::check_names(args, context)?;
     if preview.outcomes.contains_key(&KeyOutcome::Created) {
-        let unforgotten = preview.unforgotten_clients(&args.forget_revoked);
-        if !unforgotten.is_empty() && !args.force {
-            return Err(unverifiable_keys(&name, &unforgotten));
-        }
-
-        preview.warnings.extend(preview.absence_warning(&rows));
+        let warning = lost_keys::check(args, &name, &preview, &rows, context)?;
+        preview.warnings.extend(warning);
     }
 
     for warning in &preview.warnings {
@@ -228,11 +229,16 @@ pub(super) fn import(
         }
     }
 
-    let last = if args.dry_run {
-        None
-    } else {
-        write(args, &preview, &gone, context)?
-    };
+    let mut last = None;
+    if !args.dry_run {
+        last = write(args, &preview, &gone, context)?;
+    }
+
+    // Last, so that the checks end only once all keys of the file are stored.
+    let forgotten = lost_keys::to_forget(args, &rows, context)?;
+    if !args.dry_run {
+        last = lost_keys::forget(args, &forgotten, context)?.or(last);
+    }
 
     match args.output {
         OutputFormat::Json => {
@@ -270,8 +276,8 @@ pub(super) fn import(
                 )?;
             }
 
-            if !args.forget_revoked.is_empty() {
-                let clients = args.forget_revoked.join(", ");
+            if !forgotten.is_empty() {
+                let clients = lost_keys::client_list(&forgotten);
                 writeln!(
                     terminal.out,
                     "later imports will not guard against the lost keys of: {clients}"
@@ -318,32 +324,6 @@ fn refused(message: String, help: Option<&str>) -> CliError {
         message,
         help: help.map(String::from),
     }
-}
-
-fn client_list(clients: &BTreeSet<Arc<str>>) -> String {
-    let shown: Vec<_> = clients.iter().take(PROBLEMS).map(|it| &**it).collect();
-    let more = if shown.len() < clients.len() {
-        ", …"
-    } else {
-        ""
-    };
-
-    format!("{}{more}", shown.join(", "))
-}
-
-fn unverifiable_keys(name: &str, clients: &BTreeSet<Arc<str>>) -> CliError {
-    refused(
-        format!(
-            "cannot tell the new keys in {name} from keys that were revoked or restricted under a \
-             removed pepper (clients: {}); nothing was changed",
-            client_list(clients)
-        ),
-        Some(
-            "check that the file does not list these clients under other names, and pass `--force`, \
-             which imports their new keys disabled; if the file has all their keys, pass \
-             `--forget-revoked '*'` instead, which also ends this check",
-        ),
-    )
 }
 
 /// Prints the errors in the rows of an imported API key file, and fails if there are any.
@@ -401,7 +381,7 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
         let order = KeyImport {
             source: args.source.clone(),
             keys: batch.to_vec(),
-            forget_revoked: args.forget_revoked.clone(),
+            accept_missing: args.accept_missing,
             ..KeyImport::default()
         };
         let report = args
@@ -443,6 +423,7 @@ fn write(
     let empty = KeyImport {
         source: args.source.clone(),
         force: may_force && !preview.unverifiable_clients.is_empty(),
+        accept_missing: args.accept_missing,
         ..KeyImport::default()
     };
     let keys = batches(&preview.writes).into_iter().map(|batch| KeyImport {
@@ -454,16 +435,7 @@ fn write(
         ..empty.clone()
     });
 
-    let mut orders: Vec<KeyImport> = keys.chain(missing).collect();
-
-    // Last, so that it holds only once all keys of the file are stored.
-    if !args.forget_revoked.is_empty() {
-        orders.push(KeyImport {
-            forget_revoked: args.forget_revoked.clone(),
-            ..empty
-        });
-    }
-
+    let orders: Vec<KeyImport> = keys.chain(missing).collect();
     let mut last = None;
     for (at, order) in orders.iter().enumerate() {
         // Members get the records in this order, so it is enough to wait for the last ones.
@@ -517,33 +489,6 @@ fn batches<T: Serialize>(entries: &[T]) -> Vec<&[T]> {
 }
 
 impl ImportPreview {
-    fn unforgotten_clients(&self, forgotten: &[String]) -> BTreeSet<Arc<str>> {
-        let mut clients = self.unverifiable_clients.clone();
-        for name in forgotten {
-            if name == ALL_CLIENTS {
-                clients.clear();
-            }
-            clients.remove(name.as_str());
-        }
-
-        clients
-    }
-
-    fn absence_warning(&self, rows: &[KeyRow]) -> Option<String> {
-        let mut absent = self.unverifiable_clients.clone();
-        for row in rows {
-            absent.remove(&*row.client);
-        }
-
-        (!absent.is_empty()).then(|| {
-            format!(
-                "the file does not list these clients, whose revoked or restricted keys would be \
-                 valid under another name: {}",
-                client_list(&absent)
-            )
-        })
-    }
-
     fn add(&mut self, outcome: KeyOutcome, example: String) {
         let (count, examples) = self.outcomes.entry(outcome).or_default();
         *count += 1;

@@ -337,7 +337,7 @@ fn effects(
 
     let of_imports = (purpose == KeyPurpose::Pepper).then_some(
         "if you imported keys, re-run the import before the old pepper is removed, or a later \
-         import may need `--force`, because it cannot recognise revoked keys",
+         import may be refused, because it cannot recognise revoked keys",
     );
     let of_removal = use_of_old_key(purpose, gateway)
         .into_iter()

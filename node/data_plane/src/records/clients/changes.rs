@@ -54,6 +54,7 @@ pub(super) fn changed_terms(
             .transpose()?
             .map(|expires_in| unix_millis(wall + expires_in));
         terms.retires = None;
+        terms.rotated = false;
     }
 
     if let Some(disabled) = change.disabled {

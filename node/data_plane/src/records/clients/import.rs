@@ -12,6 +12,7 @@
 
 mod held_keys;
 mod lost_decisions;
+mod terms;
 
 use api::clients::import::IMPORTED_AT_ONCE;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -21,10 +22,11 @@ use hex::FromHex;
 use self::{
     held_keys::{HeldKey, current_key, held_keys},
     lost_decisions::LostDecisions,
+    terms::{imported_terms, override_warning},
 };
 use super::{
-    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, changes, client_for,
-    client_record_id, find_key, last_revoked, list, name, reference, scope, text, unready,
+    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, client_for, client_record_id,
+    find_key, last_revoked, name, reference, text, unready,
 };
 use crate::records::{ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
@@ -46,17 +48,15 @@ use std::{
     time::SystemTime,
 };
 
-/// An import treats two expiry times of an API key as equal if they differ by less than this, in
-/// milliseconds. Kong exports the remaining seconds, so the computed time varies a little between
-/// imports.
-const EXPIRY_TOLERANCE: u64 = 60_000;
-
 /// What an import of API keys would write, and what it does to each key.
 #[derive(Debug, Default)]
 pub struct ImportPlan {
     keys: Vec<ImportedKeyReport>,
     missing: Vec<ImportedKeyReport>,
     unverifiable_clients: BTreeSet<Arc<str>>,
+    clients_with_lost_keys: BTreeSet<Arc<str>>,
+    /// Whether a key gets an id that a member with other peppers would not give it.
+    depends_on_pepper: bool,
     edits: Vec<RecordEdit>,
 }
 
@@ -78,6 +78,8 @@ struct Planner<'a> {
     /// The ids of the API keys that the import batch has named so far.
     named: BTreeSet<String>,
     lost: LostDecisions<'a>,
+    /// The clients that get a key, or a new id for one.
+    with_new_ids: BTreeSet<Arc<str>>,
 }
 
 /// Compares a batch of API keys to import with the stored records, and returns the edits needed
@@ -106,12 +108,16 @@ pub fn plan(
     }
 
     let source: Arc<str> = name("source", &import.source)?.into();
-    let lost = LostDecisions::new(records, &peppers, source.clone());
+    let lost = LostDecisions::new(records, &peppers);
     let decided = lost.edits(&import, author)?;
     let mut plan = ImportPlan {
         unverifiable_clients: lost.clients().clone(),
         ..ImportPlan::default()
     };
+
+    if lengths == [0; 3] {
+        plan.clients_with_lost_keys = lost.clients_with_lost_keys();
+    }
 
     let mut planner = Planner {
         records,
@@ -121,6 +127,7 @@ pub fn plan(
         owners: BTreeMap::new(),
         named: BTreeSet::new(),
         lost,
+        with_new_ids: BTreeSet::new(),
     };
     for key in import.keys {
         let report = planner.key(key, &mut plan.edits)?;
@@ -131,6 +138,11 @@ pub fn plan(
         let report = planner.missing(&id, &mut plan.edits)?;
         plan.missing.push(report);
     }
+
+    plan.depends_on_pepper = planner
+        .with_new_ids
+        .iter()
+        .any(|client| peppers.len() > 1 || planner.lost.has_old_ids(client));
 
     // A record can be written only once at a time, and the operator's decision counts.
     plan.edits.retain(|edit| !decided.contains_key(&edit.id));
@@ -417,16 +429,11 @@ impl Planner<'_> {
             None => self.lost.doubt_about(&key),
             Some(_) => None,
         };
+        let wanted_expiry = key.expires;
         let mut terms = imported_terms(key, before.clone())?;
-
-        if terms.blocked.is_some() && !terms.disabled {
-            detail.get_or_insert_with(|| {
-                format!(
-                    "a key of client `{client}` is disabled or restricted in the import source, \
-                     but remains enabled because of an operator override"
-                )
-            });
-        }
+        *detail = detail
+            .take()
+            .or_else(|| override_warning(&terms, wanted_expiry, &client));
 
         if let Some(doubt) = doubt {
             (terms.disabled, terms.missing) = (true, false);
@@ -465,26 +472,32 @@ impl Planner<'_> {
         let is_current = |held: &HeldKey| current.is_some_and(|it| it.record.id == held.record.id);
         let replaced: Vec<_> = earlier
             .clone()
-            .filter(|held| is_current(held) || !held.is_superseded(self.records, now))
+            .filter(|held| is_current(held) || held.is_in_use(self.records, now))
             .collect();
+        let is_taken_over =
+            !replaced.is_empty() || current.is_some_and(|it| it.has_outdated_new_id(self.records));
 
         let outcome = match current {
             None => KeyOutcome::Created,
             Some(_) if before.disabled && !terms.disabled => KeyOutcome::Enabled,
             Some(_) if terms.disabled && !before.disabled => KeyOutcome::Blocked,
             Some(_) if terms != before || is_moved => KeyOutcome::Changed,
-            Some(_) if !replaced.is_empty() => KeyOutcome::Renewed,
+            Some(_) if is_taken_over => KeyOutcome::Renewed,
             Some(HeldKey {
                 proof: Some(proof), ..
             }) if *proof.pepper != target.pepper.to_string() => KeyOutcome::Renewed,
             Some(_) => return Ok((KeyOutcome::Unchanged, ids())),
         };
 
+        if current.is_none() || is_taken_over {
+            self.with_new_ids.insert(client.clone());
+        }
+
         let made = current
             .and_then(|current| current.proof.as_ref())
             .map(|proof| proof.made);
         let mut proof = self.proof(target, &held, client, *owner, made);
-        if !replaced.is_empty() {
+        if is_taken_over {
             proof.new_id = None;
         }
 
@@ -628,54 +641,13 @@ impl Planner<'_> {
     }
 }
 
-fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerms, ChangeError> {
-    if let Some(scopes) = key.scopes {
-        terms.scopes = list("scopes", scopes, scope)?;
-    }
-
-    if let Some(plan) = key.plan {
-        terms.plan = plan.as_deref().map(changes::plan).transpose()?;
-    }
-
-    if let Some(expires) = key.expires {
-        let is_same = expires
-            .zip(terms.expires)
-            .is_some_and(|(new, old)| new.abs_diff(old) < EXPIRY_TOLERANCE);
-        terms.expires = if is_same { terms.expires } else { expires };
-    }
-
-    if let Some(networks) = key.networks {
-        let networks = list("networks", Some(networks), changes::network)?;
-        if !networks.is_empty() || terms.networks == terms.source_networks {
-            terms.networks.clone_from(&networks);
-        }
-        terms.source_networks = networks;
-    }
-
-    let restriction = key
-        .restriction
-        .map(|why| text("restriction", why, NOTE_MAX))
-        .transpose()?;
-    let is_decided_by_operator = restriction.is_some() && restriction == terms.blocked;
-    if let Some(disabled) = key.disabled {
-        terms.blocked = disabled.then(|| restriction.unwrap_or_else(|| "shut off".into()));
-        if disabled && !terms.disabled && !is_decided_by_operator {
-            terms.disabled = true;
-            terms.missing = true;
-        }
-    }
-
-    if terms.missing && terms.blocked.is_none() {
-        terms.disabled = false;
-        terms.missing = false;
-    }
-
-    Ok(terms)
-}
-
 impl ImportPlan {
     fn reports(&self) -> impl Iterator<Item = &ImportedKeyReport> {
         self.keys.iter().chain(&self.missing)
+    }
+
+    pub fn depends_on_pepper(&self) -> bool {
+        self.depends_on_pepper
     }
 
     pub fn into_report(self) -> KeyImportReport {
@@ -683,6 +655,7 @@ impl ImportPlan {
             keys: self.keys,
             missing: self.missing,
             unverifiable_clients: self.unverifiable_clients,
+            clients_with_lost_keys: self.clients_with_lost_keys,
             held_by: None,
         }
     }

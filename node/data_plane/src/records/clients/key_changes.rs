@@ -64,6 +64,7 @@ pub fn rotate(
     let terms = ApiKeyTerms {
         retires: None,
         rotated: false,
+        operator_expires: None,
         dropped: false,
         ..terms
     };
@@ -104,11 +105,17 @@ pub fn change_key(
         || change.networks.is_some()
         || change.methods.is_some()
         || change.disabled == Some(true);
-    let terms = changes::changed_terms(
+    let sets_expiry = change.expires_in.is_some();
+    let mut terms = changes::changed_terms(
         change,
         from_json(before.content(API_KEY_TERMS_GROUP)).unwrap_or_default(),
         records.wall(),
     )?;
+
+    let proof: Option<ApiKeyProof> = from_json(before.content(API_KEY_PROOF_GROUP));
+    if sets_expiry && proof.is_some_and(|proof| proof.source.is_some()) {
+        terms.operator_expires = terms.expires;
+    }
 
     let mut edits = vec![edit_of(
         &before,
@@ -131,6 +138,20 @@ pub fn revoke_key(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     outdated_ids::check_current(records, id)?;
+
+    // Such keys are mostly others, and only a stored revocation keeps this one out of later imports.
+    let outdated = outdated_ids::under_other_clients(records, id);
+    let mut done = revoke_record(records, id, context)?;
+    done.reply.possible_new_ids = outdated.map(|it| it.new_ids()).unwrap_or_default();
+
+    Ok(done)
+}
+
+fn revoke_record(
+    records: &ReplicatedRecords,
+    id: &str,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
         // A key that a rotation has dropped would come back with the next import.
         let note = records.note_withdrawal(over.id, context.author);
@@ -168,6 +189,9 @@ fn key_record(
     context: &ChangeContext<'_>,
 ) -> Result<Record, ChangeError> {
     outdated_ids::check_current(records, id)?;
+    if let Some(outdated) = outdated_ids::under_other_clients(records, id) {
+        return Err(ChangeError::OutdatedId(outdated));
+    }
     if records.is_dropped(id, context.author) {
         return Err(ChangeError::Invalid(format!(
             "key `{id}` was dropped with its pepper, and the next import brings it back with a new \

@@ -46,23 +46,38 @@ impl fmt::Display for OutdatedId {
     }
 }
 
+impl OutdatedId {
+    pub(super) fn new_ids(&self) -> Vec<String> {
+        self.new_ids.iter().map(|(id, _)| id.to_string()).collect()
+    }
+}
+
+/// Fails if the key has a new id, or its client has a newer key that may be the same one.
 pub(super) fn check_current(records: &ReplicatedRecords, id: &str) -> Result<(), ChangeError> {
-    let Some(old) = ApiKeyId::parse(id).and_then(|id| records.keys.get(id)) else {
-        return Ok(());
-    };
+    let outdated = find(records, id, |old| possible_new_ids(records, old));
+    outdated.map_or(Ok(()), |id| Err(ChangeError::OutdatedId(id)))
+}
 
-    let mut new_ids = possible_new_ids(records, &old);
-    if new_ids.is_empty() && !old.has_new_id && records.keys.is_lost_import(&old) {
-        new_ids = later_keys(records, &old, first_imports(records, &old));
-    }
-    if new_ids.is_empty() {
-        return Ok(());
-    }
+/// Finds the keys of any client that a lost key may have become. Reads all keys if it is lost.
+pub(super) fn under_other_clients(records: &ReplicatedRecords, id: &str) -> Option<OutdatedId> {
+    find(records, id, |old| {
+        if old.has_new_id || !records.keys.is_lost_import(old) {
+            return Vec::new();
+        }
 
-    Err(ChangeError::OutdatedId(OutdatedId {
-        id: old.id,
-        new_ids,
-    }))
+        later_keys(records, old, first_imports(records, old))
+    })
+}
+
+fn find(
+    records: &ReplicatedRecords,
+    id: &str,
+    new_ids_of: impl FnOnce(&ApiKey) -> Vec<(ApiKeyId, Arc<str>)>,
+) -> Option<OutdatedId> {
+    let id = ApiKeyId::parse(id)?;
+    let new_ids = new_ids_of(&*records.keys.get(id)?);
+
+    (!new_ids.is_empty()).then_some(OutdatedId { id, new_ids })
 }
 
 /// Whether the client of these dropped keys has a key that may be one of them under a new id.

@@ -8,14 +8,41 @@ use crate::admin::exchange::{
     request::AdminRequest,
 };
 use api::clients::import::{KeyImport, KeyImportReport};
+use cluster::member::MemberLiveness;
 use data_plane::records::clients::{ChangeError, import};
 
 impl AdminRequest<'_> {
     pub(crate) fn check_key_import(self) -> AdminResult<KeyImportReport> {
         self.query.expect_empty()?;
         let (batch, warnings) = self.import_batch()?;
+        self.check_members(&batch)?;
         let plan = import::plan(&self.node.records, batch, &self.operator.name)?;
         Ok(Reply::json(&with_warnings(plan.into_report(), warnings)))
+    }
+
+    /// Refuses a batch whose keys an unreachable member could import or change under other ids.
+    fn check_members(&self, batch: &KeyImport) -> Result<(), ChangeError> {
+        let Some(part) = self.node.cluster_node.as_ref() else {
+            return Ok(());
+        };
+
+        let view = part.membership().view();
+        let mut members = view.members.iter();
+        let gone = members.find(|(_, it)| matches!(it.liveness, MemberLiveness::Gone { .. }));
+        let Some((name, _)) = gone else {
+            return Ok(());
+        };
+
+        let plan = import::plan(&self.node.records, batch.clone(), &self.operator.name)?;
+        if batch.accept_missing || !plan.depends_on_pepper() {
+            return Ok(());
+        }
+
+        Err(ChangeError::Invalid(format!(
+            "cannot give keys new ids after a change of the pepper while member `{name}` is \
+             unreachable, because a revocation there could miss them; retry when it is back, or \
+             pass `--accept-missing` if nobody imports or changes keys there"
+        )))
     }
 
     /// Reads a batch with its plans spelled as the limits do, and returns a warning for each key
@@ -46,6 +73,7 @@ impl AdminRequest<'_> {
         // Checked before the lock, as for all changes.
         records.check_disk().map_err(ChangeError::from)?;
         let lock = records.lock_changes();
+        self.check_members(&batch)?;
         let (plan, changed, changes) = import::apply(records, batch, &self.operator.name)?;
         drop(lock);
         self.node.replicate(&changed);

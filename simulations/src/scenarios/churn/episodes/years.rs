@@ -227,7 +227,7 @@ impl Years<'_> {
             node,
             Method::POST,
             "/v1/apikeys/import",
-            json!({ "source": "ci", "keys": keys }),
+            json!({ "source": "ci", "keys": keys, "accept_missing": true }),
         )?;
 
         if report["keys"][0]["outcome"] == "created" {

@@ -3,7 +3,7 @@
 use super::ChangeError;
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
-    api_keys::{ApiKey, ApiKeyId, ImportedApiKey},
+    api_keys::{ApiKey, ApiKeyId, ImportedApiKey, Precedence},
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json,
     },
@@ -41,9 +41,16 @@ impl HeldKey {
         self.terms.retires.is_some() && !has_new_id
     }
 
-    pub(super) fn is_superseded(&self, records: &ReplicatedRecords, now: u64) -> bool {
+    /// Whether the record still has to be retired when its key has another one.
+    pub(super) fn is_in_use(&self, records: &ReplicatedRecords, now: u64) -> bool {
         self.key(records)
-            .is_none_or(|key| key.precedence(now).is_superseded())
+            .is_some_and(|key| key.precedence(now) >= Precedence::Replaced)
+    }
+
+    /// Whether the record names a successor that an import has retired in its favour since.
+    pub(super) fn has_outdated_new_id(&self, records: &ReplicatedRecords) -> bool {
+        self.key(records)
+            .is_some_and(|key| key.has_new_id && records.new_id_of(&key).is_none())
     }
 
     /// Returns the groups that retire this record in favour of another one of the same key.
@@ -68,21 +75,16 @@ impl HeldKey {
     }
 }
 
-/// Returns the record whose terms an import continues: the one that decides about requests, unless
-/// another has restrictions by an operator, which the file would not set again.
+/// Returns the record that decides about requests, whose terms an import continues.
 pub(super) fn current_key<'h>(
     records: &ReplicatedRecords,
     held: &'h [HeldKey],
     now: u64,
 ) -> Option<&'h HeldKey> {
-    let rank = |held: &&HeldKey| {
-        let key = held.key(records)?;
-        let is_decided = key.terms.rotated || key.is_restricted_import();
-        Some((is_decided && !key.has_new_id, key.precedence(now)))
-    };
-
     // Among equals, this is the record of the active pepper.
-    held.iter().rev().max_by_key(rank)
+    held.iter()
+        .rev()
+        .max_by_key(|held| Some(held.key(records)?.precedence(now)))
 }
 
 /// Returns the id and hash under which a key is to be stored, and its records under all peppers,

@@ -7,7 +7,8 @@ use super::ChangeError;
 use crate::records::{
     ReplicatedRecords, file_restrictions::FileRestrictions, withdrawn_keys::UnverifiableKey,
 };
-use api::clients::import::{ALL_CLIENTS, KeyImport, KeyToImport};
+use actors::credentials::api_keys::ApiKey;
+use api::clients::import::{KeyImport, KeyToImport};
 use cluster::{
     keyring::KeyId,
     replica::{RecordEdit, RecordId},
@@ -20,7 +21,6 @@ use std::{
 
 pub(super) struct LostDecisions<'a> {
     records: &'a ReplicatedRecords,
-    source: Arc<str>,
     /// The decisions of operators.
     keys: Vec<UnverifiableKey>,
     /// The clients of `keys`.
@@ -37,11 +37,10 @@ pub(super) enum Doubt {
 
 impl<'a> LostDecisions<'a> {
     /// `peppers` are those of the node.
-    pub(super) fn new(records: &'a ReplicatedRecords, peppers: &[KeyId], source: Arc<str>) -> Self {
+    pub(super) fn new(records: &'a ReplicatedRecords, peppers: &[KeyId]) -> Self {
         let keys = records.unverifiable_keys(peppers);
         Self {
             records,
-            source,
             clients: keys.iter().map(|key| key.client.clone()).collect(),
             keys,
             restrictions: BTreeMap::new(),
@@ -57,6 +56,24 @@ impl<'a> LostDecisions<'a> {
         &self.clients
     }
 
+    /// Returns the clients with a lost key that no import has set aside, or that a file had
+    /// restricted. If the source has renamed one, an import would overlook that key. Reads all keys.
+    pub(super) fn clients_with_lost_keys(&self) -> BTreeSet<Arc<str>> {
+        let now = unix_millis(self.records.wall());
+        let mut clients = self.records.clients_with_noted_file_restrictions();
+
+        for key in self.records.keys.imported_keys() {
+            let is_lost = self.records.keys.is_lost_import(&key);
+            if is_lost
+                && (may_be_valid_again(&key, now) || self.records.is_restricted_by_file(&key))
+            {
+                clients.insert(key.client.name.clone());
+            }
+        }
+
+        clients
+    }
+
     /// Returns the edits for what a batch forgets.
     pub(super) fn edits(
         &self,
@@ -65,30 +82,26 @@ impl<'a> LostDecisions<'a> {
     ) -> Result<BTreeMap<RecordId, RecordEdit>, ChangeError> {
         let named: BTreeSet<&str> = import.forget_revoked.iter().map(String::as_str).collect();
         let mut unmatched = named.clone();
+
+        // Of two edits of a note, the later one counts.
         let mut edits = Vec::new();
-
-        for key in &self.keys {
-            for name in [&*key.client, ALL_CLIENTS] {
-                if named.contains(name) {
-                    unmatched.remove(name);
-                    edits.push(key.forget(author));
-                }
-            }
-        }
-
-        for client in named {
-            let forgotten = self.records.forget_file_restrictions(client, author);
-            if !forgotten.is_empty() {
+        for client in &named {
+            let count = edits.len();
+            edits.extend(self.set_aside_old_records(client, author));
+            edits.extend(self.records.forget_file_restrictions(client, author));
+            if edits.len() > count || self.concern(client) {
                 unmatched.remove(client);
             }
-            edits.extend(forgotten);
         }
+
+        let forgotten = self.keys.iter().filter(|key| named.contains(&*key.client));
+        edits.extend(forgotten.map(|key| key.forget(author)));
 
         // The name is not repeated, because it may be a key that was pasted in the wrong place.
         if !unmatched.is_empty() {
             return Err(ChangeError::Invalid(format!(
-                "nothing to forget for {} of the named clients: they have no key that was revoked \
-                 or restricted under a removed pepper; check the names",
+                "nothing to forget for {} of the named clients: they have no key under a removed \
+                 pepper that an import still takes into account; check the names",
                 unmatched.len()
             )));
         }
@@ -103,11 +116,8 @@ impl<'a> LostDecisions<'a> {
         let keys = &self.records.keys;
         let now = unix_millis(self.records.wall());
 
-        // An expired record is not valid again, and a change would delay its removal.
         let mut lost = keys.lost_imports_of(client);
-        lost.retain(|key| {
-            !key.terms.dropped && key.terms.valid_until().is_none_or(|end| end > now)
-        });
+        lost.retain(|key| may_be_valid_again(key, now));
         if lost.is_empty() {
             return Vec::new();
         }
@@ -124,13 +134,22 @@ impl<'a> LostDecisions<'a> {
 
         let mut edits = Vec::new();
         for key in lost {
-            let is_ours = self.records.source_of(&key).as_ref() == Some(&self.source);
-            if is_ours && !newer_peppers.contains(&key.pepper) {
+            if !newer_peppers.contains(&key.pepper) {
                 edits.extend(self.records.set_aside(key.id.record_id(), author));
             }
         }
 
         edits
+    }
+
+    /// Whether a member that has missed a rotation may still use old ids for this client's keys.
+    pub(super) fn has_old_ids(&self, client: &str) -> bool {
+        let now = unix_millis(self.records.wall());
+        let is_set_aside = |key: &ApiKey| key.terms.dropped && !key.is_ended();
+
+        let lost = self.records.keys.lost_imports_of(client);
+        lost.iter()
+            .any(|key| !is_set_aside(key) && !has_expired(key, now))
     }
 
     /// Call this for a key that has no record.
@@ -154,6 +173,16 @@ impl<'a> LostDecisions<'a> {
             None
         }
     }
+}
+
+/// Whether a lost record would let its key in if its pepper were restored. An expired one is left as
+/// it is, because a change would delay its removal.
+fn may_be_valid_again(key: &ApiKey, now: u64) -> bool {
+    !key.terms.dropped && !has_expired(key, now)
+}
+
+fn has_expired(key: &ApiKey, now: u64) -> bool {
+    key.terms.valid_until().is_some_and(|end| end <= now)
 }
 
 impl Doubt {

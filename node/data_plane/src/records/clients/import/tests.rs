@@ -386,6 +386,32 @@ fn a_key_stays_expired_by_an_operators_decision_when_its_record_is_gone() {
 }
 
 #[test]
+fn an_import_may_shorten_an_operators_expiry_but_not_lift_it() {
+    let node = Fixture::new();
+    let import = |expires: Value| {
+        node.import(json!([{ "sha256": ABC, "client": "acme", "expires": expires }]));
+        node.records.keys.keys_of_client("acme")[0].terms.expires
+    };
+    import(Value::Null);
+
+    let (ana, id) = ("ana".into(), node.id_of("abc"));
+    let set = |expires_in: Value| {
+        let wanted = change(json!({ "expires_in": expires_in }));
+        change_key(&node.records, &id, wanted, &by(&ana)).expect("there is room");
+    };
+    set(json!("1h"));
+
+    let limit = import(Value::Null);
+    assert!(limit.is_some());
+    assert_eq!(import(json!(4_000_000_000_000_u64)), limit);
+    assert_eq!(import(json!(1_000)), Some(1_000));
+    assert_eq!(import(Value::Null), limit);
+
+    set(Value::Null);
+    assert_eq!(import(Value::Null), None);
+}
+
+#[test]
 fn an_expired_key_is_noted_by_the_first_import_that_does_not_give_its_expiry() {
     let node = Fixture::new();
     node.import(json!([{ "sha256": ABC, "client": "acme", "expires": 1_000 }]));
@@ -441,7 +467,7 @@ fn a_forced_file_with_some_keys_of_a_client_does_not_let_its_revoked_key_in_late
 
 #[test]
 fn new_keys_of_a_client_are_valid_again_once_an_operator_has_its_lost_keys_forgotten() {
-    for (is_revoked, name) in [(true, "acme"), (false, "acme"), (true, "*")] {
+    for is_revoked in [true, false] {
         let mut node = Fixture::new();
         node.import(json!([key_of("acme", "abc")]));
         if is_revoked {
@@ -459,8 +485,8 @@ fn new_keys_of_a_client_are_valid_again_once_an_operator_has_its_lost_keys_forgo
             )
         };
         assert!(forget("bolt").is_err());
-        forget(name).expect("there is a key to forget");
-        assert!(forget(name).is_err());
+        forget("acme").expect("there is a key to forget");
+        assert!(forget("acme").is_err());
 
         node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
         assert_eq!(
@@ -508,13 +534,7 @@ fn a_file_without_a_column_does_not_lift_the_restriction_of_a_lost_key() {
 
 #[test]
 fn no_command_succeeds_for_an_id_that_an_import_has_replaced() {
-    for way in [
-        "dropped",
-        "pepper removed",
-        "other source",
-        "renamed",
-        "both peppers",
-    ] {
+    for way in ["dropped", "pepper removed", "other source", "both peppers"] {
         let mut node = Fixture::new();
         node.import(json!([key_of("acme", "abc")]));
         let old = node.id_of("abc");
@@ -527,8 +547,7 @@ fn no_command_succeeds_for_an_id_that_an_import_has_replaced() {
             node.remove_pepper(pepper);
         }
         let source = if way == "other source" { "tyk" } else { "kong" };
-        let client = if way == "renamed" { "bolt" } else { "acme" };
-        node.import_from(source, json!([key_of(client, "abc")]))
+        node.import_from(source, json!([key_of("acme", "abc")]))
             .expect("nothing is refused");
 
         let (ana, new, root) = ("ana".into(), node.id_of("abc"), node.records.root());
@@ -550,6 +569,82 @@ fn no_command_succeeds_for_an_id_that_an_import_has_replaced() {
         revoke_key(records, &old, &by_ana).expect("no id is valid any more");
         assert_eq!(node.client_of("abc"), None);
     }
+}
+
+#[test]
+fn a_lost_key_that_another_client_may_have_is_revoked_with_that_clients_new_ids() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc")]));
+    let (ana, old) = ("ana".into(), node.id_of("abc"));
+    node.lose_pepper();
+    node.import(json!([key_of("bolt", "def")]));
+
+    let disable = change(json!({ "disabled": true }));
+    let refused = change_key(&node.records, &old, disable, &by(&ana));
+    assert!(matches!(refused, Err(ChangeError::OutdatedId(_))));
+
+    let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is stored");
+    assert_eq!(done.reply.possible_new_ids, [node.id_of("def")]);
+    let keys = json!([key_of("acme", "abc")]);
+    assert!(node.import_from("kong", keys).is_err());
+}
+
+#[test]
+fn clients_have_lost_keys_until_an_import_lists_them_or_they_are_forgotten() {
+    let mut node = Fixture::new();
+    let mut restricted = key_of("cora", "ghi");
+    restricted["networks"] = json!(["192.0.2.0/24"]);
+    node.import(json!([
+        key_of("acme", "abc"),
+        key_of("bolt", "def"),
+        restricted
+    ]));
+    node.drop_key(&node.id_of("ghi"));
+    node.lose_pepper();
+
+    let listed = |node: &Fixture| {
+        let empty = change(json!({ "source": "kong" }));
+        let report = plan(&node.records, empty, &"ana".into()).expect("a plan");
+        json!(report.clients_with_lost_keys)
+    };
+    assert_eq!(listed(&node.without_keys()), json!(["cora"]));
+
+    node.import_from("tyk", json!([key_of("acme", "abc")]))
+        .expect("nothing is refused");
+    assert_eq!(listed(&node), json!(["bolt", "cora"]));
+
+    node.apply(json!({ "source": "kong", "forget_revoked": ["bolt", "cora"] }))
+        .expect("there is room");
+    assert_eq!(listed(&node), json!([]));
+    node.restore_first_pepper();
+    assert_eq!(node.client_of("def"), None);
+}
+
+#[test]
+fn an_import_depends_on_the_pepper_only_if_it_gives_ids_around_a_rotation() {
+    let mut node = Fixture::new();
+    let depends = |node: &Fixture, client: &str, text: &str| {
+        let batch = change(json!({ "source": "kong", "keys": [key_of(client, text)] }));
+        let plan = plan(&node.records, batch, &"ana".into()).expect("a plan");
+        plan.depends_on_pepper()
+    };
+    assert!(!depends(&node, "acme", "abc"));
+    let mut expired = key_of("acme", "jkl");
+    expired["expires"] = 1_000.into();
+    node.import(json!([
+        key_of("acme", "abc"),
+        key_of("bolt", "def"),
+        expired
+    ]));
+
+    let old = node.add_pepper();
+    assert!(depends(&node, "acme", "abc") && depends(&node, "cora", "ghi"));
+    node.import(json!([key_of("acme", "abc")]));
+    assert!(!depends(&node, "acme", "abc"));
+
+    node.drop_key(&node.id_of("def"));
+    node.remove_pepper(old);
+    assert!(depends(&node, "bolt", "def") && !depends(&node, "acme", "ghi"));
 }
 
 #[test]
@@ -719,7 +814,8 @@ fn a_lost_key_can_be_revoked_until_an_import_brings_a_new_key() {
     node.remove_pepper(pepper);
 
     for _repeated in 0..2 {
-        revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
+        let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
+        assert!(done.reply.possible_new_ids.is_empty());
     }
     assert!(
         node.import_from("kong", json!([key_of("acme", "abc")]))

@@ -32,6 +32,14 @@ impl Fixture {
         })
     }
 
+    /// Waits until a change would be later than all so far, which goes by the millisecond.
+    fn tick(&self) {
+        let before = unix_millis(self.records.wall());
+        std::iter::repeat_with(|| unix_millis(self.records.wall()))
+            .take(100_000_000)
+            .find(|now| *now > before);
+    }
+
     fn receive_from(&self, other: &Self) {
         let records: Vec<_> = other.records.with_replica(|it| it.iter().collect());
         for batch in batches(&records, usize::MAX) {
@@ -65,6 +73,29 @@ fn a_restored_pepper_lifts_no_restriction_of_a_keys_new_record() {
 }
 
 #[test]
+fn an_expired_record_of_a_restored_pepper_does_not_decide_about_a_renewed_key() {
+    let mut node = Fixture::new();
+    let mut key = key_of("acme", "abc");
+    key["expires"] = 1_000.into();
+    node.import(json!([key]));
+    node.lose_pepper();
+    node.tick();
+
+    key["expires"] = Value::Null;
+    key["scopes"] = json!(["read"]);
+    node.import(json!([key]));
+    node.restore_first_pepper();
+    assert!(node.is_unrestricted("abc"));
+
+    node.import(json!([key_of("acme", "abc")]));
+    let found = node.records.keys.peek(b"abc", node.records.wall());
+    assert_eq!(
+        json!(found.expect("it is valid").terms.scopes),
+        json!(["read"])
+    );
+}
+
+#[test]
 fn a_file_blocks_a_key_that_has_two_valid_records() {
     let mut node = Fixture::new();
     node.import(json!([key_of("acme", "abc")]));
@@ -94,11 +125,7 @@ fn a_change_of_the_old_id_during_a_partition_reaches_the_new_one() {
 
             near.import(keys);
             assert!(near.is_unrestricted("abc"));
-            // Of two concurrent changes the later counts, by the millisecond.
-            let imported = unix_millis(near.records.wall());
-            std::iter::repeat_with(|| unix_millis(far.records.wall()))
-                .take(100_000_000)
-                .find(|now| *now > imported);
+            far.tick();
             far.restrict("abc", how);
 
             if is_pepper_gone_first {

@@ -180,9 +180,9 @@ impl ClusterNode {
         let looked = offload(&*self.world, move || {
             let stamp = disk.stamp(&directory.join(NODE_FILE)).ok();
 
-            // The content at the start is known. Opening the file without need could block a
-            // command of an operator.
-            let changed = stamped.is_some() && stamp != stamped;
+            // Opening the file without need could block a command of an operator. The first check
+            // has to, because the file may have changed since the start.
+            let changed = stamp != stamped;
 
             // If an operator is writing at this moment, the next check reads the file.
             if !changed || store.reload().is_ok() {

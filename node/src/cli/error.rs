@@ -611,6 +611,13 @@ const TABLE: &[(&str, &str)] = &[
          may have given the key a new id, which a command for the old id would not affect. Run \
          `shoal keys list CLIENT` to find the new id, or pass the whole key instead.",
     ),
+    (
+        "E9065",
+        "An import would give API keys new ids during or after a rotation of the pepper, and a \
+         member is unreachable. That member could use other ids for the same keys, so that a \
+         revocation there would miss them. Retry when it is back or removed with `shoal \
+         force-leave`, or pass `--accept-missing` if nobody imports or changes keys there.",
+    ),
 ];
 
 #[cfg(test)]

@@ -349,6 +349,33 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn after_a_drop_a_file_needs_the_columns_by_which_its_source_has_restricted_keys() {
+    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
+    let mut node = ProcessNode::new(folder.path(), 91, "a", ROUTES);
+    node.run(&current, &["cluster", "init"]).await;
+    node.start(&current, None).await;
+
+    let write = |content: &str| fs::write(folder.path().join("keys.csv"), content).expect("a file");
+    let import = "keys import keys.csv --source old";
+    write("key,client,networks\nan-imported-key-of-acme,acme,192.0.2.0/24\n");
+    says(&node, import, 0, "1 new").await;
+
+    let rotate = "cluster rotate pepper --yes";
+    says(&node, rotate, 0, "--drop-credentials 1").await;
+    says(&node, &format!("{rotate} --drop-credentials 1"), 0, "").await;
+
+    write("key,client\nan-imported-key-of-acme,renamed\n");
+    says(&node, import, 1, "(clients: acme)").await;
+
+    write("key,client\nan-imported-key-of-bolt,bolt\n");
+    says(&node, "keys import keys.csv --source other", 0, "1 new").await;
+
+    write("key,client,networks\nan-imported-key-of-acme,renamed,192.0.2.0/24\n");
+    says(&node, import, 0, "1 new").await;
+    assert_eq!(status_of("an-imported-key-of-acme", node.main()).await, 403);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn during_a_rotation_an_import_of_new_keys_is_refused_while_a_member_is_unreachable() {
     let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
     let [mut a, mut b] =
@@ -372,7 +399,11 @@ async fn during_a_rotation_an_import_of_new_keys_is_refused_while_a_member_is_un
     write("bolt");
     let refusal = "member `b` is unreachable";
     until_says(&a, &format!("{import} --dry-run"), refusal).await;
-    says(&a, import, 2, refusal).await;
+    says(&a, import, 1, refusal).await;
+
+    a.stop().await;
+    a.start(&current, None).await;
+    says(&a, import, 1, refusal).await;
     says(&a, &format!("{import} --accept-missing"), 0, "1 new").await;
 
     write("acme");

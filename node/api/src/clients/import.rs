@@ -98,15 +98,56 @@ pub struct KeyImportReport {
     /// restricted under a pepper that was removed since. Any new key may be one of these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unverifiable_clients: BTreeSet<Arc<str>>,
-    /// Only for an empty batch: the clients with a key under a removed pepper that a file had
-    /// restricted, or that the pepper would make valid again. Check that the source has not renamed
-    /// them before you import new clients.
+    /// Only for an empty batch: the clients with a key that a removed pepper would make valid again.
+    /// Check that the source has not renamed them before you import new clients.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub clients_with_lost_keys: BTreeSet<Arc<str>>,
+    /// Only for an empty batch: how earlier imports have restricted keys under a removed pepper.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost_restrictions: BTreeSet<LostRestriction>,
     /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and
     /// if something was written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RecordHolders>,
+}
+
+/// A restriction that an import gave to a key which is no longer recognised. An import without this
+/// setting would not give it to the key again.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct LostRestriction {
+    pub client: Arc<str>,
+    pub source: Arc<str>,
+    pub setting: RestrictingSetting,
+}
+
+/// A setting by which an import can restrict a key.
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum RestrictingSetting {
+    Networks,
+    Expires,
+    Disabled,
+}
+
+impl RestrictingSetting {
+    pub fn is_given_for(self, key: &KeyToImport) -> bool {
+        match self {
+            Self::Networks => key.networks.is_some(),
+            Self::Expires => key.expires.is_some(),
+            Self::Disabled => key.disabled.is_some(),
+        }
+    }
+
+    /// The usual name of its column in a file.
+    pub fn column(self) -> &'static str {
+        match self {
+            Self::Networks => "networks",
+            Self::Expires => "expires",
+            Self::Disabled => "enabled",
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]

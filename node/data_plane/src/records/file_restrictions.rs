@@ -9,7 +9,8 @@ use actors::credentials::{
     api_keys::{ApiKey, ApiKeyId},
     record_content::{from_json, to_json},
 };
-use cluster::replica::{RecordEdit, RecordId, RecordKind};
+use api::clients::import::{LostRestriction, RestrictingSetting};
+use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,52 +20,34 @@ use std::{
 /// Notes of withdrawn keys are of the same kind, and use group 1.
 const GROUP: u32 = 2;
 
-/// The kinds of restriction that files have given to any of a client's keys.
-#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct FileRestrictions {
-    pub(super) has_networks: bool,
-    pub(super) has_expiry: bool,
-    pub(super) is_blocked: bool,
-}
+type Restrictions = BTreeSet<LostRestriction>;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct Note {
-    client: Arc<str>,
-    #[serde(flatten)]
-    restrictions: FileRestrictions,
-}
-
-impl FileRestrictions {
-    fn add(&mut self, key: &ApiKey) {
-        self.has_networks |= !key.terms.source_networks.is_empty();
-        self.has_expiry |= key.terms.expires.is_some();
-        self.is_blocked |= key.terms.disabled && key.terms.blocked.is_some();
-    }
-
-    fn is_empty(self) -> bool {
-        self == Self::default()
-    }
+    restrictions: Restrictions,
 }
 
 impl ReplicatedRecords {
-    pub(super) fn lost_file_restrictions(&self, client: &str) -> FileRestrictions {
+    pub(super) fn lost_file_restrictions(&self, client: &str) -> Restrictions {
         let mut found = self.noted_file_restrictions(client);
-        for key in self.lost_keys_restricted_by_files(client) {
-            found.add(&key);
+        for key in self.keys.lost_imports_of(client) {
+            found.extend(self.file_restrictions_of(&key));
         }
 
         found
     }
 
     /// Reads all records.
-    pub(super) fn clients_with_noted_file_restrictions(&self) -> BTreeSet<Arc<str>> {
-        self.unended(&[RecordKind::WITHDRAWN_KEY])
-            .iter()
-            .filter_map(|record| from_json::<Note>(record.content(GROUP)))
-            .filter(|note| !note.restrictions.is_empty())
-            .map(|note| note.client)
-            .collect()
+    pub(super) fn all_lost_file_restrictions(&self) -> Restrictions {
+        let notes = self.unended(&[RecordKind::WITHDRAWN_KEY]);
+        let mut found: Restrictions = notes.iter().flat_map(noted).collect();
+        for key in self.keys.imported_keys() {
+            if self.keys.is_lost_import(&key) {
+                found.extend(self.file_restrictions_of(&key));
+            }
+        }
+
+        found
     }
 
     /// Returns the edits that note the restrictions of these records, which are being dropped.
@@ -78,15 +61,15 @@ impl ReplicatedRecords {
             return Vec::new();
         }
 
+        let keys = dropped
+            .iter()
+            .filter_map(|id| self.keys.get(ApiKeyId::from_record_id(*id)?));
         let mut by_client = BTreeMap::new();
-        for id in dropped {
-            let key = ApiKeyId::from_record_id(*id).and_then(|id| self.keys.get(id));
-            if let Some(key) = key.filter(|key| self.is_restricted_by_file(key)) {
-                by_client
-                    .entry(key.client.name.clone())
-                    .or_insert_with(|| self.noted_file_restrictions(&key.client.name))
-                    .add(&key);
-            }
+        for restriction in keys.flat_map(|key| self.file_restrictions_of(&key)) {
+            by_client
+                .entry(restriction.client.clone())
+                .or_insert_with(|| self.noted_file_restrictions(&restriction.client))
+                .insert(restriction);
         }
 
         by_client
@@ -101,52 +84,64 @@ impl ReplicatedRecords {
         client: &str,
         author: &Arc<str>,
     ) -> Vec<RecordEdit> {
-        let keys = self.lost_keys_restricted_by_files(client);
+        let mut keys = self.keys.lost_imports_of(client);
+        keys.retain(|key| !self.file_restrictions_of(key).is_empty());
+
         let mut edits: Vec<_> = keys.iter().map(|key| self.forget(key, author)).collect();
         if !self.noted_file_restrictions(client).is_empty() {
-            edits.push(note(client, FileRestrictions::default(), author));
+            edits.push(note(client, Restrictions::new(), author));
         }
 
         edits
     }
 
-    fn noted_file_restrictions(&self, client: &str) -> FileRestrictions {
+    fn noted_file_restrictions(&self, client: &str) -> Restrictions {
         let record = self.with_replica(|replica| replica.get(note_id(client)));
-        record
-            .and_then(|record| from_json(record.content(GROUP)))
-            .unwrap_or_default()
+        record.as_ref().map(noted).unwrap_or_default()
     }
 
-    fn lost_keys_restricted_by_files(&self, client: &str) -> Vec<Arc<ApiKey>> {
-        let mut keys = self.keys.lost_imports_of(client);
-        keys.retain(|key| self.is_restricted_by_file(key));
-        keys
-    }
-
-    pub(super) fn is_restricted_by_file(&self, key: &ApiKey) -> bool {
-        let mut restrictions = FileRestrictions::default();
-        restrictions.add(key);
+    fn file_restrictions_of(&self, key: &ApiKey) -> Vec<LostRestriction> {
+        let terms = &key.terms;
+        let mut settings = Vec::new();
+        if !terms.source_networks.is_empty() {
+            settings.push(RestrictingSetting::Networks);
+        }
+        if terms.expires.is_some() {
+            settings.push(RestrictingSetting::Expires);
+        }
+        if terms.disabled && terms.blocked.is_some() {
+            settings.push(RestrictingSetting::Disabled);
+        }
 
         // A retired record has a successor, and an operator decides about a withdrawn key.
-        key.is_imported
-            && !restrictions.is_empty()
-            && key.terms.retires.is_none()
-            && !key.has_new_id
-            && self.withdrawal_of(key).is_none()
+        let is_retired = terms.retires.is_some() || key.has_new_id;
+        if settings.is_empty() || is_retired || self.withdrawal_of(key).is_some() {
+            return Vec::new();
+        }
+        let Some(source) = self.proof_of(key).and_then(|proof| proof.source) else {
+            return Vec::new();
+        };
+
+        let restriction = |setting| LostRestriction {
+            client: key.client.name.clone(),
+            source: source.clone(),
+            setting,
+        };
+        settings.into_iter().map(restriction).collect()
     }
 }
 
-fn note(client: &str, restrictions: FileRestrictions, author: &Arc<str>) -> RecordEdit {
-    let note = Note {
-        client: client.into(),
-        restrictions,
-    };
+fn noted(record: &Record) -> Restrictions {
+    let note: Note = from_json(record.content(GROUP)).unwrap_or_default();
+    note.restrictions
+}
 
+fn note(client: &str, restrictions: Restrictions, author: &Arc<str>) -> RecordEdit {
     RecordEdit {
         id: note_id(client),
         kind: RecordKind::WITHDRAWN_KEY,
         author: author.clone(),
-        groups: vec![(GROUP, to_json(&note))],
+        groups: vec![(GROUP, to_json(&Note { restrictions }))],
         end: false,
     }
 }

@@ -131,6 +131,10 @@ pub(crate) enum AdminError {
     OutdatedKeyId {
         detail: String,
     },
+    /// An import would give keys ids that an unreachable member may not use.
+    ImportNeedsMember {
+        member: String,
+    },
     /// Another request had the same `Idempotency-Key`.
     IdempotencyKeyReused,
     /// The object does not match the request's `If-Match`, or exists already.
@@ -248,6 +252,7 @@ impl AdminError {
             Self::NoQueue { .. } => (StatusCode::NOT_FOUND, "E9062"),
             Self::Keyring(_) => (StatusCode::CONFLICT, "E9063"),
             Self::OutdatedKeyId { .. } => (StatusCode::CONFLICT, "E9064"),
+            Self::ImportNeedsMember { .. } => (StatusCode::CONFLICT, "E9065"),
         }
     }
 
@@ -290,6 +295,7 @@ impl AdminError {
             Self::NoApiKey { .. } => "API key not found",
             Self::Revoked { .. } => "permanently revoked",
             Self::OutdatedKeyId { .. } => "the API key may have a new id",
+            Self::ImportNeedsMember { .. } => "a cluster member is unreachable",
             Self::IdempotencyKeyReused => {
                 "Idempotency-Key was already used for a different request"
             }
@@ -446,6 +452,11 @@ impl AdminError {
                 "unknown API key id `{id}`; /v1/apikeys lists all keys"
             )),
             Self::OutdatedKeyId { detail } => Some(detail.clone()),
+            Self::ImportNeedsMember { member } => Some(format!(
+                "cannot give keys new ids after a change of the pepper while member `{member}` is \
+                 unreachable, because a revocation there could miss them; retry when it is back, or \
+                 pass `--accept-missing` if nobody imports or changes keys there"
+            )),
             Self::Revoked { name } => Some(format!(
                 "`{name}` was revoked and cannot be reused; create a new one"
             )),

@@ -145,12 +145,7 @@ pub(super) fn check_no_new_id(revoked: &ChangedApiKey) -> Result<(), CliError> {
     Err(CliError {
         exit: Exit::Failed,
         code: "E9064",
-        message: format!(
-            "revoked id `{}`, but its pepper is gone, and an import may have given the key a new id \
-             under another client (such as {})",
-            revoked.api_key.id,
-            revoked.possible_new_ids.join(", ")
-        ),
+        message: "the key may still be valid under another id".into(),
         help: Some(
             "if the source has renamed the client or moved the key, revoke the new id too; `shoal \
              keys verify` prints it for the key"

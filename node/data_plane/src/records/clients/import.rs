@@ -38,7 +38,7 @@ use actors::credentials::{
 };
 use api::clients::import::{
     ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
-    KeyToImport,
+    KeyToImport, LostRestriction,
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
@@ -55,6 +55,7 @@ pub struct ImportPlan {
     missing: Vec<ImportedKeyReport>,
     unverifiable_clients: BTreeSet<Arc<str>>,
     clients_with_lost_keys: BTreeSet<Arc<str>>,
+    lost_restrictions: BTreeSet<LostRestriction>,
     /// Whether a key gets an id that a member with other peppers would not give it.
     depends_on_pepper: bool,
     edits: Vec<RecordEdit>,
@@ -117,6 +118,7 @@ pub fn plan(
 
     if lengths == [0; 3] {
         plan.clients_with_lost_keys = lost.clients_with_lost_keys();
+        plan.lost_restrictions = records.all_lost_file_restrictions();
     }
 
     let mut planner = Planner {
@@ -656,6 +658,7 @@ impl ImportPlan {
             missing: self.missing,
             unverifiable_clients: self.unverifiable_clients,
             clients_with_lost_keys: self.clients_with_lost_keys,
+            lost_restrictions: self.lost_restrictions,
             held_by: None,
         }
     }

@@ -142,7 +142,10 @@ pub fn revoke_key(
     // Such keys are mostly others, and only a stored revocation keeps this one out of later imports.
     let outdated = outdated_ids::under_other_clients(records, id);
     let mut done = revoke_record(records, id, context)?;
-    done.reply.possible_new_ids = outdated.map(|it| it.new_ids()).unwrap_or_default();
+    if let Some(outdated) = outdated {
+        done.reply.possible_new_ids = outdated.new_ids();
+        done.reply.notes.warning = Some(outdated.revocation_warning());
+    }
 
     Ok(done)
 }

@@ -29,24 +29,38 @@ pub struct OutdatedId {
 
 impl fmt::Display for OutdatedId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let describe = |(id, client): &(ApiKeyId, Arc<str>)| format!("{id} of client `{client}`");
-        let mut shown: Vec<_> = self.new_ids.iter().map(describe).collect();
-        if let Some(more) = shown.get_mut(IDS_SHOWN) {
-            *more = "…".into();
-        }
-
         write!(
             f,
             "id `{}` is from before a rotation of the pepper, and an import may have given the key \
              a new id ({}); nothing was changed; use the new id, which `shoal keys verify` prints \
              for the key",
             self.id,
-            shown.join(", ")
+            self.listed_ids()
         )
     }
 }
 
 impl OutdatedId {
+    /// Describes a revocation that was stored for this id all the same.
+    pub(super) fn revocation_warning(&self) -> String {
+        format!(
+            "the pepper of id `{}` is gone, and an import may have given the key a new id ({}), \
+             which is not revoked",
+            self.id,
+            self.listed_ids()
+        )
+    }
+
+    fn listed_ids(&self) -> String {
+        let describe = |(id, client): &(ApiKeyId, Arc<str>)| format!("{id} of client `{client}`");
+        let mut shown: Vec<_> = self.new_ids.iter().map(describe).collect();
+        if let Some(more) = shown.get_mut(IDS_SHOWN) {
+            *more = "…".into();
+        }
+
+        shown.join(", ")
+    }
+
     pub(super) fn new_ids(&self) -> Vec<String> {
         self.new_ids.iter().map(|(id, _)| id.to_string()).collect()
     }

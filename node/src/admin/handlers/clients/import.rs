@@ -21,28 +21,28 @@ impl AdminRequest<'_> {
     }
 
     /// Refuses a batch whose keys an unreachable member could import or change under other ids.
-    fn check_members(&self, batch: &KeyImport) -> Result<(), ChangeError> {
-        let Some(part) = self.node.cluster_node.as_ref() else {
+    fn check_members(&self, batch: &KeyImport) -> Result<(), AdminError> {
+        let Some(cluster) = self.node.cluster_node.as_ref() else {
             return Ok(());
         };
+        if batch.accept_missing {
+            return Ok(());
+        }
 
-        let view = part.membership().view();
-        let mut members = view.members.iter();
-        let gone = members.find(|(_, it)| matches!(it.liveness, MemberLiveness::Gone { .. }));
-        let Some((name, _)) = gone else {
+        let view = cluster.operator_view();
+        let mut members = view.members.values();
+        let Some(gone) = members.find(|it| matches!(it.liveness, MemberLiveness::Gone { .. }))
+        else {
             return Ok(());
         };
 
         let plan = import::plan(&self.node.records, batch.clone(), &self.operator.name)?;
-        if batch.accept_missing || !plan.depends_on_pepper() {
-            return Ok(());
+        if plan.depends_on_pepper() {
+            let member = gone.name.to_string();
+            return Err(AdminError::ImportNeedsMember { member });
         }
 
-        Err(ChangeError::Invalid(format!(
-            "cannot give keys new ids after a change of the pepper while member `{name}` is \
-             unreachable, because a revocation there could miss them; retry when it is back, or \
-             pass `--accept-missing` if nobody imports or changes keys there"
-        )))
+        Ok(())
     }
 
     /// Reads a batch with its plans spelled as the limits do, and returns a warning for each key

@@ -1,6 +1,7 @@
 //! Refuses a file whose new keys may be old ones that the node can no longer recognise.
 //!
-//! A node sees one batch at a time, so only the command knows which clients a file lacks.
+//! A node sees one batch at a time, so only the command knows which clients and columns a file
+//! lacks.
 
 use super::{Args, ImportPreview, PROBLEMS, batches, refused, row::KeyRow};
 use crate::cli::{CliContext, CliError};
@@ -21,19 +22,19 @@ pub(super) fn check(
     rows: &[KeyRow],
     context: &CliContext,
 ) -> Result<Option<String>, CliError> {
-    let mut absent = preview.unverifiable_clients.clone();
-    if preview
+    let report = ask(args, Vec::new(), context)?;
+    let listed: Clients = rows.iter().map(|row| row.client.as_str().into()).collect();
+    let mut concerned = &report.unverifiable_clients | &with_omitted_column(args, &report, rows);
+
+    let has_new_client = preview
         .clients
         .iter()
-        .any(|it| it.state == ClientState::New)
-    {
-        absent.extend(ask(args, Vec::new(), context)?.clients_with_lost_keys);
-    }
-    for row in rows {
-        absent.remove(&*row.client);
+        .any(|it| it.state == ClientState::New);
+    if has_new_client {
+        concerned.extend(&report.clients_with_lost_keys - &listed);
     }
 
-    let mut concerned = &preview.unverifiable_clients | &absent;
+    let absent = &concerned - &listed;
     for name in &args.forget_revoked {
         if name == ALL_CLIENTS {
             concerned.retain(|client| absent.contains(client));
@@ -51,6 +52,28 @@ pub(super) fn check(
             client_list(&absent)
         )
     }))
+}
+
+/// Returns the clients whose lost keys this source had restricted by a column that no row has.
+fn with_omitted_column(args: &Args, report: &KeyImportReport, rows: &[KeyRow]) -> Clients {
+    let mut omitted: BTreeSet<_> = report
+        .lost_restrictions
+        .iter()
+        .map(|it| it.setting)
+        .collect();
+    for row in rows {
+        if omitted.is_empty() {
+            break;
+        }
+
+        let key = row.key_to_import();
+        omitted.retain(|setting| !setting.is_given_for(&key));
+    }
+
+    let lost = report.lost_restrictions.iter();
+    lost.filter(|it| *it.source == args.source && omitted.contains(&it.setting))
+        .map(|it| it.client.clone())
+        .collect()
 }
 
 /// Fails if `--forget-revoked` names a client that has nothing to forget.
@@ -83,6 +106,7 @@ pub(super) fn to_forget(
     // Another file may have the keys of a client that this one lacks.
     let report = ask(args, Vec::new(), context)?;
     let mut clients = &report.unverifiable_clients | &report.clients_with_lost_keys;
+    clients.extend(report.lost_restrictions.into_iter().map(|it| it.client));
     clients.retain(|client| named.contains(&**client) || (is_for_all && args.force));
     Ok(clients)
 }
@@ -137,9 +161,10 @@ fn refusal(name: &str, clients: &Clients) -> CliError {
             client_list(clients)
         ),
         Some(
-            "check that the file does not list these clients under other names, and pass `--force`, \
-             which imports doubtful keys disabled; if no other file has keys of a client, \
-             `--forget-revoked CLIENT` also ends this check, and `'*'` stands for the file's clients",
+            "check that the file has all its earlier columns, and lists these clients' keys under no \
+             other name; then pass `--force` for this file, or `--forget-revoked CLIENT` to end the \
+             check for a client whose keys no other file has (`'*'`: the file's clients, and with \
+             `--force` all)",
         ),
     )
 }

@@ -4,11 +4,9 @@
 //! was revoked or restricted. Only the client of such a key is still known.
 
 use super::ChangeError;
-use crate::records::{
-    ReplicatedRecords, file_restrictions::FileRestrictions, withdrawn_keys::UnverifiableKey,
-};
+use crate::records::{ReplicatedRecords, withdrawn_keys::UnverifiableKey};
 use actors::credentials::api_keys::ApiKey;
-use api::clients::import::{KeyImport, KeyToImport};
+use api::clients::import::{KeyImport, KeyToImport, LostRestriction};
 use cluster::{
     keyring::KeyId,
     replica::{RecordEdit, RecordId},
@@ -26,7 +24,7 @@ pub(super) struct LostDecisions<'a> {
     /// The clients of `keys`.
     clients: BTreeSet<Arc<str>>,
     /// For the clients that the batch has named so far.
-    restrictions: BTreeMap<String, FileRestrictions>,
+    restrictions: BTreeMap<String, BTreeSet<LostRestriction>>,
 }
 
 /// Why a new key is imported disabled.
@@ -56,22 +54,16 @@ impl<'a> LostDecisions<'a> {
         &self.clients
     }
 
-    /// Returns the clients with a lost key that no import has set aside, or that a file had
-    /// restricted. If the source has renamed one, an import would overlook that key. Reads all keys.
+    /// Returns the clients with a lost key that no import has set aside. If the source has renamed
+    /// one, an import would overlook that key. Reads all keys.
     pub(super) fn clients_with_lost_keys(&self) -> BTreeSet<Arc<str>> {
+        let keys = &self.records.keys;
         let now = unix_millis(self.records.wall());
-        let mut clients = self.records.clients_with_noted_file_restrictions();
 
-        for key in self.records.keys.imported_keys() {
-            let is_lost = self.records.keys.is_lost_import(&key);
-            if is_lost
-                && (may_be_valid_again(&key, now) || self.records.is_restricted_by_file(&key))
-            {
-                clients.insert(key.client.name.clone());
-            }
-        }
-
-        clients
+        keys.imported_keys()
+            .filter(|key| keys.is_lost_import(key) && may_be_valid_again(key, now))
+            .map(|key| key.client.name.clone())
+            .collect()
     }
 
     /// Returns the edits for what a batch forgets.
@@ -163,15 +155,8 @@ impl<'a> LostDecisions<'a> {
             .entry(key.client.clone())
             .or_insert_with(|| self.records.lost_file_restrictions(&key.client));
 
-        if earlier.has_networks && key.networks.is_none() {
-            Some(Doubt::MissingColumn("networks"))
-        } else if earlier.has_expiry && key.expires.is_none() {
-            Some(Doubt::MissingColumn("expires"))
-        } else if earlier.is_blocked && key.disabled.is_none() {
-            Some(Doubt::MissingColumn("enabled"))
-        } else {
-            None
-        }
+        let omitted = earlier.iter().find(|it| !it.setting.is_given_for(key))?;
+        Some(Doubt::MissingColumn(omitted.setting.column()))
     }
 }
 

@@ -605,17 +605,18 @@ fn clients_have_lost_keys_until_an_import_lists_them_or_they_are_forgotten() {
     let listed = |node: &Fixture| {
         let empty = change(json!({ "source": "kong" }));
         let report = plan(&node.records, empty, &"ana".into()).expect("a plan");
-        json!(report.clients_with_lost_keys)
+        let restricted = report.lost_restrictions.iter().map(|it| &it.client);
+        json!([report.clients_with_lost_keys, Vec::from_iter(restricted)])
     };
-    assert_eq!(listed(&node.without_keys()), json!(["cora"]));
+    assert_eq!(listed(&node.without_keys()), json!([[], ["cora"]]));
 
     node.import_from("tyk", json!([key_of("acme", "abc")]))
         .expect("nothing is refused");
-    assert_eq!(listed(&node), json!(["bolt", "cora"]));
+    assert_eq!(listed(&node), json!([["bolt"], ["cora"]]));
 
     node.apply(json!({ "source": "kong", "forget_revoked": ["bolt", "cora"] }))
         .expect("there is room");
-    assert_eq!(listed(&node), json!([]));
+    assert_eq!(listed(&node), json!([[], []]));
     node.restore_first_pepper();
     assert_eq!(node.client_of("def"), None);
 }

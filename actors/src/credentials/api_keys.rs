@@ -104,8 +104,8 @@ pub struct ApiKeyRegistry {
     restricted_imports: Mutex<BTreeSet<ApiKeyId>>,
     /// The peppers that any imported key has had. It grows by one with a rotation.
     import_peppers: Mutex<BTreeSet<KeyId>>,
-    /// Grows after each change of an imported key or of the peppers, which may make another record of
-    /// a verified key the one that decides.
+    /// Grows after each change of an imported key or of the peppers, which may make another record
+    /// of a verified key the one that decides.
     imports_version: AtomicU64,
     /// The fast keyed hash that recognises API keys which were verified before. Its coefficients
     /// are derived from the first pepper (a secret of the cluster) that the node received.

@@ -181,8 +181,8 @@ pub struct ApiKeyTerms {
     /// ended it, or an import has set it aside. An import may create such a key again.
     #[serde(skip_serializing_if = "is_false")]
     pub dropped: bool,
-    /// Whether an operator has set `retires` of an imported key, and not an import that gave the key
-    /// a new id.
+    /// Whether an operator has set `retires` of an imported key, and not an import that gave the
+    /// key a new id.
     #[serde(skip_serializing_if = "is_false")]
     pub rotated: bool,
     #[serde(flatten)]

@@ -349,15 +349,15 @@ async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operat
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_drop_a_file_needs_the_columns_by_which_its_source_has_restricted_keys() {
+async fn after_a_drop_a_file_needs_the_columns_by_which_earlier_files_have_restricted_keys() {
     let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let mut node = ProcessNode::new(folder.path(), 91, "a", ROUTES);
+    let mut node = ProcessNode::new(folder.path(), 216, "a", ROUTES);
     node.run(&current, &["cluster", "init"]).await;
     node.start(&current, None).await;
 
     let write = |content: &str| fs::write(folder.path().join("keys.csv"), content).expect("a file");
     let import = "keys import keys.csv --source old";
-    write("key,client,networks\nan-imported-key-of-acme,acme,192.0.2.0/24\n");
+    write("key,client,expires\nan-imported-key-of-acme,acme,2999-01-01\n");
     says(&node, import, 0, "1 new").await;
 
     let rotate = "cluster rotate pepper --yes";
@@ -367,12 +367,27 @@ async fn after_a_drop_a_file_needs_the_columns_by_which_its_source_has_restricte
     write("key,client\nan-imported-key-of-acme,renamed\n");
     says(&node, import, 1, "(clients: acme)").await;
 
-    write("key,client\nan-imported-key-of-bolt,bolt\n");
-    says(&node, "keys import keys.csv --source other", 0, "1 new").await;
+    says(
+        &node,
+        "keys import keys.csv --source other",
+        1,
+        "(clients: acme)",
+    )
+    .await;
 
-    write("key,client,networks\nan-imported-key-of-acme,renamed,192.0.2.0/24\n");
-    says(&node, import, 0, "1 new").await;
-    assert_eq!(status_of("an-imported-key-of-acme", node.main()).await, 403);
+    let kong = |ttl: &str| {
+        let keys = format!(
+            r#"[{{"key": "a-key-with-a-lifetime", "ttl": 600}}, {{"key": "a-permanent-key-of-acme"{ttl}}}]"#
+        );
+        write(&format!(
+            r#"{{"_format_version": "3.0", "consumers": [{{"username": "acme", "keyauth_credentials": {keys}}}]}}"#
+        ));
+    };
+    kong("");
+    says(&node, import, 1, "(clients: acme)").await;
+    kong(r#", "ttl": null"#);
+    says(&node, import, 0, "2 new").await;
+    assert_eq!(status_of("a-permanent-key-of-acme", node.main()).await, 204);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -408,4 +423,26 @@ async fn during_a_rotation_an_import_of_new_keys_is_refused_while_a_member_is_un
 
     write("acme");
     says(&a, import, 0, "1 re-hashed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_uses_a_pepper_that_is_added_right_after_it_has_joined() {
+    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
+    let [mut a, mut b] =
+        [(91, "a"), (92, "b")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
+    a.run(&current, &["cluster", "init"]).await;
+    a.start(&current, None).await;
+    let token = a.run(&current, &["cluster", "token"]).await;
+    b.start(&current, Some(&token)).await;
+
+    let file = folder.path().join("pepper.key").display().to_string();
+    b.run(&current, &["keyring", "add", "pepper", "--write", &file])
+        .await;
+    let is_applied = async || {
+        b.logged()
+            .contains("applied the updated keyring")
+            .then_some(())
+    };
+    let applied = look_for(Duration::from_secs(60), is_applied).await;
+    assert!(applied.is_some(), "{}", b.logged());
 }

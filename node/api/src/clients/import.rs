@@ -98,8 +98,8 @@ pub struct KeyImportReport {
     /// restricted under a pepper that was removed since. Any new key may be one of these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unverifiable_clients: BTreeSet<Arc<str>>,
-    /// Only for an empty batch: the clients with a key that a removed pepper would make valid again.
-    /// Check that the source has not renamed them before you import new clients.
+    /// Only for an empty batch: the clients with a key that a removed pepper would make valid
+    /// again. Check that the source has not renamed them before you import new clients.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub clients_with_lost_keys: BTreeSet<Arc<str>>,
     /// Only for an empty batch: how earlier imports have restricted keys under a removed pepper.
@@ -116,7 +116,6 @@ pub struct KeyImportReport {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LostRestriction {
     pub client: Arc<str>,
-    pub source: Arc<str>,
     pub setting: RestrictingSetting,
 }
 

@@ -115,16 +115,13 @@ impl ReplicatedRecords {
 
         // A retired record has a successor, and an operator decides about a withdrawn key.
         let is_retired = terms.retires.is_some() || key.has_new_id;
-        if settings.is_empty() || is_retired || self.withdrawal_of(key).is_some() {
+        let counts = key.is_imported && !is_retired && !settings.is_empty();
+        if !counts || self.withdrawal_of(key).is_some() {
             return Vec::new();
         }
-        let Some(source) = self.proof_of(key).and_then(|proof| proof.source) else {
-            return Vec::new();
-        };
 
         let restriction = |setting| LostRestriction {
             client: key.client.name.clone(),
-            source: source.clone(),
             setting,
         };
         settings.into_iter().map(restriction).collect()

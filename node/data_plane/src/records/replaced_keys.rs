@@ -1,8 +1,8 @@
 //! Passes a change of an imported key's old id on to its new id.
 //!
 //! After a rotation of the pepper by hand, an import gives a key a new id. On the other side of a
-//! partition, an operator may still revoke or change the old one. The change keeps its timestamp, so
-//! every node makes the same record of it, and it merges as if both ids were one.
+//! partition, an operator may still revoke or change the old one. The change keeps its timestamp,
+//! so every node makes the same record of it, and it merges as if both ids were one.
 
 use super::ReplicatedRecords;
 use actors::credentials::{

@@ -87,7 +87,8 @@ pub(in crate::cli) struct Args {
     #[arg(long)]
     force: bool,
     /// Forget this client's keys that were revoked or restricted under a removed pepper, once this
-    /// file is imported. Can be repeated; `*` stands for the file's clients, and with `--force` for all.
+    /// file is imported. Can be repeated; `*` stands for the file's clients, and with `--force` for
+    /// all.
     #[arg(long, value_name = "CLIENT")]
     forget_revoked: Vec<String>,
     /// Give keys new ids after a change of the pepper although a member is unreachable.
@@ -110,6 +111,8 @@ struct ImportPreview {
     ids: BTreeSet<String>,
     /// What the node knows of the client of each imported API key, in the order of the file's rows.
     clients: Vec<KnownClient>,
+    /// The indexes of the rows whose keys are new.
+    new_rows: Vec<usize>,
     problems: Vec<RowProblem>,
     warnings: BTreeSet<String>,
     /// The clients with a revoked or restricted key that the node can no longer recognise.
@@ -177,14 +180,19 @@ pub(super) fn import(
         preview = ask_node(args, &rows, context)?;
     }
 
-    preview.warnings.extend(renaming_warning(&rows));
     reject_problems(&name, &preview.problems, terminal)?;
     lost_keys::check_names(args, context)?;
-    if preview.outcomes.contains_key(&KeyOutcome::Created) {
-        let warning = lost_keys::check(args, &name, &preview, &rows, context)?;
+    if !preview.new_rows.is_empty() {
+        let lost = lost_keys::fetch(args, context)?;
+        if lost_keys::state_permanence(&mut rows, &preview, &lost) {
+            preview = ask_node(args, &rows, context)?;
+        }
+
+        let warning = lost_keys::check(args, &name, &preview, &rows, &lost)?;
         preview.warnings.extend(warning);
     }
 
+    preview.warnings.extend(renaming_warning(&rows));
     for warning in &preview.warnings {
         writeln!(terminal.err, "warning: {warning}")?;
     }
@@ -506,6 +514,10 @@ impl ImportPreview {
             holder,
             client,
         } = report;
+
+        if outcome == KeyOutcome::Created {
+            self.new_rows.push(self.clients.len());
+        }
 
         let FoundClient { state, source_name } = client.unwrap_or_default();
         self.clients.push(KnownClient {

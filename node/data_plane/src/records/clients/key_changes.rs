@@ -139,7 +139,8 @@ pub fn revoke_key(
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     outdated_ids::check_current(records, id)?;
 
-    // Such keys are mostly others, and only a stored revocation keeps this one out of later imports.
+    // Such keys are mostly others, and only a stored revocation keeps this one out of later
+    // imports.
     let outdated = outdated_ids::under_other_clients(records, id);
     let mut done = revoke_record(records, id, context)?;
     if let Some(outdated) = outdated {

@@ -10,7 +10,7 @@ use crate::records::ReplicatedRecords;
 use actors::credentials::api_keys::{ApiKey, ApiKeyId};
 use cluster::replica::Record;
 use config::unix_millis;
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, ops::RangeInclusive, sync::Arc};
 
 /// How many ids an error lists.
 const IDS_SHOWN: usize = 5;
@@ -75,11 +75,22 @@ pub(super) fn check_current(records: &ReplicatedRecords, id: &str) -> Result<(),
 /// Finds the keys of any client that a lost key may have become. Reads all keys if it is lost.
 pub(super) fn under_other_clients(records: &ReplicatedRecords, id: &str) -> Option<OutdatedId> {
     find(records, id, |old| {
-        if old.has_new_id || !records.keys.is_lost_import(old) {
+        if old.has_new_id || !has_lost_pepper(records, old) {
             return Vec::new();
         }
 
-        later_keys(records, old, first_imports(records, old))
+        let mut keys = first_imports(records, old);
+        let mut made = lost_since(records, old)..=u64::MAX;
+
+        // Imports after a revocation take it into account, and keys that have moved were known.
+        if let Some(revoked) = ended_at(records, old)
+            && !old.terms.dropped
+        {
+            keys.retain(|key| key.alias().is_none());
+            made = 0..=revoked;
+        }
+
+        later_keys(records, old, keys, &made)
     })
 }
 
@@ -132,7 +143,8 @@ fn possible_new_ids(records: &ReplicatedRecords, old: &ApiKey) -> Vec<(ApiKeyId,
         return Vec::new();
     }
 
-    later_keys(records, old, records.keys.keys_of_client(&old.client.name))
+    let keys = records.keys.keys_of_client(&old.client.name);
+    later_keys(records, old, keys, &(lost_since(records, old)..=u64::MAX))
 }
 
 /// Returns the imported keys of all clients, without those that an import has recognised under the
@@ -149,11 +161,13 @@ fn first_imports(records: &ReplicatedRecords, old: &ApiKey) -> Vec<Arc<ApiKey>> 
     keys
 }
 
-/// Returns some of `keys` that were imported after `old`, under another pepper, and are not revoked.
+/// Returns some of `keys` that were imported after `old` and within `made`, under another pepper,
+/// and are not revoked.
 fn later_keys(
     records: &ReplicatedRecords,
     old: &ApiKey,
     keys: Vec<Arc<ApiKey>>,
+    made: &RangeInclusive<u64>,
 ) -> Vec<(ApiKeyId, Arc<str>)> {
     let Some(old_made) = records.proof_of(old).map(|proof| proof.made) else {
         return Vec::new();
@@ -161,15 +175,11 @@ fn later_keys(
 
     // The successor of a retired record has the same age.
     let is_retired = old.terms.retires.is_some();
-    let since = match ended_at(records, old) {
-        Some(ended) if !is_retired => old_made.max(ended.saturating_sub(CLOCK_SKEW)),
-        _ => old_made,
-    };
     let is_later = |key: &ApiKey| {
         records.proof_of(key).is_some_and(|proof| {
             // A key of the same import that has moved to another pepper has kept its id.
             let is_sibling = key.alias().is_some() && proof.made == old_made && !is_retired;
-            proof.made >= since && !is_sibling
+            proof.made >= old_made && made.contains(&proof.made) && !is_sibling
         })
     };
 
@@ -180,6 +190,15 @@ fn later_keys(
         .map(|key| (key.id, key.client.name.clone()))
         .take(IDS_SHOWN + 1)
         .collect()
+}
+
+/// Returns the earliest time at which an import can have taken this key for a new one, or 0 if that
+/// is not known.
+fn lost_since(records: &ReplicatedRecords, old: &ApiKey) -> u64 {
+    match ended_at(records, old) {
+        Some(ended) if old.terms.retires.is_none() => ended.saturating_sub(CLOCK_SKEW),
+        _ => 0,
+    }
 }
 
 /// Returns when a key was revoked or dropped, in milliseconds since 1970.

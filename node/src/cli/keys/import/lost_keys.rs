@@ -5,13 +5,41 @@
 
 use super::{Args, ImportPreview, PROBLEMS, batches, refused, row::KeyRow};
 use crate::cli::{CliContext, CliError};
-use api::clients::import::{ClientState, KeyImport, KeyImportReport};
+use api::clients::import::{ClientState, KeyImport, KeyImportReport, RestrictingSetting};
 use http::Method;
 use std::{collections::BTreeSet, sync::Arc};
 
 const ALL_CLIENTS: &str = "*";
 
 type Clients = BTreeSet<Arc<str>>;
+
+/// Returns what the node knows of lost keys.
+pub(super) fn fetch(args: &Args, context: &CliContext) -> Result<KeyImportReport, CliError> {
+    ask(args, Vec::new(), context)
+}
+
+/// Lets the rows of new keys say that they never expire, where the source does and a lost expiry
+/// would raise a doubt. Returns whether any row has changed.
+pub(super) fn state_permanence(
+    rows: &mut [KeyRow],
+    preview: &ImportPreview,
+    report: &KeyImportReport,
+) -> bool {
+    let mut lost = report.lost_restrictions.iter();
+    if !lost.any(|it| it.setting == RestrictingSetting::Expires) {
+        return false;
+    }
+
+    let mut has_changed = false;
+    for at in &preview.new_rows {
+        if rows[*at].is_permanent {
+            rows[*at].expires = Some(None);
+            has_changed = true;
+        }
+    }
+
+    has_changed
+}
 
 /// Call this for a file with new keys. Returns a warning if the operator has accepted that the file
 /// lacks some of the clients concerned.
@@ -20,11 +48,10 @@ pub(super) fn check(
     name: &str,
     preview: &ImportPreview,
     rows: &[KeyRow],
-    context: &CliContext,
+    report: &KeyImportReport,
 ) -> Result<Option<String>, CliError> {
-    let report = ask(args, Vec::new(), context)?;
     let listed: Clients = rows.iter().map(|row| row.client.as_str().into()).collect();
-    let mut concerned = &report.unverifiable_clients | &with_omitted_column(args, &report, rows);
+    let mut concerned = &report.unverifiable_clients | &with_omitted_column(report, preview, rows);
 
     let has_new_client = preview
         .clients
@@ -54,24 +81,21 @@ pub(super) fn check(
     }))
 }
 
-/// Returns the clients whose lost keys this source had restricted by a column that no row has.
-fn with_omitted_column(args: &Args, report: &KeyImportReport, rows: &[KeyRow]) -> Clients {
-    let mut omitted: BTreeSet<_> = report
-        .lost_restrictions
-        .iter()
-        .map(|it| it.setting)
-        .collect();
-    for row in rows {
-        if omitted.is_empty() {
-            break;
-        }
+/// Returns the clients whose lost keys a file had restricted by a column that a new key lacks.
+fn with_omitted_column(
+    report: &KeyImportReport,
+    preview: &ImportPreview,
+    rows: &[KeyRow],
+) -> Clients {
+    let lost = &report.lost_restrictions;
+    let mut omitted: BTreeSet<_> = lost.iter().map(|it| it.setting).collect();
+    omitted.retain(|setting| {
+        let mut new_keys = preview.new_rows.iter().map(|at| rows[*at].key_to_import());
+        new_keys.any(|key| !setting.is_given_for(&key))
+    });
 
-        let key = row.key_to_import();
-        omitted.retain(|setting| !setting.is_given_for(&key));
-    }
-
-    let lost = report.lost_restrictions.iter();
-    lost.filter(|it| *it.source == args.source && omitted.contains(&it.setting))
+    lost.iter()
+        .filter(|it| omitted.contains(&it.setting))
         .map(|it| it.client.clone())
         .collect()
 }
@@ -104,7 +128,7 @@ pub(super) fn to_forget(
     }
 
     // Another file may have the keys of a client that this one lacks.
-    let report = ask(args, Vec::new(), context)?;
+    let report = fetch(args, context)?;
     let mut clients = &report.unverifiable_clients | &report.clients_with_lost_keys;
     clients.extend(report.lost_restrictions.into_iter().map(|it| it.client));
     clients.retain(|client| named.contains(&**client) || (is_for_all && args.force));

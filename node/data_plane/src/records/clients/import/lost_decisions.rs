@@ -160,8 +160,8 @@ impl<'a> LostDecisions<'a> {
     }
 }
 
-/// Whether a lost record would let its key in if its pepper were restored. An expired one is left as
-/// it is, because a change would delay its removal.
+/// Whether a lost record would let its key in if its pepper were restored. An expired one is left
+/// as it is, because a change would delay its removal.
 fn may_be_valid_again(key: &ApiKey, now: u64) -> bool {
     !key.terms.dropped && !has_expired(key, now)
 }

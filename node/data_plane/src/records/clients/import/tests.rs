@@ -583,8 +583,10 @@ fn a_lost_key_that_another_client_may_have_is_revoked_with_that_clients_new_ids(
     let refused = change_key(&node.records, &old, disable, &by(&ana));
     assert!(matches!(refused, Err(ChangeError::OutdatedId(_))));
 
-    let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is stored");
-    assert_eq!(done.reply.possible_new_ids, [node.id_of("def")]);
+    for _repeated in 0..2 {
+        let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is stored");
+        assert_eq!(done.reply.possible_new_ids, [node.id_of("def")]);
+    }
     let keys = json!([key_of("acme", "abc")]);
     assert!(node.import_from("kong", keys).is_err());
 }

@@ -11,29 +11,25 @@
 //! record.
 
 mod held_keys;
+mod key_plan;
 mod lost_decisions;
 mod terms;
 
 use api::clients::import::IMPORTED_AT_ONCE;
 use aws_lc_rs::digest::{SHA256, digest};
-use config::{null_words, unix_millis};
+use config::null_words;
 use hex::FromHex;
 
-use self::{
-    held_keys::{HeldKey, current_key, held_keys},
-    lost_decisions::LostDecisions,
-    terms::{imported_terms, override_warning},
-};
+use self::{held_keys::HeldKey, lost_decisions::LostDecisions};
 use super::{
-    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, client_for, client_record_id,
-    find_key, last_revoked, name, reference, text, unready,
+    ChangeContext, ChangeError, NOTE_MAX, client_for, find_key, last_revoked, name, reference,
+    text, unready,
 };
 use crate::records::{ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
     api_keys::ImportedApiKey,
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
-        ClientProfile, from_json, to_json,
+        API_KEY_TERMS_GROUP, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
     },
 };
 use api::clients::import::{
@@ -216,7 +212,7 @@ impl Planner<'_> {
 
         let planned = self
             .owner(&key, edits, &mut detail)
-            .and_then(|owner| self.key_of(key, &owner, edits, &mut detail));
+            .and_then(|owner| self.plan_key(key, &owner, edits, &mut detail));
         let planned =
             planned.and_then(|(outcome, ids)| self.check_first(&ids).map(|()| (outcome, ids)));
         let (outcome, ids) = match planned {
@@ -357,217 +353,6 @@ impl Planner<'_> {
 
         self.owners.insert(client, (KeyOwner::Client(id), found));
         Ok(KeyOwner::Client(id))
-    }
-
-    fn key_of(
-        &mut self,
-        key: KeyToImport,
-        owner: &KeyOwner,
-        edits: &mut Vec<RecordEdit>,
-        detail: &mut Option<String>,
-    ) -> Result<(KeyOutcome, Vec<String>), ChangeError> {
-        let known = self.records.keys.imported_key(&sha256(&key.sha256)?);
-        let (target, held) = held_keys(self.records, &known)?;
-        let mut sources = held
-            .iter()
-            .filter_map(|held| held.proof.as_ref())
-            .map(|proof| &proof.source);
-
-        if let Some(other) = sources.find(|source| source.as_deref() != Some(&*self.source)) {
-            let other = other.as_deref().unwrap_or("unknown");
-            return Err(ChangeError::Invalid(format!(
-                "key was already imported from source `{other}`; remove it from one of the two \
-                 sources"
-            )));
-        }
-
-        let earlier = held
-            .iter()
-            .filter(|held| held.record.id != target.id.record_id());
-        let ids = || {
-            std::iter::once(target.id.to_string())
-                .chain(earlier.clone().filter_map(HeldKey::id))
-                .collect()
-        };
-
-        let now = unix_millis(self.wall);
-        let client: Arc<str> = key.client.as_str().into();
-        let is_revoked = held.iter().any(|held| held.record.end.is_some());
-        let current = current_key(self.records, &held, now);
-        let is_rotated = current.is_some_and(HeldKey::is_rotated);
-        let may_lose_decision = held.iter().any(|held| self.may_lose_decision(held, &key));
-        let may_be_revoked = matches!(owner, KeyOwner::Revoked) && self.lost.concern(&client);
-        let is_decided = is_revoked || is_rotated || may_lose_decision || may_be_revoked;
-        if is_decided || self.records.is_withdrawn(&known) {
-            edits.extend(self.records.renew_withdrawal(&known, &client, self.author));
-            if held.is_empty() {
-                return Ok((KeyOutcome::Revoked, ids()));
-            }
-        }
-
-        if is_revoked {
-            if !held
-                .iter()
-                .any(|held| held.record.id == target.id.record_id() && held.record.end.is_some())
-            {
-                // So that it stays revoked when the old pepper is removed.
-                edits.push(RecordEdit {
-                    end: true,
-                    ..self.edit(target.id.record_id(), RecordKind::API_KEY, Vec::new())
-                });
-            }
-
-            return Ok((KeyOutcome::Revoked, ids()));
-        }
-
-        let KeyOwner::Client(owner) = owner else {
-            return Ok((KeyOutcome::Revoked, ids()));
-        };
-
-        let before = current
-            .map(|current| current.terms.clone())
-            .unwrap_or_default();
-        let doubt = match current {
-            None => self.lost.doubt_about(&key),
-            Some(_) => None,
-        };
-        let wanted_expiry = key.expires;
-        let mut terms = imported_terms(key, before.clone())?;
-        *detail = detail
-            .take()
-            .or_else(|| override_warning(&terms, wanted_expiry, &client));
-
-        if let Some(doubt) = doubt {
-            (terms.disabled, terms.missing) = (true, false);
-            *detail = Some(doubt.warning(&client));
-        }
-
-        let is_moved = current.is_some_and(|current| {
-            current
-                .proof
-                .as_ref()
-                .is_none_or(|proof| *proof.owner != *owner.to_string())
-        });
-
-        // A new name at the source must not undo what an operator has done to the client.
-        if is_moved
-            && let Some(left) =
-                current.and_then(|current| self.client_record(current.proof.as_ref()?))
-        {
-            let profile: ClientProfile =
-                from_json(left.content(CLIENT_PROFILE_GROUP)).unwrap_or_default();
-            if left.end.is_some() {
-                return Ok((KeyOutcome::Revoked, ids()));
-            }
-
-            if profile.disabled {
-                terms.disabled = true;
-                terms.missing = false;
-                *detail = Some(format!(
-                    "disabled a key that was moved to client `{client}`, because its previous \
-                     client `{}` is disabled",
-                    profile.name
-                ));
-            }
-        }
-
-        let is_current = |held: &HeldKey| current.is_some_and(|it| it.record.id == held.record.id);
-        let replaced: Vec<_> = earlier
-            .clone()
-            .filter(|held| is_current(held) || held.is_in_use(self.records, now))
-            .collect();
-        let is_taken_over =
-            !replaced.is_empty() || current.is_some_and(|it| it.has_outdated_new_id(self.records));
-
-        let outcome = match current {
-            None => KeyOutcome::Created,
-            Some(_) if before.disabled && !terms.disabled => KeyOutcome::Enabled,
-            Some(_) if terms.disabled && !before.disabled => KeyOutcome::Blocked,
-            Some(_) if terms != before || is_moved => KeyOutcome::Changed,
-            Some(_) if is_taken_over => KeyOutcome::Renewed,
-            Some(HeldKey {
-                proof: Some(proof), ..
-            }) if *proof.pepper != target.pepper.to_string() => KeyOutcome::Renewed,
-            Some(_) => return Ok((KeyOutcome::Unchanged, ids())),
-        };
-
-        if current.is_none() || is_taken_over {
-            self.with_new_ids.insert(client.clone());
-        }
-
-        let made = current
-            .and_then(|current| current.proof.as_ref())
-            .map(|proof| proof.made);
-        let mut proof = self.proof(target, &held, client, *owner, made);
-        if is_taken_over {
-            proof.new_id = None;
-        }
-
-        let groups = vec![
-            (API_KEY_PROOF_GROUP, to_json(&proof)),
-            (API_KEY_TERMS_GROUP, to_json(&terms)),
-        ];
-        edits.push(self.edit(target.id.record_id(), RecordKind::API_KEY, groups));
-
-        for old in replaced {
-            let groups = old.replaced_by(target.id, now);
-            edits.push(self.edit(old.record.id, RecordKind::API_KEY, groups));
-        }
-
-        Ok((outcome, ids()))
-    }
-
-    /// Whether a key that expires has an expiry or a restriction that the import would not give it
-    /// again once its record is removed.
-    fn may_lose_decision(&self, held: &HeldKey, wanted: &KeyToImport) -> bool {
-        let Some(expires) = held.terms.expires else {
-            return false;
-        };
-
-        // An earlier note of the key may have gone with its pepper.
-        let is_at_risk = expires <= unix_millis(self.wall) || self.lost.concern(&wanted.client);
-
-        is_at_risk && (wanted.expires.is_none() || self.records.is_restricted(held.record.id))
-    }
-
-    /// The replicated record of the client that an API key belongs to.
-    fn client_record(&self, proof: &ApiKeyProof) -> Option<Record> {
-        self.records.with_replica(|replica| {
-            let mut of_name = (0..CLIENT_NUMBERS_MAX)
-                .map_while(|number| replica.get(client_record_id(&proof.client, number)));
-            of_name.find(|record| record.id.to_string() == *proof.owner)
-        })
-    }
-
-    /// Builds the data that verifies an imported API key, under the pepper (hashing secret) for new
-    /// keys.
-    fn proof(
-        &self,
-        target: &ImportedApiKey,
-        held: &[HeldKey],
-        client: Arc<str>,
-        owner: RecordId,
-        made: Option<u64>,
-    ) -> ApiKeyProof {
-        let before = held
-            .iter()
-            .find(|held| held.record.id == target.id.record_id())
-            .and_then(|held| held.proof.clone());
-        let new = target.to_proof(self.source.clone(), client, owner, self.wall);
-
-        match before {
-            Some(before) => ApiKeyProof {
-                client: new.client,
-                owner: new.owner,
-                pepper: new.pepper,
-                hash: new.hash,
-                ..before
-            },
-            None => ApiKeyProof {
-                made: made.unwrap_or(new.made),
-                ..new
-            },
-        }
     }
 
     /// Refuses an API key that the import batch has named before, because only one change of a

@@ -82,6 +82,16 @@ impl RememberedPeers {
             })
     }
 
+    /// Returns a missing peer that may have seen all live members leave, and so does not wait for
+    /// them: they have all started since it was last seen.
+    pub fn peer_without_witness(&self, view: &ClusterView) -> Option<&KnownPeer> {
+        let others = view.alive().filter(|member| member.name != view.me);
+        let first_start = others.map(|member| member.generation).min();
+
+        self.missing()
+            .find(|peer| first_start.is_none_or(|start| start > peer.seen))
+    }
+
     /// Returns the view of the cluster with the peers added that this node knew before its restart
     /// and has not heard of since. They count as gone since its start, and fields that only they
     /// could report are empty.
@@ -187,6 +197,21 @@ mod tests {
             missing(&RememberedPeers::new(stored, Instant::now())),
             ["b"]
         );
+    }
+
+    #[test]
+    fn a_missing_peer_has_a_witness_only_in_a_member_that_has_run_since_it_was_last_seen() {
+        let remembered = RememberedPeers::new(vec![peer("eu", "c")], Instant::now());
+        let alone = ClusterView::of("a", &[("eu", "a")]);
+        assert!(remembered.peer_without_witness(&alone).is_some());
+
+        for (started, has_witness) in [(DAY, true), (3 * DAY, false)] {
+            let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
+            view.members.get_mut("b").expect("a member").generation = started;
+
+            let found = remembered.peer_without_witness(&view);
+            assert_eq!(found.is_none(), has_witness, "{started}");
+        }
     }
 
     #[test]

@@ -48,7 +48,7 @@ use cluster::{
     replica::{Record, RecordId, RecordKind},
 };
 use config::{Secret, unix_millis};
-use imported::KeyShortcuts;
+use imported::{ImportCounts, KeyShortcuts};
 use peppers::Pepper;
 use short_hash::ShortHash;
 use smallvec::SmallVec;
@@ -102,8 +102,8 @@ pub struct ApiKeyRegistry {
     aliases: RwLock<BTreeMap<ApiKeyId, ApiKeyId>>,
     /// The imported keys that an operator has disabled or restricted, alone or with their client.
     restricted_imports: Mutex<BTreeSet<ApiKeyId>>,
-    /// The peppers that any imported key has had. It grows by one with a rotation.
-    import_peppers: Mutex<BTreeSet<KeyId>>,
+    /// Shows without a search whether any imported key is lost.
+    import_counts: Mutex<ImportCounts>,
     /// Grows after each change of an imported key or of the peppers, which may make another record
     /// of a verified key the one that decides.
     imports_version: AtomicU64,
@@ -188,7 +188,7 @@ impl Default for ApiKeyRegistry {
             moves_imported: AtomicBool::new(false),
             aliases: RwLock::default(),
             restricted_imports: Mutex::default(),
-            import_peppers: Mutex::default(),
+            import_counts: Mutex::default(),
             short: OnceLock::new(),
             has_imported: AtomicBool::new(false),
             shortcuts: OnceLock::new(),
@@ -454,6 +454,7 @@ impl ApiKeyRegistry {
                 self.update_alias(before.as_deref(), key.as_deref());
                 self.update_restricted_imports(id, key.as_deref());
                 self.update_ids_by_client(before.as_deref(), key.as_deref());
+                lock(&self.import_counts).update(before.as_deref(), key.as_deref());
 
                 if let Some(key) = key {
                     has_changed_import |= key.is_imported;
@@ -571,7 +572,6 @@ impl ApiKeyRegistry {
         let is_imported = proof.source.is_some();
         if is_imported {
             self.has_imported.store(true, Relaxed);
-            lock(&self.import_peppers).insert(pepper);
         }
 
         Some(ApiKey {

@@ -90,6 +90,7 @@ pub struct ReplicatedRecords {
     pub(crate) token_revoked: Arc<Notify>,
     backlogs: Mutex<BTreeMap<RecordId, backlogs::NodeBacklog>>,
     withdrawn_keys: Mutex<withdrawn_keys::WithdrawnKeys>,
+    restriction_notes: Mutex<file_restrictions::RestrictionNotes>,
     change_lock: Mutex<()>,
     /// Whether this node started without any replicated records on its disk. Other nodes may still
     /// have records that it made earlier.
@@ -229,11 +230,13 @@ impl ReplicatedRecords {
         let mut acme = BTreeMap::new();
         let mut backlogs = BTreeMap::new();
         let mut withdrawn_keys = withdrawn_keys::WithdrawnKeys::default();
+        let mut restriction_notes = file_restrictions::RestrictionNotes::default();
         keys.apply_records(state.replica.iter().inspect(|record| {
             documents.extend(ChangeRecord::of(record).map(|it| (record.id, it)));
             acme.extend((record.kind == RecordKind::ACME).then(|| (record.id, record.clone())));
             backlogs.extend(backlogs::NodeBacklog::of(record).map(|it| (record.id, it)));
             withdrawn_keys.apply(record);
+            restriction_notes.apply(record);
         }));
 
         state.audit_tail = audit::find_tail(&state.replica, &origin, wall);
@@ -274,6 +277,7 @@ impl ReplicatedRecords {
             token_revoked: Arc::default(),
             backlogs: Mutex::new(backlogs),
             withdrawn_keys: Mutex::new(withdrawn_keys),
+            restriction_notes: Mutex::new(restriction_notes),
             change_lock: Mutex::default(),
             is_blank: false,
             catching_up: Mutex::default(),
@@ -517,6 +521,7 @@ impl ReplicatedRecords {
         }
         for record in records {
             lock(&self.withdrawn_keys).apply(record);
+            lock(&self.restriction_notes).apply(record);
         }
 
         self.update_counts(state);

@@ -613,10 +613,10 @@ const TABLE: &[(&str, &str)] = &[
     ),
     (
         "E9065",
-        "An import would give API keys new ids during or after a rotation of the pepper, and a \
-         member is unreachable. That member could use other ids for the same keys, so that a \
-         revocation there would miss them. Retry when it is back or removed with `shoal \
-         force-leave`, or pass `--accept-missing` if nobody imports or changes keys there.",
+        "An import would give API keys new ids while a member is unreachable, and the pepper was \
+         rotated or this node was restarted since. With another pepper, that member would use other \
+         ids for the same keys, and a revocation there would miss them. Retry when it is back or \
+         removed with `shoal force-leave`, or pass `--accept-missing` if it has been down all along.",
     ),
 ];
 

@@ -432,8 +432,7 @@ pub(super) fn keys(
                 admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
             warn(&revoked.notes, terminal)?;
-            let exit = missing.exit_status(revoked.notes.held_by.as_ref(), terminal)?;
-            return changes::check_no_new_id(&revoked).map(|()| exit);
+            return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
         Verb::Verify { admin, output } => {
             let mut shown = String::new();

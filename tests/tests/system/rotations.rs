@@ -1,5 +1,6 @@
 //! Processes rotate their secrets and lock a node out, under load.
 
+use serde_json::{Value, json};
 use shoal_tests::{
     ask,
     processes::{ProcessNode, Release, is_ready},
@@ -375,6 +376,18 @@ async fn after_a_drop_a_file_needs_the_columns_by_which_earlier_files_have_restr
     )
     .await;
 
+    let mut batch = json!({
+        "source": "old",
+        "keys": [{ "sha256": "ab".repeat(32), "client": "renamed" }],
+    });
+    let import_by_api = async |batch: &Value| {
+        let body = batch.to_string();
+        node.order("POST /v1/apikeys/import", &body).await.status
+    };
+    assert_eq!(import_by_api(&batch).await, 422);
+    batch["keys"][0]["expires"] = Value::Null;
+    assert_eq!(import_by_api(&batch).await, 200);
+
     let kong = |ttl: &str| {
         let keys = format!(
             r#"[{{"key": "a-key-with-a-lifetime", "ttl": 600}}, {{"key": "a-permanent-key-of-acme"{ttl}}}]"#
@@ -388,6 +401,62 @@ async fn after_a_drop_a_file_needs_the_columns_by_which_earlier_files_have_restr
     kong(r#", "ttl": null"#);
     says(&node, import, 0, "2 new").await;
     assert_eq!(status_of("a-permanent-key-of-acme", node.main()).await, 204);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_previous_command_fails_to_revoke_a_dropped_key_that_another_client_may_have() {
+    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
+    let mut node = ProcessNode::new(folder.path(), 217, "a", ROUTES);
+    node.run(&current, &["cluster", "init"]).await;
+    node.start(&current, None).await;
+
+    let import = async |client: &str| {
+        let content = format!("key,client\nan-imported-key-of-acme,{client}\n");
+        fs::write(folder.path().join("keys.csv"), content).expect("a file");
+        says(&node, "keys import keys.csv --source old", 0, "1 new").await;
+    };
+    import("acme").await;
+    let listed = node.order("GET /v1/apikeys?client=acme", "").await.json();
+    let old_id = listed["items"][0]["id"].as_str().expect("an id");
+
+    let rotate = "cluster rotate pepper --yes";
+    says(&node, rotate, 0, "--drop-credentials 1").await;
+    says(&node, &format!("{rotate} --drop-credentials 1"), 0, "").await;
+    import("renamed").await;
+
+    for release in [Release::previous(), current] {
+        let (code, said) = node.ask(&release, &["keys", "revoke", old_id]).await;
+        assert!(code == 1 && said.contains("of client `renamed`"), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_the_others_have_seen_leave_imports_no_new_key_until_it_has_rejoined() {
+    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
+    let [mut a, mut b] = [(251, "a"), (252, "b")]
+        .map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
+    a.run(&current, &["cluster", "init"]).await;
+    a.start(&current, None).await;
+    let token = a.run(&current, &["cluster", "token"]).await;
+    b.start(&current, Some(&token)).await;
+    until_says(&b, "status", "2 nodes").await;
+
+    let key = "an-imported-key-of-acme";
+    let content = format!("key,client\n{key},acme\n");
+    fs::write(folder.path().join("keys.csv"), content).expect("a file");
+    let import = "keys import keys.csv --source old";
+
+    b.stop().await;
+    let rotate = "cluster rotate pepper --yes --accept-missing";
+    says(&a, rotate, 0, "activated pepper").await;
+    says(&a, import, 0, "1 new").await;
+    a.stop().await;
+
+    b.start(&current, None).await;
+    says(&b, import, 1, "member `a` is unreachable").await;
+
+    a.start(&current, None).await;
+    until_says(&b, &format!("{import} --dry-run"), "1 unchanged").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

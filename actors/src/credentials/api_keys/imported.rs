@@ -21,6 +21,7 @@ use config::unix_millis;
 use smallvec::SmallVec;
 use std::{
     array,
+    collections::BTreeMap,
     sync::{
         Arc, PoisonError,
         atomic::{
@@ -61,6 +62,46 @@ pub enum Precedence {
         changed: Hlc,
     },
     Revoked,
+}
+
+/// What an import needs in order to keep an imported key valid.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ImportNeed {
+    Pepper(KeyId),
+    /// The key was dropped.
+    NewRecord,
+}
+
+/// The number of imported keys with each need.
+#[derive(Default)]
+pub(super) struct ImportCounts(BTreeMap<ImportNeed, usize>);
+
+impl ImportNeed {
+    /// `None` for a key that is revoked or was not imported.
+    fn of(key: &ApiKey) -> Option<Self> {
+        if !key.is_imported {
+            None
+        } else if key.terms.dropped {
+            Some(Self::NewRecord)
+        } else {
+            (!key.ended).then_some(Self::Pepper(key.pepper))
+        }
+    }
+}
+
+impl ImportCounts {
+    pub(super) fn update(&mut self, before: Option<&ApiKey>, after: Option<&ApiKey>) {
+        if let Some(need) = after.and_then(ImportNeed::of) {
+            *self.0.entry(need).or_default() += 1;
+        }
+
+        if let Some(need) = before.and_then(ImportNeed::of)
+            && let Some(count) = self.0.remove(&need)
+            && count > 1
+        {
+            self.0.insert(need, count - 1);
+        }
+    }
 }
 
 impl ImportedApiKey {
@@ -192,16 +233,35 @@ impl ApiKeyRegistry {
 
     /// Whether an import would treat this imported key as new: it was dropped, or it is not revoked
     /// and its pepper is gone.
-    pub fn is_lost_import(&self, key: &ApiKey) -> bool {
-        key.is_imported && (key.terms.dropped || (!key.ended && !self.can_verify(key)))
+    fn is_lost_import(&self, key: &ApiKey) -> bool {
+        ImportNeed::of(key).is_some_and(|need| self.is_unmet(need))
     }
 
-    /// Returns a client's keys that are [lost](Self::is_lost_import).
+    fn is_unmet(&self, need: ImportNeed) -> bool {
+        match need {
+            ImportNeed::Pepper(pepper) => !self.has_pepper(Some(pepper)),
+            ImportNeed::NewRecord => true,
+        }
+    }
+
+    /// Each batch of an import asks this, so it reads no key.
+    fn has_lost_imports(&self) -> bool {
+        let counts = lock(&self.import_counts);
+        counts.0.keys().any(|need| self.is_unmet(*need))
+    }
+
+    /// Returns the imported keys that an import would treat as new. Reads all keys if there are any.
+    pub fn lost_imports(&self) -> Vec<Arc<ApiKey>> {
+        if !self.has_lost_imports() {
+            return Vec::new();
+        }
+
+        self.all().filter(|key| self.is_lost_import(key)).collect()
+    }
+
+    /// Returns the [lost keys](Self::lost_imports) of one client.
     pub fn lost_imports_of(&self, client: &str) -> Vec<Arc<ApiKey>> {
-        // Each batch of an import asks, so without a rotation the client's keys are not read.
-        let active = self.peppers.load().first().map(|pepper| pepper.id);
-        let is_active = |pepper: &KeyId| Some(*pepper) == active;
-        if lock(&self.import_peppers).iter().all(is_active) {
+        if !self.has_lost_imports() {
             return Vec::new();
         }
 

@@ -25,11 +25,12 @@ pub struct KeyImport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
     pub missing: Vec<String>,
-    /// Whether to import new keys although the report has `unverifiable_clients`. The new keys of
-    /// those clients are disabled.
+    /// Whether to import new keys although they may be keys of a removed pepper. The new keys of
+    /// `unverifiable_clients` are disabled, and so are those that lack a setting of their client's
+    /// `lost_restrictions`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
-    /// Whether to give keys new ids after a change of the pepper although a member is unreachable.
+    /// Whether to give keys ids although an unreachable member may use another pepper.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_missing: bool,
     /// Clients whose lost keys later imports do not take into account any more.
@@ -94,6 +95,18 @@ pub struct KeyToImport {
 pub struct KeyImportReport {
     pub keys: Vec<ImportedKeyReport>,
     pub missing: Vec<ImportedKeyReport>,
+    #[serde(flatten)]
+    pub lost: LostKeys,
+    /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and
+    /// if something was written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<RecordHolders>,
+}
+
+/// What a node still knows of the imported keys whose pepper is gone.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct LostKeys {
     /// The clients with an imported key that an operator has revoked, rotated, disabled or
     /// restricted under a pepper that was removed since. Any new key may be one of these.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -105,10 +118,47 @@ pub struct KeyImportReport {
     /// Only for an empty batch: how earlier imports have restricted keys under a removed pepper.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub lost_restrictions: BTreeSet<LostRestriction>,
-    /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and
-    /// if something was written.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub held_by: Option<RecordHolders>,
+}
+
+/// What a file or a batch would add.
+pub struct Additions<'a> {
+    pub new_keys: &'a [KeyToImport],
+    pub has_new_client: bool,
+    /// The clients of all its keys, new or not.
+    pub listed_clients: &'a BTreeSet<Arc<str>>,
+}
+
+impl LostKeys {
+    pub fn is_empty(&self) -> bool {
+        self.unverifiable_clients.is_empty()
+            && self.clients_with_lost_keys.is_empty()
+            && self.lost_restrictions.is_empty()
+    }
+
+    /// Returns the clients whose lost keys these additions could bring back without a revocation or
+    /// a restriction. The source may have given such a key to any client.
+    pub fn clients_at_risk(&self, additions: &Additions<'_>) -> BTreeSet<Arc<str>> {
+        let new_keys = additions.new_keys;
+        if new_keys.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let restrictions = &self.lost_restrictions;
+        let mut omitted: BTreeSet<_> = restrictions.iter().map(|it| it.setting).collect();
+        omitted.retain(|setting| new_keys.iter().any(|key| !setting.is_given_for(key)));
+
+        let mut clients = self.unverifiable_clients.clone();
+        for restriction in restrictions {
+            if omitted.contains(&restriction.setting) {
+                clients.insert(restriction.client.clone());
+            }
+        }
+        if additions.has_new_client {
+            clients.extend(&self.clients_with_lost_keys - additions.listed_clients);
+        }
+
+        clients
+    }
 }
 
 /// A restriction that an import gave to a key which is no longer recognised. An import without this

@@ -50,10 +50,6 @@ pub struct ApiKeyReport {
 pub struct ChangedApiKey {
     #[serde(flatten)]
     pub api_key: ApiKeyReport,
-    /// After the revocation of an imported key whose pepper is gone: some of the keys that other
-    /// clients have got since. The source may have moved the key there, and then it is still valid.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub possible_new_ids: Vec<String>,
     #[serde(flatten)]
     pub notes: RecordChangeNotes,
 }

@@ -9,7 +9,7 @@ pub(crate) mod accounts;
 mod changes;
 pub mod import;
 mod key_changes;
-mod outdated_ids;
+pub mod outdated_ids;
 mod public_keys;
 mod reports;
 mod secrets;
@@ -22,7 +22,6 @@ mod verify;
 
 pub use self::{
     key_changes::{change_key, revoke_key, rotate},
-    outdated_ids::OutdatedId,
     public_keys::{remove_public_keys, set_public_keys},
     reports::{client_report, conflicts, format_date, key_report, record_json, user_report},
     secrets::renew_secret,
@@ -120,7 +119,7 @@ pub enum ChangeError {
     /// The key or client was revoked, which is final.
     Revoked(String),
     /// An import may have given the key a new id.
-    OutdatedId(OutdatedId),
+    OutdatedId(outdated_ids::OutdatedId),
     /// A different command has used the same `Idempotency-Key`.
     IdempotencyKeyReused,
     /// The record has changed since the caller read it.

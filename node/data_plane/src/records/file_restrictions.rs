@@ -10,7 +10,10 @@ use actors::credentials::{
     record_content::{from_json, to_json},
 };
 use api::clients::import::{LostRestriction, RestrictingSetting};
-use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use cluster::{
+    lock,
+    replica::{Record, RecordEdit, RecordId, RecordKind},
+};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,6 +30,26 @@ struct Note {
     restrictions: Restrictions,
 }
 
+/// The restrictions of dropped keys, by the ids of the records that note them.
+#[derive(Default)]
+pub(super) struct RestrictionNotes(BTreeMap<RecordId, Restrictions>);
+
+impl RestrictionNotes {
+    /// Takes over a changed record of any kind.
+    pub(super) fn apply(&mut self, record: &Record) {
+        if record.kind != RecordKind::WITHDRAWN_KEY {
+            return;
+        }
+
+        let note: Note = from_json(record.content(GROUP)).unwrap_or_default();
+        if note.restrictions.is_empty() {
+            self.0.remove(&record.id);
+        } else {
+            self.0.insert(record.id, note.restrictions);
+        }
+    }
+}
+
 impl ReplicatedRecords {
     pub(super) fn lost_file_restrictions(&self, client: &str) -> Restrictions {
         let mut found = self.noted_file_restrictions(client);
@@ -37,14 +60,14 @@ impl ReplicatedRecords {
         found
     }
 
-    /// Reads all records.
-    pub(super) fn all_lost_file_restrictions(&self) -> Restrictions {
-        let notes = self.unended(&[RecordKind::WITHDRAWN_KEY]);
-        let mut found: Restrictions = notes.iter().flat_map(noted).collect();
-        for key in self.keys.imported_keys() {
-            if self.keys.is_lost_import(&key) {
-                found.extend(self.file_restrictions_of(&key));
-            }
+    /// `lost` are the lost keys of all clients.
+    pub(super) fn all_lost_file_restrictions(&self, lost: &[Arc<ApiKey>]) -> Restrictions {
+        let mut found = Restrictions::new();
+        for noted in lock(&self.restriction_notes).0.values() {
+            found.extend(noted.iter().cloned());
+        }
+        for key in lost {
+            found.extend(self.file_restrictions_of(key));
         }
 
         found
@@ -96,8 +119,8 @@ impl ReplicatedRecords {
     }
 
     fn noted_file_restrictions(&self, client: &str) -> Restrictions {
-        let record = self.with_replica(|replica| replica.get(note_id(client)));
-        record.as_ref().map(noted).unwrap_or_default()
+        let notes = lock(&self.restriction_notes);
+        notes.0.get(&note_id(client)).cloned().unwrap_or_default()
     }
 
     fn file_restrictions_of(&self, key: &ApiKey) -> Vec<LostRestriction> {
@@ -126,11 +149,6 @@ impl ReplicatedRecords {
         };
         settings.into_iter().map(restriction).collect()
     }
-}
-
-fn noted(record: &Record) -> Restrictions {
-    let note: Note = from_json(record.content(GROUP)).unwrap_or_default();
-    note.restrictions
 }
 
 fn note(client: &str, restrictions: Restrictions, author: &Arc<str>) -> RecordEdit {

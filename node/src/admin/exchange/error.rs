@@ -453,9 +453,9 @@ impl AdminError {
             )),
             Self::OutdatedKeyId { detail } => Some(detail.clone()),
             Self::ImportNeedsMember { member } => Some(format!(
-                "cannot give keys new ids after a change of the pepper while member `{member}` is \
-                 unreachable, because a revocation there could miss them; retry when it is back, or \
-                 pass `--accept-missing` if nobody imports or changes keys there"
+                "cannot give keys new ids while member `{member}` is unreachable: it may use another \
+                 pepper, and a revocation there would miss them; retry when it is back, or pass \
+                 `--accept-missing` if it has been down all along"
             )),
             Self::Revoked { name } => Some(format!(
                 "`{name}` was revoked and cannot be reused; create a new one"

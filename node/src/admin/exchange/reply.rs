@@ -122,6 +122,18 @@ impl<T> Reply<T> {
         self
     }
 
+    /// Gives the caller this error once the reply's asynchronous work is done. Use it for a change
+    /// that is stored, and audited as such, but may not have had its effect.
+    pub(crate) fn then_fail(mut self, error: AdminError) -> Self {
+        let pending = self.response.deferred.take();
+        self.then(async move |context| {
+            if let Some(work) = pending {
+                work(context).await?;
+            }
+            Err(error)
+        })
+    }
+
     /// Requests an admin API path from every cluster member, and merges the responses into one
     /// reply.
     pub(crate) fn of_all_members(

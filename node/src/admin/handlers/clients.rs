@@ -232,8 +232,18 @@ impl AdminRequest<'_> {
     }
 
     pub(crate) fn revoke_api_key(self, id: &str) -> AdminResult<ChangedApiKey> {
-        self.apply_change(StatusCode::OK, |given| {
-            clients::revoke_key(&self.node.records, id, given)
+        let records = &self.node.records;
+        let mut outdated = None;
+        let reply = self.apply_change(StatusCode::OK, |given| {
+            outdated = clients::outdated_ids::under_other_clients(records, id);
+            clients::revoke_key(records, id, given)
+        })?;
+
+        Ok(match outdated {
+            Some(id) => reply.then_fail(AdminError::OutdatedKeyId {
+                detail: id.describe_revocation(),
+            }),
+            None => reply,
         })
     }
 

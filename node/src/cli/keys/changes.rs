@@ -3,10 +3,7 @@
 
 use super::text::{minute, or_dash};
 use crate::cli::{CliError, Exit, OutputFormat, Terminal, admin_client::Received, count};
-use api::clients::{
-    RecordChangeNotes, RecordHolders,
-    keys::{ChangedApiKey, CreatedApiKey},
-};
+use api::clients::{RecordChangeNotes, RecordHolders, keys::CreatedApiKey};
 use std::io;
 
 /// Members that do not know of a revocation yet go on accepting the key.
@@ -134,24 +131,6 @@ pub(in crate::cli) fn print_secret(
     }
 
     Ok(())
-}
-
-/// Fails if a revoked key may still be valid under another id.
-pub(super) fn check_no_new_id(revoked: &ChangedApiKey) -> Result<(), CliError> {
-    if revoked.possible_new_ids.is_empty() {
-        return Ok(());
-    }
-
-    Err(CliError {
-        exit: Exit::Failed,
-        code: "E9064",
-        message: "the key may still be valid under another id".into(),
-        help: Some(
-            "if the source has renamed the client or moved the key, revoke the new id too; `shoal \
-             keys verify` prints it for the key"
-                .into(),
-        ),
-    })
 }
 
 /// Prints the warning of a reply, if it has one.

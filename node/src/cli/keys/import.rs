@@ -40,7 +40,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{self, Read},
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
@@ -91,7 +90,7 @@ pub(in crate::cli) struct Args {
     /// all.
     #[arg(long, value_name = "CLIENT")]
     forget_revoked: Vec<String>,
-    /// Give keys new ids after a change of the pepper although a member is unreachable.
+    /// Import new keys although an unreachable member may use another pepper.
     #[arg(long)]
     accept_missing: bool,
     #[command(flatten)]
@@ -115,8 +114,8 @@ struct ImportPreview {
     new_rows: Vec<usize>,
     problems: Vec<RowProblem>,
     warnings: BTreeSet<String>,
-    /// The clients with a revoked or restricted key that the node can no longer recognise.
-    unverifiable_clients: BTreeSet<Arc<str>>,
+    /// Whether the node has lost keys, and the command has checked the whole file against them.
+    has_checked_lost_keys: bool,
 }
 
 /// The summary of an API key import, as `-o json` prints it.
@@ -190,6 +189,7 @@ pub(super) fn import(
 
         let warning = lost_keys::check(args, &name, &preview, &rows, &lost)?;
         preview.warnings.extend(warning);
+        preview.has_checked_lost_keys = !lost.is_empty();
     }
 
     preview.warnings.extend(renaming_warning(&rows));
@@ -396,9 +396,6 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
             .admin
             .submit::<KeyImportReport>(Method::POST, "/v1/apikeys/import/check", &order, context)?
             .content;
-        preview
-            .unverifiable_clients
-            .extend(report.unverifiable_clients);
 
         let reports = report.keys;
         let (some, rest) = left.split_at(batch.len());
@@ -425,12 +422,10 @@ fn write(
     missing: &[String],
     context: &CliContext,
 ) -> Result<Option<KeyImportReport>, CliError> {
-    let may_force = args.force || !args.forget_revoked.is_empty();
-
     // Earlier releases refuse `force`, and never ask for it.
     let empty = KeyImport {
         source: args.source.clone(),
-        force: may_force && !preview.unverifiable_clients.is_empty(),
+        force: preview.has_checked_lost_keys,
         accept_missing: args.accept_missing,
         ..KeyImport::default()
     };

@@ -20,7 +20,10 @@ use aws_lc_rs::digest::{SHA256, digest};
 use config::null_words;
 use hex::FromHex;
 
-use self::{held_keys::HeldKey, lost_decisions::LostDecisions};
+use self::{
+    held_keys::HeldKey,
+    lost_decisions::{LostDecisions, add_lost_keys_of_all_clients},
+};
 use super::{
     ChangeContext, ChangeError, NOTE_MAX, client_for, find_key, last_revoked, name, reference,
     text, unready,
@@ -33,8 +36,8 @@ use actors::credentials::{
     },
 };
 use api::clients::import::{
-    ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
-    KeyToImport, LostRestriction,
+    Additions, ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
+    KeyToImport, LostKeys,
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
@@ -49,11 +52,11 @@ use std::{
 pub struct ImportPlan {
     keys: Vec<ImportedKeyReport>,
     missing: Vec<ImportedKeyReport>,
-    unverifiable_clients: BTreeSet<Arc<str>>,
-    clients_with_lost_keys: BTreeSet<Arc<str>>,
-    lost_restrictions: BTreeSet<LostRestriction>,
-    /// Whether a key gets an id that a member with other peppers would not give it.
-    depends_on_pepper: bool,
+    lost: LostKeys,
+    /// Whether a key gets its first id or a new one.
+    gives_ids: bool,
+    /// Whether it does so during a rotation, or in place of an id of a removed pepper.
+    gives_ids_around_rotation: bool,
     edits: Vec<RecordEdit>,
 }
 
@@ -107,14 +110,10 @@ pub fn plan(
     let source: Arc<str> = name("source", &import.source)?.into();
     let lost = LostDecisions::new(records, &peppers);
     let decided = lost.edits(&import, author)?;
-    let mut plan = ImportPlan {
-        unverifiable_clients: lost.clients().clone(),
-        ..ImportPlan::default()
-    };
-
+    let mut plan = ImportPlan::default();
+    plan.lost.unverifiable_clients = lost.clients().clone();
     if lengths == [0; 3] {
-        plan.clients_with_lost_keys = lost.clients_with_lost_keys();
-        plan.lost_restrictions = records.all_lost_file_restrictions();
+        add_lost_keys_of_all_clients(records, &mut plan.lost);
     }
 
     let mut planner = Planner {
@@ -137,7 +136,8 @@ pub fn plan(
         plan.missing.push(report);
     }
 
-    plan.depends_on_pepper = planner
+    plan.gives_ids = !planner.with_new_ids.is_empty();
+    plan.gives_ids_around_rotation = planner
         .with_new_ids
         .iter()
         .any(|client| peppers.len() > 1 || planner.lost.has_old_ids(client));
@@ -155,7 +155,7 @@ pub fn apply(
     author: &Arc<str>,
 ) -> Result<(ImportPlan, Vec<Record>, Option<AuditChanges>), ChangeError> {
     let (source, is_forced) = (import.source.clone(), import.force);
-    let forgotten = import.forget_revoked.clone();
+    let (keys, forgotten) = (import.keys.clone(), import.forget_revoked.clone());
     let mut plan = plan(records, import, author)?;
     if let Some((at, why)) = plan
         .reports()
@@ -168,14 +168,8 @@ pub fn apply(
         )));
     }
 
-    let has_new_keys = plan.reports().any(|it| it.outcome == KeyOutcome::Created);
-    if has_new_keys && !is_forced && !plan.unverifiable_clients.is_empty() {
-        return Err(ChangeError::Invalid(
-            "a new key may be one that an operator has revoked or restricted under a removed \
-             pepper; check the keys of the `unverifiable_clients` that /v1/apikeys/import/check \
-             lists, and set `force`"
-                .into(),
-        ));
+    if !is_forced {
+        check_new_keys(records, keys, &plan)?;
     }
 
     let edits = std::mem::take(&mut plan.edits);
@@ -198,6 +192,41 @@ pub fn apply(
     }
 
     Ok((plan, changed, Some(changes)))
+}
+
+/// Refuses a batch whose new keys may be revoked or restricted ones of a removed pepper.
+fn check_new_keys(
+    records: &ReplicatedRecords,
+    keys: Vec<KeyToImport>,
+    plan: &ImportPlan,
+) -> Result<(), ChangeError> {
+    let listed_clients = keys.iter().map(|key| key.client.as_str().into()).collect();
+    let new_keys: Vec<_> = std::iter::zip(keys, &plan.keys)
+        .filter(|(_, report)| report.outcome == KeyOutcome::Created)
+        .map(|(key, _)| key)
+        .collect();
+    if new_keys.is_empty() {
+        return Ok(());
+    }
+
+    let mut clients = plan.keys.iter().filter_map(|report| report.client.as_ref());
+    let additions = Additions {
+        new_keys: &new_keys,
+        has_new_client: clients.any(|client| client.state == ClientState::New),
+        listed_clients: &listed_clients,
+    };
+
+    let mut lost = plan.lost.clone();
+    add_lost_keys_of_all_clients(records, &mut lost);
+    match lost.clients_at_risk(&additions).first() {
+        None => Ok(()),
+        Some(client) => Err(ChangeError::Invalid(format!(
+            "cannot tell the new keys from keys of a removed pepper, which may have been revoked or \
+             restricted, such as those of client `{client}`; use the `shoal keys import` of this \
+             node's release, or check the clients that /v1/apikeys/import/check lists for an empty \
+             batch and set `force`"
+        ))),
+    }
 }
 
 impl Planner<'_> {
@@ -433,17 +462,19 @@ impl ImportPlan {
         self.keys.iter().chain(&self.missing)
     }
 
-    pub fn depends_on_pepper(&self) -> bool {
-        self.depends_on_pepper
+    pub fn gives_ids(&self) -> bool {
+        self.gives_ids
+    }
+
+    pub fn gives_ids_around_rotation(&self) -> bool {
+        self.gives_ids_around_rotation
     }
 
     pub fn into_report(self) -> KeyImportReport {
         KeyImportReport {
             keys: self.keys,
             missing: self.missing,
-            unverifiable_clients: self.unverifiable_clients,
-            clients_with_lost_keys: self.clients_with_lost_keys,
-            lost_restrictions: self.lost_restrictions,
+            lost: self.lost,
             held_by: None,
         }
     }

@@ -132,6 +132,8 @@ pub fn change_key(
     })
 }
 
+/// Also revokes a lost key that [another client may have](outdated_ids::under_other_clients). That
+/// client's keys are mostly others, and only a stored revocation keeps this one out of imports.
 pub fn revoke_key(
     records: &ReplicatedRecords,
     id: &str,
@@ -139,23 +141,6 @@ pub fn revoke_key(
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     outdated_ids::check_current(records, id)?;
 
-    // Such keys are mostly others, and only a stored revocation keeps this one out of later
-    // imports.
-    let outdated = outdated_ids::under_other_clients(records, id);
-    let mut done = revoke_record(records, id, context)?;
-    if let Some(outdated) = outdated {
-        done.reply.possible_new_ids = outdated.new_ids();
-        done.reply.notes.warning = Some(outdated.revocation_warning());
-    }
-
-    Ok(done)
-}
-
-fn revoke_record(
-    records: &ReplicatedRecords,
-    id: &str,
-    context: &ChangeContext<'_>,
-) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
         // A key that a rotation has dropped would come back with the next import.
         let note = records.note_withdrawal(over.id, context.author);

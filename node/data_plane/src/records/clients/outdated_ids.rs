@@ -42,10 +42,11 @@ impl fmt::Display for OutdatedId {
 
 impl OutdatedId {
     /// Describes a revocation that was stored for this id all the same.
-    pub(super) fn revocation_warning(&self) -> String {
+    pub fn describe_revocation(&self) -> String {
         format!(
-            "the pepper of id `{}` is gone, and an import may have given the key a new id ({}), \
-             which is not revoked",
+            "revoked id `{}`, but its pepper is gone, and the key may still be valid under a new id \
+             ({}); if the source has renamed the client or moved the key, also revoke the id that \
+             `shoal keys verify` prints for the key",
             self.id,
             self.listed_ids()
         )
@@ -60,10 +61,6 @@ impl OutdatedId {
 
         shown.join(", ")
     }
-
-    pub(super) fn new_ids(&self) -> Vec<String> {
-        self.new_ids.iter().map(|(id, _)| id.to_string()).collect()
-    }
 }
 
 /// Fails if the key has a new id, or its client has a newer key that may be the same one.
@@ -73,7 +70,7 @@ pub(super) fn check_current(records: &ReplicatedRecords, id: &str) -> Result<(),
 }
 
 /// Finds the keys of any client that a lost key may have become. Reads all keys if it is lost.
-pub(super) fn under_other_clients(records: &ReplicatedRecords, id: &str) -> Option<OutdatedId> {
+pub fn under_other_clients(records: &ReplicatedRecords, id: &str) -> Option<OutdatedId> {
     find(records, id, |old| {
         if old.has_new_id || !has_lost_pepper(records, old) {
             return Vec::new();

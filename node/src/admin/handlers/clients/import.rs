@@ -21,6 +21,9 @@ impl AdminRequest<'_> {
     }
 
     /// Refuses a batch whose keys an unreachable member could import or change under other ids.
+    ///
+    /// Of two sides with different peppers, one has to refuse. That is the side that rotates, unless
+    /// it has seen the other one leave.
     fn check_members(&self, batch: &KeyImport) -> Result<(), AdminError> {
         let Some(cluster) = self.node.cluster_node.as_ref() else {
             return Ok(());
@@ -37,12 +40,13 @@ impl AdminRequest<'_> {
         };
 
         let plan = import::plan(&self.node.records, batch.clone(), &self.operator.name)?;
-        if plan.depends_on_pepper() {
-            let member = gone.name.to_string();
-            return Err(AdminError::ImportNeedsMember { member });
-        }
+        let member = match cluster.peer_without_witness() {
+            Some(peer) if plan.gives_ids() => peer.to_string(),
+            _ if plan.gives_ids_around_rotation() => gone.name.to_string(),
+            _ => return Ok(()),
+        };
 
-        Ok(())
+        Err(AdminError::ImportNeedsMember { member })
     }
 
     /// Reads a batch with its plans spelled as the limits do, and returns a warning for each key

@@ -1,11 +1,13 @@
 //! Refuses a file whose new keys may be old ones that the node can no longer recognise.
 //!
-//! A node sees one batch at a time, so only the command knows which clients and columns a file
-//! lacks.
+//! A node applies the same rule to each batch. The command applies it to the whole file, so that
+//! nothing is written if any batch would be refused, and then tells the node to skip it.
 
 use super::{Args, ImportPreview, PROBLEMS, batches, refused, row::KeyRow};
 use crate::cli::{CliContext, CliError};
-use api::clients::import::{ClientState, KeyImport, KeyImportReport, RestrictingSetting};
+use api::clients::import::{
+    Additions, ClientState, KeyImport, KeyImportReport, LostKeys, RestrictingSetting,
+};
 use http::Method;
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -14,8 +16,8 @@ const ALL_CLIENTS: &str = "*";
 type Clients = BTreeSet<Arc<str>>;
 
 /// Returns what the node knows of lost keys.
-pub(super) fn fetch(args: &Args, context: &CliContext) -> Result<KeyImportReport, CliError> {
-    ask(args, Vec::new(), context)
+pub(super) fn fetch(args: &Args, context: &CliContext) -> Result<LostKeys, CliError> {
+    Ok(ask(args, Vec::new(), context)?.lost)
 }
 
 /// Lets the rows of new keys say that they never expire, where the source does and a lost expiry
@@ -23,10 +25,10 @@ pub(super) fn fetch(args: &Args, context: &CliContext) -> Result<KeyImportReport
 pub(super) fn state_permanence(
     rows: &mut [KeyRow],
     preview: &ImportPreview,
-    report: &KeyImportReport,
+    lost: &LostKeys,
 ) -> bool {
-    let mut lost = report.lost_restrictions.iter();
-    if !lost.any(|it| it.setting == RestrictingSetting::Expires) {
+    let mut restrictions = lost.lost_restrictions.iter();
+    if !restrictions.any(|it| it.setting == RestrictingSetting::Expires) {
         return false;
     }
 
@@ -48,18 +50,16 @@ pub(super) fn check(
     name: &str,
     preview: &ImportPreview,
     rows: &[KeyRow],
-    report: &KeyImportReport,
+    lost: &LostKeys,
 ) -> Result<Option<String>, CliError> {
     let listed: Clients = rows.iter().map(|row| row.client.as_str().into()).collect();
-    let mut concerned = &report.unverifiable_clients | &with_omitted_column(report, preview, rows);
-
-    let has_new_client = preview
-        .clients
-        .iter()
-        .any(|it| it.state == ClientState::New);
-    if has_new_client {
-        concerned.extend(&report.clients_with_lost_keys - &listed);
-    }
+    let new_rows = preview.new_rows.iter().map(|at| &rows[*at]);
+    let mut clients = preview.clients.iter();
+    let mut concerned = lost.clients_at_risk(&Additions {
+        new_keys: &new_rows.map(KeyRow::key_to_import).collect::<Vec<_>>(),
+        has_new_client: clients.any(|client| client.state == ClientState::New),
+        listed_clients: &listed,
+    });
 
     let absent = &concerned - &listed;
     for name in &args.forget_revoked {
@@ -79,25 +79,6 @@ pub(super) fn check(
             client_list(&absent)
         )
     }))
-}
-
-/// Returns the clients whose lost keys a file had restricted by a column that a new key lacks.
-fn with_omitted_column(
-    report: &KeyImportReport,
-    preview: &ImportPreview,
-    rows: &[KeyRow],
-) -> Clients {
-    let lost = &report.lost_restrictions;
-    let mut omitted: BTreeSet<_> = lost.iter().map(|it| it.setting).collect();
-    omitted.retain(|setting| {
-        let mut new_keys = preview.new_rows.iter().map(|at| rows[*at].key_to_import());
-        new_keys.any(|key| !setting.is_given_for(&key))
-    });
-
-    lost.iter()
-        .filter(|it| omitted.contains(&it.setting))
-        .map(|it| it.client.clone())
-        .collect()
 }
 
 /// Fails if `--forget-revoked` names a client that has nothing to forget.
@@ -128,9 +109,9 @@ pub(super) fn to_forget(
     }
 
     // Another file may have the keys of a client that this one lacks.
-    let report = fetch(args, context)?;
-    let mut clients = &report.unverifiable_clients | &report.clients_with_lost_keys;
-    clients.extend(report.lost_restrictions.into_iter().map(|it| it.client));
+    let lost = fetch(args, context)?;
+    let mut clients = &lost.unverifiable_clients | &lost.clients_with_lost_keys;
+    clients.extend(lost.lost_restrictions.into_iter().map(|it| it.client));
     clients.retain(|client| named.contains(&**client) || (is_for_all && args.force));
     Ok(clients)
 }

@@ -6,7 +6,7 @@
 use super::ChangeError;
 use crate::records::{ReplicatedRecords, withdrawn_keys::UnverifiableKey};
 use actors::credentials::api_keys::ApiKey;
-use api::clients::import::{KeyImport, KeyToImport, LostRestriction};
+use api::clients::import::{KeyImport, KeyToImport, LostKeys, LostRestriction};
 use cluster::{
     keyring::KeyId,
     replica::{RecordEdit, RecordId},
@@ -52,18 +52,6 @@ impl<'a> LostDecisions<'a> {
 
     pub(super) fn clients(&self) -> &BTreeSet<Arc<str>> {
         &self.clients
-    }
-
-    /// Returns the clients with a lost key that no import has set aside. If the source has renamed
-    /// one, an import would overlook that key. Reads all keys.
-    pub(super) fn clients_with_lost_keys(&self) -> BTreeSet<Arc<str>> {
-        let keys = &self.records.keys;
-        let now = unix_millis(self.records.wall());
-
-        keys.imported_keys()
-            .filter(|key| keys.is_lost_import(key) && may_be_valid_again(key, now))
-            .map(|key| key.client.name.clone())
-            .collect()
     }
 
     /// Returns the edits for what a batch forgets.
@@ -158,6 +146,21 @@ impl<'a> LostDecisions<'a> {
         let omitted = earlier.iter().find(|it| !it.setting.is_given_for(key))?;
         Some(Doubt::MissingColumn(omitted.setting.column()))
     }
+}
+
+/// Adds what is known of lost keys besides the decisions of operators. Reads all keys if any is
+/// lost.
+pub(super) fn add_lost_keys_of_all_clients(records: &ReplicatedRecords, lost: &mut LostKeys) {
+    let keys = records.keys.lost_imports();
+    let now = unix_millis(records.wall());
+
+    // If the source has renamed such a client, no import would set its records aside.
+    lost.clients_with_lost_keys = keys
+        .iter()
+        .filter(|key| may_be_valid_again(key, now))
+        .map(|key| key.client.name.clone())
+        .collect();
+    lost.lost_restrictions = records.all_lost_file_restrictions(&keys);
 }
 
 /// Whether a lost record would let its key in if its pepper were restored. An expired one is left

@@ -5,11 +5,12 @@ mod several_records;
 use super::*;
 use crate::{
     records::clients::{
-        change_client, change_key, create_client, revoke_client, revoke_key, rotate,
+        change_client, change_key, create_client, outdated_ids::under_other_clients, revoke_client,
+        revoke_key, rotate,
     },
     world::RealWorld,
 };
-use actors::credentials::api_keys::ApiKeyId;
+use actors::credentials::api_keys::{ApiKeyId, client_record_id};
 use cluster::keyring::{KeyId, KeyPurpose, Keyring, SecretKey};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -521,7 +522,10 @@ fn a_file_without_a_column_does_not_lift_the_restriction_of_a_lost_key() {
             if has_column {
                 key[column] = lifted.clone();
             }
-            node.import(json!([key]));
+            let unforced = node.import_from("kong", json!([key]));
+            assert_eq!(unforced.is_ok(), has_column, "{column}");
+
+            node.force("kong", json!([key]));
             assert_eq!(node.client_of("abc").is_some(), has_column, "{column}");
 
             node.apply(json!({ "source": "kong", "forget_revoked": ["acme"] }))
@@ -577,18 +581,36 @@ fn a_lost_key_that_another_client_may_have_is_revoked_with_that_clients_new_ids(
     node.import(json!([key_of("acme", "abc")]));
     let (ana, old) = ("ana".into(), node.id_of("abc"));
     node.lose_pepper();
-    node.import(json!([key_of("bolt", "def")]));
+    node.force("kong", json!([key_of("bolt", "def")]));
 
     let disable = change(json!({ "disabled": true }));
     let refused = change_key(&node.records, &old, disable, &by(&ana));
     assert!(matches!(refused, Err(ChangeError::OutdatedId(_))));
 
     for _repeated in 0..2 {
-        let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is stored");
-        assert_eq!(done.reply.possible_new_ids, [node.id_of("def")]);
+        let outdated = under_other_clients(&node.records, &old).expect("bolt may have it");
+        assert!(outdated.describe_revocation().contains(&node.id_of("def")));
+        revoke_key(&node.records, &old, &by(&ana)).expect("it is stored");
     }
     let keys = json!([key_of("acme", "abc")]);
     assert!(node.import_from("kong", keys).is_err());
+}
+
+#[test]
+fn a_batch_with_a_new_client_needs_force_if_it_lacks_a_client_with_lost_keys() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc"), key_of("bolt", "def")]));
+    node.lose_pepper();
+
+    let root = node.records.root();
+    let renamed = json!([key_of("renamed", "abc"), key_of("bolt", "def")]);
+    let refused = node.import_from("kong", renamed);
+    assert!(matches!(refused, Err(ChangeError::Invalid(why)) if why.contains("client `acme`")));
+    assert_eq!(node.records.root(), root);
+
+    assert_eq!(node.import(json!([key_of("bolt", "def")])).0, "created");
+    let with_new_client = json!([key_of("acme", "abc"), key_of("cora", "ghi")]);
+    assert_eq!(node.import(with_new_client).0, "created created");
 }
 
 #[test]
@@ -606,14 +628,15 @@ fn clients_have_lost_keys_until_an_import_lists_them_or_they_are_forgotten() {
 
     let listed = |node: &Fixture| {
         let empty = change(json!({ "source": "kong" }));
-        let report = plan(&node.records, empty, &"ana".into()).expect("a plan");
+        let report = plan(&node.records, empty, &"ana".into())
+            .expect("a plan")
+            .lost;
         let restricted = report.lost_restrictions.iter().map(|it| &it.client);
         json!([report.clients_with_lost_keys, Vec::from_iter(restricted)])
     };
     assert_eq!(listed(&node.without_keys()), json!([[], ["cora"]]));
 
-    node.import_from("tyk", json!([key_of("acme", "abc")]))
-        .expect("nothing is refused");
+    node.force("tyk", json!([key_of("acme", "abc")]));
     assert_eq!(listed(&node), json!([["bolt"], ["cora"]]));
 
     node.apply(json!({ "source": "kong", "forget_revoked": ["bolt", "cora"] }))
@@ -629,7 +652,7 @@ fn an_import_depends_on_the_pepper_only_if_it_gives_ids_around_a_rotation() {
     let depends = |node: &Fixture, client: &str, text: &str| {
         let batch = change(json!({ "source": "kong", "keys": [key_of(client, text)] }));
         let plan = plan(&node.records, batch, &"ana".into()).expect("a plan");
-        plan.depends_on_pepper()
+        plan.gives_ids_around_rotation()
     };
     assert!(!depends(&node, "acme", "abc"));
     let mut expired = key_of("acme", "jkl");
@@ -657,7 +680,7 @@ fn a_restored_pepper_does_not_bring_back_a_key_that_was_revoked_under_its_new_id
         node.import(json!([key_of("acme", "abc"), key_of("acme", "def")]));
         node.lose_pepper();
         let keys = json!([key_of(client, "abc"), key_of(client, "def")]);
-        node.import(keys.clone());
+        node.force("kong", keys.clone());
         node.revoke("abc");
 
         node.restore_first_pepper();
@@ -817,8 +840,8 @@ fn a_lost_key_can_be_revoked_until_an_import_brings_a_new_key() {
     node.remove_pepper(pepper);
 
     for _repeated in 0..2 {
-        let done = revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
-        assert!(done.reply.possible_new_ids.is_empty());
+        assert!(under_other_clients(&node.records, &old).is_none());
+        revoke_key(&node.records, &old, &by(&ana)).expect("it is revoked");
     }
     assert!(
         node.import_from("kong", json!([key_of("acme", "abc")]))

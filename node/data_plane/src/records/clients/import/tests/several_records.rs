@@ -2,6 +2,7 @@
 
 use super::*;
 use cluster::replica::batches;
+use config::unix_millis;
 
 const RESTRICTIONS: [&str; 5] = ["revoke", "disable", "rotate", "expiry", "networks"];
 
@@ -101,7 +102,7 @@ fn a_file_blocks_a_key_that_has_two_valid_records() {
     node.import(json!([key_of("acme", "abc")]));
     node.lose_pepper();
     let mut key = key_of("renamed", "abc");
-    node.import(json!([key]));
+    node.force("kong", json!([key]));
     node.restore_first_pepper();
 
     for is_blocked in [true, false] {

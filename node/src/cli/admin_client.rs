@@ -657,7 +657,7 @@ impl AdminNode {
             | "E9024" | "E9030" | "E9031" | "E9032" | "E9033" | "E9040" | "E9041"
             | "E9042" | "E9043" | "E9044" | "E9045" | "E9046" | "E9047" | "E9048"
             | "E9049" | "E9013" | "E9060" | "E9061" | "E9062" | "E9063" | "E9064"
-            | "E9065") => CliError {
+            | "E9065" | "E9066") => CliError {
                 exit: Exit::Failed,
                 code: error::known_code(code),
                 message: said,

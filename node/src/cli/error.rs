@@ -616,7 +616,15 @@ const TABLE: &[(&str, &str)] = &[
         "An import would give API keys new ids while a member is unreachable, and the pepper was \
          rotated or this node was restarted since. With another pepper, that member would use other \
          ids for the same keys, and a revocation there would miss them. Retry when it is back or \
-         removed with `shoal force-leave`, or pass `--accept-missing` if it has been down all along.",
+         removed with `shoal force-leave`, or pass `--accept-missing` if it has not run since this \
+         node last saw it.",
+    ),
+    (
+        "E9066",
+        "The revocation is stored, and keeps the key out of later imports. But the id belongs to an \
+         imported API key whose pepper is gone, and other clients have been given new keys since. If \
+         the source has renamed the client or moved the key, it is still valid under one of their \
+         ids. Revoke the id that `shoal keys verify` prints for the key, or pass the whole key.",
     ),
 ];
 

@@ -427,9 +427,16 @@ pub(super) fn keys(
             admin,
             output,
         } => {
-            let id = &resolved_id(id, admin, context)?;
-            let revoked =
-                admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
+            let (id, other_ids) = resolved_ids(id, admin, context)?;
+            let revoke = |id: &str| {
+                admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)
+            };
+            for other in &other_ids {
+                revoke(other)?;
+                writeln!(terminal.err, "revoked {other}, another id of this key")?;
+            }
+
+            let revoked = revoke(&id)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
             warn(&revoked.notes, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
@@ -551,23 +558,31 @@ pub(super) fn clients(
     Ok(Exit::Ok)
 }
 
-/// Asks the node for the id of an imported key, whose text does not contain it, and may look like an
-/// id. Returns any other id as it is.
 fn resolved_id(
     written: &str,
     admin: &AdminClient,
     context: &CliContext,
 ) -> Result<String, CliError> {
+    Ok(resolved_ids(written, admin, context)?.0)
+}
+
+/// Asks the node for the id of an imported key, whose text does not contain it, and may look like an
+/// id. Returns any other id as it is. Also returns the key's ids under other peppers.
+fn resolved_ids(
+    written: &str,
+    admin: &AdminClient,
+    context: &CliContext,
+) -> Result<(String, Vec<String>), CliError> {
     let shown = ShownApiKey {
         key: written.into(),
     };
     let verdict =
         admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &shown, context);
 
-    match verdict.map(|verdict| verdict.content.id) {
-        Ok(Some(id)) => Ok(id),
-        _ if ApiKeyId::parse(written).is_some() => Ok(written.into()),
-        Ok(None) => Err(unknown_key()),
+    match verdict.map(|verdict| (verdict.content.id, verdict.content.other_ids)) {
+        Ok((Some(id), other_ids)) => Ok((id, other_ids)),
+        _ if ApiKeyId::parse(written).is_some() => Ok((written.into(), Vec::new())),
+        Ok((None, _)) => Err(unknown_key()),
         Err(error) => Err(error),
     }
 }

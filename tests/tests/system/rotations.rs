@@ -431,7 +431,8 @@ async fn the_previous_command_fails_to_revoke_a_dropped_key_that_another_client_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_the_others_have_seen_leave_imports_no_new_key_until_it_has_rejoined() {
+async fn a_node_that_the_others_have_seen_leave_imports_a_new_key_only_by_override_and_it_stays_revoked()
+ {
     let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
     let [mut a, mut b] = [(251, "a"), (252, "b")]
         .map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
@@ -455,8 +456,26 @@ async fn a_node_that_the_others_have_seen_leave_imports_no_new_key_until_it_has_
     b.start(&current, None).await;
     says(&b, import, 1, "member `a` is unreachable").await;
 
+    says(&b, &format!("{import} --accept-missing"), 0, "1 new").await;
     a.start(&current, None).await;
-    until_says(&b, &format!("{import} --dry-run"), "1 unchanged").await;
+    let shown = json!({ "key": key }).to_string();
+    eventually("the key has two ids", async || {
+        a.order("POST /v1/apikeys/verify", &shown).await.json()["other_ids"].is_array()
+    })
+    .await;
+
+    until_says(&a, "status", "2 nodes").await;
+    says(
+        &a,
+        &format!("keys revoke {key}"),
+        0,
+        "another id of this key",
+    )
+    .await;
+    says(&a, "cluster rotate pepper --yes", 0, "rotation complete").await;
+    let listed = a.order("GET /v1/apikeys?client=acme", "").await.json();
+    let states = [0, 1].map(|at| &listed["items"][at]["state"]);
+    assert_eq!(states, ["revoked"; 2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,7 @@ use config::unix_millis;
 use smallvec::SmallVec;
 use std::{
     array,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, PoisonError,
         atomic::{
@@ -184,6 +184,11 @@ impl ApiKey {
     /// Whether the key's record has ended, by a revocation or a rotation.
     pub fn is_ended(&self) -> bool {
         self.ended
+    }
+
+    /// Call this for two records of one key. Returns whether no import has merged them.
+    fn is_rival_of(&self, key: &Self, now: u64) -> bool {
+        self.id != key.id && !self.precedence(now).is_superseded()
     }
 
     /// `now` is in milliseconds since 1970.
@@ -375,9 +380,41 @@ impl ApiKeyRegistry {
         }
 
         let sha256 = digest::digest(&digest::SHA256, shown);
-        let peppers = self.peppers.load();
+        let found = self.records_of_import(sha256.as_ref());
+
+        // Among equals, this is the record of the active pepper.
+        let key = found
+            .iter()
+            .rev()
+            .max_by_key(|key| key.precedence(now))?
+            .clone();
+
+        // A change of its client can give another record precedence, and a move would hide this one
+        // behind the other.
+        if found.iter().any(|other| other.is_rival_of(&key, now)) {
+            return Some(key);
+        }
+
+        self.note_move(&key, &signed_text(sha256.as_ref()));
+        if let Some(short) = short {
+            if !self.remember_proof(&key, short) {
+                return None;
+            }
+
+            if let Some(pepper) = self.peppers.load().first() {
+                self.shortcuts
+                    .get_or_init(|| KeyShortcuts::new(&pepper.key))
+                    .add(shown, shard_and_tag(key.id.bytes()));
+            }
+        }
+
+        Some(key)
+    }
+
+    /// Returns the records of the imported key with this SHA-256, that of the active pepper first.
+    fn records_of_import(&self, sha256: &[u8]) -> SmallVec<Arc<ApiKey>, 4> {
         let with_pepper = |pepper: &Pepper| {
-            let imported = self.imported_with(pepper, sha256.as_ref())?;
+            let imported = self.imported_with(pepper, sha256)?;
             let key = self
                 .get(imported.id)
                 .filter(|key| key.is_imported && key.pepper == pepper.id)?;
@@ -387,38 +424,23 @@ impl ApiKeyRegistry {
         };
 
         // The active pepper is tried again at the end, because the key may move to it meanwhile.
-        let found: SmallVec<Arc<ApiKey>, 4> = peppers
+        let peppers = self.peppers.load();
+        peppers
             .iter()
             .chain(peppers.iter().take(usize::from(peppers.len() > 1)))
             .filter_map(with_pepper)
-            .collect();
+            .collect()
+    }
 
-        // Among equals, this is the record of the active pepper.
-        let key = found
-            .iter()
-            .rev()
-            .max_by_key(|key| key.precedence(now))?
-            .clone();
-        self.note_move(&key, &signed_text(sha256.as_ref()));
-
-        // A change of its client can give another record precedence.
-        let is_rival =
-            |other: &Arc<ApiKey>| other.id != key.id && !other.precedence(now).is_superseded();
-        if let Some(short) = short
-            && !found.iter().any(is_rival)
-        {
-            if !self.remember_proof(&key, short) {
-                return None;
-            }
-
-            if let Some(pepper) = peppers.first() {
-                self.shortcuts
-                    .get_or_init(|| KeyShortcuts::new(&pepper.key))
-                    .add(shown, shard_and_tag(key.id.bytes()));
-            }
-        }
-
-        Some(key)
+    /// Returns the ids besides that of `key` under which the text `shown` was imported, and which
+    /// would decide if the pepper of `key` were removed.
+    pub fn other_ids_of(&self, key: &ApiKey, shown: &[u8], wall: SystemTime) -> BTreeSet<ApiKeyId> {
+        [shown, &[b"Bearer ", shown].concat()]
+            .into_iter()
+            .flat_map(|text| self.records_of_import(digest::digest(&digest::SHA256, text).as_ref()))
+            .filter(|other| other.is_rival_of(key, unix_millis(wall)) && !other.ended)
+            .map(|other| other.id)
+            .collect()
     }
 
     /// Returns the imported API key whose text is `shown`, if it was verified before and has not

@@ -30,6 +30,10 @@ pub struct KeyImport {
     /// `lost_restrictions`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub force: bool,
+    /// Whether the sender checks its whole file against `clients_with_lost_keys` and
+    /// `lost_restrictions`. Otherwise the node checks each batch, as if it were the whole file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub checks_lost_keys: bool,
     /// Whether to give keys ids although an unreachable member may use another pepper.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accept_missing: bool,

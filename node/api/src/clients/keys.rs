@@ -186,6 +186,10 @@ pub struct ApiKeyVerdict {
     pub client: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// The other ids of a key that nodes have imported under different peppers. A revocation has to
+    /// name them all, unless an import merges them first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_ids: Vec<String>,
     /// The key's scopes. Only for a valid key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<Arc<str>>>,

@@ -239,12 +239,17 @@ impl AdminRequest<'_> {
             clients::revoke_key(records, id, given)
         })?;
 
-        Ok(match outdated {
-            Some(id) => reply.then_fail(AdminError::OutdatedKeyId {
-                detail: id.describe_revocation(),
-            }),
-            None => reply,
-        })
+        let Some(outdated) = outdated else {
+            return Ok(reply);
+        };
+
+        Ok(reply.then_fail(move |revoked| {
+            let holders = revoked.and_then(|revoked| revoked.notes.held_by);
+            AdminError::RevocationMayMiss {
+                detail: outdated.describe_revocation(),
+                unconfirmed: holders.map(|it| it.missing).unwrap_or_default(),
+            }
+        }))
     }
 
     pub(crate) fn rotate(self, id: &str) -> AdminResult<CreatedApiKey> {

@@ -28,7 +28,7 @@ use api::clients::{
     RecordHolders,
     import::{
         FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
-        KeyToImport,
+        KeyToImport, LostKeys,
     },
     keys::ApiKeyReport,
 };
@@ -114,8 +114,6 @@ struct ImportPreview {
     new_rows: Vec<usize>,
     problems: Vec<RowProblem>,
     warnings: BTreeSet<String>,
-    /// Whether the node has lost keys, and the command has checked the whole file against them.
-    has_checked_lost_keys: bool,
 }
 
 /// The summary of an API key import, as `-o json` prints it.
@@ -174,24 +172,21 @@ pub(super) fn import(
         ));
     }
 
-    let mut preview = ask_node(args, &rows, context)?;
+    let lost = lost_keys::fetch(args, context)?;
+    let empty = empty_batch(args, &lost);
+    let mut preview = ask_node(args, &empty, &rows, context)?;
     if client_names::assign(&mut rows, &preview.clients) {
-        preview = ask_node(args, &rows, context)?;
+        preview = ask_node(args, &empty, &rows, context)?;
     }
 
     reject_problems(&name, &preview.problems, terminal)?;
     lost_keys::check_names(args, context)?;
-    if !preview.new_rows.is_empty() {
-        let lost = lost_keys::fetch(args, context)?;
-        if lost_keys::state_permanence(&mut rows, &preview, &lost) {
-            preview = ask_node(args, &rows, context)?;
-        }
-
-        let warning = lost_keys::check(args, &name, &preview, &rows, &lost)?;
-        preview.warnings.extend(warning);
-        preview.has_checked_lost_keys = !lost.is_empty();
+    if lost_keys::state_permanence(&mut rows, &preview, &lost) {
+        preview = ask_node(args, &empty, &rows, context)?;
     }
 
+    let warning = lost_keys::check(args, &name, &preview, &rows, &lost)?;
+    preview.warnings.extend(warning);
     preview.warnings.extend(renaming_warning(&rows));
     for warning in &preview.warnings {
         writeln!(terminal.err, "warning: {warning}")?;
@@ -239,7 +234,7 @@ pub(super) fn import(
 
     let mut last = None;
     if !args.dry_run {
-        last = write(args, &preview, &gone, context)?;
+        last = write(args, &empty, &preview, &gone, context)?;
     }
 
     // Last, so that the checks end only once all keys of the file are stored.
@@ -380,17 +375,34 @@ fn renaming_warning(rows: &[KeyRow]) -> Option<String> {
     ))
 }
 
+/// Returns what all batches of a file have in common.
+fn empty_batch(args: &Args, lost: &LostKeys) -> KeyImport {
+    let may_force = args.force || !args.forget_revoked.is_empty();
+
+    // Earlier releases refuse the fields for lost keys, and report no such keys.
+    KeyImport {
+        source: args.source.clone(),
+        force: may_force && !lost.unverifiable_clients.is_empty(),
+        checks_lost_keys: !lost.is_empty(),
+        accept_missing: args.accept_missing,
+        ..KeyImport::default()
+    }
+}
+
 /// Asks the node, in a dry run, what importing each API key would change.
-fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<ImportPreview, CliError> {
+fn ask_node(
+    args: &Args,
+    empty: &KeyImport,
+    rows: &[KeyRow],
+    context: &CliContext,
+) -> Result<ImportPreview, CliError> {
     let mut preview = ImportPreview::default();
     let sent: Vec<KeyToImport> = rows.iter().map(KeyRow::key_to_import).collect();
     let mut left = rows;
     for batch in batches(&sent) {
         let order = KeyImport {
-            source: args.source.clone(),
             keys: batch.to_vec(),
-            accept_missing: args.accept_missing,
-            ..KeyImport::default()
+            ..empty.clone()
         };
         let report = args
             .admin
@@ -418,17 +430,11 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
 /// `None` if there was nothing to send.
 fn write(
     args: &Args,
+    empty: &KeyImport,
     preview: &ImportPreview,
     missing: &[String],
     context: &CliContext,
 ) -> Result<Option<KeyImportReport>, CliError> {
-    // Earlier releases refuse `force`, and never ask for it.
-    let empty = KeyImport {
-        source: args.source.clone(),
-        force: preview.has_checked_lost_keys,
-        accept_missing: args.accept_missing,
-        ..KeyImport::default()
-    };
     let keys = batches(&preview.writes).into_iter().map(|batch| KeyImport {
         keys: batch.to_vec(),
         ..empty.clone()

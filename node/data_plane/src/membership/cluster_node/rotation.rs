@@ -336,8 +336,8 @@ fn effects(
     };
 
     let of_imports = (purpose == KeyPurpose::Pepper).then_some(
-        "if you imported keys, re-run the import before the old pepper is removed, or a later \
-         import may be refused, because it cannot recognise revoked keys",
+        "if you imported keys, re-run the import before the old pepper is removed, so that \
+         their revocations and restrictions move to the new one",
     );
     let of_removal = use_of_old_key(purpose, gateway)
         .into_iter()

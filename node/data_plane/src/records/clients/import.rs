@@ -126,9 +126,12 @@ pub fn plan(
         lost,
         with_new_ids: BTreeSet::new(),
     };
-    for key in import.keys {
-        let report = planner.key(key, &mut plan.edits)?;
+    for key in &import.keys {
+        let report = planner.key(key.clone(), &mut plan.edits)?;
         plan.keys.push(report);
+    }
+    if !import.force && !import.checks_lost_keys {
+        check_new_keys(records, import.keys, &plan)?;
     }
 
     for id in import.missing {
@@ -155,7 +158,7 @@ pub fn apply(
     author: &Arc<str>,
 ) -> Result<(ImportPlan, Vec<Record>, Option<AuditChanges>), ChangeError> {
     let (source, is_forced) = (import.source.clone(), import.force);
-    let (keys, forgotten) = (import.keys.clone(), import.forget_revoked.clone());
+    let forgotten = import.forget_revoked.clone();
     let mut plan = plan(records, import, author)?;
     if let Some((at, why)) = plan
         .reports()
@@ -168,8 +171,10 @@ pub fn apply(
         )));
     }
 
-    if !is_forced {
-        check_new_keys(records, keys, &plan)?;
+    // An operator may have revoked a lost key since the sender has checked its file.
+    let has_new_keys = plan.reports().any(|it| it.outcome == KeyOutcome::Created);
+    if has_new_keys && !is_forced {
+        refuse_for_lost_keys_of(&plan.lost.unverifiable_clients)?;
     }
 
     let edits = std::mem::take(&mut plan.edits);
@@ -218,7 +223,11 @@ fn check_new_keys(
 
     let mut lost = plan.lost.clone();
     add_lost_keys_of_all_clients(records, &mut lost);
-    match lost.clients_at_risk(&additions).first() {
+    refuse_for_lost_keys_of(&lost.clients_at_risk(&additions))
+}
+
+fn refuse_for_lost_keys_of(clients: &BTreeSet<Arc<str>>) -> Result<(), ChangeError> {
+    match clients.first() {
         None => Ok(()),
         Some(client) => Err(ChangeError::Invalid(format!(
             "cannot tell the new keys from keys of a removed pepper, which may have been revoked or \

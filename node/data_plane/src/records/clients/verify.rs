@@ -17,6 +17,14 @@ pub fn verify_key(records: &ReplicatedRecords, secret: &[u8]) -> ApiKeyVerdict {
         found => found,
     };
 
+    let verdict_about = |key: &ApiKey, result: &str| {
+        let other_ids = keys.other_ids_of(key, secret, wall);
+        ApiKeyVerdict {
+            other_ids: other_ids.iter().map(ToString::to_string).collect(),
+            ..verdict(key, result)
+        }
+    };
+
     match found {
         Ok(key) => ApiKeyVerdict {
             scopes: Some(key.terms.scopes.clone()),
@@ -41,7 +49,7 @@ pub fn verify_key(records: &ReplicatedRecords, secret: &[u8]) -> ApiKeyVerdict {
     }
 }
 
-fn verdict_about(key: &ApiKey, result: &str) -> ApiKeyVerdict {
+fn verdict(key: &ApiKey, result: &str) -> ApiKeyVerdict {
     let kind = if key.purpose == ApiKeyPurpose::ClientSecret {
         "secret"
     } else {

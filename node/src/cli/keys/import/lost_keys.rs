@@ -1,7 +1,7 @@
 //! Refuses a file whose new keys may be old ones that the node can no longer recognise.
 //!
-//! A node applies the same rule to each batch. The command applies it to the whole file, so that
-//! nothing is written if any batch would be refused, and then tells the node to skip it.
+//! A node applies the same rule to each batch of other senders. One batch does not show which
+//! clients a file lacks, so the node refuses more than the command.
 
 use super::{Args, ImportPreview, PROBLEMS, batches, refused, row::KeyRow};
 use crate::cli::{CliContext, CliError};
@@ -43,8 +43,7 @@ pub(super) fn state_permanence(
     has_changed
 }
 
-/// Call this for a file with new keys. Returns a warning if the operator has accepted that the file
-/// lacks some of the clients concerned.
+/// Returns a warning if the operator has accepted that the file lacks some of the clients concerned.
 pub(super) fn check(
     args: &Args,
     name: &str,

@@ -604,6 +604,8 @@ fn a_batch_with_a_new_client_needs_force_if_it_lacks_a_client_with_lost_keys() {
 
     let root = node.records.root();
     let renamed = json!([key_of("renamed", "abc"), key_of("bolt", "def")]);
+    let dry_run = change(json!({ "source": "kong", "keys": renamed }));
+    assert!(plan(&node.records, dry_run, &"ana".into()).is_err());
     let refused = node.import_from("kong", renamed);
     assert!(matches!(refused, Err(ChangeError::Invalid(why)) if why.contains("client `acme`")));
     assert_eq!(node.records.root(), root);
@@ -611,6 +613,21 @@ fn a_batch_with_a_new_client_needs_force_if_it_lacks_a_client_with_lost_keys() {
     assert_eq!(node.import(json!([key_of("bolt", "def")])).0, "created");
     let with_new_client = json!([key_of("acme", "abc"), key_of("cora", "ghi")]);
     assert_eq!(node.import(with_new_client).0, "created created");
+}
+
+#[test]
+fn a_senders_own_check_does_not_cover_a_lost_key_that_is_revoked_after_it() {
+    let mut node = Fixture::new();
+    node.import(json!([key_of("acme", "abc")]));
+    let (ana, old) = ("ana".into(), node.id_of("abc"));
+    node.lose_pepper();
+
+    let keys = json!([key_of("renamed", "abc")]);
+    let batch = json!({ "source": "kong", "keys": keys, "checks_lost_keys": true });
+    plan(&node.records, change(batch.clone()), &ana).expect("the sender checks it");
+
+    revoke_key(&node.records, &old, &by(&ana)).expect("there is room");
+    assert!(node.apply(batch).is_err());
 }
 
 #[test]
@@ -650,7 +667,8 @@ fn clients_have_lost_keys_until_an_import_lists_them_or_they_are_forgotten() {
 fn an_import_depends_on_the_pepper_only_if_it_gives_ids_around_a_rotation() {
     let mut node = Fixture::new();
     let depends = |node: &Fixture, client: &str, text: &str| {
-        let batch = change(json!({ "source": "kong", "keys": [key_of(client, text)] }));
+        let keys = [key_of(client, text)];
+        let batch = change(json!({ "source": "kong", "keys": keys, "checks_lost_keys": true }));
         let plan = plan(&node.records, batch, &"ana".into()).expect("a plan");
         plan.gives_ids_around_rotation()
     };

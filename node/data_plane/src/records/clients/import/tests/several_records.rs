@@ -1,6 +1,7 @@
 //! Tests imported keys that have a record under each of two peppers.
 
 use super::*;
+use crate::records::clients::verify_key;
 use cluster::replica::batches;
 use config::unix_millis;
 
@@ -142,4 +143,30 @@ fn a_change_of_the_old_id_during_a_partition_reaches_the_new_one() {
             assert!(far.is_unrestricted("def"), "{how}");
         }
     }
+}
+
+#[test]
+fn a_key_that_two_sides_have_imported_shows_both_ids_and_moves_only_with_an_import() {
+    let (mut near, mut far) = (Fixture::new(), Fixture::new());
+    let keys = json!([key_of("acme", "abc")]);
+    near.add_pepper();
+    near.import(keys.clone());
+    let new_id = near.id_of("abc");
+    far.import(keys.clone());
+    far.restrict("abc", "networks");
+
+    let old = far.add_pepper();
+    let rotated = far
+        .keyring
+        .after_step(KeyPurpose::Pepper, far.records.wall(), |_| Ok(()));
+    far.records.keys.set_peppers(&rotated.expect("a keyring"));
+    far.receive_from(&near);
+
+    assert_eq!(verify_key(&far.records, b"abc").other_ids, [new_id]);
+    assert!(far.records.keys.take_moves(1).is_empty());
+
+    far.import(keys);
+    assert!(verify_key(&far.records, b"abc").other_ids.is_empty());
+    far.remove_pepper(old);
+    assert!(!far.is_unrestricted("abc"));
 }

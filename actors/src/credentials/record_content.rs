@@ -195,6 +195,15 @@ impl ApiKeyTerms {
         self.expires.into_iter().chain(self.retires).min()
     }
 
+    /// Returns the terms of this record of a key once one under another pepper has replaced it.
+    pub fn retired_by_import(&self, now: u64) -> Self {
+        Self {
+            retires: Some(now),
+            rotated: false,
+            ..self.clone()
+        }
+    }
+
     /// Whether an import has retired this record of a key, in favour of one under another pepper.
     pub fn is_retired_by_import(&self) -> bool {
         self.retires.is_some() && !self.rotated

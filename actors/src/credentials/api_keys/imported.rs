@@ -11,8 +11,8 @@
 //! [`KeyShortcuts`].
 
 use super::{
-    ApiKey, ApiKeyId, ApiKeyRegistry, Pepper, proof_content, shard_and_tag, short_hash::ShortHash,
-    strip_bearer,
+    ApiKey, ApiKeyId, ApiKeyRegistry, MovedHash, Pepper, proof_content, shard_and_tag,
+    short_hash::ShortHash, strip_bearer,
 };
 use crate::credentials::{identity::Client, record_content::ApiKeyProof};
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
@@ -310,16 +310,18 @@ impl ApiKeyRegistry {
     /// Returns an imported key's hash under a pepper, with the id that its record has or would get.
     fn imported_with(&self, pepper: &Pepper, sha256: &[u8]) -> Option<ImportedApiKey> {
         let mut imported = ImportedApiKey::new(pepper, sha256)?;
-        if self.get(imported.id).is_none() {
-            imported.id = *self
-                .aliases
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .get(&imported.id)
-                .unwrap_or(&imported.id);
+        imported.id = self.id_or_alias(imported.id);
+        Some(imported)
+    }
+
+    /// Returns the id of the key whose hash begins with `id`.
+    fn id_or_alias(&self, id: ApiKeyId) -> ApiKeyId {
+        if self.get(id).is_some() {
+            return id;
         }
 
-        Some(imported)
+        let aliases = self.aliases.read().unwrap_or_else(PoisonError::into_inner);
+        *aliases.get(&id).unwrap_or(&id)
     }
 
     /// Returns the id and HMAC that the imported API key with this SHA-256 has under each pepper
@@ -388,15 +390,12 @@ impl ApiKeyRegistry {
             .rev()
             .max_by_key(|key| key.precedence(now))?
             .clone();
-
-        // A change of its client can give another record precedence, and a move would hide this one
-        // behind the other.
-        if found.iter().any(|other| other.is_rival_of(&key, now)) {
-            return Some(key);
-        }
-
         self.note_move(&key, &signed_text(sha256.as_ref()));
-        if let Some(short) = short {
+
+        // A change of its client can give another record precedence.
+        if let Some(short) = short
+            && !found.iter().any(|other| other.is_rival_of(&key, now))
+        {
             if !self.remember_proof(&key, short) {
                 return None;
             }
@@ -435,12 +434,24 @@ impl ApiKeyRegistry {
     /// Returns the ids besides that of `key` under which the text `shown` was imported, and which
     /// would decide if the pepper of `key` were removed.
     pub fn other_ids_of(&self, key: &ApiKey, shown: &[u8], wall: SystemTime) -> BTreeSet<ApiKeyId> {
-        [shown, &[b"Bearer ", shown].concat()]
+        // The two texts may be different keys.
+        let records = [shown, &[b"Bearer ", shown].concat()]
+            .map(|text| self.records_of_import(digest::digest(&digest::SHA256, text).as_ref()));
+
+        records
             .into_iter()
-            .flat_map(|text| self.records_of_import(digest::digest(&digest::SHA256, text).as_ref()))
+            .filter(|records| records.iter().any(|record| record.id == key.id))
+            .flatten()
             .filter(|other| other.is_rival_of(key, unix_millis(wall)) && !other.ended)
             .map(|other| other.id)
             .collect()
+    }
+
+    /// Returns the other record that an imported key has under the pepper to which it would move.
+    pub fn record_in_place_of(&self, key: &ApiKey, moved: &MovedHash) -> Option<Arc<ApiKey>> {
+        let id = self.id_or_alias(id_of_hash(moved.to.as_ref().try_into().ok()?));
+        self.get(id)
+            .filter(|other| key.is_imported && other.id != key.id)
     }
 
     /// Returns the imported API key whose text is `shown`, if it was verified before and has not

@@ -17,6 +17,7 @@ use cluster::{
     keyring::KeyId,
     replica::{Record, RecordEdit, RecordId, RecordKind},
 };
+use config::unix_millis;
 use serde_json::{Map, Value};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -30,24 +31,70 @@ impl ReplicatedRecords {
         moves: Vec<(ApiKeyId, MovedHash)>,
         rotated: SystemTime,
     ) -> Vec<Record> {
-        let moved = |(id, hash): (ApiKeyId, MovedHash)| {
-            let record = self.with_replica(|replica| replica.get(id.record_id()))?;
-            let proof = from_json(record.content(API_KEY_PROOF_GROUP))
-                .filter(|it: &ApiKeyProof| *it.hash == BASE64.encode(hash.from))?;
-            let proof = ApiKeyProof {
-                pepper: hash.pepper.to_string().into(),
-                hash: BASE64.encode(hash.to).into(),
-                ..proof
+        let mut moved = Vec::new();
+        for (id, hash) in moves {
+            let Some(key) = self.keys.get(id) else {
+                continue;
             };
-            Some(with_content(
-                record,
-                API_KEY_PROOF_GROUP,
-                to_json(&proof),
-                rotated,
-            ))
+
+            match self.keys.record_in_place_of(&key, &hash) {
+                Some(other) => moved.extend(self.merged(&key, &other, rotated).unwrap_or_default()),
+                None => moved.extend(self.with_hash(id, &hash, rotated)),
+            }
+        }
+
+        self.merge_own(&moved)
+    }
+
+    fn with_hash(&self, id: ApiKeyId, hash: &MovedHash, at: SystemTime) -> Option<Record> {
+        let record = self.with_replica(|replica| replica.get(id.record_id()))?;
+        let proof = from_json(record.content(API_KEY_PROOF_GROUP))
+            .filter(|it: &ApiKeyProof| *it.hash == BASE64.encode(hash.from))?;
+        let proof = ApiKeyProof {
+            pepper: hash.pepper.to_string().into(),
+            hash: BASE64.encode(hash.to).into(),
+            ..proof
         };
 
-        self.merge_own(&moves.into_iter().filter_map(moved).collect::<Vec<_>>())
+        Some(with_content(
+            record,
+            API_KEY_PROOF_GROUP,
+            to_json(&proof),
+            at,
+        ))
+    }
+
+    /// Returns the records after which `new` decides as both have done, for a key that two sides of
+    /// a partition have imported under different peppers. `None` if only an import can merge them.
+    fn merged(&self, old: &ApiKey, new: &ApiKey, at: SystemTime) -> Option<Vec<Record>> {
+        let now = unix_millis(self.wall());
+        let (of_old, of_new) = (old.precedence(now), new.precedence(now));
+        if of_old.is_superseded() || of_new.is_superseded() {
+            return None;
+        }
+
+        let record = |key: &ApiKey| self.with_replica(|replica| replica.get(key.id.record_id()));
+        let (old_record, mut new_record) = (record(old)?, record(new)?);
+        if old.is_ended() {
+            new_record.end = old_record.end;
+            return Some(vec![new_record]);
+        }
+
+        // What an operator has done to a client is not among the terms.
+        let mut proof = self.proof_of(old)?;
+        if proof.owner != self.proof_of(new)?.owner {
+            return None;
+        }
+
+        if of_old > of_new {
+            new_record = with_content(new_record, API_KEY_TERMS_GROUP, to_json(&*old.terms), at);
+        }
+
+        proof.new_id = Some(new.id.to_string().into());
+        let terms = old.terms.retired_by_import(unix_millis(at));
+        let old_record = with_content(old_record, API_KEY_PROOF_GROUP, to_json(&proof), at);
+        let old_record = with_content(old_record, API_KEY_TERMS_GROUP, to_json(&terms), at);
+        Some(vec![new_record, old_record])
     }
 
     /// Encrypts with the active pepper the private keys that need one of these, and returns the

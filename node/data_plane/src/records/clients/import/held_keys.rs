@@ -55,11 +55,7 @@ impl HeldKey {
 
     /// Returns the groups that retire this record in favour of another one of the same key.
     pub(super) fn replaced_by(&self, new: ApiKeyId, now: u64) -> Vec<(u32, Bytes)> {
-        let terms = ApiKeyTerms {
-            retires: Some(now),
-            rotated: false,
-            ..self.terms.clone()
-        };
+        let terms = self.terms.retired_by_import(now);
         let mut groups = vec![(API_KEY_TERMS_GROUP, to_json(&terms))];
 
         if let Some(mut proof) = self.proof.clone() {

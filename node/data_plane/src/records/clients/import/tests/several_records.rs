@@ -146,27 +146,44 @@ fn a_change_of_the_old_id_during_a_partition_reaches_the_new_one() {
 }
 
 #[test]
-fn a_key_that_two_sides_have_imported_shows_both_ids_and_moves_only_with_an_import() {
-    let (mut near, mut far) = (Fixture::new(), Fixture::new());
-    let keys = json!([key_of("acme", "abc")]);
-    near.add_pepper();
-    near.import(keys.clone());
-    let new_id = near.id_of("abc");
-    far.import(keys.clone());
-    far.restrict("abc", "networks");
+fn the_use_of_a_key_that_two_sides_have_imported_keeps_its_restriction_past_the_old_pepper() {
+    for how in RESTRICTIONS {
+        for is_used_before_they_meet in [true, false] {
+            let (mut near, mut far) = (Fixture::new(), Fixture::new());
+            let keys = json!([key_of("acme", "abc"), key_of("acme", "def")]);
+            far.import(keys.clone());
+            far.restrict("abc", how);
+            far.tick();
+            near.add_pepper();
+            near.import(keys);
 
-    let old = far.add_pepper();
-    let rotated = far
-        .keyring
-        .after_step(KeyPurpose::Pepper, far.records.wall(), |_| Ok(()));
-    far.records.keys.set_peppers(&rotated.expect("a keyring"));
-    far.receive_from(&near);
+            let (old, wall) = (far.add_pepper(), far.records.wall());
+            let rotated = far.keyring.after_step(KeyPurpose::Pepper, wall, |_| Ok(()));
+            far.records.keys.set_peppers(&rotated.expect("a keyring"));
+            if is_used_before_they_meet {
+                assert!(!far.is_unrestricted("abc") && far.is_unrestricted("def"));
+            }
 
-    assert_eq!(verify_key(&far.records, b"abc").other_ids, [new_id]);
-    assert!(far.records.keys.take_moves(1).is_empty());
+            far.receive_from(&near);
+            if !is_used_before_they_meet {
+                let other_ids = verify_key(&far.records, b"abc").other_ids;
+                assert_eq!(other_ids, [near.id_of("abc")], "{how}");
+            }
+            far.records.move_keys(far.records.keys.take_moves(9), wall);
 
-    far.import(keys);
-    assert!(verify_key(&far.records, b"abc").other_ids.is_empty());
-    far.remove_pepper(old);
-    assert!(!far.is_unrestricted("abc"));
+            far.remove_pepper(old);
+            near.receive_from(&far);
+            for node in [near, far] {
+                assert!(!node.is_unrestricted("abc"), "{how}");
+                assert!(node.is_unrestricted("def"), "{how}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_key_that_is_stored_with_bearer_is_not_another_id_of_the_key_without() {
+    let node = Fixture::new();
+    node.import(json!([key_of("acme", "abc"), key_of("bolt", "Bearer abc")]));
+    assert!(verify_key(&node.records, b"abc").other_ids.is_empty());
 }

@@ -417,7 +417,7 @@ impl Client {
     }
 
     /// Whether an operator has disabled or revoked the client.
-    pub(crate) fn is_shut_out(&self) -> bool {
+    pub fn is_shut_out(&self) -> bool {
         self.is_disabled() || self.is_ended()
     }
 

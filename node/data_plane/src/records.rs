@@ -17,6 +17,7 @@ pub mod passwords;
 pub mod pepper_moves;
 mod record_writer;
 mod replaced_keys;
+mod rival_keys;
 mod withdrawn_keys;
 
 pub use self::record_writer::RecordWriter;
@@ -427,6 +428,9 @@ impl ReplicatedRecords {
     /// an API key that was revoked elsewhere is refused at once.
     pub(crate) fn merge_batch(&self, batch: &[u8]) -> BatchResult {
         let mut result = self.merge(batch);
+        let merged = self.merge_moved_rivals(&result.changed);
+        result.changed.extend(merged);
+
         let passed_on = self.pass_on_to_new_ids(&result.changed);
         result.changed.extend(passed_on);
         result

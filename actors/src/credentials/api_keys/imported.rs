@@ -58,6 +58,7 @@ pub enum Precedence {
     Replaced,
     /// The restrictions of an operator count, and otherwise the later change.
     InUse {
+        is_client_shut_out: bool,
         is_restricted: bool,
         changed: Hlc,
     },
@@ -153,6 +154,13 @@ fn id_of_hash(hash: &[u8; 32]) -> ApiKeyId {
     ApiKeyId::new(u128::from_be_bytes(array::from_fn(|at| hash[at])))
 }
 
+impl MovedHash {
+    /// Returns the id that a first import under the new pepper would give the key.
+    pub fn id_of_import(&self) -> ApiKeyId {
+        id_of_hash(&array::from_fn(|at| self.to.as_ref()[at]))
+    }
+}
+
 impl ApiKey {
     /// Returns the id that a first import under its present pepper would give the key.
     pub fn id_by_hash(&self) -> ApiKeyId {
@@ -173,12 +181,16 @@ impl ApiKey {
         let terms = &self.terms;
         let is_replaced = terms.retires.is_some() || self.has_new_id;
         let is_in_use = self.is_imported && !self.ended && !terms.dropped && !is_replaced;
-        let is_restricted = (terms.disabled && !terms.missing)
-            || self.client.is_shut_out()
-            || terms.networks != terms.source_networks
-            || !terms.methods.is_empty();
 
-        is_in_use && is_restricted
+        is_in_use && (self.has_restricted_terms() || self.client.is_shut_out())
+    }
+
+    /// Whether an operator has disabled this imported key, or limited its networks or methods.
+    fn has_restricted_terms(&self) -> bool {
+        let terms = &self.terms;
+        (terms.disabled && !terms.missing)
+            || terms.networks != terms.source_networks
+            || !terms.methods.is_empty()
     }
 
     /// Whether the key's record has ended, by a revocation or a rotation.
@@ -206,7 +218,8 @@ impl ApiKey {
         } else {
             let has_end = terms.rotated || terms.operator_expires.is_some();
             Precedence::InUse {
-                is_restricted: has_end || self.is_restricted_import(),
+                is_client_shut_out: self.client.is_shut_out(),
+                is_restricted: has_end || self.has_restricted_terms(),
                 changed: self.terms_changed,
             }
         }
@@ -447,9 +460,21 @@ impl ApiKeyRegistry {
             .collect()
     }
 
+    /// If `id` is one of two records with the same hash, returns the one that has moved there and
+    /// the one that was imported there.
+    pub fn records_with_one_hash(&self, id: ApiKeyId) -> Option<(Arc<ApiKey>, Arc<ApiKey>)> {
+        let key = self.get(id)?;
+        if let Some(alias) = key.alias() {
+            return Some((key, self.get(alias)?));
+        }
+
+        let aliases = self.aliases.read().unwrap_or_else(PoisonError::into_inner);
+        Some((self.get(*aliases.get(&id)?)?, key))
+    }
+
     /// Returns the other record that an imported key has under the pepper to which it would move.
     pub fn record_in_place_of(&self, key: &ApiKey, moved: &MovedHash) -> Option<Arc<ApiKey>> {
-        let id = self.id_or_alias(id_of_hash(moved.to.as_ref().try_into().ok()?));
+        let id = self.id_or_alias(moved.id_of_import());
         self.get(id)
             .filter(|other| key.is_imported && other.id != key.id)
     }

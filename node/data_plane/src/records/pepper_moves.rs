@@ -17,9 +17,9 @@ use cluster::{
     keyring::KeyId,
     replica::{Record, RecordEdit, RecordId, RecordKind},
 };
-use config::unix_millis;
 use serde_json::{Map, Value};
 use std::{
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::SystemTime,
 };
@@ -38,12 +38,28 @@ impl ReplicatedRecords {
             };
 
             match self.keys.record_in_place_of(&key, &hash) {
-                Some(other) => moved.extend(self.merged(&key, &other, rotated).unwrap_or_default()),
+                Some(other) => moved.extend(self.merged(&key, &other).unwrap_or_default()),
+                None if key.is_ended() => moved.extend(self.end_under_new_pepper(&key, &hash)),
                 None => moved.extend(self.with_hash(id, &hash, rotated)),
             }
         }
 
         self.merge_own(&moved)
+    }
+
+    /// The record of a revoked key no longer changes. So an imported one is revoked again, under the
+    /// id that an import would give it now.
+    fn end_under_new_pepper(&self, key: &ApiKey, hash: &MovedHash) -> Option<Record> {
+        if !key.is_imported || key.terms.dropped {
+            return None;
+        }
+
+        let revoked = self.with_replica(|replica| replica.get(key.id.record_id()))?;
+        Some(Record {
+            id: hash.id_of_import().record_id(),
+            groups: BTreeMap::new(),
+            ..revoked
+        })
     }
 
     fn with_hash(&self, id: ApiKeyId, hash: &MovedHash, at: SystemTime) -> Option<Record> {
@@ -62,39 +78,6 @@ impl ReplicatedRecords {
             to_json(&proof),
             at,
         ))
-    }
-
-    /// Returns the records after which `new` decides as both have done, for a key that two sides of
-    /// a partition have imported under different peppers. `None` if only an import can merge them.
-    fn merged(&self, old: &ApiKey, new: &ApiKey, at: SystemTime) -> Option<Vec<Record>> {
-        let now = unix_millis(self.wall());
-        let (of_old, of_new) = (old.precedence(now), new.precedence(now));
-        if of_old.is_superseded() || of_new.is_superseded() {
-            return None;
-        }
-
-        let record = |key: &ApiKey| self.with_replica(|replica| replica.get(key.id.record_id()));
-        let (old_record, mut new_record) = (record(old)?, record(new)?);
-        if old.is_ended() {
-            new_record.end = old_record.end;
-            return Some(vec![new_record]);
-        }
-
-        // What an operator has done to a client is not among the terms.
-        let mut proof = self.proof_of(old)?;
-        if proof.owner != self.proof_of(new)?.owner {
-            return None;
-        }
-
-        if of_old > of_new {
-            new_record = with_content(new_record, API_KEY_TERMS_GROUP, to_json(&*old.terms), at);
-        }
-
-        proof.new_id = Some(new.id.to_string().into());
-        let terms = old.terms.retired_by_import(unix_millis(at));
-        let old_record = with_content(old_record, API_KEY_PROOF_GROUP, to_json(&proof), at);
-        let old_record = with_content(old_record, API_KEY_TERMS_GROUP, to_json(&terms), at);
-        Some(vec![new_record, old_record])
     }
 
     /// Encrypts with the active pepper the private keys that need one of these, and returns the
@@ -203,7 +186,12 @@ impl ReplicatedRecords {
 }
 
 /// Nodes that move the same key get the same record, because it keeps its origin and author.
-fn with_content(mut record: Record, number: u32, content: Bytes, at: SystemTime) -> Record {
+pub(super) fn with_content(
+    mut record: Record,
+    number: u32,
+    content: Bytes,
+    at: SystemTime,
+) -> Record {
     record
         .groups
         .entry(number)

@@ -42,6 +42,11 @@ impl Fixture {
             .find(|now| *now > before);
     }
 
+    fn move_used_keys(&self) {
+        let moves = self.records.keys.take_moves(usize::MAX);
+        self.records.move_keys(moves, self.records.wall());
+    }
+
     fn receive_from(&self, other: &Self) {
         let records: Vec<_> = other.records.with_replica(|it| it.iter().collect());
         for batch in batches(&records, usize::MAX) {
@@ -145,39 +150,78 @@ fn a_change_of_the_old_id_during_a_partition_reaches_the_new_one() {
     }
 }
 
+/// Returns a node that has rotated its pepper and then imported `abc` and `def`, and one that has
+/// imported them before, has restricted `abc`, and has just received the new pepper. Also returns
+/// the old pepper.
+fn two_sides(how: &str) -> (Fixture, Fixture, KeyId) {
+    let (mut near, mut far) = (Fixture::new(), Fixture::new());
+    let keys = json!([key_of("acme", "abc"), key_of("acme", "def")]);
+    far.import(keys.clone());
+    far.restrict("abc", how);
+    far.tick();
+    near.add_pepper();
+    near.import(keys);
+
+    let (old, wall) = (far.add_pepper(), far.records.wall());
+    let rotated = far.keyring.after_step(KeyPurpose::Pepper, wall, |_| Ok(()));
+    far.records.keys.set_peppers(&rotated.expect("a keyring"));
+    (near, far, old)
+}
+
 #[test]
 fn the_use_of_a_key_that_two_sides_have_imported_keeps_its_restriction_past_the_old_pepper() {
+    let orders = [
+        ["meet", "use", "move"],
+        ["use", "meet", "move"],
+        ["use", "move", "meet"],
+    ];
+
     for how in RESTRICTIONS {
-        for is_used_before_they_meet in [true, false] {
-            let (mut near, mut far) = (Fixture::new(), Fixture::new());
-            let keys = json!([key_of("acme", "abc"), key_of("acme", "def")]);
-            far.import(keys.clone());
-            far.restrict("abc", how);
-            far.tick();
-            near.add_pepper();
-            near.import(keys);
-
-            let (old, wall) = (far.add_pepper(), far.records.wall());
-            let rotated = far.keyring.after_step(KeyPurpose::Pepper, wall, |_| Ok(()));
-            far.records.keys.set_peppers(&rotated.expect("a keyring"));
-            if is_used_before_they_meet {
-                assert!(!far.is_unrestricted("abc") && far.is_unrestricted("def"));
+        for order in orders {
+            let (near, mut far, old) = two_sides(how);
+            for step in order {
+                match step {
+                    "meet" => far.receive_from(&near),
+                    "use" => assert!(!far.is_unrestricted("abc")),
+                    _ => far.move_used_keys(),
+                }
             }
-
-            far.receive_from(&near);
-            if !is_used_before_they_meet {
-                let other_ids = verify_key(&far.records, b"abc").other_ids;
-                assert_eq!(other_ids, [near.id_of("abc")], "{how}");
-            }
-            far.records.move_keys(far.records.keys.take_moves(9), wall);
 
             far.remove_pepper(old);
             near.receive_from(&far);
+            far.receive_from(&near);
+            assert_eq!(near.records.root(), far.records.root(), "{how} {order:?}");
             for node in [near, far] {
-                assert!(!node.is_unrestricted("abc"), "{how}");
-                assert!(node.is_unrestricted("def"), "{how}");
+                assert!(!node.is_unrestricted("abc"), "{how} {order:?}");
+                assert!(node.is_unrestricted("def"), "{how} {order:?}");
             }
         }
+    }
+}
+
+#[test]
+fn two_ids_that_are_merged_while_their_client_is_disabled_keep_the_keys_own_restriction() {
+    for is_imported in [true, false] {
+        let (near, mut far, old) = two_sides("networks");
+        far.receive_from(&near);
+        let other_ids = verify_key(&far.records, b"abc").other_ids;
+        assert_eq!(other_ids, [near.id_of("abc")]);
+
+        let ana = "ana".into();
+        let set_disabled = |disabled: bool| {
+            let wanted = change(json!({ "disabled": disabled }));
+            change_client(&far.records, "acme", wanted, &by(&ana)).expect("there is room");
+        };
+        set_disabled(true);
+        if is_imported {
+            far.import(json!([key_of("acme", "abc")]));
+        } else {
+            far.move_used_keys();
+        }
+        set_disabled(false);
+
+        far.remove_pepper(old);
+        assert!(far.client_of("abc").is_some() && !far.is_unrestricted("abc"));
     }
 }
 

@@ -1,4 +1,4 @@
-# The same as .github/workflows/ for Azure DevOps: every change runs .ci/run, and every night `.ci/run all`; a tag such as v0.6.0 also pushes
+# The same as .github/workflows/ for Azure DevOps: every change runs .ci/run, and every night `.ci/run all`; a tag such as v0.7.0 also pushes
 # the image and the chart to an Azure container registry. Azure's own agents are x86_64; for arm64, run the stage `release` on a pool of yours
 # as well. The night and the release may take more than the 60 minutes that a free job of a private project gets.
 #

@@ -1,4 +1,4 @@
-# A tag such as v0.6.0 makes a release: what deploy/release.sh writes, for both architectures, and the image and the chart in GitHub's registry.
+# A tag such as v0.7.0 makes a release: what deploy/release.sh writes, for both architectures, and the image and the chart in GitHub's registry.
 # Everything is attested: docs/installing.md says how to verify it.
 name: release
 on:

@@ -28,7 +28,7 @@ variables {
   second          = { location = "eastus2", region = "us", network = "10.2.0.0/16", origin_name = "us.origin.example.com" }
   key_vault       = { name = "example-vault", resource_group_name = "example" }
   certificate     = "gateways"
-  image           = { repository = "example.azurecr.io/shoal", tag = "0.6.0" }
+  image           = { repository = "example.azurecr.io/shoal", tag = "0.7.0" }
 }
 
 run "origins_and_alerts_are_enabled" {
@@ -91,7 +91,7 @@ run "the_chart_gets_the_page_for_the_probe_beside_any_config" {
       cluster             = "shoal"
       namespace           = "shoal"
       service_account     = "shoal"
-      image               = { repository = "example.azurecr.io/shoal", tag = "0.6.0" }
+      image               = { repository = "example.azurecr.io/shoal", tag = "0.7.0" }
       identity            = "00000000-0000-0000-0000-000000000000"
       key_vault_id        = "/subscriptions/00000000-0000-0000-0000-000000000000/resourceGroups/example/providers/Microsoft.KeyVault/vaults/example-vault"
       certificate         = "gateways"

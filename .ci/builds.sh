@@ -1,4 +1,4 @@
-# Builds our crates, earlier releases and the optimised simulator. .ci/run reads this file.
+# Builds our crates, the previous release and the optimised simulator. .ci/run reads this file.
 
 # The build of a whole run. The crates of others come from the cache, so optimising them costs once and shortens every run of the tests.
 # `quick` leaves the settings alone, and so shares its build with `cargo demo` and `cargo test`.
@@ -39,25 +39,16 @@ copy_programs() {
     cp "$built/shoal" "$built/shoal-sim" "$SHOAL_CI_PROGRAMS"
 }
 
-# Earlier releases, out of the history: tests upgrade a cluster of the previous one, and others have a member from before documents.
-# Much of a build takes one processor, so they are built side by side.
+# The previous release, out of the history: tests upgrade a cluster of it.
 released() {
-    local failed=0
-    bash .ci/run release 0e7c7ca9 &
-    bash .ci/run release 63ca578 || failed=$?
-    wait $! || failed=$?
-    return "$failed"
-}
-
-release() {
-    kept "released-$1" "$1" build_release "$1"
+    kept released-b5f0cd8f b5f0cd8f build_release b5f0cd8f
 }
 
 # build_release COMMIT FOLDER: with the dependencies that it was released with, which are not ours.
 build_release() {
     local commit=$1 folder="$target/building-$1"
     if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-        echo "$commit, an earlier release, is not in this clone: git fetch --unshallow"
+        echo "$commit, the previous release, is not in this clone: git fetch --unshallow"
         return 1
     fi
     rm -rf "$folder"

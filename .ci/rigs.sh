@@ -111,8 +111,8 @@ installed() {
     done
     deploy/release.sh --from "$release/programs" --quick "$release" >/dev/null
     mkdir "$release/previous"
-    git archive 0e7c7ca9 deploy | tar --extract --directory "$release/previous"
-    strip -o "$release/previous/shoal" "$target/released-0e7c7ca9/shoal"
+    git archive b5f0cd8f deploy | tar --extract --directory "$release/previous"
+    strip -o "$release/previous/shoal" "$target/released-b5f0cd8f/shoal"
     "${as[@]}" "$(command -v python3)" -B tests/installed/journey.py "$release" "$@"
 }
 

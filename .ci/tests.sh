@@ -70,12 +70,6 @@ tests_with_pauses() {
     python3 -B .ci/pauses.py bash .ci/run cargo test --locked --workspace --no-fail-fast
 }
 
-# Shows that the comparison of `destinations` can fail. It needs a third release, whose build would slow down each change.
-known_faults() {
-    release 6362f68b
-    cargo test --locked --workspace --test system -- --ignored the_comparison_finds_the_faults_of_an_earlier_release
-}
-
 # Tests that are ignored because they take minutes. The other ignored ones only print times.
 long_tests() {
     renice --priority 15 --pid $$ >/dev/null

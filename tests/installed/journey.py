@@ -113,7 +113,7 @@ def an_upgrade_keeps_an_edited_configuration(machine, release):
         cp previous/deploy/debian/shoal.toml tree/etc/shoal
         cp previous/deploy/shoal-backup.* tree/usr/lib/systemd/system
         grep -v ^DynamicUser= previous/deploy/shoal.service > tree/usr/lib/systemd/system/shoal.service
-        sed -i 's/^Version:.*/Version: 0.5.0/' tree/DEBIAN/control
+        sed -i 's/^Version:.*/Version: 0.6.0/' tree/DEBIAN/control
         rm tree/DEBIAN/md5sums tree/usr/bin/shoal-sim
         dpkg-deb -Znone --build tree previous.deb && apt install ./previous.deb""")
     machine.configure(KEYS + QUICK.format("one"))

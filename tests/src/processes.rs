@@ -1,4 +1,4 @@
-//! Nodes that are processes of their own, of this build or of an earlier release.
+//! Nodes that are processes of their own, of this build or of the previous release.
 
 use crate::{
     caller::{Answer, Caller, ask, status},
@@ -34,24 +34,8 @@ impl Release {
     /// The release before this one, which `.ci/run released` has built from the history.
     pub fn previous() -> Self {
         Self::at(
-            beside_build("released-0e7c7ca9/shoal"),
+            beside_build("released-b5f0cd8f/shoal"),
             "the previous release, which `bash .ci/run released` builds",
-        )
-    }
-
-    /// Release 0.4.0, whose faults a comparison has to find. `.ci/run known_faults` builds it.
-    pub fn with_known_faults() -> Self {
-        Self::at(
-            beside_build("released-6362f68b/shoal"),
-            "release 0.4.0, which `bash .ci/run known_faults` builds",
-        )
-    }
-
-    /// The last release without configuration documents, which `.ci/run released` builds.
-    pub fn before_documents() -> Self {
-        Self::at(
-            beside_build("released-63ca578/shoal"),
-            "an earlier release, which `bash .ci/run released` builds",
         )
     }
 

@@ -1,4 +1,4 @@
-//! The journeys that need other programs, earlier releases, or timers on the real clock.
+//! The journeys that need other programs, the previous release, or timers on the real clock.
 //!
 //! `cargo test --workspace` leaves them out. `.ci/run` installs what they need and runs them; a
 //! test whose program is missing fails.

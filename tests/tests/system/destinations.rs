@@ -436,11 +436,8 @@ async fn service() -> Origin {
 
 /// Returns the settings with which some way differs from the plain route, each with its first
 /// difference.
-async fn differences(
-    release: &Release,
-    number: u8,
-    is_current: bool,
-) -> BTreeMap<&'static str, String> {
+async fn differences() -> BTreeMap<&'static str, String> {
+    let release = &Release::current();
     let folder = tempfile::tempdir().expect("a folder");
     let operation = json!({
         "post": {
@@ -486,14 +483,10 @@ async fn differences(
     )
     .await;
 
-    let mut cases = Case::all();
-    if is_current {
-        text += "[auth.tokens]\ntype = 'introspection'\nissuer = '$ISSUER'\nurl = '$ISSUER'\n\
+    let cases = Case::all();
+    text += "[auth.tokens]\ntype = 'introspection'\nissuer = '$ISSUER'\nurl = '$ISSUER'\n\
                  audiences = 'api'\nclient_id = 'gateway'\ncache = '1h'\n";
-        text += "[[route]]\nmatch = 'known.test/'\nauth = 'tokens'\nrespond.body = ''\n";
-    } else {
-        cases.retain(|case| case.setting.name != "exchange");
-    }
+    text += "[[route]]\nmatch = 'known.test/'\nauth = 'tokens'\nrespond.body = ''\n";
 
     text.extend(
         cases
@@ -503,7 +496,7 @@ async fn differences(
 
     let mut node = ProcessNode::new(
         folder.path(),
-        number,
+        191,
         "a",
         &text.replace("$ISSUER", &issuer.url()),
     );
@@ -531,14 +524,12 @@ async fn differences(
         .await
         .json();
 
-    if is_current {
-        // `explain` asks no issuer, so the token has to be known.
-        ask(
-            node.main(),
-            "GET / HTTP/1.1\r\nhost: known.test\r\nauthorization: Bearer of-caller\r\n\r\n",
-        )
-        .await;
-    }
+    // `explain` asks no issuer, so the token has to be known.
+    ask(
+        node.main(),
+        "GET / HTTP/1.1\r\nhost: known.test\r\nauthorization: Bearer of-caller\r\n\r\n",
+    )
+    .await;
 
     let (mut plain, mut found) = (Vec::new(), BTreeMap::new());
     for case in cases {
@@ -556,9 +547,7 @@ async fn differences(
 
         let mut expected = plain.clone();
         for lines in [&mut seen, &mut expected] {
-            lines.retain(|line| {
-                !line.starts_with("explain") || is_current && !case.way.0.ends_with("fallback")
-            });
+            lines.retain(|line| !line.starts_with("explain") || !case.way.0.ends_with("fallback"));
         }
 
         if seen != expected {
@@ -574,7 +563,7 @@ async fn differences(
 
 #[tokio::test]
 async fn a_service_is_treated_alike_however_it_is_reached() {
-    let found = differences(&Release::current(), 191, true).await;
+    let found = differences().await;
     assert!(found.is_empty(), "{found:#?}");
 }
 
@@ -629,19 +618,4 @@ async fn a_lookup_has_the_settings_of_its_own_service_and_none_of_its_route() {
             assert_eq!(attempts_at_facts(&keys).await, plain, "{keys}");
         }
     }
-}
-
-/// Its `explain` knows no drained service, which would differ with every setting.
-#[tokio::test]
-#[ignore = "it needs the build of a third release, and `.ci/run all` runs it"]
-async fn the_comparison_finds_the_faults_of_an_earlier_release() {
-    let found = differences(&Release::with_known_faults(), 251, false).await;
-    let alike: Vec<_> = SETTINGS
-        .iter()
-        .map(|setting| setting.name)
-        .filter(|name| !found.contains_key(name))
-        .collect();
-
-    // It has no exchange, which is therefore not tried.
-    assert_eq!(alike, ["exchange", "head"], "{found:#?}");
 }

@@ -207,29 +207,6 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beside_a_node_of_a_release_without_them_both_commands_refuse() {
-    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let [mut new, mut old] = [(211, "new"), (212, "old")]
-        .map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
-    new.run(&current, &["cluster", "init"]).await;
-    new.start(&current, None).await;
-    old.start(
-        &Release::before_documents(),
-        Some(&new.run(&current, &["cluster", "token"]).await),
-    )
-    .await;
-
-    until_says(&new, "status", "2 nodes").await;
-    for line in [
-        "cluster rotate token --yes",
-        "cluster lock-out other --no-signer --yes",
-    ] {
-        says(&new, line, 1, "the older release running on old").await;
-        says(&old, line, 1, "does not support this command").await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rotations_and_lock_outs()
  {
     let folder = tempfile::tempdir().expect("a folder");

@@ -282,54 +282,6 @@ async fn members_of_this_release_and_of_the_previous_one_try_and_serve_each_othe
 }
 
 #[tokio::test]
-async fn a_member_of_a_release_without_documents_stops_a_change_unless_it_is_skipped_and_follows_after_its_upgrade()
- {
-    let (previous, shoal) = (Release::before_documents(), Release::current());
-    let folder = tempfile::tempdir().expect("a folder");
-    let node = founder(&shoal, folder.path(), 121).await;
-    let mut older = ProcessNode::new(folder.path(), 122, "b", &saying("a", "file"));
-    older
-        .start(
-            &previous,
-            Some(&node.run(&shoal, &["cluster", "token"]).await),
-        )
-        .await;
-
-    eventually("the member", async || {
-        node.order("GET /v1/config/conflicts", "").await.json()["older"][0] == "b"
-    })
-    .await;
-
-    fs::write(folder.path().join("a.toml"), saying("a", "cluster")).expect("a file");
-    says(
-        &node,
-        &shoal,
-        "apply a.toml",
-        1,
-        &[
-            "E9059",
-            "b: the member runs a release without document support",
-            "--skip",
-        ],
-    )
-    .await;
-    says(
-        &node,
-        &shoal,
-        "apply a.toml --skip b",
-        0,
-        &["not served by b"],
-    )
-    .await;
-    assert_eq!(get(older.main(), "/a").await.text(), "file");
-
-    older.stop().await;
-    switch_to_cluster(&older);
-    older.launch(&shoal, None);
-    until_says(&older, "cluster").await;
-}
-
-#[tokio::test]
 async fn a_secret_that_is_gone_is_named_with_its_document_and_stops_no_other_change() {
     let shoal = Release::current();
     let folder = tempfile::tempdir().expect("a folder");

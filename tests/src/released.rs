@@ -187,6 +187,25 @@ impl ReleasedData {
         String::from_utf8(output.stdout).expect("text")
     }
 
+    /// Takes the steps of an upgrade for stored documents that are refused today: exports them,
+    /// makes each correction, and applies the result. A correction has a file of the export, a text
+    /// in it, and what replaces that text.
+    pub async fn correct_documents(&self, node: &Gateway, corrections: &[[&str; 3]]) {
+        let folder = tempfile::tempdir().expect("a folder");
+        let export = folder.path().display();
+        Self::command(node, &format!("config export {export}"), &[0]).await;
+
+        for [file, old, new] in corrections {
+            let file = folder.path().join(file);
+            let text = fs::read_to_string(&file).expect("it was exported");
+            assert!(text.contains(old), "no {old} in {text}");
+            fs::write(file, text.replace(old, new)).expect("a file");
+        }
+
+        // Members that are absent do not confirm the change.
+        Self::command(node, &format!("apply {export} --now"), &[0, 7]).await;
+    }
+
     fn file(&self) -> PathBuf {
         self.folder.path().join("shoal.toml")
     }

@@ -3,28 +3,32 @@
 //!
 //! A configuration without errors also goes through the preparation steps of a node's startup, so
 //! that problems such as an unusable certificate are found before the node is restarted.
+//!
+//! A directory of documents is checked as a whole, alone or as the node of a given file would serve
+//! it. No node is asked, so a new release can check what an earlier one has exported.
 
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
 use crate::{StartProblem, check_files};
 use ::config::{
-    AuthProvider, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode,
-    LimitScope, Route, format_duration,
+    Assembler, AuthProvider, ConfigProblem, Document, GatewayConfig, HostPattern, Limit,
+    LimitBackend, LimitMode, LimitScope, LoadResult, Route, SourceLocation, format_duration,
 };
 use data_plane::request::values::limit_keys::key_text::key_part_name;
 use serde_json::{Value, json};
 use std::{
-    collections::{BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     io::{self, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Args {
-    /// The configuration file. Default: ./shoal.toml.
+    /// The configuration file, or a directory of documents from `shoal config export`. Default:
+    /// ./shoal.toml.
     file: Option<PathBuf>,
-    /// The configuration file. An alternative to the positional argument.
-    #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
+    /// The configuration file. With a directory, the file of a node that is to serve its documents.
+    #[arg(short, long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -37,27 +41,63 @@ pub(super) struct Args {
     without_secrets: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Checked {
+    File,
+    /// A directory, without what differs between nodes, such as listeners and secrets.
+    Documents,
+    DocumentsOfNode,
+}
+
+/// The folder that each document was read from, by its name.
+type Folders = BTreeMap<Arc<str>, PathBuf>;
+
 pub(super) fn check(
     args: &Args,
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
-    let path = context.file(args.file.as_ref().or(args.config.as_ref()))?;
     let world = &*context.world;
-    let files = context.files(&path);
-    let mut loaded = if args.without_secrets {
-        files.load_without_secrets(world)
-    } else {
-        files.load(world)
+    let directory = args
+        .file
+        .as_ref()
+        .filter(|it| world.disk().list(it).is_ok());
+    let (path, mut loaded, folders) = match directory {
+        Some(directory) => {
+            let (loaded, folders) = load_directory(directory, args, context, terminal)?;
+            (directory.clone(), loaded, folders)
+        }
+        None => {
+            let (path, loaded) = load_file(args, context)?;
+            (path, loaded, Folders::new())
+        }
     };
 
-    let shape = loaded.gateway.as_ref().map(ConfigSummary::of);
+    let checked = match (directory, &args.config) {
+        (None, _) => Checked::File,
+        (Some(_), Some(_)) => Checked::DocumentsOfNode,
+        (Some(_), None) => Checked::Documents,
+    };
+    let reads_files = !args.without_secrets && checked != Checked::Documents;
+    let shape = loaded
+        .gateway
+        .as_ref()
+        .map(|it| ConfigSummary::of(it, checked));
     let referenced = match loaded.gateway.take() {
-        Some(gateway) if !args.without_secrets => check_files(context.world.clone(), gateway),
+        Some(gateway) if reads_files => check_files(context.world.clone(), gateway),
         _ => Default::default(),
     };
     loaded.problems.extend(referenced.warnings);
-    let obstacles = referenced.problems;
+    let mut obstacles = referenced.problems;
+
+    for problem in &mut loaded.problems {
+        for place in [&mut problem.place].into_iter().chain(&mut problem.also) {
+            move_to_disk(place, &folders);
+        }
+    }
+    for place in obstacles.iter_mut().flat_map(|it| &mut it.place) {
+        move_to_disk(place, &folders);
+    }
 
     let mut tally = ProblemCounts::of(&loaded.problems);
     tally.errors += obstacles.len();
@@ -79,6 +119,58 @@ pub(super) fn check(
 
     let bad = tally.errors > 0 || (args.strict && tally.warnings > 0);
     Ok(if bad { Exit::Errors } else { Exit::Ok })
+}
+
+fn load_file(args: &Args, context: &CliContext) -> Result<(PathBuf, LoadResult), CliError> {
+    if args.file.is_some() && args.config.is_some() {
+        return Err(CliError::usage(
+            "`--config` can be combined only with a directory",
+            "name one file, or a directory from `shoal config export`",
+        ));
+    }
+
+    let path = context.file(args.file.as_ref().or(args.config.as_ref()))?;
+    let files = context.files(&path);
+    let loaded = if args.without_secrets {
+        files.load_without_secrets(&*context.world)
+    } else {
+        files.load(&*context.world)
+    };
+
+    Ok((path, loaded))
+}
+
+fn load_directory(
+    path: &Path,
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<(LoadResult, Folders), CliError> {
+    let (directory, folders) = super::documents::read_listed(path, context, terminal)?;
+    let mut documents = Vec::new();
+    for (name, files) in directory.documents {
+        let content = Arc::new(files.decode().expect("the files were just encoded"));
+        documents.push(Document { name, content });
+    }
+
+    let loaded = match &args.config {
+        Some(own) => {
+            let files = context.files(own);
+            files.load_with_documents(&*context.world, &documents, !args.without_secrets)
+        }
+        None => Assembler::default().check_documents(&documents),
+    };
+
+    Ok((loaded, folders))
+}
+
+/// Turns a place in a document into one in the file that it was read from, which an editor opens.
+fn move_to_disk(place: &mut SourceLocation, folders: &Folders) {
+    if let Some(folder) = place.document().and_then(|name| folders.get(name))
+        && let Some(file) = place.file_in_document()
+    {
+        place.file = Arc::new(folder.join(file));
+    }
 }
 
 fn text(
@@ -106,6 +198,9 @@ fn text(
     match shape {
         Some(shape) if tally.errors == 0 => {
             let verdict = match shape.routes {
+                _ if shape.checked == Checked::Documents => {
+                    "is good (add `-c FILE` to check it with a node's listeners and secrets)"
+                }
                 _ if shape.has_documents && !shape.listeners.is_empty() => {
                     "is good (routes come from the cluster; check them with `shoal diff`)"
                 }
@@ -197,6 +292,8 @@ struct ConfigSummary {
     endpoints: usize,
     routes: usize,
     routes_text: String,
+    checked: Checked,
+    /// Whether the routes are in documents that were not checked.
     has_documents: bool,
     limits: Vec<(String, String)>,
     /// Each login provider with the base URLs of its pages.
@@ -204,7 +301,7 @@ struct ConfigSummary {
 }
 
 impl ConfigSummary {
-    fn of(gateway: &GatewayConfig) -> Self {
+    fn of(gateway: &GatewayConfig, checked: Checked) -> Self {
         let routes = gateway
             .routes
             .iter()
@@ -230,7 +327,9 @@ impl ConfigSummary {
                 .sum(),
             routes: gateway.routes.len(),
             routes_text: super::banner::routes_and_tunnels(gateway),
-            has_documents: gateway.config.source == ::config::ConfigOrigin::Cluster,
+            checked,
+            has_documents: checked == Checked::File
+                && gateway.config.source == ::config::ConfigOrigin::Cluster,
             limits: limits(gateway)
                 .map(|limit| {
                     (

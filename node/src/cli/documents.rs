@@ -6,6 +6,7 @@ mod export;
 mod guards;
 mod text;
 
+pub(super) use directory::read_listed;
 pub(super) use export::{ExportArgs, export};
 pub(super) use text::member_notes;
 

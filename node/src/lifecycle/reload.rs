@@ -109,6 +109,21 @@ impl ConfigFiles {
         config::load(&self.path, &SourceWithoutSecrets(self.source(world)))
     }
 
+    /// Loads the file as a node does that serves these documents, which are sorted by name.
+    pub(crate) fn load_with_documents(
+        &self,
+        world: &dyn World,
+        documents: &[config::Document],
+        reads_secrets: bool,
+    ) -> LoadResult {
+        let (mut assembler, source) = (config::Assembler::default(), self.source(world));
+        if reads_secrets {
+            assembler.assemble(&self.path, &source, documents)
+        } else {
+            assembler.assemble(&self.path, &SourceWithoutSecrets(source), documents)
+        }
+    }
+
     /// As [`ConfigFiles::load_without_secrets`], with `text` in place of the main file.
     pub fn load_text_without_secrets(&self, world: &dyn World, text: &str) -> LoadResult {
         config::load_text(&self.path, text, &SourceWithoutSecrets(self.source(world)))

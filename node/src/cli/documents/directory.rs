@@ -108,7 +108,31 @@ fn read(
         ));
     }
 
-    let file = args.file.join(INDEX);
+    let (directory, _) = read_listed(&args.file, context, terminal)?;
+    for listed in admin
+        .fetch_all::<ListedDocument>(DOCUMENTS, context)?
+        .content
+    {
+        let name = listed.summary.document;
+        if !directory.expect.contains_key(&name) {
+            writeln!(
+                terminal.err,
+                "document `{name}` is not in the directory and is left unchanged; to remove it, \
+                 add an entry with `remove = true`"
+            )?;
+        }
+    }
+
+    Ok(directory)
+}
+
+/// Reads the documents of a directory, and asks no node. Also returns the folder of each.
+pub(in crate::cli) fn read_listed(
+    path: &Path,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<(Directory, BTreeMap<Arc<str>, PathBuf>), CliError> {
+    let file = path.join(INDEX);
     let unreadable = |why: String| {
         let help = Some(
             "create the file with `shoal config export DIR`; each document needs a `[NAME]` \
@@ -146,6 +170,7 @@ fn read(
             .map(|part| part.as_os_str().to_owned())
     };
 
+    let mut folders = BTreeMap::new();
     for (name, entry) in index {
         directory
             .expect
@@ -162,7 +187,7 @@ fn read(
             ))
         })?;
         let (_, content) = DraftArgs {
-            file: args.file.join(&main),
+            file: path.join(&main),
             name: Some(name.to_string()),
         }
         .pack(context, terminal)?;
@@ -173,12 +198,13 @@ fn read(
                 .keys()
                 .filter_map(|path| top(&main.with_file_name(&**path))),
         );
+        folders.insert(name.clone(), path.join(main).with_file_name(""));
         directory.documents.insert(name, content);
     }
 
     let disk = context.world.disk();
     let is_toml = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "toml");
-    for path in disk.list(&args.file).unwrap_or_default() {
+    for path in disk.list(path).unwrap_or_default() {
         let is_unused = path
             .file_name()
             .is_some_and(|name| !used.contains(name) && !name.as_encoded_bytes().starts_with(b"."));
@@ -196,21 +222,7 @@ fn read(
         }
     }
 
-    for listed in admin
-        .fetch_all::<ListedDocument>(DOCUMENTS, context)?
-        .content
-    {
-        let name = listed.summary.document;
-        if !directory.expect.contains_key(&name) {
-            writeln!(
-                terminal.err,
-                "document `{name}` is not in the directory and is left unchanged; to remove it, \
-                 add an entry with `remove = true`"
-            )?;
-        }
-    }
-
-    Ok(directory)
+    Ok((directory, folders))
 }
 
 /// Returns the request that applies a directory of configuration documents. After a dry run, it

@@ -88,51 +88,8 @@ impl Assembler {
         documents: &[Document],
         fallbacks: Fallbacks<'_>,
     ) -> LoadResult {
-        let mut held = HeldDocuments::default();
-        let mut failed = Vec::<LoadResult>::new();
-        for (document, why) in fallbacks.unprepared {
-            held.lower(document, why.clone(), fallbacks.served);
-        }
-
-        loop {
-            let versions = held.versions(documents, fallbacks.served);
-            let sources = Sources {
-                documents: Some(&versions),
-                changed: fallbacks.changed,
-                held: (!held.is_empty()).then_some((&held, fallbacks.served)),
-                ..Sources::of(OwnFile::At(own))
-            };
-
-            // What is built beside a closed document is right for no other configuration.
-            let cache = if held.names(HeldState::Closed).is_empty() {
-                &mut self.for_node
-            } else {
-                &mut DocumentCache::default()
-            };
-
-            let (mut loaded, _) = assemble(sources, source, cache);
-            if let Some(gateway) = &mut loaded.gateway {
-                // The files that the current versions name are watched, and kept from callers.
-                gateway
-                    .files
-                    .extend(failed.into_iter().flat_map(|earlier| earlier.files));
-                gateway.files.sort();
-                gateway.files.dedup();
-                return loaded;
-            }
-
-            if failed.len() == ROUNDS_MAX || !held.lower_causes(&loaded.problems, fallbacks) {
-                // An operator is told of the document that is being changed, and otherwise of the
-                // first cause.
-                return if fallbacks.changed.is_empty() {
-                    failed.into_iter().next().unwrap_or(loaded)
-                } else {
-                    loaded
-                };
-            }
-
-            failed.push(loaded);
-        }
+        let own = OwnFile::At(own);
+        each_alone(own, source, documents, fallbacks, &mut self.for_node)
     }
 
     /// Checks documents with the same result on every node: nothing of a node's own file, its files
@@ -155,6 +112,20 @@ impl Assembler {
             &mut self.for_any_node,
         )
         .0
+    }
+
+    /// Checks documents as `check_change` does, but closes those with errors, unless they are in
+    /// `changed`: see [`GatewayConfig::held`].
+    pub fn check_each_alone(&mut self, documents: &[Document], changed: &[Arc<str>]) -> LoadResult {
+        let empty = Self::default().check_documents(&[]).gateway;
+        let fallbacks = Fallbacks {
+            served: &empty.expect("a configuration without documents has no error"),
+            unprepared: &[],
+            changed,
+        };
+
+        let (own, source) = (OwnFile::OfAnyNode, WithoutExternalValues(None));
+        each_alone(own, &source, documents, fallbacks, &mut self.for_any_node)
     }
 
     /// Whether the routes of one of the `changed` documents take values from the node, such as from
@@ -210,6 +181,62 @@ impl Assembler {
         let outlines = current
             .and_then(|current| Some([outline(served.carried.documents())?, outline(current)?]));
         NewerProtection::new(outdated, outlines)
+    }
+}
+
+/// Builds a configuration again and again, each time without the current versions of the documents
+/// that have caused errors, until it has none.
+fn each_alone(
+    own: OwnFile<'_>,
+    source: &dyn ConfigSource,
+    documents: &[Document],
+    fallbacks: Fallbacks<'_>,
+    cache: &mut DocumentCache,
+) -> LoadResult {
+    let mut held = HeldDocuments::default();
+    let mut failed = Vec::<LoadResult>::new();
+    for (document, why) in fallbacks.unprepared {
+        held.lower(document, why.clone(), fallbacks.served);
+    }
+
+    loop {
+        let versions = held.versions(documents, fallbacks.served);
+        let sources = Sources {
+            documents: Some(&versions),
+            changed: fallbacks.changed,
+            held: (!held.is_empty()).then_some((&held, fallbacks.served)),
+            ..Sources::of(own)
+        };
+
+        // What is built beside a closed document is right for no other configuration.
+        let cache = if held.names(HeldState::Closed).is_empty() {
+            &mut *cache
+        } else {
+            &mut DocumentCache::default()
+        };
+
+        let (mut loaded, _) = assemble(sources, source, cache);
+        if let Some(gateway) = &mut loaded.gateway {
+            // The files that the current versions name are watched, and kept from callers.
+            gateway
+                .files
+                .extend(failed.into_iter().flat_map(|earlier| earlier.files));
+            gateway.files.sort();
+            gateway.files.dedup();
+            return loaded;
+        }
+
+        if failed.len() == ROUNDS_MAX || !held.lower_causes(&loaded.problems, fallbacks) {
+            // An operator is told of the document that is being changed, and otherwise of the
+            // first cause.
+            return if fallbacks.changed.is_empty() {
+                failed.into_iter().next().unwrap_or(loaded)
+            } else {
+                loaded
+            };
+        }
+
+        failed.push(loaded);
     }
 }
 
@@ -583,6 +610,7 @@ fn build_from_documents(
         })
         .collect();
 
+    r.drop_closed_problems();
     let gateway = check::build_gateway(
         node,
         &mut checked
@@ -630,12 +658,8 @@ fn finish_closing(
     served: &GatewayConfig,
     r: &mut ConfigReader<'_>,
 ) -> HeldDocuments {
+    r.drop_closed_problems();
     let closing = std::mem::take(&mut r.closing);
-    r.problems.drop_at(|at| {
-        r.texts
-            .document_of(at.file)
-            .is_some_and(|document| closing.documents.contains(document))
-    });
 
     // The requests of a document that is new to a running node go where they have always gone.
     let is_new = |name: &Arc<str>| {

@@ -485,9 +485,10 @@ impl ProblemList {
             .count();
     }
 
-    /// Removes the configuration problems whose source span meets `is_dropped`.
-    pub(crate) fn drop_at(&mut self, is_dropped: impl Fn(Span) -> bool) {
-        self.all.retain(|problem| !is_dropped(problem.at));
+    /// Removes the configuration problems whose location and related locations meet `is_dropped`.
+    pub(crate) fn drop_at(&mut self, is_dropped: impl Fn(Span, &[Span]) -> bool) {
+        self.all
+            .retain(|problem| !is_dropped(problem.at, &problem.also));
         self.errors = self
             .all
             .iter()

@@ -25,6 +25,7 @@ mod trial;
 mod trial_endpoints;
 mod trial_watch;
 mod unified_diff;
+mod upgrade;
 mod verdict;
 
 pub(crate) use change::{ChangeError, ChangeRequest, DocumentEdit, Expectation};
@@ -113,6 +114,8 @@ pub(crate) struct Documents {
     /// A lock held while a change is stored: changes through this node are tried concurrently, but
     /// stored one after the other.
     commit_turn: tokio::sync::Mutex<()>,
+    /// A lock held while the members of earlier releases are asked whether they are ready.
+    yield_turn: tokio::sync::Mutex<()>,
     /// Prepares and serves configurations. Weak, because it holds the node. Unset until the node
     /// has started.
     host: OnceLock<Weak<dyn ConfigurationHost>>,
@@ -137,6 +140,7 @@ impl Documents {
             changing: Mutex::default(),
             change_ended: tokio::sync::Notify::new(),
             commit_turn: tokio::sync::Mutex::default(),
+            yield_turn: tokio::sync::Mutex::default(),
             host: OnceLock::new(),
         });
 

@@ -25,6 +25,21 @@ impl ConfigReader<'_> {
         self.closing.documents.get(name).cloned()
     }
 
+    /// Drops the errors and warnings of closed documents, also those that they cause in the node's
+    /// own file. Some checks run only while there is no error, and the other documents need them.
+    pub(crate) fn drop_closed_problems(&mut self) {
+        let (texts, closed) = (&self.texts, &self.closing.documents);
+        if closed.is_empty() {
+            return;
+        }
+
+        self.problems.drop_at(|at, also| {
+            let mut places = [&at].into_iter().chain(also);
+            let document = places.find_map(|at| texts.document_of(at.file));
+            document.is_some_and(|document| closed.contains(document))
+        });
+    }
+
     /// Notes that the route being built uses the definition at this location. If that is in a
     /// closed (unservable) document, the route answers 503, too.
     pub(super) fn note_use(&mut self, at: Span) {

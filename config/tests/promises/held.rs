@@ -203,6 +203,29 @@ fn a_protected_route_whose_place_is_unknown_closes_the_open_routes_that_could_ge
 }
 
 #[test]
+fn without_a_node_each_document_with_an_error_is_closed_unless_it_is_being_changed() {
+    let all = documents(&[
+        ("main", "[defaults]\nmax_body = 'much'\n"),
+        ("a", &route("a", "service = 'unknown'")),
+        ("b", "[service.b]\nendpoints = ['no URL']\n"),
+        ("c", SERVICE),
+    ]);
+
+    let mut assembler = Assembler::default();
+    let gateway = assembler.check_each_alone(&all, &[]).gateway;
+    let gateway = gateway.expect("the other documents");
+    assert_eq!(closed(&gateway), ["a"]);
+    assert_eq!(gateway.services.len(), 1);
+    for (name, place) in [("main", "main]/a.toml:2:"), ("b", "b]/a.toml:2:")] {
+        assert!(gateway.held.is(name, HeldState::Closed));
+        assert!(gateway.held.documents[name].why.contains(place));
+    }
+
+    let changing_b = assembler.check_each_alone(&all, &["b".into()]);
+    assert!(changing_b.gateway.is_none());
+}
+
+#[test]
 fn a_running_node_keeps_a_document_with_its_secret_while_the_others_change() {
     let shop = format!("{SERVICE}{WITH_SECRET}{}", route("a", "service = 'shop'"));
     let mut served = serve(None, &[SECRET], &[("a", &shop), ("b", &route("b", ""))]);

@@ -20,6 +20,8 @@ pub enum ReadinessObstacle {
     AwaitsRecords,
     #[strum(serialize = "waiting for configuration from the cluster")]
     AwaitsConfiguration,
+    #[strum(serialize = "cannot serve a document that members of an earlier release serve")]
+    ServesLess,
     #[strum(serialize = "waiting for objects from Kubernetes")]
     AwaitsObjects,
     #[strum(serialize = "waiting for quota usage from other nodes")]

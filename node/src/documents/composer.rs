@@ -5,6 +5,8 @@
 //! of each document to the hash of its files. A document is held back if this node cannot serve it
 //! as it is stored: the node then serves an earlier version of it, or answers 503 for its routes.
 
+mod refused;
+
 use super::lock;
 use cluster::documents::{
     BlobId, Change, ChangeRecord, ChangeSet, Contents, DocumentList, Head, Heads, Library, Merged,
@@ -310,7 +312,7 @@ impl Composer {
         after: &Contents,
         changes: &[Arc<Head>],
     ) -> Result<(), String> {
-        let after = match self.check(after, &[]) {
+        let after = match self.check_beside_refused(before, after, &[]) {
             Ok(after) => after.gateway,
             // The document was valid for the node that stored it, so an error within it means that
             // a later release has written it. This node accepts the change, so that it merges like
@@ -322,7 +324,7 @@ impl Composer {
         };
 
         let mut opened_by_addition = Vec::new();
-        if let Ok(before) = self.check(before, &[]) {
+        if let Ok(before) = self.check_each_alone(before, &[]) {
             if let Some(taken) = config::taken_ids(&before.gateway, &after).first() {
                 return Err(taken.message.clone());
             }
@@ -740,7 +742,7 @@ fn is_open_route(gateway: &GatewayConfig, id: &str) -> bool {
     gateway
         .routes
         .get(id)
-        .is_some_and(|route| !route.protection().is_protected())
+        .is_some_and(|route| !route.protection().is_protected() && !gateway.held.closes(route))
 }
 
 fn assembled(loaded: LoadResult) -> Result<Assembled, Unusable> {

@@ -127,7 +127,14 @@ impl Documents {
         }
 
         self.check_new_warnings(request, &base, &new.warnings)?;
-        let diff = config::diff_of_change(&old, &new.gateway);
+        let mut diff = config::diff_of_change(&old, &new.gateway);
+        if !old.held.is_empty() {
+            let opened = self
+                .composer
+                .opened_by_correction(&base, &old, &new.gateway);
+            diff.opened.extend(opened);
+        }
+
         let is_same = if request.replaces_files {
             diff.is_empty()
         } else {
@@ -403,7 +410,7 @@ impl Documents {
         // Otherwise both are assembled without this node's local file and secrets.
         let new = self
             .composer
-            .check(contents, changed)
+            .check_beside_refused(&base.contents, contents, changed)
             .map_err(|unusable| refusal(unusable, changed))?;
         if request.replaces_files {
             return Ok((own, new));
@@ -411,7 +418,7 @@ impl Documents {
 
         let old = self
             .composer
-            .check(&base.contents, &[])
+            .check_each_alone(&base.contents, &[])
             .map_err(|unusable| {
                 ChangeError::NotWritten(format!(
                     "this release cannot read the current documents ({}); use a newer node",

@@ -42,6 +42,7 @@ impl BackgroundTask for Follower {
                 documents.keep_serving(),
                 documents.keep_stored(),
                 documents.keep_tidy(),
+                documents.keep_yielding(),
                 documents.free_after_changes()
             );
             why_ended

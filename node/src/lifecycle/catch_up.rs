@@ -31,7 +31,8 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
             .as_ref()
             .is_some_and(|cluster| cluster.expects_peers());
     let is_behind = lacks_records
-        || node.documents.is_source() && (is_new || node.records.catching_up().is_some());
+        || node.documents.is_source() && (is_new || node.records.catching_up().is_some())
+        || !node.documents.members_to_yield_to().is_empty();
     node.status.set_behind(is_behind);
 
     let first = node.snapshot.load().gateway.revision.clone();
@@ -54,6 +55,8 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
         if is_late || node.snapshot.load().gateway.revision != first {
             node.quotas.ask_peers_again().await;
         }
+
+        node.documents.yield_to_older_members().await;
         node.status.set_behind(false);
     }
 }

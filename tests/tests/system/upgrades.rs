@@ -1,5 +1,7 @@
 //! A cluster of the previous release is upgraded node by node, under load.
 
+mod refused_documents;
+
 use serde_json::json;
 use shoal_tests::{
     Answer, Caller, Origin, ask,
@@ -53,6 +55,19 @@ struct Balancer {
 }
 
 impl Balancer {
+    fn of(nodes: &[ProcessNode]) -> Arc<Self> {
+        let nodes = nodes
+            .iter()
+            .map(|node| (node.main(), AtomicBool::new(true)));
+
+        Arc::new(Self {
+            nodes: nodes.collect(),
+            is_over: AtomicBool::new(false),
+            admitted: AtomicU64::new(0),
+            refused_in_a_row: AtomicU64::new(0),
+        })
+    }
+
     fn goes_on(&self) -> bool {
         !self.is_over.load(Relaxed)
     }
@@ -75,16 +90,15 @@ impl Balancer {
     }
 
     /// A caller whose connections last, and who counts its requests. Panics if one fails.
-    async fn send(self: Arc<Self>, key: String) -> usize {
+    /// `credential` is a header line.
+    async fn send(self: Arc<Self>, credential: String) -> usize {
         let mut sent = 0;
         while self.goes_on() {
             let ready = self.ready();
             let address = ready[sent % ready.len()];
             let mut caller = Caller::connect(address).await;
             for _ in 0..10 {
-                let answer = caller
-                    .ask(request("GET /free", &[&format!("x-api-key: {key}")], ""))
-                    .await;
+                let answer = caller.ask(request("GET /free", &[&credential], "")).await;
                 assert_eq!(answer.status, 200, "{address}: {}", answer.text());
 
                 sent += 1;
@@ -191,21 +205,11 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
 
     until_counted(&nodes, used).await;
 
-    let addresses = nodes
-        .iter()
-        .map(|node| (node.main(), AtomicBool::new(true)))
-        .collect();
-
-    let balancer = Arc::new(Balancer {
-        nodes: addresses,
-        is_over: AtomicBool::new(false),
-        admitted: AtomicU64::new(0),
-        refused_in_a_row: AtomicU64::new(0),
-    });
+    let balancer = Balancer::of(&nodes);
     let looking = tokio::spawn(balancer.clone().look());
     let insisting = tokio::spawn(balancer.clone().insist(key.clone()));
     let sending: Vec<_> = (0..3)
-        .map(|_| tokio::spawn(balancer.clone().send(key.clone())))
+        .map(|_| tokio::spawn(balancer.clone().send(format!("x-api-key: {key}"))))
         .collect();
 
     // Twice by each node. A request that comes while the nodes compare what they have counted may

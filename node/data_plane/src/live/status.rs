@@ -16,6 +16,9 @@ pub struct NodeStatus {
     /// Whether the node may still lack changes to the cluster's configuration documents that were
     /// made before its start.
     is_behind: AtomicBool,
+    /// Whether the node leaves callers to members of an earlier release, which serve a document
+    /// that it cannot.
+    yields: AtomicBool,
     /// Whether the node is to serve Kubernetes objects, and does not know them all yet.
     awaits_objects: AtomicBool,
     /// Whether the cluster refuses the node for good.
@@ -31,6 +34,7 @@ impl NodeStatus {
             is_started: AtomicBool::new(false),
             awaits_configuration: AtomicBool::new(false),
             is_behind: AtomicBool::new(false),
+            yields: AtomicBool::new(false),
             awaits_objects: AtomicBool::new(false),
             is_refused: AtomicBool::new(false),
             drain: DrainState::default(),
@@ -49,6 +53,10 @@ impl NodeStatus {
 
     pub fn set_awaits_configuration(&self, awaits: bool) {
         self.awaits_configuration.store(awaits, SeqCst);
+    }
+
+    pub fn set_yields(&self, yields: bool) {
+        self.yields.store(yields, SeqCst);
     }
 
     pub fn set_awaits_objects(&self, awaits: bool) {
@@ -95,6 +103,7 @@ impl NodeStatus {
                 ReadinessObstacle::AwaitsRecords,
             ),
             (awaits_configuration, ReadinessObstacle::AwaitsConfiguration),
+            (self.yields.load(SeqCst), ReadinessObstacle::ServesLess),
             (
                 self.awaits_objects.load(SeqCst),
                 ReadinessObstacle::AwaitsObjects,

@@ -34,7 +34,13 @@ impl ClosedRoutes {
 
     #[inline(always)]
     pub(crate) fn are_possible(&self) -> bool {
-        self.has_held_documents || self.newer.is_set.load(Relaxed)
+        self.has_held_documents || self.has_newer()
+    }
+
+    /// Whether the node serves an older version of a document than the cluster stores.
+    #[inline(always)]
+    pub fn has_newer(&self) -> bool {
+        self.newer.is_set.load(Relaxed)
     }
 
     /// Whether the request has to be refused on this route, because the node cannot serve a

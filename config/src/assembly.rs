@@ -610,7 +610,6 @@ fn build_from_documents(
         })
         .collect();
 
-    r.drop_closed_problems();
     let gateway = check::build_gateway(
         node,
         &mut checked

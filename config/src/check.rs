@@ -47,6 +47,7 @@ mod node_sections;
 mod oauth;
 mod object_part;
 mod object_settings;
+mod open_routes;
 mod operations;
 mod operators;
 mod otlp;
@@ -166,6 +167,7 @@ pub(crate) fn build_gateway(
     });
 
     // After an error, a part may only seem to be unused.
+    r.drop_closed_problems();
     if r.problems.errors() == 0 {
         warn_of_ineffective_definitions(&known, &routes, r);
         if let Some(redis) = &redis
@@ -184,7 +186,10 @@ pub(crate) fn build_gateway(
     let routes = RoutingTable::new(routes, route::unrouted_answers(defaults.as_deref(), r));
     tokens::check_use(&tokens, &known.listeners, &known.providers, &node, r);
     tokens::check_routes(&tokens, &known.listeners, &routes, r);
-    tunnel::check_listeners(&drafts, &routes, &known, &node, r);
+    if routes.has_tunnels() {
+        tunnel::check_listeners(&drafts, &routes, &known, &node, r);
+    }
+    open_routes::check(&routes, &drafts, &known, r);
     loops::report(&routes, &known.listeners, &known.services, r);
     if let Some(bind) = known.admin {
         console_route::warn(&routes, bind, &known, r);

@@ -9,7 +9,7 @@ mod routes;
 mod sampled_values;
 mod taken_ids;
 
-pub use opened_routes::{opened_by_change, opened_routes};
+pub use opened_routes::{opened_by_change, opened_routes, silently_opened_routes};
 pub use sampled_values::asks_about_values;
 pub use taken_ids::taken_ids;
 

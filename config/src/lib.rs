@@ -15,6 +15,7 @@
 pub mod allowances;
 mod assembly;
 pub mod bodies;
+mod bypass;
 pub mod check;
 pub mod client_values;
 pub mod descriptor_table;
@@ -76,7 +77,8 @@ pub use check::{HOST_NAME_VARIABLE, NodeIdentity, OwnCluster, key_vault_access, 
 pub use descriptor_table::DescriptorTable;
 pub use diff::{
     ConfigDiff, ResourceChanges, StartupSettings, abandoned_queues, asks_about_values, diff,
-    diff_of_change, opened_by_change, opened_routes, taken_ids, without_common_ends,
+    diff_of_change, opened_by_change, opened_routes, silently_opened_routes, taken_ids,
+    without_common_ends,
 };
 pub use documents::{
     CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, check_document_name,

@@ -7,10 +7,10 @@
 use crate::{
     AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth,
     Expression, LimitMode, ListenerConfig, ListenerName, LookupConfig, NetworkRules,
-    ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues, Route,
-    RouteAction, RouteOperations, RouteRules,
+    ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues,
+    Requirements, Route, RouteAction, RouteOperations, RouteRules, WrittenKeys,
 };
-use std::{collections::HashSet, sync::Arc};
+use std::{collections::HashSet, slice, sync::Arc};
 
 #[derive(Clone, Copy)]
 pub struct Protection<'r> {
@@ -132,6 +132,7 @@ impl Route {
             index: _,
             build: _,
             named_headers: _,
+            written: _,
             place: _,
         } = self;
 
@@ -149,6 +150,7 @@ impl Route {
                 mirrors: _,
                 fallbacks: _,
                 service_document: _,
+                terms_of_sides: _,
                 // These refuse no caller.
                 is_unlogged: _,
                 is_mcp: _,
@@ -328,10 +330,14 @@ impl<'r> Protection<'r> {
         let NetworkRules { allow, deny } = other.networks;
 
         // Nothing is asked of a caller that needs no credential.
-        let asks = |own: Option<&RequiredValues>, wanted: &RequiredValues| {
+        let asks = |own: &[RequiredValues], wanted: &RequiredValues| {
             wanted.values.is_empty()
                 || !other.asks_credentials
-                || self.asks_credentials && own.is_some_and(|own| implies(own, wanted))
+                || self.asks_credentials && own.iter().any(|own| implies(own, wanted))
+        };
+        let asks_all = |own: &Requirements, wanted: &Requirements| {
+            let mut wanted = wanted.entries().iter();
+            wanted.all(|wanted| asks(own.entries(), wanted))
         };
 
         let is_within = |own: &[ipnet::IpNet], all: &[ipnet::IpNet]| {
@@ -375,17 +381,11 @@ impl<'r> Protection<'r> {
                     || !self.asks_credentials
                     || self.accepts_only_callers_of(other)
             }
-            Guard::Scopes => asks(Some(&self.access.scopes), scopes),
-            Guard::Roles => asks(Some(&self.access.roles), roles),
+            Guard::Scopes => asks_all(&self.access.scopes, scopes),
+            Guard::Roles => asks_all(&self.access.roles, roles),
             Guard::Claims => claims.iter().all(|(name, wanted)| {
-                asks(
-                    self.access
-                        .claims
-                        .iter()
-                        .find(|(own, _)| own == name)
-                        .map(|(_, own)| own),
-                    wanted,
-                )
+                let own = self.access.claims.iter().find(|(own, _)| own == name);
+                asks(own.map_or(&[], |(_, own)| slice::from_ref(own)), wanted)
             }),
             Guard::Allow => {
                 allow.is_empty()
@@ -465,10 +465,31 @@ impl<'r> Protection<'r> {
         self.needs_credentials() || self.is_restricted()
     }
 
-    /// Whether the route restricts access by credentials, by networks, or by CEL conditions of its
-    /// own. The manual calls such a route protected.
+    /// Whether the route restricts access by credentials, by networks, by CEL conditions of its
+    /// own, or by a lookup with `pass_statuses`. The manual calls such a route protected.
     pub fn is_protected(self) -> bool {
-        self.keeps_strangers_out() || !self.own_conditions().is_empty()
+        self.keeps_strangers_out()
+            || !self.own_conditions().is_empty()
+            || self.authorising_lookups().next().is_some()
+    }
+
+    fn authorising_lookups(self) -> impl Iterator<Item = &'r Arc<LookupConfig>> {
+        self.lookups
+            .iter()
+            .filter(|it| !it.pass_statuses.is_empty())
+    }
+
+    /// Returns the keys by which another route says that it is meant to be open where this one is
+    /// protected.
+    pub(crate) fn opening_keys(self) -> WrittenKeys {
+        let allow = self.stages().any(|stage| stage.networks.is_restricted());
+        let auth = self.needs_credentials() || !allow && self.is_restricted();
+        WrittenKeys {
+            auth,
+            allow,
+            require: !auth && !allow && self.is_protected(),
+            ..WrittenKeys::default()
+        }
     }
 
     fn own_conditions(self) -> &'r [Arc<Expression>] {
@@ -491,10 +512,17 @@ impl<'r> Protection<'r> {
 
         let is_kept =
             |condition| self.conditions.contains(condition) || is_same_route && reads(condition);
+        let is_asked = |wanted: &Arc<LookupConfig>| {
+            let mut own = self.authorising_lookups();
+            own.any(|own| own.decides_like(wanted) || is_same_route && own.name == wanted.name)
+        };
+
         !self.needs_credentials()
             && (was.needs_credentials()
                 || !self.is_restricted()
-                    && (was.is_restricted() || !was.own_conditions().iter().all(is_kept)))
+                    && (was.is_restricted()
+                        || !was.own_conditions().iter().all(is_kept)
+                        || !was.authorising_lookups().all(is_asked)))
     }
 }
 

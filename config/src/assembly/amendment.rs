@@ -176,7 +176,7 @@ impl Latest {
             return None;
         }
 
-        for name in &changed {
+        for name in &replaced {
             self.relink(name, &after);
             if after.gateway.carried.content(name).is_none() {
                 cache.forget(name);
@@ -217,8 +217,8 @@ impl Latest {
             .collect()
     }
 
-    /// Adds to `near` the configuration documents that share a service or limit name or a route
-    /// path with the `changed` ones, as those are in `version`. Those that use their definitions
+    /// Adds to `near` the configuration documents that share a service or limit name, a route
+    /// path or a protected endpoint with the `changed` ones, as those are in `version`. Those that use their definitions
     /// are also added to `dependents`. Returns `None` if all documents have to be checked.
     fn add_neighbours(
         &self,
@@ -235,6 +235,7 @@ impl Latest {
                         dependents.extend(self.with(&Link::Uses(Arc::clone(defined))).cloned());
                     }
                     Link::ConcernsAll | Link::MayLoop => return None,
+                    Link::Protects(_) | Link::Exposes(_) => {}
                     Link::Uses(_) | Link::Numbers(_) | Link::HasCors | Link::HasPods => {}
                 }
             }
@@ -253,6 +254,20 @@ impl Latest {
                     return None;
                 }
             }
+        }
+
+        // A changed service also changes where the routes of its dependents lead.
+        for link in changed
+            .union(dependents)
+            .flat_map(|name| version.links(name))
+        {
+            let counterpart = match link {
+                Link::Protects(target) => Link::Exposes(*target),
+                Link::Exposes(target) => Link::Protects(*target),
+                Link::ConcernsAll => return None,
+                _ => continue,
+            };
+            near.extend(self.with(&counterpart).cloned());
         }
 
         near.extend(dependents.iter().cloned());

@@ -198,7 +198,7 @@ pub(super) fn versions(
         // The fallbacks and the operations are derived from the finished route of the version.
         let mut overrides = route::Overrides::of(base_table, None);
         overrides.has_openapi |= table.openapi.is_some();
-        overrides.complete_fallbacks(&mut route, r);
+        overrides.complete_services(&mut route);
 
         let openapi = table.openapi.as_ref().or(base_table.openapi.as_ref());
         route.operations = operations::operations(&route, base_table, openapi, known, r);
@@ -243,7 +243,7 @@ fn with_version_settings(
     bodies::check_order(&response.body, at, r);
 
     let named_headers = r.header_names.since(names_mark);
-    let terms = route::Overrides::of(base_table, None).at(&service, r);
+    let terms = route::Overrides::of(base_table, None).at(&service);
 
     Some(Route {
         request: Arc::new(request),

@@ -9,21 +9,20 @@ use crate::{
     problem::codes,
     source_text::Span,
 };
-use std::{mem::discriminant, sync::Arc};
+use std::sync::Arc;
 
 /// The value of `auth` for a route without authentication.
 pub(super) const NONE: &str = "none";
 
-/// Returns the authentication providers of a route. Without `auth`, the route gets all providers: a
-/// route is open only if the file says so. Leaving `auth` out is an error if there are several
-/// providers and they differ in type or verify webhooks.
+/// Returns the authentication providers of a route. Without `auth`, the route gets the file's only
+/// provider. With several that is an error, or each new one would let its callers into the route.
 pub(super) fn route_providers(
     table: &RouteTable,
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> Option<Vec<Arc<AuthProvider>>> {
     let Some(written) = &table.auth else {
-        return all_providers(table, known, r);
+        return implied_provider(table, known, r);
     };
 
     let names = &written.names;
@@ -51,7 +50,7 @@ pub(super) fn route_providers(
                 .help("use either \"none\" or a list of providers");
         }
 
-        report_access_rules(table, "none", written.at, r);
+        report_access_rules(table, "`auth` is `none`", Some(written.at), r);
         return Some(Vec::new());
     }
 
@@ -67,15 +66,15 @@ pub(super) fn route_providers(
     let providers: Vec<_> = resolved.into_iter().collect::<Option<_>>()?;
 
     if written.rule == AuthRule::Optional {
-        report_access_rules(table, "optional", written.at, r);
+        report_access_rules(table, "`auth` is `optional`", Some(written.at), r);
         report_optional_service(&providers, written.at, r);
     }
 
     Some(providers)
 }
 
-/// Returns the providers of a route without `auth`.
-fn all_providers(
+/// Returns the provider of a route without `auth`, or none if the file defines none.
+fn implied_provider(
     table: &RouteTable,
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
@@ -85,25 +84,22 @@ fn all_providers(
     }
 
     let all = known.providers.use_all(r);
-
-    // One sender of webhooks must not be able to call the routes of another.
-    let is_ambiguous = all.iter().skip(1).any(|other| {
-        discriminant(&other.method) != discriminant(&all[0].method) || other.is_webhook()
-    });
-    if is_ambiguous {
-        let names: Vec<_> = all
-            .iter()
-            .map(|provider| format!("\"{}\"", provider.name))
-            .collect();
-        let message = "route must set `auth` to specify which providers it accepts";
-        let help = format!(
-            "set `auth = [{}]`, or a subset, on the route or in [defaults]",
-            names.join(", ")
-        );
-        r.problems
-            .error(codes::UNNAMED_PROVIDERS, route_span(table), message)
-            .help(help);
-        return None;
+    match &known.providers.all[..] {
+        [] => report_access_rules(table, "no provider is defined", None, r),
+        [_] => {}
+        several => {
+            let lines: Vec<_> = several
+                .iter()
+                .map(|provider| format!("`auth = \"{}\"`", provider.name))
+                .collect();
+            let message = "several providers are defined, and the route does not say which of them \
+                           it accepts";
+            let help = format!("add {} to the route or to [defaults]", lines.join(" or "));
+            r.problems
+                .error(codes::UNNAMED_PROVIDERS, route_span(table), message)
+                .help(help);
+            return None;
+        }
     }
 
     Some(all)
@@ -149,11 +145,15 @@ pub(super) fn rule(table: &RouteTable) -> AuthRule {
 }
 
 /// Reports `scopes`, `roles` and `claims` on a route that lets callers without a credential pass.
-/// `auth` is the keyword that lets them pass.
-fn report_access_rules(table: &RouteTable, auth: &str, auth_at: Span, r: &mut ConfigReader<'_>) {
+fn report_access_rules(
+    table: &RouteTable,
+    why: &str,
+    auth_at: Option<Span>,
+    r: &mut ConfigReader<'_>,
+) {
     let rules = [
-        ("scopes", table.scopes.0.values.is_empty(), table.scopes.at),
-        ("roles", table.roles.0.values.is_empty(), table.roles.at),
+        ("scopes", table.scopes.is_empty(), table.scopes.at),
+        ("roles", table.roles.is_empty(), table.roles.at),
         ("claims", table.claims.0.is_empty(), table.claims.at),
     ];
     for (key, is_empty, at) in rules {
@@ -161,16 +161,16 @@ fn report_access_rules(table: &RouteTable, auth: &str, auth_at: Span, r: &mut Co
             continue;
         }
 
-        let problem = r.problems.error(
-            codes::CONTRADICTION,
-            at,
-            format!("`{key}` requires authentication, but `auth` is `{auth}`"),
-        );
-        problem
-            .help(format!(
-                "remove `{key}`, or list the required providers in `auth`"
-            ))
-            .also(auth_at);
+        let message = format!("`{key}` requires authentication, but {why}");
+        let problem = r.problems.error(codes::CONTRADICTION, at, message);
+        match auth_at {
+            Some(auth_at) => problem
+                .help(format!(
+                    "remove `{key}`, or list the required providers in `auth`"
+                ))
+                .also(auth_at),
+            None => problem.help(format!("add an [auth.NAME] provider, or remove `{key}`")),
+        };
     }
 }
 
@@ -183,16 +183,14 @@ pub(super) fn access_rules(
     r: &mut ConfigReader<'_>,
 ) -> AccessRules {
     webhook::check_route(table, providers, rule(table), r);
-    if providers.is_empty() {
-        warn_of_rules_without_providers(table, r);
-    } else {
+    if !providers.is_empty() {
         warn_of_open_google_login(table, providers, r);
         check_sources_of_roles_and_claims(table, providers, r);
     }
 
     AccessRules {
-        scopes: table.scopes.0.clone(),
-        roles: table.roles.0.clone(),
+        scopes: table.scopes.value.clone(),
+        roles: table.roles.value.clone(),
         claims: table
             .claims
             .0
@@ -205,26 +203,6 @@ pub(super) fn access_rules(
             .map(|auth| auth.exempt.clone())
             .unwrap_or_default(),
     }
-}
-
-/// Warns of `scopes` or `roles` on a route that is open only because no provider is defined.
-fn warn_of_rules_without_providers(table: &RouteTable, r: &mut ConfigReader<'_>) {
-    if table.auth.is_some() || !table.meta.has_valid(&["auth"]) {
-        return;
-    }
-
-    let at = if !table.scopes.0.values.is_empty() {
-        table.scopes.at
-    } else if !table.roles.0.values.is_empty() {
-        table.roles.at
-    } else {
-        return;
-    };
-
-    let message = "required scopes and roles are not enforced, because no auth provider is defined";
-    r.problems
-        .warning(codes::NO_EFFECT, at, message)
-        .help("add an [auth.NAME] provider to authenticate callers");
 }
 
 fn warn_of_open_google_login(
@@ -272,7 +250,7 @@ fn check_sources_of_roles_and_claims(
     }
 
     let has_services = providers.iter().any(|provider| is_external(provider));
-    if !table.roles.0.values.is_empty() && !has_services {
+    if !table.roles.is_empty() && !has_services {
         let message = "`roles` requires a token provider or an external provider on this route";
         r.problems
             .error(codes::CONTRADICTION, table.roles.at, message)
@@ -366,8 +344,7 @@ fn uses_plan(route: &Arc<Route>, plan: &Arc<str>) -> bool {
         || limits.any(|limit| limit.plan.as_ref() == Some(plan))
 }
 
-/// Warns of routes that accept client certificates, if none of their listeners asks for one, or if
-/// these trust different CAs.
+/// Warns of routes that accept client certificates, if none of their listeners asks for one.
 pub(super) fn check_certificate_listeners(
     routes: &[Arc<Route>],
     known: &ConfigDefinitions,
@@ -384,13 +361,20 @@ pub(super) fn check_certificate_listeners(
         }
 
         // Only the first route is reported, because the same change corrects the others.
-        let problem = routes
+        let Some(route) = routes
             .iter()
-            .filter(|route| accepts_provider(route, provider))
-            .find_map(|route| certificate_problem(route, known));
-        if let Some((message, help)) = problem {
-            r.problems.warning(codes::NO_EFFECT, at, message).help(help);
-        }
+            .find(|route| accepts_provider(route, provider) && !gets_certificates(route, known))
+        else {
+            continue;
+        };
+
+        let message = format!(
+            "route `{}` accepts client certificates, but none of its listeners requests one",
+            route.id
+        );
+        let help = "add `client_ca` to the listener's `tls`, and set `client_auth = \"optional\"` \
+                    if some callers have no certificate";
+        r.problems.warning(codes::NO_EFFECT, at, message).help(help);
     }
 }
 
@@ -402,37 +386,14 @@ fn accepts_provider(route: &Route, provider: &AuthProvider) -> bool {
             .any(|inner| inner.has_provider(&provider.name))
 }
 
-/// Returns a message and a hint if the listeners of a route do not suit its client certificates.
-fn certificate_problem(route: &Route, known: &ConfigDefinitions) -> Option<(String, &'static str)> {
+/// Whether a listener of the route asks callers for a certificate.
+fn gets_certificates(route: &Route, known: &ConfigDefinitions) -> bool {
     let named = &route.matcher.listeners;
-    let mut authorities = known
+    known
         .listeners
         .values()
         .filter(|listener| named.is_empty() || named.contains(&listener.name))
-        .filter(|listener| listener.asks_for_certificates())
-        .map(|listener| listener.tls.as_ref().map(|tls| &tls.client_ca));
-
-    let Some(first) = authorities.next() else {
-        let message = format!(
-            "route `{}` accepts client certificates, but none of its listeners requests one",
-            route.id
-        );
-        let help = "add `client_ca` to the listener's `tls`, and set `client_auth = \"optional\"` \
-                    if some callers have no certificate";
-        return Some((message, help));
-    };
-
-    if named.is_empty() && authorities.any(|other| other != first) {
-        let message = format!(
-            "route `{}` is served on listeners with different `client_ca` files, so a certificate \
-             from one CA could impersonate a client of another",
-            route.id
-        );
-        let help = "set `listen` on the route to restrict it to the intended listeners";
-        return Some((message, help));
-    }
-
-    None
+        .any(|listener| listener.asks_for_certificates())
 }
 
 /// Warns of limits by client, API key or plan on a route without authentication.

@@ -2,13 +2,15 @@
 
 use super::{auth::is_open, tunnel, values_of};
 use crate::{
+    Requirements,
     file::{
         RouteTable,
+        auth::ClaimChoice,
         bodies::CostChoice,
         defaults::DefaultsTable,
         expression::HeaderText,
         reader::TableMeta,
-        value::{SpannedList, SpannedMap},
+        value::{OneOrMany, SpannedList, SpannedMap},
     },
     source_text::Spanned,
 };
@@ -26,9 +28,92 @@ macro_rules! copy_unwritten_keys {
     }};
 }
 
-/// Copies each setting of `[defaults]` that the route does not set into its table. A key of the
-/// route replaces the whole default, except for headers with `inherit`. Returns whether the route
-/// depends on `[defaults]` in any way.
+/// Calls [`add_default`] for each of these keys, and returns whether any has taken a default.
+macro_rules! add_defaults {
+    ($own:ident, $defaults:ident, $inherits:expr, [$($key:ident),+]) => {{
+        let mut taken = false;
+        $(
+            let is_written = $own.meta.is_written(stringify!($key));
+            taken |= add_default(&mut $own.$key, is_written, $inherits, &$defaults.$key);
+        )+
+        taken
+    }};
+}
+
+/// A value that adds up from `[defaults]` to a route, and from a route to its operations.
+pub(super) trait Additive: Clone {
+    /// Whether this is `[]` or `{}`, which drops the outer value.
+    fn is_blank(&self) -> bool;
+
+    /// Puts the entries of `outer` that this value does not name in front of its own.
+    fn inherit(&mut self, outer: &Self);
+}
+
+impl<T: Clone + PartialEq> Additive for SpannedList<T> {
+    fn is_blank(&self) -> bool {
+        self.is_empty()
+    }
+
+    fn inherit(&mut self, outer: &Self) {
+        let own = values_of(self);
+        let others = outer.iter().filter(|entry| !own.contains(&entry.value));
+        self.splice(..0, others.cloned());
+    }
+}
+
+impl<T: Clone + PartialEq> Additive for OneOrMany<T> {
+    fn is_blank(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn inherit(&mut self, outer: &Self) {
+        self.0.inherit(&outer.0);
+    }
+}
+
+impl Additive for Requirements {
+    fn is_blank(&self) -> bool {
+        self.is_empty()
+    }
+
+    fn inherit(&mut self, outer: &Self) {
+        let own = std::mem::replace(self, outer.clone());
+        self.add(&own);
+    }
+}
+
+impl Additive for SpannedMap<ClaimChoice> {
+    fn is_blank(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn inherit(&mut self, outer: &Self) {
+        let mut others = outer.0.clone();
+        others.retain(|(name, _)| self.0.iter().all(|(own, _)| own.value != name.value));
+        self.0.splice(..0, others);
+    }
+}
+
+/// Gives a route the default of a key, or adds that to the route's own value. Returns whether the
+/// route has taken the default.
+fn add_default<T: Additive>(
+    own: &mut Spanned<T>,
+    is_written: bool,
+    inherits: bool,
+    default: &Option<Spanned<T>>,
+) -> bool {
+    match default {
+        Some(default) if !is_written => own.clone_from(default),
+        Some(default) if inherits && !own.is_blank() => own.value.inherit(default),
+        _ => return false,
+    }
+
+    true
+}
+
+/// Adds the settings of `[defaults]` to a route's table. Restrictions and header changes add up,
+/// and any other key of the route replaces its default. Returns whether the route depends on
+/// `[defaults]` in any way.
 pub(super) fn apply_defaults(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
     if route.is_tunnel() {
         apply(route, &tunnel::inherited(defaults))
@@ -49,7 +134,6 @@ fn apply(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
         [
             listen,
             limit,
-            process,
             limit_headers,
             importance,
             compress,
@@ -57,7 +141,6 @@ fn apply(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
             transparent,
             max_body,
             allow,
-            deny,
             path_case,
             encoded_slash,
             semicolon,
@@ -69,6 +152,9 @@ fn apply(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
             access_log
         ]
     );
+
+    let inherits = route.inherit.value;
+    copied |= add_defaults!(route, defaults, inherits, [deny, process]);
 
     // `transparent` relaxes only keys that are not locked, so such a route depends on the locks.
     copied |= route.transparent.value && !defaults.locked.is_empty();
@@ -92,7 +178,7 @@ fn apply(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
 
     // Callers without a credential have no scopes, roles or claims that could be required.
     if !route.auth.as_deref().is_some_and(is_open) {
-        copied |= copy_unwritten_keys!(route, defaults, [scopes, roles, claims]);
+        copied |= add_defaults!(route, defaults, inherits, [scopes, roles, claims]);
     }
 
     copied |= apply_to_request(route, defaults);
@@ -104,27 +190,46 @@ fn forwards(route: &RouteTable) -> bool {
     route.service.is_some() || route.split.is_some() || route.api.is_some()
 }
 
+/// Returns whether the header changes in a route's `request` or `response` add to the defaults.
+/// The innermost `inherit` that is written decides.
+fn inherits_headers(
+    (edits, of_edits): (&TableMeta, bool),
+    (route, of_route): (&TableMeta, bool),
+    default: Option<&bool>,
+) -> bool {
+    if edits.is_written("inherit") {
+        of_edits
+    } else if route.is_written("inherit") {
+        of_route
+    } else {
+        default.copied().unwrap_or(true)
+    }
+}
+
 fn apply_to_request(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
     let own = &mut route.request.value;
     let default = &defaults.request.value;
 
-    let mut copied = copy_unwritten_keys!(own, default, [inherit]);
-    if own.inherit.value {
-        let edits = OwnHeaderEdits {
-            set: &mut own.set,
-            add: &mut own.add,
-            remove: &mut own.remove.value,
-        };
-        copied |= edits.inherit(
-            default.set.as_deref(),
-            default.add.as_deref(),
-            default.remove.as_deref(),
-        );
-    } else {
-        copied |= copy_unwritten_keys!(own, default, [set, add, remove]);
+    let inherits = inherits_headers(
+        (&own.meta, own.inherit.value),
+        (&route.meta, route.inherit.value),
+        default.inherit.as_deref(),
+    );
+    if !inherits {
+        return copy_unwritten_keys!(own, default, [set, add, remove]);
     }
 
-    copied
+    let edits = OwnHeaderEdits {
+        meta: &own.meta,
+        set: &mut own.set,
+        add: &mut own.add,
+        remove: &mut own.remove.value,
+    };
+    edits.inherit(
+        default.set.as_deref(),
+        default.add.as_deref(),
+        default.remove.as_deref(),
+    )
 }
 
 fn apply_to_response(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
@@ -132,28 +237,35 @@ fn apply_to_response(route: &mut RouteTable, defaults: &DefaultsTable) -> bool {
     let own = &mut route.response.value;
     let default = &defaults.response.value;
 
-    let mut copied = copy_unwritten_keys!(own, default, [inherit]);
-    if own.inherit.value {
+    let inherits = inherits_headers(
+        (&own.meta, own.inherit.value),
+        (&route.meta, route.inherit.value),
+        default.inherit.as_deref(),
+    );
+    let mut copied = if inherits {
         let edits = OwnHeaderEdits {
+            meta: &own.meta,
             set: &mut own.set,
             add: &mut own.add,
             remove: &mut own.remove.value,
         };
-        copied |= edits.inherit(
+        edits.inherit(
             default.set.as_deref(),
             default.add.as_deref(),
             default.remove.as_deref(),
-        );
+        )
     } else {
-        copied |= copy_unwritten_keys!(own, default, [set, add, remove]);
-    }
+        copy_unwritten_keys!(own, default, [set, add, remove])
+    };
 
-    if own.inherit.value
+    if inherits
         && let Some(own) = &mut own.on_success
         && let Some(default) = &default.on_success
+        && !(own.set.0.is_empty() && own.add.0.is_empty())
     {
         let own = &mut *own.value;
         let edits = OwnHeaderEdits {
+            meta: &own.meta,
             set: &mut own.set,
             add: &mut own.add,
             // `on_success` has no `remove`.
@@ -178,6 +290,7 @@ type HeaderNames = SpannedList<Arc<str>>;
 
 /// The changes of a route to the headers of requests or of responses.
 struct OwnHeaderEdits<'t> {
+    meta: &'t TableMeta,
     set: &'t mut Spanned<HeaderValues>,
     add: &'t mut Spanned<HeaderValues>,
     remove: &'t mut HeaderNames,
@@ -185,7 +298,8 @@ struct OwnHeaderEdits<'t> {
 
 impl OwnHeaderEdits<'_> {
     /// Puts the default edits in front of the route's own, except for the headers that the route
-    /// sets or removes itself. Returns whether there are any defaults.
+    /// sets or removes itself, and for a key that it writes as empty. Returns whether there are any
+    /// defaults.
     fn inherit(
         self,
         set: Option<&HeaderValues>,
@@ -195,8 +309,10 @@ impl OwnHeaderEdits<'_> {
         let mut overridden = values_of(self.remove);
         overridden.extend(self.set.0.iter().map(|(name, _)| name.value.clone()));
 
-        for (own, default) in [(self.set, set), (self.add, add)] {
-            if let Some(default) = default {
+        for (key, own, default) in [("set", self.set, set), ("add", self.add, add)] {
+            if let Some(default) = default
+                && !(own.0.is_empty() && self.meta.is_written(key))
+            {
                 let inherited = default
                     .0
                     .iter()
@@ -204,7 +320,9 @@ impl OwnHeaderEdits<'_> {
                 own.value.0.splice(..0, inherited.cloned());
             }
         }
-        if let Some(default) = remove {
+        if let Some(default) = remove
+            && !(self.remove.is_empty() && self.meta.is_written("remove"))
+        {
             let inherited = default.iter().filter(|name| !has_header(&overridden, name));
             self.remove.splice(..0, inherited.cloned());
         }

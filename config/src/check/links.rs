@@ -2,8 +2,12 @@
 //! be checked with the related ones.
 
 use super::{Part, limit, loops};
-use crate::{ListenerConfig, Route};
-use std::sync::Arc;
+use crate::{ListenerConfig, Route, bypass::reach::Target};
+use std::{
+    collections::HashSet,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+};
 
 /// One way in which a document affects others, or depends on them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -21,6 +25,10 @@ pub(crate) enum Link {
     /// The configuration document has a service whose endpoints are Kubernetes pods, which needs
     /// `[kubernetes]`.
     HasPods,
+    /// The document has a protected route to the server or the files with this hash.
+    Protects(u64),
+    /// The document has a route there that needs no credential, and so may lead around another.
+    Exposes(u64),
     /// A change of the configuration document requires checking all documents. It has something
     /// that is compared with all routes or all definitions of its kind, or that the configuration
     /// keeps in one global list, such as an auth provider or a queue.
@@ -60,6 +68,13 @@ impl Part {
         for base in routes.iter().filter_map(|route| route.numbered_id_base()) {
             links.push(Link::Numbers(base.into()));
         }
+
+        links.extend(
+            routes
+                .iter()
+                .flat_map(|route| target_links(route))
+                .collect::<HashSet<_>>(),
+        );
 
         if built.has_cors {
             links.push(Link::HasCors);
@@ -128,11 +143,30 @@ impl Part {
     }
 }
 
-/// Whether a route has to be checked against all others: it is a tunnel, redirects to https, has a
-/// route for the status of its queued messages, or has OpenAPI operations with settings of their
-/// own, whose requests any other route might match first.
+fn target_links(route: &Route) -> Vec<Link> {
+    let services = route.services();
+    let servers = services.iter().flat_map(|service| service.servers());
+    let targets = servers
+        .map(|(server, _)| Target::Server(server))
+        .chain(route.files.as_ref().map(|_| Target::Files));
+
+    let protection = route.protection();
+    let mut links = Vec::new();
+    for target in targets {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(target);
+        links.extend(protection.is_protected().then_some(Link::Protects(hash)));
+        links.extend((!protection.needs_credentials()).then_some(Link::Exposes(hash)));
+    }
+
+    links
+}
+
+/// Whether a route has to be checked against all others: it is a tunnel, redirects to https, has
+/// lookups or a route for the status of its queued messages, or has OpenAPI operations with
+/// settings of their own, whose requests any other route might match first.
 fn concerns_all(route: &Route) -> bool {
     route.is_tunnel()
+        || !route.lookups().is_empty()
         || route.matcher.http_only_hosts.is_some()
         || route
             .enqueue

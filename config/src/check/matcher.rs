@@ -1,4 +1,4 @@
-//! Builds the matcher of a route, and warns if no request can match.
+//! Builds the matcher of a route, and reports if no request can match.
 
 use super::{ConfigDefinitions, header_name, path_regex, report_case_duplicates};
 use crate::{
@@ -80,15 +80,6 @@ fn headers(table: &RouteTable, r: &mut ConfigReader<'_>) -> Vec<(HeaderName, Val
             continue;
         }
 
-        if is_identity_header(header.as_str()) && !matches!(wanted.0, ValueMatch::Absent) {
-            let message = format!(
-                "this route can never match: shoal strips `{header}` from incoming requests"
-            );
-            r.problems
-                .warning(codes::UNREACHABLE_ROUTE, name.at, message)
-                .help("use `auth` and `scopes` to restrict which clients can call the route");
-        }
-
         headers.push((header, wanted.0.clone()));
     }
 
@@ -117,18 +108,28 @@ fn listeners(
     listeners
 }
 
-/// Warns if no request can match the route, and reports a host that is a mistyped IPv4 address.
+/// Reports a route that no request can match, and a host that is a mistyped IPv4 address.
 fn check_matcher(matcher: &RouteMatcher, table: &RouteTable, at: Span, r: &mut ConfigReader<'_>) {
     if let Some(regex) = &table.path_regex {
-        check_path_regex(regex, matcher, at, r);
+        check_path_regex(regex, matcher, r);
+    }
+
+    for (name, wanted) in &table.headers.0 {
+        let header = name.to_ascii_lowercase();
+        if is_identity_header(&header) && !matches!(wanted.0, ValueMatch::Absent) {
+            let message = format!(
+                "this route can never match: shoal strips `{header}` from incoming requests"
+            );
+            let help = "use `auth` and `scopes` to restrict which clients can call the route";
+            report_unreachable(name.at, message, help, r);
+        }
     }
 
     let needs_semicolon = matcher.path.segments.iter().any(has_semicolon);
-    if needs_semicolon && table.semicolon.value == KeepOrReject::Reject {
+    let is_relaxed = table.transparent.value && !table.meta.is_written("semicolon");
+    if needs_semicolon && table.semicolon.value == KeepOrReject::Reject && !is_relaxed {
         let message = "this route can never match: paths that contain `;` are rejected";
-        r.problems
-            .warning(codes::UNREACHABLE_ROUTE, at, message)
-            .help("add `semicolon = \"keep\"`");
+        report_unreachable(at, message.into(), "add `semicolon = \"keep\"`", r);
     }
 
     // A host of digits and dots that is not an IPv4 address is a mistyped address.
@@ -146,6 +147,15 @@ fn check_matcher(matcher: &RouteMatcher, table: &RouteTable, at: Span, r: &mut C
     }
 }
 
+fn report_unreachable(at: Span, message: String, help: &str, r: &mut ConfigReader<'_>) {
+    // Gateway API accepts a match that no request meets, and serves the rule's other matches.
+    if !r.is_for_object {
+        r.problems
+            .error(codes::UNREACHABLE_ROUTE, at, message)
+            .help(help);
+    }
+}
+
 fn has_semicolon(segment: &PathSegment) -> bool {
     match segment {
         PathSegment::Literal(literal) => literal.contains(';') || literal.contains("%3B"),
@@ -153,12 +163,11 @@ fn has_semicolon(segment: &PathSegment) -> bool {
     }
 }
 
-/// Warns of a `path_regex` that matches no path of the route, or that was probably written for only
+/// Reports a `path_regex` that matches no path of the route, or that was probably written for only
 /// the beginning of the path.
 fn check_path_regex(
     regex: &Spanned<FullMatchRegex>,
     matcher: &RouteMatcher,
-    at: Span,
     r: &mut ConfigReader<'_>,
 ) {
     // The pattern was wrapped in `^(?:` and `)$` when it was read.
@@ -178,13 +187,9 @@ fn check_path_regex(
             "this route can never match: `path_regex` matches no path allowed by `{}`",
             matcher.match_text
         );
-        let problem = r.problems.warning(codes::UNREACHABLE_ROUTE, at, message);
-        problem
-            .help(
-                "make the regex match the whole path, including the leading slash, for example \
-                 `/v[0-9]+/.*`",
-            )
-            .also(regex.at);
+        let help = "make the regex match the whole path, including the leading slash, for example \
+                    `/v[0-9]+/.*`";
+        report_unreachable(regex.at, message, help, r);
     } else if looks_like_prefix {
         let message = "`path_regex` looks like a prefix pattern, but it must match the whole path";
         r.problems

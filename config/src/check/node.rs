@@ -391,7 +391,7 @@ pub(super) fn check_https_reachable(
         let help = "add a listener with `tls`, or add the TLS-terminating load balancer to \
                     `trusted_proxies` in [node]";
         r.problems
-            .warning(codes::UNREACHABLE_ROUTE, first.at, message)
+            .error(codes::UNREACHABLE_ROUTE, first.at, message)
             .help(help);
     }
 }

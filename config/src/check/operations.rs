@@ -9,7 +9,7 @@ pub(super) mod by_body;
 mod settings;
 mod taken_requests;
 
-pub(super) use taken_requests::warn_of_taken_requests;
+pub(super) use taken_requests::report_taken_requests;
 
 use self::settings::{has_policies, with_settings};
 use super::{ConfigDefinitions, auth, route::span_of};

@@ -203,7 +203,7 @@ fn compare<'d>(
             };
 
         if covers(&first.matcher, &second.matcher) {
-            warn_of_unreachable(second, first, r);
+            report_unreachable(second, first, r);
             return;
         }
     }
@@ -234,14 +234,14 @@ fn report_ambiguous(draft: &RouteDraft, earlier: &RouteDraft, r: &mut ConfigRead
         .also(earlier.at);
 }
 
-fn warn_of_unreachable(unreachable: &RouteDraft, winner: &RouteDraft, r: &mut ConfigReader<'_>) {
+fn report_unreachable(unreachable: &RouteDraft, winner: &RouteDraft, r: &mut ConfigReader<'_>) {
     let message = format!(
         "route `{}` can never match: it is shadowed by route `{}`",
         unreachable.id, winner.id
     );
     let problem = r
         .problems
-        .warning(codes::UNREACHABLE_ROUTE, unreachable.at, message);
+        .error(codes::UNREACHABLE_ROUTE, unreachable.at, message);
     problem
         .help("remove the route, or make it more specific")
         .also(winner.at);
@@ -289,7 +289,7 @@ fn warn_of_routes_not_redirected(
     let mut exposed = drafts.iter().filter(|other| {
         !other.redirects
             && other.matcher.listeners.is_empty()
-            && includes_host(&redirect.matcher.host, &other.matcher.host)
+            && redirect.matcher.host.includes(&other.matcher.host)
     });
     let Some(first) = exposed.next() else { return };
     let more = match exposed.count() {
@@ -318,17 +318,6 @@ fn redirects_all_to_https(matcher: &RouteMatcher) -> bool {
         && path.segments.is_empty()
         && path.catch_all.is_some()
         && path.rest_begins.is_none()
-}
-
-fn includes_host(outer: &HostPattern, inner: &HostPattern) -> bool {
-    match (outer, inner) {
-        (HostPattern::Any, _) => true,
-        (HostPattern::Wildcard(domain), HostPattern::Wildcard(name) | HostPattern::Exact(name)) => {
-            name.strip_suffix(&**domain)
-                .is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
-        }
-        _ => outer == inner,
-    }
 }
 
 /// Returns whether two case-sensitive routes, whose paths are otherwise the same, differ in letter
@@ -383,8 +372,12 @@ fn covers(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     // A redirect to https takes only plain http requests, so it covers only another such redirect.
     let covers_scheme = a.http_only_hosts.is_none() || b.http_only_hosts.is_some();
 
+    // A listener that redirects serves only the routes that name it.
+    let may_lack_listener = a.listeners.is_empty() && !b.listeners.is_empty();
+
     covers_scheme
         && covers_regex
+        && !may_lack_listener
         && includes_all(&a.listeners, &b.listeners)
         && includes_all(&a.methods, &b.methods)
         && are_implied(&a.headers, &b.headers)

@@ -626,6 +626,7 @@ pub(super) fn plain_route(
         transparent: false,
         max_body: None,
         is_max_body_written: false,
+        written: Default::default(),
         deadlines: None,
         retry: None,
         encoded_slash: true,

@@ -219,7 +219,7 @@ fn draft(
 }
 
 /// Adds what follows from the route's own keys: the defaults of `transparent`, the terms of its
-/// fallbacks, and its inner routes. The inner routes come last, because they inherit the rest.
+/// services, and its inner routes. The inner routes come last, because they inherit the rest.
 fn complete(
     route: &mut Route,
     table: &RouteTable,
@@ -229,7 +229,7 @@ fn complete(
     r: &mut ConfigReader<'_>,
 ) {
     transparency::apply(route, table, defaults, r);
-    Overrides::of(table, None).complete_fallbacks(route, r);
+    Overrides::of(table, None).complete_services(route);
     if !route.is_tunnel() {
         add_inner_routes(route, table, api, known, r);
     }
@@ -271,8 +271,8 @@ fn check_with_inner_routes(
     operations::warn_of_unreached_documents(route, at, r);
 }
 
-/// Whether the route's list of providers is complete. A route without `auth` takes all providers,
-/// and so lacks those that have errors.
+/// Whether the route's list of providers is complete. A route without `auth` lacks its provider if
+/// that has errors.
 fn are_providers_known(table: &RouteTable, known: &ConfigDefinitions) -> bool {
     table.auth.is_some()
         || known
@@ -301,29 +301,9 @@ fn path_pattern(table: &RouteTable) -> Option<&PathPattern> {
     table.r#match.as_ref().map(|written| &written.parsed.path)
 }
 
-/// Returns the deadlines of the route; missing keys come from its service. For a split they come
-/// from the first service, with a warning if the others differ.
-pub(super) fn deadlines(
-    written: &Spanned<DeadlinesOverride>,
-    services: &[&Arc<ServiceConfig>],
-    r: &mut ConfigReader<'_>,
-) -> Option<Deadlines> {
-    let first = overridden_deadlines(services.first()?.deadlines, written);
-
-    for service in services {
-        let mut deadlines = overridden_deadlines(service.deadlines, written);
-        // Services may differ in whether they write `idle`, as long as its value is the same.
-        deadlines.is_idle_written = first.is_idle_written;
-        if deadlines != first {
-            warn_mixed_split("deadlines", written.at, services[0], service, r);
-            break;
-        }
-    }
-
-    Some(first)
-}
-
-fn overridden_deadlines(base: Deadlines, written: &DeadlinesOverride) -> Deadlines {
+/// Returns the deadlines of a route at a service; missing keys come from that service.
+pub(super) fn deadlines(written: &DeadlinesOverride, service: &ServiceConfig) -> Deadlines {
+    let base = service.deadlines;
     Deadlines {
         total: written.total.map_or(base.total, |total| total.0),
         connect: written.connect.map_or(base.connect, |time| time.value),
@@ -336,20 +316,14 @@ fn overridden_deadlines(base: Deadlines, written: &DeadlinesOverride) -> Deadlin
     }
 }
 
-/// Returns the retry policy of the route. Missing keys are filled in as for [`deadlines`].
+/// Returns the retry policy of a route at the first of its services. Missing
+/// keys are filled in as for [`deadlines`].
 pub(super) fn retry(
     written: &Spanned<RetryOverride>,
     services: &[&Arc<ServiceConfig>],
     r: &mut ConfigReader<'_>,
 ) -> Option<RetryPolicy> {
     let first = overridden_retry(&services.first()?.retry, written);
-    let differing = services
-        .iter()
-        .find(|service| overridden_retry(&service.retry, written) != first);
-    if let Some(other) = differing {
-        warn_mixed_split("retry", written.at, services[0], other, r);
-    }
-
     service::check_backoff(&first, written.at, written.meta.is_valid(), r);
     Some(first)
 }
@@ -367,22 +341,4 @@ fn overridden_retry(base: &RetryPolicy, written: &RetryOverride) -> RetryPolicy 
         backoff_min: written.backoff_min.map_or(base.backoff_min, |min| min.0),
         backoff_max: written.backoff_max.map_or(base.backoff_max, |max| max.0),
     }
-}
-
-fn warn_mixed_split(
-    key: &str,
-    at: Span,
-    first: &ServiceConfig,
-    other: &ServiceConfig,
-    r: &mut ConfigReader<'_>,
-) {
-    let message = format!(
-        "services in this split have different `{key}` settings; where the route sets no value, \
-         those of service `{}` apply and those of service `{}` are ignored",
-        first.name, other.name
-    );
-    r.problems.warning(codes::MIXED_SPLIT, at, message).help(
-        "set the differing values on the route, or use the same values in all services of \
-         the split",
-    );
 }

@@ -26,7 +26,7 @@ use std::{collections::BTreeSet, sync::Arc};
 const BUILDS_MAX: usize = 2;
 
 /// Builds or reuses the routes of all files and documents, and returns those without errors, each
-/// with an `index` of its own. If there are tunnels, it also returns the drafts of all routes.
+/// with an `index` of its own. It also returns the drafts of all routes.
 pub(super) fn routes(
     parts: &mut [&mut Part],
     defaults: Option<&DefaultsTable>,
@@ -41,13 +41,10 @@ pub(super) fn routes(
     if !all.iter().any(|built| built.has_cors) {
         cors::check_missing_cors(&routes, &drafts, r);
     }
-    operations::warn_of_taken_requests(&routes, &drafts, r);
+    operations::report_taken_requests(&routes, &drafts, r);
     overlap::check_plaintext_routes(&drafts, &known.listeners, r);
 
-    let mut kept_drafts = Vec::new();
-    if drafts.iter().any(|draft| draft.matcher.tunnel.is_some()) {
-        kept_drafts.extend(drafts.into_iter().cloned());
-    }
+    let kept_drafts = drafts.into_iter().cloned().collect();
 
     // After a TOML table header that cannot be read, unknown names are not reported, and a route
     // may lack a limit without having an error. Such routes must not be reused.

@@ -303,7 +303,7 @@ pub(super) fn check_listeners(
                 }
                 own_node.check(draft, route, r);
             }
-            None => warn_if_taken(draft, own.map(|it| &***it), table, r),
+            None => report_if_taken(draft, own.map(|it| &***it), table, r),
         }
     }
 }
@@ -404,8 +404,8 @@ fn answers_by_itself(listener: &ListenerConfig) -> bool {
         || listener.redirect.is_some()
 }
 
-/// Warns of a route whose requests go to tunnels on all of its listeners.
-fn warn_if_taken<'l>(
+/// Reports a route whose requests go to tunnels on all of its listeners.
+fn report_if_taken<'l>(
     route: &RouteDraft,
     mut listeners: impl Iterator<Item = &'l ListenerConfig>,
     table: &RoutingTable,
@@ -428,7 +428,7 @@ fn warn_if_taken<'l>(
             route.id, tunnel.id
         );
         r.problems
-            .warning(codes::UNREACHABLE_ROUTE, route.at, message)
+            .error(codes::UNREACHABLE_ROUTE, route.at, message)
             .help("give the tunnel or the route another host or listener");
     }
 }

@@ -222,7 +222,7 @@ pub(super) fn check_route(
             ));
     }
 
-    if !has_others && !table.scopes.0.values.is_empty() {
+    if !has_others && !table.scopes.is_empty() {
         let message = format!(
             "`scopes` requires an API key or token, but provider `{name}` only verifies webhook \
              signatures"

@@ -11,7 +11,6 @@
 mod judge;
 mod moved_operations;
 mod moved_requests;
-mod other_listeners;
 mod rewritten_requests;
 
 use crate::{
@@ -42,6 +41,18 @@ pub fn opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> 
         old,
         new,
         loss: Loss::Opened,
+        spares_declared: false,
+    })
+}
+
+/// Returns those of [`opened_routes`] for which the new file does not say that they are open, as by
+/// `auth = "none"`.
+pub fn silently_opened_routes(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str>> {
+    losses_of_routes(Judge {
+        old,
+        new,
+        loss: Loss::Opened,
+        spares_declared: true,
     })
 }
 
@@ -52,6 +63,7 @@ pub fn opened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Arc<str
         old,
         new,
         loss: Loss::Opened,
+        spares_declared: false,
     })
 }
 
@@ -62,6 +74,7 @@ pub(super) fn weakened_by_change(old: &GatewayConfig, new: &GatewayConfig) -> Ve
         old,
         new,
         loss: Loss::Weakened,
+        spares_declared: false,
     })
 }
 

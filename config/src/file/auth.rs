@@ -11,8 +11,8 @@ use super::{
 };
 use crate::{
     AuthRule, CertificateNameKind, ClientNames, DecisionCache, EntraCloud, ExternalAuthProtocol,
-    LimitMode, RequestDetail, RequiredValues, Secret, SecretPlace, TokenAlgorithm, WebhookSender,
-    pattern::lookalikes, problem::codes,
+    LimitMode, RequestDetail, RequiredValues, Requirements, Secret, SecretPlace, TokenAlgorithm,
+    WebhookSender, pattern::lookalikes, problem::codes,
 };
 use ipnet::IpNet;
 use std::{sync::Arc, time::Duration};
@@ -355,6 +355,16 @@ impl ConfigValue for RequiredValuesChoice {
             any,
             is_whole: false,
         }))
+    }
+}
+
+impl ConfigValue for Requirements {
+    fn schema() -> ValueSchema {
+        RequiredValuesChoice::schema()
+    }
+
+    fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
+        RequiredValuesChoice::read(node, r).map(|choice| choice.0.into())
     }
 }
 

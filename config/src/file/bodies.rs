@@ -10,7 +10,7 @@ pub use schemas::{OpenApiChoice, compile_document};
 
 use super::{
     DeadlinesOverride, RequestTable, ResponseTable, RetryOverride,
-    auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
+    auth::{AuthChoice, ClaimChoice},
     cache::CacheChoice,
     choice::ErrorsChoice,
     expression::ConditionText,
@@ -25,7 +25,7 @@ use super::{
     value_schema::ValueSchema,
 };
 use crate::{
-    BodyValidation, JsonPath, JsonStep, json_path::parse_json_path, problem::codes,
+    BodyValidation, JsonPath, JsonStep, Requirements, json_path::parse_json_path, problem::codes,
     source_text::Spanned, strip_bom,
 };
 use ipnet::IpNet;
@@ -92,12 +92,16 @@ section! {
         cost: CostChoice,
         /// Authentication providers for this operation. Overrides the route's `auth`.
         auth: AuthChoice,
-        /// Scopes that a caller needs for this operation. Overrides the route's `scopes`.
-        scopes: RequiredValuesChoice,
-        /// Roles that a caller needs for this operation. Overrides the route's `roles`.
-        roles: RequiredValuesChoice,
-        /// Token claims that a caller needs for this operation. Overrides the route's `claims`.
+        /// Scopes that a caller needs for this operation, in addition to those of the route.
+        scopes: Requirements,
+        /// Roles that a caller needs for this operation, in addition to those of the route.
+        roles: Requirements,
+        /// Token claims that a caller needs for this operation, in addition to the route's other
+        /// claims.
         claims: SpannedMap<ClaimChoice>,
+        /// Whether the `scopes`, `roles` and `claims` of an OpenAPI operation add to the route's.
+        /// If `false`, each of these keys that the operation sets replaces that of the route.
+        inherit: bool = true,
         /// Conditions that requests for this operation must meet, in addition to those of the
         /// route.
         require: OneOrMany<ConditionText> = [],

@@ -2,7 +2,7 @@
 
 use super::{
     DeadlinesOverride, MIB, RetryOverride,
-    auth::{AuthChoice, ClaimChoice, RequiredValuesChoice},
+    auth::{AuthChoice, ClaimChoice},
     bodies::CostChoice,
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, LinkRule, PathCase},
@@ -15,23 +15,24 @@ use super::{
     value::{DoubleSlashRule, KeepOrReject, OneOrMany, SpannedList, SpannedMap},
     value_schema::ValueSchema,
 };
-use crate::{ByteSize, LimitHeaderFormat, problem::codes};
+use crate::{ByteSize, LimitHeaderFormat, Requirements, problem::codes};
 use ipnet::IpNet;
 
 section! {
-    /// Default settings for routes that do not set these keys themselves.
+    /// Settings for all routes.
     DefaultsTable {
         /// Listeners that serve routes by default. If unset, routes are served on all listeners,
-        /// including those for metrics and health checks.
+        /// including those for metrics and health checks. Required if the listeners differ in their
+        /// client certificates.
         listen: SpannedList<SharedStr>,
         /// Authentication providers that routes use by default.
         auth: AuthChoice,
         /// Scopes that routes require by default. They do not apply to routes whose `auth` is
         /// `none` or `optional`.
-        scopes: RequiredValuesChoice,
+        scopes: Requirements,
         /// Roles that routes require by default. They do not apply to routes whose `auth` is `none`
         /// or `optional`.
-        roles: RequiredValuesChoice,
+        roles: Requirements,
         /// Token claims that routes require by default. They do not apply to routes whose `auth` is
         /// `none` or `optional`.
         claims: SpannedMap<ClaimChoice>,
@@ -164,7 +165,7 @@ section! {
         /// Request headers that routes remove by default.
         remove: SpannedList<SharedStr>,
         /// Whether a route's own `request.set`, `add` and `remove` extend these defaults instead of
-        /// replacing them, unless the route sets `inherit` itself.
+        /// replacing them, unless the route sets `inherit` itself. Default: `true`.
         inherit: bool,
     }
 }
@@ -179,7 +180,7 @@ section! {
         /// Response headers that routes remove by default.
         remove: SpannedList<SharedStr>,
         /// Whether a route's own `response.set`, `add` and `remove` extend these defaults instead
-        /// of replacing them, unless the route sets `inherit` itself.
+        /// of replacing them, unless the route sets `inherit` itself. Default: `true`.
         inherit: bool,
         /// Whether changes to response headers also apply, by default, to shoal's own errors and
         /// CORS preflight responses. This includes requests that match no route.

@@ -379,9 +379,12 @@ auth    = "none"                # no API key needed
 limit   = []                    # no limit
 ```
 
-A key that a route sets replaces the whole default for that key: with `deadlines = { connect = "1s" }`, the `total` of 10 seconds no longer applies.
-In `request` and `response`, each of `set`, `add` and `remove` replaces only its own default.
-With `inherit = true`, they extend the defaults instead.
+A route's `deny`, `scopes`, `roles` and `process` add to their defaults.
+Its `claims` and header changes replace only the claims and headers that they name.
+An empty value such as `deny = []` or `claims = {}` drops the default, and with `inherit = false` each of these keys replaces it.
+
+Any other key that a route sets replaces the whole default, as `auth`, `allow` and `limit` do.
+With `deadlines = { connect = "1s" }`, the `total` of 10 seconds no longer applies.
 
 ### Keys
 

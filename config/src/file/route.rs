@@ -2,7 +2,7 @@
 
 use super::{
     KIB,
-    auth::{AccountTable, AuthChoice, ClaimChoice, RequiredValuesChoice},
+    auth::{AccountTable, AuthChoice, ClaimChoice},
     bodies::{CostChoice, JsonTable, OpenApiChoice, OperationTable, TemplateTable, XmlTable},
     cache::CacheChoice,
     choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase},
@@ -24,7 +24,7 @@ use super::{
         SpannedMap,
     },
 };
-use crate::{BodyValidation, KeyPart, LimitHeaderFormat, WHOLE_BODY_MAX};
+use crate::{BodyValidation, KeyPart, LimitHeaderFormat, Requirements, WHOLE_BODY_MAX};
 use ipnet::IpNet;
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ section! {
         path_case: PathCase = "exact",
         /// Priority that decides between equally specific routes; the higher number wins.
         priority: BoundedInt<-1_000_000, 1_000_000>,
-        /// Names of the listeners that serve the route. If empty, all listeners serve it.
+        /// Names of the listeners that serve the route. If empty, all listeners serve it. The route
+        /// or `[defaults]` must set it if the listeners differ in their client certificates.
         listen: SpannedList<SharedStr> = [],
         /// Name of the service to which requests are forwarded. A route has one of `service`,
         /// `split`, `api`, `enqueue`, `files`, `redirect` and `respond`.
@@ -107,15 +108,15 @@ section! {
         importance: ImportanceChoice = "normal",
         /// Authentication providers of the route: names of `[auth.NAME]` or prefix patterns
         /// `TEXT*`, one of which must accept the caller; `{ all = […] }`; `{ optional = … }`; or
-        /// `"none"`. Default: all defined providers, if they have the same `type`; otherwise each
-        /// route or `[defaults]` must set `auth`.
+        /// `"none"`. Default: the only defined provider. If there are several, the route or
+        /// `[defaults]` must set `auth`.
         auth: AuthChoice,
         /// Scopes that the caller's credential must have. A list requires all of them, and
         /// `{ any = ["read", "write"] }` at least one.
-        scopes: RequiredValuesChoice = [],
+        scopes: Requirements = [],
         /// Roles that the caller's token must have. A list requires all of them, and
         /// `{ any = […] }` at least one. Each role is compared as a whole, including spaces.
-        roles: RequiredValuesChoice = [],
+        roles: Requirements = [],
         /// Claims that the caller's token must have, as in `{ department = { is = "sales" } }`. Use
         /// dots for nested claims. Without `is`, values have the same syntax as `scopes`, and a
         /// string claim also matches each of its words, so `"sales"` matches `"after sales"`.
@@ -138,6 +139,10 @@ section! {
         allow: SpannedList<IpNet> = [],
         /// IP denylist: networks that may not call the route. Takes precedence over `allow`.
         deny: SpannedList<IpNet> = [],
+        /// Whether the route's `deny`, `scopes`, `roles`, `claims`, `process` and header changes
+        /// [add to those of `[defaults]`](#defaults-for-routes). If `false`, each of these keys that the route
+        /// sets replaces its default.
+        inherit: bool = true,
         /// Changes to the request. Headers and parameters are removed first, then set, then added.
         request: RequestTable = {},
         /// Changes to the response. Headers are removed first, then set, then added. shoal's own
@@ -287,7 +292,7 @@ section! {
         method: SharedStr,
         /// Whether `set`, `add` and `remove` extend the request changes in `[defaults]`. If
         /// `false`, each replaces the default with the same name.
-        inherit: bool = false,
+        inherit: bool = true,
         /// Rewrites the request path. The new path may contain captures from the route's `match`,
         /// [values of the caller](by-caller.md) such as `{claim.sub}`, `{query.NAME}`, and values
         /// of lookups.
@@ -333,7 +338,7 @@ section! {
         remove: SpannedList<SharedStr> = [],
         /// Whether `set`, `add` and `remove` extend the response changes in `[defaults]`. If
         /// `false`, each replaces the default with the same name.
-        inherit: bool = false,
+        inherit: bool = true,
         /// Whether `set`, `add` and `remove` also apply to shoal's own errors and CORS preflight
         /// responses. For these, only the placeholders `{request_id}`, `{client_ip}` and `{route}`
         /// have values.

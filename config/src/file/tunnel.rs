@@ -2,7 +2,7 @@
 
 use super::{
     DeadlinesOverride, RetryOverride, RouteTable, SplitTable,
-    auth::{AuthChoice, RequiredValuesChoice},
+    auth::AuthChoice,
     expression::ConditionText,
     quantity::{BoundedInt, DurationOrNone},
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
@@ -11,7 +11,9 @@ use super::{
     value::{ConfigName, OneOrMany, SpannedList},
     value_schema::ValueSchema,
 };
-use crate::{HostPattern, KeyPart, TunnelKind, pattern, problem::codes, source_text::Spanned};
+use crate::{
+    HostPattern, KeyPart, Requirements, TunnelKind, pattern, problem::codes, source_text::Spanned,
+};
 use ipnet::IpNet;
 use std::{sync::Arc, time::Duration};
 use toml::de::{DeTable, DeValue};
@@ -49,7 +51,7 @@ section! {
         /// `"none"`. Default: as for a route.
         auth: AuthChoice,
         /// Scopes that the client of the certificate must have.
-        scopes: RequiredValuesChoice = [],
+        scopes: Requirements = [],
         /// [Conditions](rules.md) on the caller's address, server name and certificate, in addition
         /// to those in `[defaults]`.
         require: OneOrMany<ConditionText> = [],
@@ -57,6 +59,9 @@ section! {
         allow: SpannedList<IpNet> = [],
         /// IP denylist: networks that may not connect. Takes precedence over `allow`.
         deny: SpannedList<IpNet> = [],
+        /// Whether the tunnel's `deny` and `scopes` add to those of `[defaults]`. If `false`, they
+        /// replace them.
+        inherit: bool = true,
         /// Timeouts that override those of the service.
         deadlines: TunnelDeadlines,
         /// Retry settings that override those of the service.
@@ -229,6 +234,7 @@ fn fill(route: &mut RouteTable, tunnel: TunnelTable, r: &mut ConfigReader<'_>) {
     route.require = tunnel.require;
     route.allow = tunnel.allow;
     route.deny = tunnel.deny;
+    route.inherit = tunnel.inherit;
     route.access_log = tunnel.access_log;
 
     route.deadlines = tunnel.deadlines.map(|Spanned { value, at }| Spanned {

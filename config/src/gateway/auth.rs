@@ -481,8 +481,8 @@ pub enum ExternalAuthProtocol {
 /// networks that are exempt.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessRules {
-    pub scopes: RequiredValues,
-    pub roles: RequiredValues,
+    pub scopes: Requirements,
+    pub roles: Requirements,
     /// The values that the caller's token must have, by claim name.
     pub claims: Vec<(Arc<str>, RequiredValues)>,
     /// Callers from these networks are not asked for credentials.
@@ -509,9 +509,70 @@ impl RequiredValues {
     }
 }
 
+/// The scopes or roles that `[defaults]`, a route and an operation ask for. A caller has to meet
+/// each entry. None is empty, and at most one requires all of its values.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Requirements(Vec<RequiredValues>);
+
+impl Requirements {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn is_met(&self, has: impl Fn(&str) -> bool) -> bool {
+        self.0.iter().all(|required| required.is_met(&has))
+    }
+
+    pub fn entries(&self) -> &[RequiredValues] {
+        &self.0
+    }
+
+    /// Returns all scopes or roles that are named.
+    pub fn values(&self) -> impl Iterator<Item = &str> {
+        let values = self.0.iter().flat_map(|required| &required.values);
+        values.map(|value| &**value)
+    }
+
+    pub(crate) fn add(&mut self, more: &Self) {
+        for required in &more.0 {
+            let of_same_kind =
+                |own: &&mut RequiredValues| *own == required || !own.any && !required.any;
+            let Some(own) = self.0.iter_mut().find(of_same_kind) else {
+                self.0.push(required.clone());
+                continue;
+            };
+
+            for value in &required.values {
+                if !own.values.contains(value) {
+                    own.values.push(Arc::clone(value));
+                }
+            }
+        }
+    }
+}
+
+impl From<RequiredValues> for Requirements {
+    fn from(required: RequiredValues) -> Self {
+        Self(Vec::from_iter(
+            (!required.values.is_empty()).then_some(required),
+        ))
+    }
+}
+
+/// Serializes a single entry as a file writes it, and several as `{ all = […] }`.
+impl Serialize for Requirements {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.0[..] {
+            [] => self.0.serialize(serializer),
+            [only] => only.serialize(serializer),
+            several => serializer.collect_map([("all", several)]),
+        }
+    }
+}
+
 impl AccessRules {
     pub fn is_empty(&self) -> bool {
-        self.scopes.values.is_empty() && self.roles.values.is_empty() && self.claims.is_empty()
+        self.scopes.is_empty() && self.roles.is_empty() && self.claims.is_empty()
     }
 }
 

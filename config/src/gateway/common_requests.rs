@@ -15,7 +15,7 @@ pub(crate) struct CommonRequests<'a> {
     /// The single path that both routes match, if their common pattern has only literal segments.
     only_path: Option<String>,
     /// The methods that both routes match. Empty means any.
-    methods: Vec<&'a Method>,
+    pub(crate) methods: Vec<&'a Method>,
     /// The listeners that both routes match. Empty means any.
     listeners: Vec<&'a ListenerName>,
 }
@@ -193,7 +193,7 @@ fn has_beginning(text: &str, begins: &str, in_any_case: bool) -> bool {
 }
 
 /// Whether `outer` matches every path that `inner` matches.
-fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool {
+pub(crate) fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool {
     let length = match outer.catch_all {
         Some(_) => outer.segments.len() <= inner.segments.len(),
         None => outer.segments.len() == inner.segments.len() && inner.catch_all.is_none(),

@@ -99,6 +99,7 @@ impl Route {
             operation: _,
             announcements: _,
             named_headers: _,
+            written: _,
         } = self;
         let NetworkRules { allow, deny } = &**networks;
 
@@ -246,7 +247,7 @@ impl Route {
 
         // Left out where there are none: nodes compare a hash of this, and older ones do not write
         // them.
-        if !roles.values.is_empty() {
+        if !roles.is_empty() {
             route["roles"] = json!(roles);
         }
         if *auth_rule != AuthRule::Any {

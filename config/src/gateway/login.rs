@@ -183,7 +183,12 @@ impl LoginPolicy {
             it.claims
                 .iter()
                 .map(|(name, values)| (&**name, values))
-                .chain([(roles, &it.roles)])
+                .chain(
+                    it.roles
+                        .entries()
+                        .iter()
+                        .map(move |required| (roles, required)),
+                )
         });
 
         let compared = required.flat_map(|(name, required)| {
@@ -236,6 +241,12 @@ impl HostPattern {
                 .strip_prefix(&**start)
                 .is_some_and(|labels| labels.starts_with('.')),
         }
+    }
+
+    /// Whether this pattern matches every host that `inner` matches.
+    pub(crate) fn includes(&self, inner: &Self) -> bool {
+        // No pattern has a `*` in its name, so only another wildcard matches this label.
+        self.covers(&inner.to_string())
     }
 
     /// Returns a host that the pattern matches, with `label` for its wildcard. `None` for the

@@ -10,6 +10,7 @@ mod rules;
 mod servers;
 mod transparency;
 mod tunnel;
+mod written_keys;
 
 pub(crate) use alternatives::ServiceTerms;
 pub use alternatives::{
@@ -27,6 +28,7 @@ pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRule
 pub(crate) use servers::Server;
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
 pub use tunnel::{TUNNEL_IDLE, TunnelKind};
+pub use written_keys::WrittenKeys;
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize,
@@ -133,6 +135,7 @@ pub struct Route {
     pub websocket: bool,
     /// The headers that the route may read or change, for [`names_header`](Self::names_header).
     pub named_headers: NamedHeaders,
+    pub written: WrittenKeys,
     pub place: SourceLocation,
 }
 

@@ -187,17 +187,33 @@ codes! {
     /// The route matches some paths that do not start with the prefix to strip, so nothing would be
     /// stripped from those requests.
     STRIP_PREFIX = "E2024";
-    /// The file defines providers of several types, or several webhook providers, and this route
-    /// does not specify which ones it accepts. Without this check, adding a provider could open an
-    /// existing route to new callers. List the providers in `auth` on the route or in `[defaults]`.
+    /// The file defines several providers, and this route does not say which ones it accepts.
+    /// Without this check, adding a provider would open existing routes to its callers. Set `auth`
+    /// on the route or in `[defaults]`.
     UNNAMED_PROVIDERS = "E2025";
     /// This key applies to a different provider `type` and would be ignored.
     OTHER_PROVIDER_TYPE = "E2026";
+    /// The listeners differ in the client certificates that they require or accept, and this route
+    /// does not say which of them serve it. Without this check, a listener that is added for health
+    /// probes would serve all routes to callers without a certificate. Set `listen` on the route or
+    /// in `[defaults]`; `listen = []` means all listeners.
+    UNNAMED_LISTENERS = "E2027";
     /// Two routes match the same requests and neither is more specific. Their order in the file
     /// does not matter. Add a method, a header, a literal segment or a `priority` to one of them.
     AMBIGUOUS_ROUTES = "E2041";
     /// A listener serves this path itself, so no request would reach the route.
     SERVED_PATH = "E2042";
+    /// A route can never match: more specific or higher-priority routes receive all of its
+    /// requests, or its own conditions are mutually exclusive.
+    UNREACHABLE_ROUTE = "E2043";
+    /// An open route or tunnel reaches what a protected route serves: by its host, by a rewritten
+    /// path, by a lookup, or from another listener. Protect it in the same way. If it is meant to
+    /// be open, say so on that route itself, with `auth = "none"`, `allow = []` or `require = []`.
+    BYPASSED_ROUTE = "E2044";
+    /// A more specific route receives an operation's requests but does not have that operation's
+    /// `auth`, scopes, networks or limit, so these would not be enforced. An operation can set
+    /// `max_body`, edits and other policies directly, so it does not need its own route.
+    OPERATION_TAKEN = "E2045";
     /// The admin API, which exposes the whole configuration, is reachable from other machines.
     /// Configure your own token and TLS, or set `tls = "none"` if the network is already encrypted.
     ADMIN_EXPOSED = "E2051";
@@ -298,9 +314,6 @@ codes! {
     /// A listener without TLS is reachable from other machines. If this is intended, set
     /// `tls = "none"`.
     PLAINTEXT_LISTENER = "W4002";
-    /// A route can never match: more specific or higher-priority routes receive all of its
-    /// requests, or its own conditions are mutually exclusive.
-    UNREACHABLE_ROUTE = "W4003";
     /// No route uses this service or limit. This is harmless, but often means that a route was
     /// supposed to reference it.
     UNUSED = "W4004";
@@ -310,9 +323,6 @@ codes! {
     NO_EFFECT = "W4006";
     /// An admin API token or a secret is short enough to be guessed. Use 32 random characters.
     SHORT_TOKEN = "W4007";
-    /// A route with a split overrides some deadlines or retry settings, and its services have
-    /// different values for the rest. The first service's values apply to all of them.
-    MIXED_SPLIT = "W4008";
     /// Without `state_dir`, a node loses its data when it stops: API keys and used quotas, and in a
     /// cluster its certificate and the addresses of other nodes. It then needs a join token and
     /// `join` at every start.
@@ -397,10 +407,6 @@ codes! {
     /// The webhook secret is probably not the one that the sender signs with, so every request
     /// would be rejected.
     ODD_SECRET = "W4030";
-    /// A more specific route receives an operation's requests but does not have that operation's
-    /// `auth`, scopes, networks or limit, so these are not enforced. An operation can set
-    /// `max_body`, edits and other policies directly, so it does not need its own route.
-    OPERATION_TAKEN = "W4031";
     /// The regional cache and a queue share one Redis instance. Once cached responses fill it, the
     /// queue rejects requests even when it is empty, or Redis evicts the queue's messages or
     /// deduplication IDs.

@@ -7,31 +7,46 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
 };
 
-/// A tree of path segments for each host.
-pub(crate) struct RouteIndex<'a> {
+/// A tree of path segments for each host. It holds routes, or other things that have a matcher.
+pub(crate) struct RouteIndex<'a, T = Route> {
     /// The root of each host pattern's path tree, as an index into `nodes`.
     hosts: HashMap<&'a HostPattern, usize>,
     /// The roots of the path trees of host patterns of the form `NAME.*`.
     leading: BTreeSet<usize>,
-    nodes: Vec<IndexNode<'a>>,
+    nodes: Vec<IndexNode<'a, T>>,
 }
 
-#[derive(Default)]
-struct IndexNode<'a> {
+struct IndexNode<'a, T> {
     /// The child nodes by literal segment, in lower case because a route may ignore case. `None` is
     /// a capture.
     children: BTreeMap<Option<Cow<'a, str>>, usize>,
-    ends: Vec<&'a Route>,
-    catch_alls: Vec<&'a Route>,
+    ends: Vec<&'a T>,
+    catch_alls: Vec<&'a T>,
+}
+
+impl<T> Default for IndexNode<'_, T> {
+    fn default() -> Self {
+        Self {
+            children: BTreeMap::new(),
+            ends: Vec::new(),
+            catch_alls: Vec::new(),
+        }
+    }
 }
 
 impl<'a> RouteIndex<'a> {
     pub(crate) fn new(routes: &[&'a Route]) -> Self {
-        let (mut hosts, mut nodes) = (HashMap::new(), Vec::<IndexNode<'a>>::new());
+        Self::by(routes, |route| &route.matcher)
+    }
+}
+
+impl<'a, T> RouteIndex<'a, T> {
+    pub(crate) fn by(routes: &[&'a T], matcher_of: impl Fn(&'a T) -> &'a RouteMatcher) -> Self {
+        let (mut hosts, mut nodes) = (HashMap::new(), Vec::<IndexNode<'a, T>>::new());
         for route in routes {
-            let mut at = *hosts.entry(&route.matcher.host).or_insert(nodes.len());
+            let mut at = *hosts.entry(&matcher_of(route).host).or_insert(nodes.len());
             nodes.resize_with(nodes.len().max(at + 1), IndexNode::default);
-            for segment in &route.matcher.path.segments {
+            for segment in &matcher_of(route).path.segments {
                 let next = nodes.len();
                 at = *nodes[at]
                     .children
@@ -40,7 +55,7 @@ impl<'a> RouteIndex<'a> {
                 nodes.resize_with(next.max(at + 1), IndexNode::default);
             }
 
-            if route.matcher.path.catch_all.is_some() {
+            if matcher_of(route).path.catch_all.is_some() {
                 &mut nodes[at].catch_alls
             } else {
                 &mut nodes[at].ends
@@ -50,7 +65,7 @@ impl<'a> RouteIndex<'a> {
 
         let leading = routes
             .iter()
-            .map(|route| &route.matcher.host)
+            .map(|route| &matcher_of(route).host)
             .filter(|host| matches!(host, HostPattern::Leading(_)));
 
         Self {
@@ -67,7 +82,7 @@ impl<'a> RouteIndex<'a> {
         host: &HostPattern,
         path: &PathPattern,
         steps: &mut usize,
-    ) -> Vec<&'a Route> {
+    ) -> Vec<&'a T> {
         self.below(
             covering(host).filter_map(|host| self.hosts.get(&host)),
             path,
@@ -82,7 +97,7 @@ impl<'a> RouteIndex<'a> {
         host: &HostPattern,
         path: &PathPattern,
         steps: &mut usize,
-    ) -> Vec<&'a Route> {
+    ) -> Vec<&'a T> {
         let mut found = self.overlapping(host, path, steps);
         if matches!(host, HostPattern::Wildcard(_)) {
             found.extend(self.below(self.leading.iter(), path, steps));
@@ -91,7 +106,7 @@ impl<'a> RouteIndex<'a> {
     }
 
     /// Returns the routes and tunnels that may lose requests to a route with this matcher.
-    pub(crate) fn rivals(&self, matcher: &RouteMatcher, steps: &mut usize) -> Vec<&'a Route> {
+    pub(crate) fn rivals(&self, matcher: &RouteMatcher, steps: &mut usize) -> Vec<&'a T> {
         if !matcher.takes_whole_listener() {
             return self.competing(&matcher.host, &matcher.path, steps);
         }
@@ -100,14 +115,14 @@ impl<'a> RouteIndex<'a> {
     }
 
     /// Returns the routes that may have a request in common with this matcher.
-    pub(crate) fn intersecting(&self, matcher: &RouteMatcher, steps: &mut usize) -> Vec<&'a Route> {
+    pub(crate) fn intersecting(&self, matcher: &RouteMatcher, steps: &mut usize) -> Vec<&'a T> {
         match matcher.host {
             HostPattern::Exact(_) => self.overlapping(&matcher.host, &matcher.path, steps),
             _ => self.of_all_hosts(&matcher.path, steps),
         }
     }
 
-    fn of_all_hosts(&self, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
+    fn of_all_hosts(&self, path: &PathPattern, steps: &mut usize) -> Vec<&'a T> {
         let roots: BTreeSet<&usize> = self.hosts.values().collect();
         self.below(roots.into_iter(), path, steps)
     }
@@ -117,7 +132,7 @@ impl<'a> RouteIndex<'a> {
         roots: impl Iterator<Item = &'r usize>,
         path: &PathPattern,
         steps: &mut usize,
-    ) -> Vec<&'a Route> {
+    ) -> Vec<&'a T> {
         let mut found = Vec::new();
         let mut waiting: Vec<(usize, usize)> = roots.map(|root| (*root, 0)).collect();
         while let Some((at, depth)) = waiting.pop() {

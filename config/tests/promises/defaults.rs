@@ -61,7 +61,7 @@ fn a_route_without_a_key_has_the_default() {
 }
 
 #[test]
-fn a_key_of_the_route_replaces_the_whole_default() {
+fn other_keys_of_the_route_replace_the_whole_default() {
     check(
         "limit = \"5/s per client_ip\"\n",
         "/limits/0/name",
@@ -78,7 +78,7 @@ fn a_key_of_the_route_replaces_the_whole_default() {
         json!("none"),
     );
     check(
-        "request.set = { x-other = \"1\" }\n",
+        "inherit = false\nrequest.set = { x-other = \"1\" }\n",
         "/request/set",
         json!({ "x-other": "1" }),
     );
@@ -90,6 +90,119 @@ fn a_key_of_the_route_replaces_the_whole_default() {
         "/request/set",
         json!({ "x-region": "west" }),
     );
+}
+
+#[test]
+fn restrictions_add_up_from_the_defaults_to_a_route_and_its_operations() {
+    let described = |keys: &str| {
+        let text = format!(
+            r#"{BASE}
+            [auth.staff]
+            type = "jwt"
+            issuer = "https://staff.test"
+            audiences = ["shop"]
+            jwks = "https://staff.test/keys"
+            [defaults]
+            deny = ["10.0.0.1"]
+            scopes = ["a"]
+            roles = {{ any = ["a", "b"] }}
+            claims = {{ kind = "staff", team = "all" }}
+            request.set = {{ x-tenant = "{{claim.tenant}}" }}
+            [[route]]
+            id = "x"
+            match = "/x/**"
+            service = "hello"
+            openapi = "api.json"
+            {keys}"#
+        );
+        let api = r#"{"openapi": "3.1.0", "paths": {"/x/a": {"get": {"operationId": "a"}}}}"#;
+        let loaded = Files::new(&[("shoal.toml", &text), ("api.json", api)]).load("shoal.toml");
+        let gateway = loaded
+            .gateway
+            .unwrap_or_else(|| panic!("{:?}", loaded.problems));
+        let operation = gateway
+            .routes
+            .get("x")
+            .unwrap()
+            .inner_routes()
+            .next()
+            .unwrap();
+
+        let all = operation.describe();
+        let claims: Vec<_> = operation
+            .access
+            .claims
+            .iter()
+            .map(|(name, it)| format!("{name}={}", it.values[0]))
+            .collect();
+        let headers: Vec<_> = operation
+            .request
+            .headers
+            .set
+            .iter()
+            .map(|(name, _)| name.as_str())
+            .collect();
+        json!([all["deny"], all["scopes"], all["roles"], claims, headers])
+    };
+    let own = r#"
+        deny = ["10.0.0.2"]
+        scopes = ["b"]
+        roles = ["c"]
+        claims.team = "sales"
+        request.set.x-version = "2"
+    "#;
+    let of_operation = "operations.a = { scopes = [\"c\"], claims.level = \"3\"";
+
+    assert_eq!(
+        described(&format!("{own}{of_operation} }}")),
+        json!([
+            ["10.0.0.1/32", "10.0.0.2/32"],
+            ["a", "b", "c"],
+            { "all": [{ "any": ["a", "b"] }, ["c"]] },
+            ["kind=staff", "team=sales", "level=3"],
+            ["x-tenant", "x-version"],
+        ])
+    );
+    assert_eq!(
+        described(&format!(
+            "{own}inherit = false\n{of_operation}, inherit = false }}"
+        )),
+        json!([["10.0.0.2/32"], ["c"], ["c"], ["level=3"], ["x-version"]])
+    );
+    assert_eq!(
+        described("deny = []\nscopes = []\nroles = []\nclaims = {}\nrequest.set = {}"),
+        json!([[], [], null, [], []])
+    );
+}
+
+#[test]
+fn each_service_of_a_split_keeps_what_the_route_does_not_override() {
+    let gateway = gateway(&format!(
+        r#"{BASE}
+        [service.slow]
+        endpoints = ["http://127.0.0.1:3001"]
+        deadlines.first_byte = "5m"
+        retry.max = 5
+        [[route]]
+        id = "x"
+        match = "/x"
+        split = [{{ service = "hello" }}, {{ service = "slow" }}]
+        deadlines.connect = "7s"
+        retry.statuses = [500]"#
+    ));
+
+    let route = gateway.routes.get("x").unwrap();
+    for service in route.sides() {
+        let (deadlines, retry) = (route.deadlines_at(service), route.retry_at(service));
+        assert_eq!(
+            (deadlines.connect.as_secs(), &retry.statuses[..]),
+            (7, &[500][..])
+        );
+        assert_eq!(
+            (deadlines.first_byte, retry.max),
+            (service.deadlines.first_byte, service.retry.max)
+        );
+    }
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Tests of the configuration format, through the public interface of the crate.
 
+mod additions;
 mod allowances;
 mod allowed_keys;
 mod api;
 mod bodies;
+mod bypasses;
 mod cache;
 mod callers;
 mod changes;
@@ -174,4 +176,24 @@ fn gateway(text: &str) -> GatewayConfig {
     loaded
         .gateway
         .unwrap_or_else(|| panic!("{}", rendered.join("\n")))
+}
+
+/// Writes `allow = []` and `require = []` into the routes and tunnels that lack the key. They may
+/// then lead around others, which a comparison of two files has to notice all the same.
+fn declared_open(text: &str) -> String {
+    let declare = |table: &str| {
+        let Some((header @ ("[route]]" | "[tunnel]]"), keys)) = table.split_once('\n') else {
+            return table.to_string();
+        };
+
+        let is_lacking = |key: &&str| !keys.lines().any(|line| line.starts_with(key));
+        let lacking = ["allow", "require"].into_iter().filter(is_lacking);
+        let lines: String = lacking.map(|key| format!("{key} = []\n")).collect();
+        format!("{header}\n{lines}{keys}")
+    };
+
+    text.split("\n[")
+        .map(declare)
+        .collect::<Vec<_>>()
+        .join("\n[")
 }

@@ -134,8 +134,8 @@ fn headers_that_callers_can_forge_are_reported() {
         ))
     };
 
-    check(&asks("x-shoal-client = \"acme\""), &["4:13 W4003"]);
-    check(&asks("X-JWT-Sub = { present = true }"), &["4:13 W4003"]);
+    check(&asks("x-shoal-client = \"acme\""), &["4:13 E2043"]);
+    check(&asks("X-JWT-Sub = { present = true }"), &["4:13 E2043"]);
     check(&asks("x-shoal-client = { present = false }"), &[]);
     check(&asks("x-forwarded-proto = \"https\""), &[]);
 
@@ -270,7 +270,7 @@ fn a_redirect_to_https_without_an_https_listener_is_reported() {
         );
     };
 
-    check("", &["shoal.toml:2:9 W4003"]);
+    check("", &["shoal.toml:2:9 E2043"]);
     check("[node]\ntrusted_proxies = [\"10.0.0.0/8\"]\n", &[]);
     check("[listen.other]\nbind = \"127.0.0.1:8081\"\n", &[]);
 }
@@ -474,7 +474,7 @@ fn ambiguous_routes_are_reported() {
     let pair = "[[route]]\nid = \"a\"\nmatch = \"GET /t/{x}\"\nservice = \"hello\"\n[[route]]\n\
                 id = \"b\"\nmatch = \"GET,PUT /t/{y}\"\nservice = \"hello\"\n";
     check(pair, &["7:9 E2041"]);
-    check(&pair.replace("id = \"b\"", "priority = 1"), &["3:9 W4003"]);
+    check(&pair.replace("id = \"b\"", "priority = 1"), &["3:9 E2043"]);
 }
 
 #[test]
@@ -758,13 +758,17 @@ fn warnings_do_not_prevent_serving() {
         "[service.x]\nendpoints = [\"http://x\"]\n[limit.x]\nrate = \"1/s\"\n",
         &["1:10 W4004", "3:8 W4004"],
     );
+}
+
+#[test]
+fn a_line_that_cannot_work_is_an_error() {
     check(
         &route("match = \"/a;b\"\nservice = \"hello\"\n"),
-        &["2:9 W4003"],
+        &["2:9 E2043"],
     );
     check(
         &route("match = \"/x\"\npath_regex = \"/y\"\nservice = \"hello\"\n"),
-        &["2:9 W4003"],
+        &["3:14 E2043"],
     );
     check(
         &route("match = \"/x\"\nrespond = {}\nretry = { max = 2 }\n"),
@@ -785,21 +789,6 @@ fn unknown_words_keys_and_limits_are_reported() {
     check(
         "[telemetry]\naccess_log = { to = \"stdot\" }\n",
         &["2:21 E1106"],
-    );
-}
-
-#[test]
-fn a_split_of_services_with_different_deadlines_is_reported() {
-    let services = "[service.x]\nendpoints = [\"http://x\"]\ndeadlines = { idle = \"1s\" }\n";
-    let split =
-        "[[route]]\nmatch = \"/x\"\nsplit = [{ service = \"hello\" }, { service = \"x\" }]\n";
-    check(
-        &format!("{services}{split}deadlines = {{ connect = \"2s\" }}\n"),
-        &["7:13 W4008"],
-    );
-    check(
-        &format!("{services}{split}deadlines = {{ connect = \"2s\", idle = \"1m\" }}\n"),
-        &[],
     );
 }
 
@@ -870,8 +859,8 @@ fn a_path_regex_for_a_part_of_the_path_is_reported() {
         format!("[[route]]\nmatch = \"/api/**\"\npath_regex = '{regex}'\nservice = \"hello\"\n")
     };
     check(&route("/api/v[0-9]+/.*"), &[]);
-    check(&route("v[0-9]+/.*"), &["2:9 W4003"]);
-    check(&route("/v[0-9]+/.*"), &["2:9 W4003"]);
+    check(&route("v[0-9]+/.*"), &["3:14 E2043"]);
+    check(&route("/v[0-9]+/.*"), &["3:14 E2043"]);
     check(&route("^/api/v[0-9]+/"), &["3:14 W4015"]);
     check(&route("^/api/v[0-9]+/$"), &[]);
 }

@@ -50,16 +50,6 @@ fn a_change_that_opens_requests_of_an_operation_is_found_however_it_is_made() {
     };
 
     for (before, after, opens) in [
-        (
-            guarded.clone(),
-            guarded.clone() + &route("/shop/export/7", ""),
-            true,
-        ),
-        (
-            guarded.clone(),
-            guarded.clone() + &route("a.test/**", ""),
-            true,
-        ),
         (guarded.clone() + &all, all.clone(), true),
         (
             guarded.clone() + &all,
@@ -119,8 +109,8 @@ fn a_change_that_opens_requests_of_an_operation_is_found_however_it_is_made() {
 }
 
 #[test]
-fn check_warns_of_a_route_that_takes_requests_from_an_operation_with_rules_of_its_own() {
-    let warns = |keys: &str, matched: &str| {
+fn check_refuses_a_route_that_takes_requests_from_an_operation_with_rules_of_its_own() {
+    let refuses = |keys: &str, matched: &str| {
         let routes = route(
             "/shop/**",
             &format!("openapi = 'api.json'\noperations.export = {keys}"),
@@ -128,17 +118,19 @@ fn check_warns_of_a_route_that_takes_requests_from_an_operation_with_rules_of_it
         check(&routes)
             .problems
             .iter()
-            .any(|problem| problem.code == "W4031")
+            .any(|problem| problem.code == "E2045")
     };
 
     assert!(
-        warns("{ auth = 'keys' }", "/shop/export/**")
-            && warns("{ limit = '1/s per route' }", "GET /shop/export/7")
+        refuses("{ auth = 'keys' }", "/shop/export/**")
+            && refuses("{ auth = 'keys' }", "/shop/export/7")
+            && refuses("{ auth = 'keys' }", "a.test/**")
+            && refuses("{ limit = '1/s per route' }", "GET /shop/export/7")
     );
     assert!(
-        !warns("{ auth = 'keys' }", "/shop/items")
-            && !warns("{ auth = 'keys' }", "/**")
-            && !warns("{ cost = 2 }", "/shop/export/7")
+        !refuses("{ auth = 'keys' }", "/shop/items")
+            && !refuses("{ auth = 'keys' }", "/**")
+            && !refuses("{ cost = 2 }", "/shop/export/7")
     );
 }
 

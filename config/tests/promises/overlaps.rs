@@ -147,11 +147,11 @@ fn only_different_priorities_decide_between_equal_routes() {
 fn a_route_that_can_never_match_is_reported() {
     check(
         &["match = \"/a\"\npriority = 1", "match = \"/a\""],
-        &["W4003"],
+        &["E2043"],
     );
     check(
         &["match = \"GET /a\"", "match = \"GET,PUT /a\"\npriority = 1"],
-        &["W4003"],
+        &["E2043"],
     );
     check(
         &["match = \"GET,PUT /a\"", "match = \"GET /a\"\npriority = 1"],
@@ -163,11 +163,11 @@ fn a_route_that_can_never_match_is_reported() {
             "match = \"/a\"\nheaders = { b = \"1\" }",
             "match = \"/a\"\nheaders = { b = { present = true } }\npriority = 1",
         ],
-        &["W4003"],
+        &["E2043"],
     );
     check(
         &["match = \"/a\"\npath_regex = \"/.*\"", "match = \"/a\""],
-        &["W4003"],
+        &["E2043"],
     );
 
     check(

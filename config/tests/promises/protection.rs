@@ -1,7 +1,7 @@
 //! Tests the comparison that decides whether a change opens or weakens a route: whether the new
 //! access restrictions are at least as strict as the old ones.
 
-use crate::{Files, gateway};
+use crate::{Files, declared_open, gateway};
 use shoal_config::{GatewayConfig, diff_of_change};
 
 const SERVICE: &str =
@@ -22,8 +22,8 @@ fn losses(old: &GatewayConfig, new: &GatewayConfig) -> [String; 2] {
 
 fn of_texts(old: &str, new: &str) -> [String; 2] {
     losses(
-        &gateway(&format!("{SERVICE}{old}")),
-        &gateway(&format!("{SERVICE}{new}")),
+        &gateway(&declared_open(&format!("{SERVICE}{old}"))),
+        &gateway(&declared_open(&format!("{SERVICE}{new}"))),
     )
 }
 
@@ -54,7 +54,7 @@ fn one_condition_is_not_the_equal_of_another() {
 }
 
 #[test]
-fn a_narrower_route_opens_an_operation_whose_condition_it_lacks() {
+fn a_narrower_route_needs_the_condition_of_an_operation() {
     let document = "openapi: 3.0.3\ninfo: { title: a, version: '1' }\n\
                     paths:\n  /api/users: { get: { operationId: users } }\n  /api/news: { get: \
                     {} }\n";
@@ -70,15 +70,22 @@ fn a_narrower_route_opens_an_operation_whose_condition_it_lacks() {
             ("api.yaml", document),
         ])
         .load("shoal.toml")
-        .gateway
-        .expect("it is valid")
     };
 
-    let opened = |more: &str| !losses(&load(""), &load(more))[0].is_empty();
-    assert!(opened(&route("own", "/api/users", "")) && opened(&route("own", "/api/users", PAGING)));
-    assert!(
-        !opened(&route("own", "/api/users", OFFICE)) && !opened(&route("own", "/api/news", ""))
-    );
+    for keys in ["", PAGING] {
+        let problems = load(&route("own", "/api/users", keys)).problems;
+        assert!(
+            problems.iter().any(|problem| problem.code == "E2045"),
+            "{keys}"
+        );
+    }
+    for harmless in [
+        route("own", "/api/users", OFFICE),
+        route("own", "/api/news", ""),
+    ] {
+        let [old, new] = ["", &harmless].map(|more| load(more).gateway.expect("it is valid"));
+        assert_eq!(losses(&old, &new)[0], "");
+    }
 }
 
 #[test]

@@ -438,12 +438,16 @@ const OF_MANY: [&[&str]; 4] = [
     &[
         "",
         "[[route]]\nmatch = \"/x$\"\nservice = \"s&\"",
-        "[[route]]\nmatch = \"GET /shared\"\nservice = \"s$\"\npriority = $",
-        "[[route]]\nid = \"h$\"\nmatch = \"HEAD /shared\"\nrespond = {}\npriority = $",
+        "[[route]]\nmatch = \"GET /shared\"\nservice = \"s$\"\npriority = $\nquery.q$ = \"1\"",
+        "[[route]]\nid = \"h$\"\nmatch = \"HEAD /shared\"\nrespond = {}\npriority = $\nquery.q$ = \"1\"",
         "[[route]]\nid = \"g$\"\nmatch = \"GET /shared\"\nrespond = {}\nauth = \"none\"\n\
          headers.x-a = \"$\"",
         "[[route]]\nid = \"c$\"\nmatch = \"/T&/**\"\nrespond = {}\npath_case = \"ignore\"",
-        "[[route]]\nid = \"o$\"\nmatch = \"/t&/**\"\nrespond = {}\npriority = 1",
+        "[[route]]\nid = \"o$\"\nmatch = \"PUT /t&/**\"\nrespond = {}\npriority = $",
+        "[service.v$]\nendpoints = [\"http://b:1\"]\n[[route]]\nmatch = \"/v$/**\"\nservice = \"v$\"\n\
+         allow = [\"10.0.0.0/8\"]",
+        "[service.w$]\nendpoints = [\"http://b:1\"]\n[[route]]\nmatch = \"/w$/**\"\nservice = \"w$\"\n\
+         request.strip_prefix = \"/w$\"",
         "[[route]]\nid = \"get-shared-2\"\nmatch = \"/y$\"\nrespond = {}",
         "[[route]]\nid = \"t&\"\nmatch = \"/y$\"\nrespond = {}",
         "[[route]]\nmatch = \"POST /p$\"\nservice = \"s$\"",
@@ -489,7 +493,7 @@ fn compare_among_many(seeds: u64) {
             "main",
             &[(
                 "x.toml",
-                ["", "[auth.k]\ntype = \"api_key\""][random.below(2)],
+                ["version = 1", "[auth.k]\ntype = \"api_key\""][random.below(2)],
             )],
         );
 

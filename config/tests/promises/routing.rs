@@ -1,16 +1,20 @@
 //! The routing table finds the right route.
 
-use crate::{gateway, inputs::input_size};
+use crate::{Files, gateway, inputs::input_size};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use proptest::prelude::*;
 use shoal_config::{
     GatewayConfig, HostPattern, ListenerName, MismatchObserver, PathSegment, PrecedenceReason,
     Route, RouteMatcher, RouteMismatch, RoutingRequest, RoutingTable, ValueMatch,
 };
-use std::{cmp::Reverse, fmt::Write, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, fmt::Write, sync::Arc};
 
 /// Loads routes, each written as `MATCH|further lines`.
 fn table(routes: &[&str]) -> GatewayConfig {
+    gateway(&text_of_table(routes))
+}
+
+fn text_of_table(routes: &[&str]) -> String {
     let mut text =
         "[listen.main]\nbind = \"127.0.0.1:1\"\n[listen.b]\nbind = \"127.0.0.1:2\"\n".to_string();
     for route in routes {
@@ -24,7 +28,7 @@ fn table(routes: &[&str]) -> GatewayConfig {
         .expect("a string takes everything");
     }
 
-    gateway(&text)
+    text
 }
 
 struct Request {
@@ -270,7 +274,7 @@ fn alternatives_and_mismatches_have_reasons() {
         "PUT /a/b",
         "/a/{c}|headers = { h = \"1\" }",
         "/a/{c}",
-        "/a/{c}|path_regex = \"/x\"",
+        "/a/{c}|path_regex = \"/a/x\"",
         "/**",
     ]);
 
@@ -560,6 +564,27 @@ fn any_request() -> impl Strategy<Value = String> {
         })
 }
 
+/// Builds a table without the routes that can never match, which a file must not have.
+fn table_of_reachable(mut routes: Vec<String>) -> GatewayConfig {
+    loop {
+        let text = text_of_table(&routes.iter().map(String::as_str).collect::<Vec<_>>());
+        let loaded = Files::new(&[("shoal.toml", &text)]).load("shoal.toml");
+        if let Some(gateway) = loaded.gateway {
+            return gateway;
+        }
+
+        let mut unreachable = BTreeSet::new();
+        for problem in loaded.problems.iter().filter(|it| it.is_error()) {
+            assert_eq!(problem.code, "E2043", "{problem}");
+            let above = text.lines().take(problem.place.line as usize);
+            unreachable.insert(above.filter(|line| *line == "[[route]]").count() - 1);
+        }
+        for position in unreachable.into_iter().rev() {
+            routes.remove(position);
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(input_size(24, 400)))]
 
@@ -574,7 +599,7 @@ proptest! {
             .enumerate()
             .map(|(index, route)| format!("{route}\npriority = {}", (index * 7) % 41))
             .collect();
-        let gateway = table(&routes.iter().map(String::as_str).collect::<Vec<_>>());
+        let gateway = table_of_reachable(routes);
         for text in requests {
             let request = Request::new(&text);
             let expected: Vec<&str> = expected_order(&gateway.routes, &request.parts())

@@ -120,9 +120,9 @@ fn settings_with_which_no_token_would_be_accepted_are_warned_of() {
 }
 
 #[test]
-fn a_route_that_asks_for_scopes_without_any_provider_is_warned_of() {
+fn a_route_that_asks_for_scopes_without_any_provider_is_refused() {
     check(
         "[[route]]\nmatch = \"/x\"\nservice = \"hello\"\nscopes = [\"orders\"]\n",
-        &["4:10 W4006"],
+        &["4:10 E2023"],
     );
 }

@@ -82,7 +82,7 @@ fn a_more_specific_route_takes_nothing_from_another_document() {
     check("/pay", &[], &["POST /pay"], true);
     check("/pay", &[], &["/pay|headers = { x = \"1\" }"], true);
     check("/pay", &[], &["/pay|query = { x = \"1\" }"], true);
-    check("/pay", &[], &["/pay|priority = 1"], true);
+    check("GET,PUT /pay", &[], &["GET /pay|priority = 1"], true);
     check(
         "/pay",
         &[],

@@ -1,7 +1,7 @@
 //! Tests that a tunnel is protected like a route, and that what cannot work on one is refused.
 
-use crate::{Files, document, gateway, kubernetes::served};
-use shoal_config::{Assembler, LoadResult, ServiceName, diff_of_change, trespasses};
+use crate::{Files, declared_open, document, kubernetes::served};
+use shoal_config::{Assembler, GatewayConfig, LoadResult, ServiceName, diff_of_change, trespasses};
 use std::net::{IpAddr, SocketAddr};
 
 const BASE: &str = "
@@ -35,6 +35,10 @@ fn of_documents(main: &str, team: &str) -> LoadResult {
 
 fn route(id: &str, pattern: &str, service: &str, keys: &str) -> String {
     format!("[[route]]\nid = '{id}'\nmatch = '{pattern}'\nservice = '{service}'\n{keys}\n")
+}
+
+fn gateway(text: &str) -> GatewayConfig {
+    crate::gateway(&declared_open(text))
 }
 
 fn opened(old: &str, new: &str) -> String {
@@ -128,7 +132,7 @@ fn a_route_whose_listener_a_tunnel_takes_gets_a_warning() {
 fn a_tunnel_takes_the_defaults_that_keep_callers_out_and_no_others() {
     let defaults = "[defaults]\nallow = ['10.0.0.0/8']\nlimit = '9/s per client_ip'\n\
                     cache = true\ndeadlines.total = '5s'\nresponse.set.x-a = 'b'\n";
-    let gateway = gateway(&format!("{BASE}{defaults}{}", tunnel("db", "")));
+    let gateway = crate::gateway(&format!("{BASE}{defaults}{}", tunnel("db", "")));
     let tunnel = gateway.routes.get("t").expect("it is listed");
 
     assert!(tunnel.protection().is_protected() && tunnel.limits.len() == 1);
@@ -428,10 +432,14 @@ fn a_port_of_a_service_by_name_may_be_any_of_its_numbers() {
     ] {
         let new = format!(
             "{old}[service.new]\nendpoints = ['k8s://web.shop:{port}']\nprotocol = 'tcp'\n\
-             [[tunnel]]\nid = 'new'\nlisten = 'db'\nservice = 'new'"
+             [[tunnel]]\nid = 'new'\nlisten = 'db'\nservice = 'new'\nallow = []"
         );
-        let [old, new] =
-            [&old, &new].map(|text| served(&format!("{BASE}{FREE}{}{text}", tunnel("free", ""))));
+        let [old, new] = [&old, &new].map(|text| {
+            served(&format!(
+                "{BASE}{FREE}{}{text}",
+                tunnel("free", "allow = []")
+            ))
+        });
         let found = diff_of_change(&old, &new).opened;
         assert_eq!(found.join(", "), expected, "{port}");
     }

@@ -195,7 +195,8 @@ fn the_treatment_of_unusual_requests_can_be_set() {
         )
         .replace(
             "limit = [\"slow\"]",
-            "limit = [\"slow\"]\ndouble_slash = \"keep\"\ndouble_escape = \"keep\"",
+            "limit = [\"slow\"]\ndouble_slash = \"keep\"\ndouble_escape = \"keep\"\n\
+             listen = [\"main\"]",
         );
     let (chosen, usual) = (gateway(&text), gateway(BASE));
 
@@ -493,7 +494,7 @@ fn a_route_is_open_only_with_auth_none() {
                   [[route]]\nid = \"one\"\nmatch = \"/one\"\nservice = \"hello\"\nauth = \"b\"\n\
                   scopes = [\"read\"]\n";
     let gateway = gateway(&format!(
-        "{BASE}{routes}[auth.a]\ntype = \"api_key\"\n[auth.b]\ntype = \"api_key\"\n\
+        "{BASE}auth = [\"a\", \"b\"]\n{routes}[auth.a]\ntype = \"api_key\"\n[auth.b]\ntype = \"api_key\"\n\
          header = \"authorization\"\nstale_ok = \"5m\"\n"
     ));
 

@@ -45,6 +45,7 @@ mod table;
 mod tenants;
 mod tls_policy;
 mod translator;
+mod tunnel_bypasses;
 mod values;
 mod writes;
 

@@ -6,7 +6,8 @@
 //!
 //! Editors and deployments may empty a file before they write it again. So changed files are read
 //! once they have stayed the same for a while, and a configuration that has lost all its listeners
-//! or all its routes is applied only with `--allow-empty`.
+//! or all its routes is applied only with `--allow-empty`. One that opens a protected route is
+//! applied only if it says that the route is open.
 
 use crate::{
     documents::Unusable,
@@ -269,9 +270,8 @@ impl ConfigFiles {
             running.gateway()
         };
 
-        if let Some(error) = missing_section(&served, &gateway)
-            && !allow_empty
-        {
+        let missing = missing_section(&served, &gateway).filter(|_| !allow_empty);
+        if let Some(error) = missing.or_else(|| silent_opening(&served, &gateway)) {
             running.count_rejected_revision();
             return (
                 ReloadOutcome::Rejected {
@@ -590,6 +590,25 @@ fn missing_section(current: &config::GatewayConfig, new: &config::GatewayConfig)
     Some(format!(
         "the new configuration has no {part}s, but this node currently serves {served}; if this is \
          intended, use `shoal reload --allow-empty`"
+    ))
+}
+
+/// Returns the error for files that open a protected route without saying so, as when the included
+/// file with the only provider is gone. For documents, `shoal apply` has asked about that.
+fn silent_opening(current: &config::GatewayConfig, new: &config::GatewayConfig) -> Option<String> {
+    if new.config.source == config::ConfigOrigin::Cluster {
+        return None;
+    }
+
+    let opened = config::silently_opened_routes(current, new);
+    let more = match opened.len().checked_sub(1)? {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Some(format!(
+        "the new configuration would open route {}{more} to every caller; restore the protection, \
+         or add `auth = \"none\"` to each route that is meant to be open",
+        opened[0]
     ))
 }
 

@@ -380,7 +380,7 @@ fn a_key_allows_what_its_terms_say() {
             is_whole: false,
         };
         let rules = AccessRules {
-            scopes,
+            scopes: scopes.into(),
             ..AccessRules::default()
         };
         key.check_access(from.parse().expect("an address"), &method)

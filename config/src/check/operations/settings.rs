@@ -1,24 +1,26 @@
 //! Applies the settings in `operations.NAME` to the route that was built for that operation.
 
 use crate::{
-    Limit, NetworkRules, Route,
+    Limit, NetworkRules, Requirements, Route,
     check::{
         ConfigDefinitions, auth, bodies, cache,
         conditions::RouteInputs,
+        defaults::Additive,
         limit, queue,
         route::{self, cost, span_of},
         transparency,
     },
     file::{ConfigReader, RequestTable, RouteTable, bodies::OperationTable},
     problem::codes,
+    source_text::Spanned,
 };
 use std::sync::Arc;
 
 /// Applies an operation's `settings` to `route`, which is a copy of the route that `table` defines.
 /// Returns `None` after an error.
 ///
-/// The operation's `request`, `response`, `deny`, `require` and `limit` add to those of the route.
-/// Any other key that it writes takes the place of the route's.
+/// The operation's `request`, `response`, `scopes`, `roles`, `claims`, `deny`, `require` and
+/// `limit` add to those of the route. Any other key that it writes takes the place of the route's.
 pub(super) fn with_settings(
     mut route: Route,
     settings: &OperationTable,
@@ -40,6 +42,7 @@ pub(super) fn with_settings(
 
     // Conditions and limits may read what the auth providers know about a caller, such as claims.
     apply_auth(&mut route, &table, known, r)?;
+    route.written.auth |= settings.auth.is_some();
     check_inherited_conditions(&route, settings, r);
     replace_fallbacks(&mut route, settings, known, r);
     check_keeps_service(&route, settings, r);
@@ -47,7 +50,7 @@ pub(super) fn with_settings(
     expression_inputs(&route, settings).check_limits(&own_limits, settings.limit.at, r);
 
     // Fallbacks, the queue and the cache depend on the request as the operation has rewritten it.
-    complete_fallbacks(&mut route, settings, &table, r);
+    complete_services(&mut route, settings, &table);
     if settings.request.is_some() {
         check_queued_headers(&route, &table, known, r);
     }
@@ -67,20 +70,31 @@ fn merged_table(table: &RouteTable, settings: &OperationTable) -> RouteTable {
     if let Some(own) = &settings.auth {
         // Callers without a credential have no scopes, roles or claims, so the route's are dropped.
         if auth::is_open(own) {
-            table.scopes.value.0.values.clear();
-            table.roles.value.0.values.clear();
+            table.scopes.value = Requirements::default();
+            table.roles.value = Requirements::default();
             table.claims.value.0.clear();
         }
         table.auth = Some(own.clone());
     }
 
-    table.scopes = settings.scopes.clone().unwrap_or(table.scopes);
-    table.roles = settings.roles.clone().unwrap_or(table.roles);
-    table.claims = settings.claims.clone().unwrap_or(table.claims);
+    let inherits = settings.inherit.value;
+    add_own(&mut table.scopes, &settings.scopes, inherits);
+    add_own(&mut table.roles, &settings.roles, inherits);
+    add_own(&mut table.claims, &settings.claims, inherits);
     table.cache = settings.cache.clone().unwrap_or(table.cache);
     table.purge = settings.purge.clone().unwrap_or(table.purge);
 
     table
+}
+
+/// Adds an operation's value of a key to that of its route.
+fn add_own<T: Additive>(merged: &mut Spanned<T>, own: &Option<Spanned<T>>, inherits: bool) {
+    if let Some(own) = own {
+        let of_route = std::mem::replace(merged, own.clone());
+        if inherits && !own.is_blank() {
+            merged.value.inherit(&of_route);
+        }
+    }
 }
 
 /// Sets the auth providers and the access rules. Returns `None` after an error.
@@ -170,13 +184,8 @@ fn add_conditions(route: &mut Route, settings: &OperationTable, r: &mut ConfigRe
     route.rules = rules.unless_empty();
 }
 
-/// Gives each fallback the deadlines, retries and OpenAPI document that apply at its service.
-fn complete_fallbacks(
-    route: &mut Route,
-    settings: &OperationTable,
-    table: &RouteTable,
-    r: &mut ConfigReader<'_>,
-) {
+/// Gives each service and fallback the deadlines, retries and OpenAPI document that apply there.
+fn complete_services(route: &mut Route, settings: &OperationTable, table: &RouteTable) {
     // The document may come from an API version, which `table` does not know of.
     let has_own_document = route
         .operation
@@ -185,7 +194,7 @@ fn complete_fallbacks(
 
     let mut overrides = route::Overrides::of(table, Some(settings));
     overrides.has_openapi |= has_own_document;
-    overrides.complete_fallbacks(route, r);
+    overrides.complete_services(route);
 }
 
 /// Checks that the route's queue, if it has one, would store no credentials among the headers.
@@ -299,9 +308,9 @@ fn apply_independent_keys(
     let owned_services: Vec<_> = route.sides().cloned().collect();
     let services: Vec<_> = owned_services.iter().collect();
     if let Some(written) = &settings.deadlines
-        && let Some(deadlines) = route::deadlines(written, &services, r)
+        && let Some(first) = services.first()
     {
-        route.deadlines = Some(Box::new(deadlines));
+        route.deadlines = Some(Box::new(route::deadlines(written, first)));
     }
     if let Some(written) = &settings.retry
         && let Some(retry) = route::retry(written, &services, r)

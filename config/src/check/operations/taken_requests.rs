@@ -1,4 +1,4 @@
-//! Warns if a route takes precedence over an API operation that has stricter access rules or
+//! Reports a route that takes precedence over an API operation that has stricter access rules or
 //! limits, so that requests bypass them. A route for `/shop/admin/**`, for example, takes the
 //! requests of an operation `/shop/admin/users` that belongs to a route for `/shop/**`.
 
@@ -8,12 +8,13 @@ use crate::{
     file::ConfigReader,
     gateway::common_requests::CommonRequests,
     problem::codes,
+    routing_table::precedence_order,
     source_text::Span,
     trespass::{precedes, route_index::RouteIndex},
 };
 use std::sync::Arc;
 
-pub(in crate::check) fn warn_of_taken_requests(
+pub(in crate::check) fn report_taken_requests(
     routes: &[Arc<Route>],
     drafts: &[&RouteDraft],
     r: &mut ConfigReader<'_>,
@@ -33,9 +34,9 @@ pub(in crate::check) fn warn_of_taken_requests(
             continue;
         };
 
-        for other in index.overlapping(&matcher.host, &matcher.path, &mut steps) {
+        for other in index.intersecting(&matcher, &mut steps) {
             if takes_requests(other, route, &matcher) && !is_as_strict(other, operation) {
-                warn(other, route, operation, drafts, r);
+                report(other, route, operation, drafts, r);
             }
         }
     }
@@ -56,8 +57,8 @@ fn stricter_operations(routes: &[Arc<Route>]) -> Vec<(&Route, &Route)> {
     stricter
 }
 
-/// Warns that `other` takes requests from an `operation` of `route`.
-fn warn(
+/// Reports that `other` takes requests from an `operation` of `route`.
+fn report(
     other: &Route,
     route: &Route,
     operation: &Route,
@@ -76,10 +77,10 @@ fn warn(
          access rules and limits",
         other.id, operation.id
     );
-    let help = "configure the operation under `operations` on its own route instead, or copy the \
-                operation's access rules and limits to this route";
+    let help = "move this route's keys into the operation's entry of `operations` and remove the \
+                route, or copy the operation's access rules and limits to it";
     r.problems
-        .warning(codes::OPERATION_TAKEN, other_at, message)
+        .error(codes::OPERATION_TAKEN, other_at, message)
         .help(help)
         .also(route_at);
 }
@@ -91,12 +92,27 @@ fn has_settings(route: &Route) -> bool {
         .is_some_and(|operation| operation.has_settings)
 }
 
-/// Whether `other` forwards some requests that match `operation`, in the place of `route`.
+/// Whether `other` forwards some requests that match `operation`, in the place of `route`. A route
+/// for another host, with endpoints of its own, is another site.
 fn takes_requests(other: &Route, route: &Route, operation: &RouteMatcher) -> bool {
+    let (own, host) = (&other.matcher.host, &operation.host);
+    let is_same_site = own == host || host.includes(own) && route.shares_endpoints_with(other);
+
     other.id != route.id
+        && is_same_site
         && precedes(other, route)
         && matches!(other.action, RouteAction::Forward(_))
-        && CommonRequests::of(operation, &other.matcher).is_some()
+        && CommonRequests::of(operation, &other.matcher).is_some_and(|common| {
+            !common.are_matched_by(narrower_operations(route, operation).iter())
+        })
+}
+
+/// Returns the operations of `route` that take precedence over `operation`, as `/orders/new` does
+/// over `/orders/{id}`.
+fn narrower_operations(route: &Route, operation: &RouteMatcher) -> Vec<RouteMatcher> {
+    let all = route.inner_routes().filter_map(|it| it.operation_matcher());
+    all.filter(|other| precedence_order(other, operation).is_lt())
+        .collect()
 }
 
 /// Whether `route` has all limits of `operation`, and access rules that are at least as strict.

@@ -5,7 +5,7 @@
 use crate::{
     Route, ServiceConfig,
     check::operations,
-    file::{ConfigReader, DeadlinesOverride, RetryOverride, RouteTable, bodies::OperationTable},
+    file::{DeadlinesOverride, RetryOverride, RouteTable, bodies::OperationTable},
     gateway::ServiceTerms,
     source_text::Spanned,
 };
@@ -37,24 +37,13 @@ impl<'t> Overrides<'t> {
 
     /// Returns the deadlines and retries at `service`. The OpenAPI document is added later, because
     /// it depends on the path that the service gets.
-    pub(in crate::check) fn at(
-        self,
-        service: &Arc<ServiceConfig>,
-        r: &mut ConfigReader<'_>,
-    ) -> ServiceTerms {
-        // Problems with these keys have been reported for the route's own service already, so those
-        // that are found here are dropped.
-        let reported = r.problems.count();
+    pub(in crate::check) fn at(self, service: &ServiceConfig) -> ServiceTerms {
         let deadlines = self
             .deadlines
-            .and_then(|written| super::deadlines(written, &[service], r))
-            .map(Box::new);
-
+            .map(|written| Box::new(super::deadlines(written, service)));
         let mut retry = self
             .retry
-            .and_then(|written| super::retry(written, &[service], r))
-            .map(Box::new);
-        r.problems.truncate(reported);
+            .map(|written| Box::new(super::overridden_retry(&service.retry, written)));
 
         // The route's `backoff_min` may be above the `backoff_max` of this service.
         if let Some(retry) = &mut retry {
@@ -68,8 +57,20 @@ impl<'t> Overrides<'t> {
         }
     }
 
-    /// Gives the fallbacks of a route their terms. The route's `request` has to be complete.
-    pub(in crate::check) fn complete_fallbacks(self, route: &mut Route, r: &mut ConfigReader<'_>) {
+    /// Gives the further sides of a route's split and its fallbacks their terms. The route's
+    /// `request` has to be complete.
+    pub(in crate::check) fn complete_services(self, route: &mut Route) {
+        let of_first = route.sides().next().map(|first| self.at(first));
+        let terms_of_sides: Vec<_> = route
+            .sides()
+            .skip(1)
+            .map(|side| (side.name.clone(), self.at(side)))
+            .filter(|(_, terms)| Some(terms) != of_first.as_ref())
+            .collect();
+        if terms_of_sides != route.terms_of_sides() {
+            Arc::make_mut(route.rules.get_or_insert_default()).terms_of_sides = terms_of_sides;
+        }
+
         let mut fallbacks = route.fallbacks().to_vec();
         for fallback in &mut fallbacks {
             let document = if self.has_openapi {
@@ -80,7 +81,7 @@ impl<'t> Overrides<'t> {
 
             fallback.terms = ServiceTerms {
                 document,
-                ..self.at(&fallback.service, r)
+                ..self.at(&fallback.service)
             };
         }
 

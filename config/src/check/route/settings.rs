@@ -9,7 +9,7 @@ use super::{
 use crate::{
     AccessRules, AuthProvider, CachePolicy, CorsPolicy, Deadlines, Enqueue, Limit, NetworkRules,
     ReportedCost, RequestRewrite, ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild,
-    RouteId, RouteRules, ServiceConfig, ValueTemplate,
+    RouteId, RouteRules, ServiceConfig, ValueTemplate, WrittenKeys,
     check::{
         ConfigDefinitions, auth, cache,
         closed::RouteRemains,
@@ -47,6 +47,7 @@ pub(super) struct RouteSettings {
     cache: Option<Arc<CachePolicy>>,
     enqueue: Option<Arc<Enqueue>>,
     purge: Vec<ValueTemplate>,
+    written: WrittenKeys,
 }
 
 /// Who may call a route, and how often. Each list is `None` after an error.
@@ -86,7 +87,7 @@ impl RouteSettings {
         let deadlines = table
             .deadlines
             .as_ref()
-            .and_then(|written| deadlines(written, &services, r));
+            .and_then(|written| Some(deadlines(written, services.first()?)));
         let retry = table
             .retry
             .as_ref()
@@ -124,6 +125,7 @@ impl RouteSettings {
             cache,
             enqueue,
             purge,
+            written: written_keys(table, defaults),
         }
     }
 
@@ -222,6 +224,7 @@ impl RouteSettings {
             websocket: table.websocket.value && !always_enqueues,
             enqueue: self.enqueue,
             named_headers: r.header_names.since(header_mark),
+            written: self.written,
             place: place(table.at, r),
         })
     }
@@ -284,6 +287,18 @@ fn services_of(action: Option<&RouteAction>) -> Vec<&Arc<ServiceConfig>> {
             forward.split.iter().map(|(service, _)| service).collect()
         }
         _ => Vec::new(),
+    }
+}
+
+fn written_keys(table: &RouteTable, defaults: Option<&DefaultsTable>) -> WrittenKeys {
+    let has_default_listen = defaults.is_some_and(|defaults| defaults.listen.is_some());
+    let default_auth_at = defaults.and_then(|defaults| span_of(&defaults.auth));
+    WrittenKeys {
+        auth: table.auth.is_some() && span_of(&table.auth) != default_auth_at,
+        allow: table.meta.is_written("allow"),
+        require: table.meta.is_written("require"),
+        any_auth: table.auth.is_some(),
+        any_listen: table.meta.is_written("listen") || has_default_listen,
     }
 }
 

@@ -10,6 +10,8 @@ pub(super) struct Judge<'g> {
     pub(super) old: &'g GatewayConfig,
     pub(super) new: &'g GatewayConfig,
     pub(super) loss: Loss,
+    /// Whether a route does not count as opened if its file says that it is open.
+    pub(super) spares_declared: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,7 +50,7 @@ impl Judge<'_> {
         let has_same_id = before.id == after.id;
         let opens = after.protection().opens(before.protection(), has_same_id);
         if self.loss == Loss::Opened {
-            opens
+            opens && !(self.spares_declared && is_declared_open(after, before))
         } else {
             !opens && !self.lost_guards(before, after).is_empty()
         }
@@ -108,6 +110,14 @@ impl Judge<'_> {
             .collect();
         format!("{routes} in {}", keys.join(" and ")).into()
     }
+}
+
+/// Whether the file has chosen that `after` lacks the protection of `before`. An open route with a
+/// provider has one in shadow mode.
+fn is_declared_open(after: &Route, before: &Route) -> bool {
+    after.written.any_auth
+        || !after.providers.is_empty()
+        || after.written.has_all(before.protection().opening_keys())
 }
 
 fn names_same_providers(a: &Route, b: &Route) -> bool {

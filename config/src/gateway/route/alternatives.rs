@@ -4,7 +4,7 @@
 use crate::{
     AccessRules, BodyTemplate, Deadlines, ForwardAction, NetworkRules, PathRewrite,
     PathTemplatePart, RequestRewrite, RetryPolicy, Route, RouteAction, RouteDocument, RouteId,
-    RouteRules, ServiceConfig, ValueTemplatePart,
+    RouteRules, ServiceConfig, ServiceName, ValueTemplatePart,
 };
 use std::sync::Arc;
 
@@ -158,6 +158,29 @@ impl Route {
         self.rules.as_ref().map_or(&[], |rules| &rules.fallbacks)
     }
 
+    pub(crate) fn terms_of_sides(&self) -> &[(ServiceName, ServiceTerms)] {
+        self.rules
+            .as_ref()
+            .map_or(&[], |rules| &rules.terms_of_sides)
+    }
+
+    #[inline]
+    pub(super) fn terms_at(&self, side: &ServiceConfig) -> Option<&ServiceTerms> {
+        let mut all = self.terms_of_sides().iter();
+        all.find_map(|(name, terms)| (*name == side.name).then_some(terms))
+    }
+
+    /// Returns the retry policy for requests to `service`: the route's own, or else the service's.
+    #[inline]
+    pub fn retry_at<'a>(&'a self, service: &'a ServiceConfig) -> &'a RetryPolicy {
+        let Some(own) = &self.retry else {
+            return &service.retry;
+        };
+
+        let of_side = self.terms_at(service).and_then(|it| it.retry.as_ref());
+        of_side.unwrap_or(own)
+    }
+
     pub fn body_operations(&self) -> Option<&BodyOperations> {
         self.rules.as_ref()?.body_operations.as_deref()
     }
@@ -264,6 +287,7 @@ impl Route {
             rules: RouteRules {
                 body_operations: None,
                 service_document: document,
+                terms_of_sides: Vec::new(),
                 ..rules
             }
             .unless_empty(),

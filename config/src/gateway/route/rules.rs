@@ -3,7 +3,7 @@
 
 use crate::{
     BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, LookupConfig, Mirror,
-    RouteDocument, ValueTemplate, ValueTemplatePart,
+    RouteDocument, ServiceName, ValueTemplate, ValueTemplatePart, gateway::ServiceTerms,
 };
 use regex::{Regex, RegexBuilder};
 use std::sync::Arc;
@@ -22,6 +22,9 @@ pub struct RouteRules {
     pub mirrors: Vec<Mirror>,
     /// The services for failover, in the order in which they are tried.
     pub fallbacks: Vec<Fallback>,
+    /// The deadlines and retries at the sides of a split, where they differ from the route's, which
+    /// are those at its first side.
+    pub(crate) terms_of_sides: Vec<(ServiceName, ServiceTerms)>,
     /// The operations that a request's body or caller selects. If set, requests follow the route of
     /// their operation instead of this one.
     pub body_operations: Option<Box<BodyOperations>>,
@@ -52,7 +55,7 @@ pub struct ObjectRules {
 /// ingress-nginx.
 #[derive(Clone, PartialEq, Debug)]
 pub struct ErrorService {
-    pub service: crate::ServiceName,
+    pub service: ServiceName,
     pub statuses: Vec<u16>,
     /// Whether the error service also replaces error responses from endpoints.
     pub is_for_endpoints: bool,

@@ -24,7 +24,12 @@ impl Route {
     /// service's.
     #[inline]
     pub fn deadlines_at(&self, service: &ServiceConfig) -> Deadlines {
-        self.in_effect(*self.deadlines.as_deref().unwrap_or(&service.deadlines))
+        let Some(own) = &self.deadlines else {
+            return self.in_effect(service.deadlines);
+        };
+
+        let of_side = self.terms_at(service).and_then(|it| it.deadlines.as_ref());
+        self.in_effect(**of_side.unwrap_or(own))
     }
 
     #[inline]

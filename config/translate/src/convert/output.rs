@@ -5,7 +5,7 @@ mod tunnels;
 
 use super::{
     Conversion, ConvertError,
-    comment::{closed_line, without_repetitions},
+    comment::{Comment, closed_line, without_repetitions},
     ledger::Ledger,
     toml_text::{Keys, TUNNEL_HEADER, Table, write_comment},
 };
@@ -26,6 +26,9 @@ const NAME_LENGTH_MAX: usize = 60;
 
 const LEGEND: &str = "Review the comments that begin with `differs`, `lost` or `ignored`. Routes \
                       marked `closed` respond with 503 until you fix them.";
+
+const BYPASS_NOTE: &str = "As in the original, callers can reach by this way what another route \
+                           protects.";
 
 /// The starts of the table headers that come first in the file, in their order.
 const TABLE_ORDER: [&str; 4] = ["[node", "[listen", "[auth", "[limit"];
@@ -270,9 +273,23 @@ impl Output {
     ) -> Result<(), ConvertError> {
         let mut refused = BTreeSet::new();
         let mut of_tunnels = Vec::new();
-        for ConfigProblem { place, message, .. } in errors {
+        let mut unreachable = BTreeSet::new();
+        for ConfigProblem {
+            place,
+            message,
+            code,
+            ..
+        } in errors
+        {
             let index = rendered.index_at(place.line as usize);
-            if let Some(part) = self.tunnel_part_at(index) {
+            if self.declare_open(code, index) {
+                continue;
+            }
+
+            if *code == codes::UNREACHABLE_ROUTE && self.route_at(index).is_some() {
+                self.head.push(format!("omitted: {message}"));
+                unreachable.insert(index);
+            } else if let Some(part) = self.tunnel_part_at(index) {
                 of_tunnels.push((part, message.as_str()));
             } else if let Some(Table { header, .. }) = self.tables.get(index) {
                 // Without these, routes would be served where or to whom they should not be.
@@ -295,8 +312,47 @@ impl Output {
             }
         }
 
+        for index in unreachable.into_iter().rev() {
+            self.routes.remove(index - self.tables.len());
+        }
         self.tables.retain(|table| !refused.contains(&table.header));
         self.repair_tunnels(of_tunnels, ledger)
+    }
+
+    fn route_at(&self, index: usize) -> Option<&Table> {
+        self.routes.get(index.checked_sub(self.tables.len())?)
+    }
+
+    /// Writes the keys that keep routes as open as their originals are, where the error with this
+    /// `code` asks for them. Returns whether it is such an error.
+    fn declare_open(&mut self, code: &str, index: usize) -> bool {
+        let mut all: Vec<&mut Table> = self
+            .routes
+            .iter_mut()
+            .chain(&mut self.tunnels.tables)
+            .collect();
+        let (keys, open) = match code {
+            codes::UNNAMED_LISTENERS => (vec!["listen"], &mut all[..]),
+            codes::BYPASSED_ROUTE => {
+                let in_use = |key: &&str| all.iter().any(|table| table.has(key));
+                let keys = ["allow", "require"].into_iter().filter(in_use).collect();
+                let at = index - self.tables.len();
+                (keys, &mut all[at..=at])
+            }
+            _ => return false,
+        };
+
+        for table in open {
+            let lacking: Vec<_> = keys.iter().filter(|key| !table.has(key)).collect();
+            if code == codes::BYPASSED_ROUTE && !lacking.is_empty() {
+                table.comments.push(Comment::Heading(BYPASS_NOTE.into()));
+            }
+            table
+                .keys
+                .extend(lacking.into_iter().map(|key| (*key, json!([]))));
+        }
+
+        true
     }
 
     fn render(&self) -> Rendered {

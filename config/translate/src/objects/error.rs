@@ -69,6 +69,11 @@ pub(super) enum SettingsError {
     },
     #[error("`{key}` is locked by the Gateway's settings")]
     Locked { key: String },
+    #[error(
+        "`{key}` cannot add to that of the Gateway's settings, because one of them has `any`; use \
+         `require`, or replace the Gateway's with `inherit = false`"
+    )]
+    CannotAddUp { key: &'static str },
     #[error("`transparent` would change `{key}`, which is locked by the Gateway's settings")]
     TransparentChangesLocked { key: String },
     #[error(transparent)]

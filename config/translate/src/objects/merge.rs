@@ -13,6 +13,7 @@ use super::{
     pods::Pods,
     tenants::{Selection, TakenHost, Tenants},
     translator::{HostCertificate, Translated},
+    tunnel_bypasses::{self, ProtectedPorts},
 };
 use config::{
     AuthProvider, GatewayConfig, HostCertificates, Limit, ListenerConfig, ListenerTls,
@@ -187,6 +188,7 @@ impl Accumulator<'_> {
         objects: &'o mut [Translated],
         mut tenants: Tenants<'_>,
     ) -> Vec<&'o HostCertificate> {
+        let protected = ProtectedPorts::of(objects);
         let mut certificates = Vec::new();
         for object in objects {
             let Some(outcome) = &object.outcome else {
@@ -199,9 +201,17 @@ impl Accumulator<'_> {
                 continue;
             }
 
+            let first = self.routes.len();
             for part in &outcome.parts {
                 self.add_part(part, &taken);
             }
+            if let Some(problem) = protected.bypassed_by(&object.body.key, &outcome.parts) {
+                for tunnel in &mut self.routes[first..] {
+                    *tunnel = tunnel_bypasses::closed(tunnel, &problem);
+                }
+                object.selection = Selection::Refused(Box::new(problem));
+            }
+
             self.add_files(&outcome.files);
             certificates.extend(&outcome.certificates);
         }

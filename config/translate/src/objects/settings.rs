@@ -12,7 +12,7 @@ use super::{
     part::PartDraft,
     problem::Reason,
     specs::Namespace,
-    table::{Entry, Origin, Table},
+    table::{Entry, Origin, Table, as_list},
     text, texts,
 };
 use config::{allowances::SharedKind, documents::ObjectFiles, names::is_valid_name, strip_bom};
@@ -33,7 +33,7 @@ const ROUTE_KEYS: &[&str] = &[
     "limit_headers", "importance", "request", "response", "validate", "openapi", "errors",
     "compress", "cache", "read_only_post", "max_body", "deadlines", "retry", "sticky",
     "encoded_slash", "semicolon", "double_slash", "double_escape", "above_root", "websocket",
-    "access_log", "transparent", "buffer_uploads",
+    "access_log", "transparent", "buffer_uploads", "inherit",
 ];
 /// The route keys whose defaults change if a route sets `transparent`.
 const TRANSPARENT_KEYS: [&str; 6] = [
@@ -47,8 +47,8 @@ const TRANSPARENT_KEYS: [&str; 6] = [
 /// The route keys that apply to a tunnel. `roles` and `claims` cannot work there, and are kept so
 /// that the tunnel is refused instead of being served without them.
 #[rustfmt::skip]
-const TUNNEL_KEYS: [&str; 9] = [
-    "auth", "scopes", "roles", "claims", "require", "allow", "deny", "limit", "access_log",
+const TUNNEL_KEYS: [&str; 10] = [
+    "auth", "scopes", "roles", "claims", "require", "allow", "deny", "limit", "access_log", "inherit",
 ];
 /// The route keys that inspect requests. If they are locked, no tunnel may go around them.
 const INSPECTING_KEYS: [&str; 2] = ["validate", "openapi"];
@@ -277,7 +277,46 @@ impl Settings {
 
         let mut keys = self.keys.clone();
         keys.overlay(own);
+        if own.get("inherit").is_none_or(|entry| entry.value != false) {
+            self.add_restrictions(own, &mut keys)?;
+        }
+
         Ok(keys)
+    }
+
+    /// Puts the Gateway's `deny`, `scopes`, `roles` and `claims` back into `keys` where a route has
+    /// its `own`. They add up as those of `[defaults]` do.
+    fn add_restrictions(&self, own: &Table, keys: &mut Table) -> Result<(), SettingsError> {
+        for key in ["deny", "scopes", "roles"] {
+            let is_dropped = own
+                .get(key)
+                .is_some_and(|own| as_list(&own.value).is_empty());
+            if !own.has(key) || !self.keys.has(key) || is_dropped {
+                continue;
+            }
+
+            let (Some(outer), Some(own)) = (self.keys.get(key), own.get(key)) else {
+                return Err(SettingsError::CannotAddUp { key });
+            };
+            keys.put(Entry {
+                value: [as_list(&outer.value), as_list(&own.value)].concat().into(),
+                ..own.clone()
+            });
+        }
+
+        // `claims = {}` is an entry for the key itself, and drops the Gateway's.
+        if own.has("claims") && own.get("claims").is_none() {
+            let is_named = |outer: &Entry| {
+                own.entries
+                    .iter()
+                    .any(|it| it.path.get(..2) == outer.path.get(..2))
+            };
+            let mut others = self.keys.only(&["claims"]).entries;
+            others.retain(|outer| outer.path.len() > 1 && !is_named(outer));
+            keys.entries.extend(others);
+        }
+
+        Ok(())
     }
 
     /// Removes the authentication keys from these settings, for a route that serves ACME

@@ -97,6 +97,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "pack",
             "assembly",
             "check",
+            "bypass",
             "trespass",
             "findings",
             "loader",

@@ -418,3 +418,54 @@ fn the_settings_of_a_route_protect_it_or_close_it() {
         }
     }
 }
+
+#[test]
+fn an_open_route_to_the_port_of_a_protected_one_is_closed_unless_it_says_so() {
+    let mut site = site(&[
+        listener("db", 5432, "TCP", ""),
+        listener("web", 80, "HTTP", ""),
+    ]);
+    site.settings("shop/office", "allow = [\"10.0.0.0/8\"]");
+    site.settings("shop/open", "allow = []");
+    let mut tunnel = route("TCPRoute shop/db", &[], "web");
+    site.put(tunnel.clone());
+    site.put(route("TCPRoute shop/younger", &[], "api"));
+
+    let mut protected = route("HTTPRoute shop/admin", &["shop.test"], "web");
+    protected["metadata"]["annotations"] = json!({ "shoal/settings": "office" });
+    site.put(protected);
+    site.check_connections("5432-tcp", &[("", "closed")]);
+    assert_has(&site.condition("TCPRoute shop/db", "Accepted"), "False");
+    assert_has(&site.events("TCPRoute shop/db"), "HTTPRoute shop/admin");
+
+    tunnel["metadata"]["annotations"] = json!({ "shoal/settings": "open" });
+    site.put(tunnel);
+    site.check_connections("5432-tcp", &[("", "relays to shop/web")]);
+}
+
+#[test]
+fn the_denied_networks_of_a_route_add_to_those_of_its_gateway() {
+    for (own, count) in [
+        ("deny = [\"10.0.0.2\"]", 2),
+        ("deny = [\"10.0.0.2\"]\ninherit = false", 1),
+        ("deny = []", 0),
+    ] {
+        let spec = json!({
+            "listeners": [listener("db", 5432, "TCP", "")],
+            "infrastructure": { "parametersRef": { "kind": "ConfigMap", "name": "all" } },
+        });
+        let mut site = site_with("", spec);
+        site.settings("edge/all", "deny = [\"10.0.0.1\"]");
+        site.settings("shop/own", own);
+        let mut route = route("TCPRoute shop/db", &[], "web");
+        route["metadata"]["annotations"] = json!({ "shoal/settings": "own" });
+        site.put(route);
+
+        assert_has(&site.connection("5432-tcp", ""), "to shop/web");
+        assert_eq!(
+            site.tunnel("5432-tcp", "").unwrap().networks.deny.len(),
+            count,
+            "{own}"
+        );
+    }
+}

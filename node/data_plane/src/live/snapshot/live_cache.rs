@@ -175,6 +175,7 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         index: _,
         build: _,
         named_headers: _,
+        written: _,
         enqueue: _,
         place: _,
     } = route;

@@ -200,7 +200,7 @@ fn token_policies(route: &Route) -> impl Iterator<Item = &TokenPolicy> {
 fn scopes_to_ask_for(route: &Route, operation: Option<&Route>, resource: &str) -> BTreeSet<String> {
     let mut scopes: BTreeSet<String> = std::iter::once(route)
         .chain(operation)
-        .flat_map(|route| &route.access.scopes.values)
+        .flat_map(|route| route.access.scopes.values())
         .map(ToString::to_string)
         .collect();
 

@@ -10,7 +10,7 @@ use super::{
 };
 use actors::credentials::identity::{AccessDenial, Identity};
 use api::impact_report::{ExampleRequest, FindingKind, JudgedRequest, NewStatuses};
-use config::{AuthMethod, AuthProvider, Expression, Limit, LimitMode, RequiredValues, Route};
+use config::{AuthMethod, AuthProvider, Expression, Limit, LimitMode, Requirements, Route};
 use data_plane::{request::Rejection, telemetry::request_sample::SampledRequest};
 use http::header;
 use std::{sync::Arc, time::Instant};
@@ -834,7 +834,9 @@ fn outcome_text(replay: &Replay) -> String {
 
 /// Describes the scope, role or claim that the route requires and the caller lacks.
 fn lacking(why: AccessDenial, route: &Route, identity: &Identity) -> Option<String> {
-    let missing = |noun: &str, required: &RequiredValues, held: &[Arc<str>]| {
+    let missing = |noun: &str, all: &Requirements, held: &[Arc<str>]| {
+        let has = |value: &str| held.iter().any(|own| **own == *value);
+        let required = all.entries().iter().find(|it| !it.is_met(has))?;
         let names: Vec<_> = required
             .values
             .iter()

@@ -252,7 +252,7 @@ pub(super) fn forbidden(why: AccessDenial, is_token: bool, access: &AccessRules)
     }
 
     let mut text = String::from("Bearer realm=\"shoal\", error=\"insufficient_scope\"");
-    let scopes = &access.scopes.values;
+    let scopes: Vec<&str> = access.scopes.values().collect();
     if why == AccessDenial::Scope && scopes.iter().all(|scope| is_quotable(scope)) {
         text += &format!(", scope=\"{}\"", scopes.join(" "));
     }

@@ -33,9 +33,8 @@ pub(super) enum AfterFailure {
 impl<'a> Retries<'a> {
     #[inline(always)]
     pub(super) fn new(to: &'a Outgoing<'a>) -> Self {
-        let of_route = to.route.route.retry.as_deref();
         Self {
-            policy: of_route.unwrap_or(&to.service().service.retry),
+            policy: to.route.route.retry_at(&to.service().service),
             to,
             tried: TriedEndpoints::default(),
             has_resent_for_free: false,

@@ -64,7 +64,7 @@
  */
 
 /**
- * @typedef {string[] | { any: string[] }} Needed
+ * @typedef {string[] | { any: string[] } | { all: (string[] | { any: string[] })[] }} Needed
  * @typedef {{ id: string, match: string, matches?: string[], headers: Record<string, unknown>, query: Record<string, unknown>, path_regex: string | null,
  *   priority: number | null, listen: string[], auth: string[], auth_rule?: unknown, scopes: Needed, roles?: Needed, claims?: unknown, allow: string[], deny: string[],
  *   require?: string[], deadlines: unknown, retry: unknown, limits: Limit[], methods: string[], host: string, path: string,

@@ -37,8 +37,12 @@ function action({ service, split, versions, enqueue, redirect, respond, account 
 /**
  * @param {string} name
  * @param {Route["roles"]} values
+ * @returns {string | false}
  */
-const required = (name, values = []) => (Array.isArray(values) ? values.length > 0 && `${name} ${values.join(", ")}` : `${name} ${values.any.join(" or ")}`);
+function required(name, values = []) {
+  if (Array.isArray(values)) return values.length > 0 && `${name} ${values.join(", ")}`;
+  return "all" in values ? values.all.map((each) => required(name, each)).join("; ") : `${name} ${values.any.join(" or ")}`;
+}
 
 /** @param {Route} route */
 function callers({ auth, auth_rule, scopes, roles, claims, require: conditions, allow, deny }) {

@@ -1,0 +1,152 @@
+//! Reports routes that would be open to more callers than the file says: at a listener that they do
+//! not name, or as a way around another route.
+
+use super::{ConfigDefinitions, overlap::RouteDraft};
+use crate::{
+    ClientAuth, ListenerConfig, Route, RoutingTable,
+    bypass::{
+        self,
+        entrances::{Entrances, serves_all_routes},
+    },
+    file::ConfigReader,
+    problem::codes,
+    source_text::Span,
+};
+use std::{
+    cell::LazyCell,
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+pub(super) fn check(
+    routes: &RoutingTable,
+    drafts: &[RouteDraft],
+    known: &ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) {
+    let spans = LazyCell::new(|| {
+        let first_matches = drafts.iter().rev();
+        first_matches
+            .map(|draft| (&draft.id, draft.at))
+            .collect::<HashMap<_, _>>()
+    });
+    let span_of = |route: &Route| spans.get(route.id_without_operation()).copied();
+
+    report_unnamed_listeners(routes, known, span_of, r);
+
+    // A route with errors is missing, and it may be the one that closes a way. One of a closed
+    // document still has its place.
+    r.drop_closed_problems();
+    if r.problems.errors() == 0 {
+        report_bypasses(routes, known, span_of, r);
+    }
+}
+
+fn report_unnamed_listeners(
+    routes: &RoutingTable,
+    known: &ConfigDefinitions,
+    span_of: impl Fn(&Route) -> Option<Span>,
+    r: &mut ConfigReader<'_>,
+) {
+    let all = known.listeners.values().map(Arc::as_ref);
+    let general: Vec<_> = all.filter(|it| serves_all_routes(it, routes)).collect();
+    let Some(strictest) = general.iter().rev().max_by_key(|it| strictness(it)) else {
+        return;
+    };
+    let Some(other) = general.iter().find(|it| admits_others(it, strictest)) else {
+        return;
+    };
+
+    // One line in `[defaults]` corrects all routes, so each file is reported once.
+    let mut files = HashSet::new();
+    for route in routes.iter().filter(|route| !route.written.any_listen) {
+        if r.closing.routes.contains(&route.id) {
+            continue;
+        }
+        let Some(at) = span_of(route).filter(|at| files.insert(at.file)) else {
+            continue;
+        };
+
+        let message = format!(
+            "listeners `{}` and `{}` differ in their client certificates, and route `{}` does not \
+             say which of them serve it",
+            strictest.name, other.name, route.id
+        );
+        let help = format!(
+            "add `listen = [\"{}\"]` to [defaults] or to each route; `listen = []` means all \
+             listeners",
+            strictest.name
+        );
+        r.problems
+            .error(codes::UNNAMED_LISTENERS, at, message)
+            .help(help);
+    }
+}
+
+fn client_auth(listener: &ListenerConfig) -> ClientAuth {
+    listener
+        .tls
+        .as_ref()
+        .map_or(ClientAuth::None, |tls| tls.client_auth)
+}
+
+fn strictness(listener: &ListenerConfig) -> (bool, bool) {
+    (
+        client_auth(listener) == ClientAuth::Required,
+        listener.asks_for_certificates(),
+    )
+}
+
+/// Whether a listener admits a caller or a certificate that `strictest` refuses.
+fn admits_others(listener: &ListenerConfig, strictest: &ListenerConfig) -> bool {
+    let [own, trusted] = [listener, strictest]
+        .map(|it| it.tls.as_ref().map(|tls| (&tls.client_ca, &tls.client_crl)));
+    let needs_none = client_auth(strictest) == ClientAuth::Required
+        && client_auth(listener) != ClientAuth::Required;
+
+    needs_none || listener.asks_for_certificates() && own != trusted
+}
+
+fn report_bypasses(
+    routes: &RoutingTable,
+    known: &ConfigDefinitions,
+    span_of: impl Fn(&Route) -> Option<Span>,
+    r: &mut ConfigReader<'_>,
+) {
+    let entrances = Entrances::new(routes, known.listeners.values());
+    let service_named = |name: &str| known.services.get(name)?.value.as_ref();
+
+    for found in bypass::find(&entrances, service_named) {
+        let Some(at) = span_of(found.open) else {
+            continue;
+        };
+
+        let open = title(found.open);
+        let message = match found.protected {
+            Some(protected) => format!(
+                "{open} lets callers around the protection of {}, because both reach the same place",
+                title(protected)
+            ),
+            None => format!(
+                "too many routes overlap to tell whether {open} lets callers around a protected one"
+            ),
+        };
+        let lines = found.open.written.lacking_lines(found.needed);
+        let lines: Vec<_> = lines.map(|line| format!("`{line}`")).collect();
+        let help = format!(
+            "protect {open} in the same way, or add {} to it if it is meant to be open",
+            lines.join(" and ")
+        );
+
+        let problem = r.problems.error(codes::BYPASSED_ROUTE, at, message);
+        problem.help(help);
+        if let Some(protected_at) = found.protected.and_then(&span_of) {
+            problem.also(protected_at);
+        }
+    }
+}
+
+fn title(route: &Route) -> String {
+    let kind = if route.is_tunnel() { "tunnel" } else { "route" };
+    format!("{kind} `{}`", route.id)
+}

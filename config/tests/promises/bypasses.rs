@@ -1,0 +1,232 @@
+//! A route is open only where the file says so: not as a way around another route, not at a listener
+//! that it does not name, and not because a file has vanished.
+
+use super::{Files, document, gateway};
+use shoal_config::{Assembler, LoadResult, silently_opened_routes};
+
+const SERVICES: &str = r#"
+[service.app]
+endpoints = ["http://127.0.0.1:3000"]
+[service.alias]
+endpoints = ["http://localhost:3000"]
+[service.other]
+endpoints = ["http://127.0.0.1:3001"]
+"#;
+const MAIN: &str = "[listen.main]\nbind = \"127.0.0.1:8080\"\n";
+const STAFF: &str = "[auth.staff]\ntype = \"jwt\"\nissuer = \"https://staff.test\"\naudiences = [\"shop\"]\n\
+                     jwks = \"https://staff.test/keys\"\n";
+const OFFICE: &str = "allow = [\"10.0.0.0/8\"]";
+const STRIP: &str = "request.strip_prefix = \"/shop\"";
+
+fn route(matched: &str, service: &str, keys: &[&str]) -> String {
+    format!(
+        "[[route]]\nmatch = \"{matched}\"\nservice = \"{service}\"\n{}\n",
+        keys.join("\n")
+    )
+}
+
+fn load(text: &str) -> LoadResult {
+    let mut files = Files::new(&[("shoal.toml", text), ("t.json.j2", "{{ lookup.card }}")]);
+    files.without_secrets = true;
+    files.load("shoal.toml")
+}
+
+/// Returns the errors of a file, each as its code and its help.
+fn errors(loaded: &LoadResult) -> Vec<String> {
+    let errors = loaded.problems.iter().filter(|problem| problem.is_error());
+    errors
+        .map(|it| format!("{} {}", it.code, it.help.as_deref().unwrap_or_default()))
+        .collect()
+}
+
+/// Checks that the file is refused until its last table gets `line`, which the error shows.
+#[track_caller]
+fn needs(text: &str, code: &str, line: &str) {
+    let found = errors(&load(text));
+    assert!(
+        found.len() == 1 && found[0].starts_with(code) && found[0].contains(&format!("`{line}`")),
+        "{found:?} in\n{text}"
+    );
+    passes(&format!("{text}{line}\n"));
+}
+
+#[track_caller]
+fn passes(text: &str) {
+    assert_eq!(errors(&load(text)), [""; 0], "{text}");
+}
+
+fn beside_admin(more: &str) -> String {
+    format!(
+        "{MAIN}{SERVICES}{}{more}",
+        route("/admin/**", "app", &[OFFICE, "listen = [\"main\"]"])
+    )
+}
+
+#[test]
+fn a_way_around_a_protected_route_has_to_say_that_it_is_open() {
+    let second = "[listen.second]\nbind = \"127.0.0.1:8081\"\n";
+    let ways = [
+        route("shop.test/**", "app", &[]),
+        route("shop.test/**", "alias", &[]),
+        route("/shop/**", "app", &[STRIP]),
+        route("/shop/{rest=**}", "app", &["request.path = \"/{rest}\""]),
+        route("/users/{id}", "app", &["request.path = \"/admin/{id}\""]),
+        second.to_string() + &route("/**", "app", &[]),
+        format!(
+            "{second}[service.raw]\nendpoints = [\"tcp://127.0.0.1:3000\"]\n\
+             [[tunnel]]\nlisten = \"second\"\nservice = \"raw\"\n"
+        ),
+        "[lookup.card]\nservice = \"app\"\npath = \"/admin/{id}\"\n[[route]]\nmatch = \"/cards/{id}\"\n\
+         lookup = \"card\"\nrespond.template = \"t.json.j2\"\n"
+            .into(),
+    ];
+
+    for way in ways {
+        needs(&beside_admin(&way), "E2044", "allow = []");
+        passes(&beside_admin(&format!("{way}{OFFICE}\n")));
+    }
+}
+
+#[test]
+fn routes_that_lead_around_nothing_need_no_line() {
+    let closed = "[[route]]\nmatch = \"/shop/admin/**\"\nrespond.status = 404\n";
+    let harmless = [
+        route("/**", "app", &[]),
+        route("/admin/logo.png", "app", &[]),
+        route("shop.test/admin/**", "app", &[]),
+        route("shop.test/**", "other", &[]),
+        route("shop.test/news/**", "app", &[]),
+        route("/shop/news/**", "app", &[STRIP]),
+        route("/shop/**", "app", &[STRIP]) + &route("/shop/admin/**", "app", &[STRIP, OFFICE]),
+        route("/shop/{rest=**}", "app", &["request.path = \"/{rest}\""]) + closed,
+        route("shop.test/**", "app", &[]) + &route("shop.test/admin/**", "app", &[OFFICE]),
+        route("/admin/logo.png", "app", &[])
+            + &route("/logo", "app", &["request.path = \"/admin/logo.png\""]),
+    ];
+
+    for routes in harmless {
+        passes(&beside_admin(&routes));
+    }
+}
+
+#[test]
+fn the_open_side_writes_the_key_that_protects_the_other() {
+    let with = |head: &str, admin: &[&str], shop: &[&str]| {
+        let routes = route("/admin/**", "app", admin) + &route("shop.test/**", "app", shop);
+        format!("{MAIN}{SERVICES}{head}{routes}")
+    };
+    let open_by_default = format!("{STAFF}[defaults]\nauth = \"none\"\n");
+    let lookup = "[lookup.may]\nservice = \"other\"\npath = \"/may\"\npass_statuses = [403]\n";
+
+    needs(
+        &with(&open_by_default, &["auth = \"staff\""], &[]),
+        "E2044",
+        "auth = \"none\"",
+    );
+    needs(
+        &with(&open_by_default, &[OFFICE], &["auth = \"none\""]),
+        "E2044",
+        "allow = []",
+    );
+    needs(
+        &with("", &["require = \"has(query.x)\""], &[]),
+        "E2044",
+        "require = []",
+    );
+    needs(
+        &with(lookup, &["lookup = \"may\""], &[]),
+        "E2044",
+        "require = []",
+    );
+}
+
+#[test]
+fn a_bypass_is_found_among_many_documents_that_have_not_changed() {
+    let mut documents: Vec<_> = (0..20)
+        .map(|n| {
+            let service = format!(
+                "[service.s{n}]\nendpoints = [\"http://127.0.0.1:{}\"]\n",
+                4000 + n
+            );
+            let text = service + &route(&format!("/t{n}/**"), &format!("s{n}"), &[OFFICE]);
+            document(&format!("t{n:02}"), &[("a.toml", &text)])
+        })
+        .collect();
+    let mut assembler = Assembler::default();
+    assert_eq!(errors(&assembler.check_documents(&documents)), [""; 0]);
+
+    let service = "[service.z]\nendpoints = [\"http://127.0.0.1:4007\"]\n".to_string();
+    documents.push(document(
+        "z",
+        &[("a.toml", &(service + &route("/shop/**", "z", &[STRIP])))],
+    ));
+    let found = errors(&assembler.check_documents(&documents));
+    assert!(
+        found.len() == 1 && found[0].starts_with("E2044"),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn listen_is_required_where_a_listener_admits_callers_that_another_refuses() {
+    let with = |first: &str, second: &str| {
+        let listener = |name: &str, port: u16, keys: &str| {
+            format!("[listen.{name}]\nbind = \"127.0.0.1:{port}\"\n{keys}\n")
+        };
+        listener("main", 8443, first)
+            + &listener("second", 8080, second)
+            + SERVICES
+            + &route("/**", "app", &[])
+    };
+    let tls = |keys: &str| format!("tls = {{ cert = \"c.pem\", key = \"k.pem\", {keys} }}");
+    let required = tls("client_ca = \"a.pem\"");
+    let optional = tls("client_ca = \"a.pem\", client_auth = \"optional\"");
+
+    for second in ["", &optional, &tls("client_ca = \"b.pem\"")] {
+        needs(&with(&required, second), "E2027", "listen = [\"main\"]");
+        passes(&(with(&required, second) + "[defaults]\nlisten = []\n"));
+    }
+
+    passes(&with(&required, &required));
+    passes(&with(&required, "redirect = \"https\""));
+    passes(&with(&optional, ""));
+}
+
+#[test]
+fn a_provider_is_implied_only_if_it_is_the_only_one() {
+    let second = STAFF.replace("staff", "customers");
+    let separate = "clients = \"separate\"\n";
+    let payroll = route("/payroll", "app", &[]);
+
+    passes(&format!("{MAIN}{SERVICES}{STAFF}{payroll}"));
+    needs(
+        &format!("{MAIN}{SERVICES}{STAFF}{separate}{second}{separate}{payroll}"),
+        "E2025",
+        "auth = \"staff\"",
+    );
+
+    for key in ["scopes = [\"a\"]", "roles = [\"a\"]", "claims.team = \"a\""] {
+        let found = errors(&load(&format!("{MAIN}{SERVICES}{payroll}{key}\n")));
+        assert!(
+            found.len() == 1 && found[0].starts_with("E2023 add an [auth"),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn a_change_opens_a_route_silently_unless_the_file_says_so() {
+    let with = |provider: &str, keys: &[&str]| {
+        gateway(&format!(
+            "{MAIN}{SERVICES}{provider}{}",
+            route("/orders", "app", keys)
+        ))
+    };
+    let is_silent = |old, new| !silently_opened_routes(&old, &new).is_empty();
+
+    assert!(is_silent(with(STAFF, &[]), with("", &[])));
+    assert!(is_silent(with(STAFF, &[]), with("", &["allow = []"])));
+    assert!(is_silent(with("", &[OFFICE]), with("", &[])));
+    assert!(!is_silent(with(STAFF, &[]), with("", &["auth = \"none\""])));
+    assert!(!is_silent(with("", &[OFFICE]), with("", &["allow = []"])));
+}

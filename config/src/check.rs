@@ -196,7 +196,6 @@ pub(crate) fn build_gateway(
     }
 
     token_receivers::check(&known, r);
-    grpc::warn_of_unrestricted_calls(&routes, &known, r);
     node::check_https_reachable(&known.listeners, &routes, &node, r);
 
     let providers = [known.providers.into_values(), operator_providers].concat();

@@ -75,9 +75,11 @@ error_codes! {
             "The request path is ambiguous: it contains an encoded slash, a semicolon or double \
              encoding, or it escapes the root. The response detail shows which. To allow the first \
              three, set `encoded_slash = \"keep\"`, `semicolon = \"keep\"` or `double_escape = \
-             \"keep\"` on the route. `transparent = true` allows all four, unless another \
-             interpretation of the path would match a different route or rule; `shoal requests ID` \
-             then shows that interpretation. If `request.path` contains a placeholder for the \
+             \"keep\"` on the route. `transparent = true` allows all three, unless another \
+             interpretation of the path would match a different route or rule. A path is also \
+             refused if a stricter route has it in another letter case, or with a final slash \
+             added or removed. `shoal requests ID` shows that interpretation or route. \
+             If `request.path` contains a placeholder for the \
              caller's identity, such as `{claim.sub}`, each capture before that placeholder must \
              be exactly one segment, and no capture may traverse to a parent path.",
         InvalidGrpcRequest = "E4002":

@@ -15,6 +15,7 @@ mod condition;
 mod letter_case;
 mod precedence;
 mod slots;
+mod spellings;
 mod trie;
 mod tunnels;
 
@@ -31,6 +32,7 @@ use crate::{
 };
 use http::{HeaderMap, Method};
 use letter_case::{CaseSearch, MixedCase};
+use spellings::UnplainRoutes;
 use std::{
     borrow::Cow,
     collections::HashMap,
@@ -115,6 +117,7 @@ struct TableIndex {
     any: Trie,
     /// Set if any route ignores case. The path trees then have their literals in lower case.
     mixed_case: Option<MixedCase>,
+    unplain: Option<Box<UnplainRoutes>>,
     /// Tunnels are in no path tree, so no request finds one.
     tunnels: HashMap<ListenerName, ListenerTunnels>,
 }
@@ -131,6 +134,7 @@ impl TableIndex {
     fn new(routes: &[Arc<Route>]) -> Self {
         let mut index = Self {
             mixed_case: MixedCase::of(routes),
+            unplain: UnplainRoutes::of(routes),
             positions: vec![0; routes.len()],
             tunnels: tunnels::by_listener(routes),
             ..Self::default()
@@ -139,7 +143,9 @@ impl TableIndex {
 
         for (position, route) in (0..).zip(routes) {
             if !route.is_tunnel() {
-                index.add_to_trie(route, position);
+                let in_lower_case = index.mixed_case.is_some();
+                let trie = index.trie_of(&route.matcher.host);
+                trie.insert(&route.matcher.path, position, in_lower_case);
             }
 
             index
@@ -164,14 +170,63 @@ impl TableIndex {
         index
     }
 
-    fn add_to_trie(&mut self, route: &Route, position: u32) {
-        let trie = match &route.matcher.host {
+    fn trie_of(&mut self, host: &HostPattern) -> &mut Trie {
+        match host {
             HostPattern::Exact(host) => self.exact.entry(Arc::clone(host)).or_default(),
             HostPattern::Wildcard(suffix) => self.wildcards.entry(Arc::clone(suffix)).or_default(),
             HostPattern::Leading(start) => self.leading.entry(Arc::clone(start)).or_default(),
             HostPattern::Any => &mut self.any,
-        };
-        trie.insert(&route.matcher.path, position, self.mixed_case.is_some());
+        }
+    }
+
+    /// Visits the routes that match a host and a path, in order of precedence.
+    fn walk<'a>(
+        &self,
+        routes: &'a [Arc<Route>],
+        host: &str,
+        path: &str,
+        visit: &mut impl FnMut(&'a Arc<Route>) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        self.each_trie(host, |trie| trie.walk(routes, path, visit))
+    }
+
+    /// Visits the path trees of the patterns that match `host`, the most specific first.
+    #[inline(always)]
+    fn each_trie(
+        &self,
+        host: &str,
+        mut visit: impl FnMut(&Trie) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        if let Some(trie) = self.exact.get(host) {
+            visit(trie)?;
+        }
+
+        if !self.wildcards.is_empty() {
+            let mut left = host;
+            while let Some((_, suffix)) = left.split_once('.') {
+                if let Some(trie) = self.wildcards.get(suffix) {
+                    visit(trie)?;
+                }
+                left = suffix;
+            }
+        }
+
+        if !self.leading.is_empty() {
+            self.leading_of(host).try_for_each(&mut visit)?;
+        }
+
+        visit(&self.any)
+    }
+
+    fn depends_on_rest(&self, routes: &[Arc<Route>], host: &str, prefix: &str) -> bool {
+        let found = self.each_trie(host, |trie| {
+            if trie.depends_on_rest(routes, 0, prefix.strip_prefix('/')) {
+                Break(())
+            } else {
+                Continue(())
+            }
+        });
+        found.is_break()
     }
 
     /// Returns the path trees of the host patterns `NAME.*` that match `host`, the longest pattern
@@ -413,20 +468,14 @@ impl RoutingTable {
         .is_break()
     }
 
-    /// Whether the choice of route for this host can depend on what follows `prefix` in the path.
-    /// `prefix` is whole segments without a trailing slash, and may be empty.
-    pub fn depends_on_rest(&self, mut host: &str, prefix: &str) -> bool {
-        let prefix = self.searched(prefix);
-        let depends = |trie: &Trie| trie.depends_on_rest(&self.routes, 0, prefix.strip_prefix('/'));
-        let mut found = depends(&self.index.any)
-            || self.index.exact.get(host).is_some_and(depends)
-            || self.index.leading_of(host).any(depends);
-        while let Some((_, suffix)) = host.split_once('.') {
-            found |= self.index.wildcards.get(suffix).is_some_and(depends);
-            host = suffix;
-        }
-
-        found
+    /// Whether the choice of route for this host can depend on what follows `prefix` in the path,
+    /// in any spelling. `prefix` is whole segments without a trailing slash, and may be empty.
+    pub fn depends_on_rest(&self, host: &str, prefix: &str) -> bool {
+        let prefix = lower_case(prefix);
+        let unplain = self.index.unplain.iter().map(|unplain| &unplain.index);
+        unplain
+            .chain([&*self.index])
+            .any(|index| index.depends_on_rest(&self.routes, host, &prefix))
     }
 
     /// Returns the same route as [`find`](Self::find), and all other routes that match the request
@@ -549,27 +598,7 @@ impl RoutingTable {
         path: &str,
         visit: &mut impl FnMut(&'a Arc<Route>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        if let Some(trie) = self.index.exact.get(host) {
-            trie.walk(&self.routes, path, visit)?;
-        }
-
-        if !self.index.wildcards.is_empty() {
-            let mut left = host;
-            while let Some((_, suffix)) = left.split_once('.') {
-                if let Some(trie) = self.index.wildcards.get(suffix) {
-                    trie.walk(&self.routes, path, visit)?;
-                }
-                left = suffix;
-            }
-        }
-
-        if !self.index.leading.is_empty() {
-            self.index
-                .leading_of(host)
-                .try_for_each(|trie| trie.walk(&self.routes, path, visit))?;
-        }
-
-        self.index.any.walk(&self.routes, path, visit)
+        self.index.walk(&self.routes, host, path, visit)
     }
 }
 

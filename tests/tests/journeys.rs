@@ -81,6 +81,7 @@ mod journeys {
     mod latency;
     mod limits;
     mod locality;
+    mod locked_out;
     mod log_formats;
     mod login_pages;
     mod login_refreshes;
@@ -97,6 +98,7 @@ mod journeys {
     mod one_client;
     mod open_streams;
     mod operators;
+    mod other_routes;
     mod otlp;
     mod overload;
     mod owners;

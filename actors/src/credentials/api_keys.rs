@@ -124,6 +124,8 @@ pub struct ApiKeyRegistry {
     /// Whether the node still waits for the records of its cluster, so that any key or revocation
     /// may be missing.
     pub is_incomplete: AtomicBool,
+    /// Whether the cluster refuses the node for good, so that no revocation reaches it.
+    pub is_refused: AtomicBool,
 }
 
 /// An API key and its terms of use, such as scopes and expiry. The fields that every request reads
@@ -195,6 +197,7 @@ impl Default for ApiKeyRegistry {
             default_terms: Arc::default(),
             issued: IssuedTokens::default(),
             is_incomplete: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
         }
     }
 }
@@ -313,6 +316,12 @@ impl ApiKeyRegistry {
 
     pub fn get(&self, id: ApiKeyId) -> Option<Arc<ApiKey>> {
         self.find(id.bytes())
+    }
+
+    /// Whether the node knows that it may lack keys or revocations of its cluster.
+    #[inline]
+    pub fn lacks_records(&self) -> bool {
+        self.is_incomplete.load(Relaxed) | self.is_refused.load(Relaxed)
     }
 
     /// Returns the shards that hold or have held a key.

@@ -1,15 +1,12 @@
 //! Checks a service's `grpc` table. Its Protobuf files are not compiled here, so errors in them
 //! appear only when the node reads them.
 
-use super::ConfigDefinitions;
 use crate::{
-    EndpointProtocol, GrpcTranscoding, PathSegment, ProtoSource, Route, RoutingTable,
+    EndpointProtocol, GrpcTranscoding, ProtoSource,
     file::{ConfigReader, ServiceTable, grpc::GrpcTable},
     problem::codes,
     source_text::Spanned,
 };
-use http::Method;
-use std::collections::HashMap;
 
 /// The keys that say where the Protobuf definitions come from.
 const SOURCE_KEYS: &[&str] = &["proto", "descriptor_set", "reflection"];
@@ -115,56 +112,4 @@ fn check_services(table: &GrpcTable, source: &ProtoSource, r: &mut ConfigReader<
             )
             .help("add a service, for example `services = [\"shop.v1.Orders\"]`");
     }
-}
-
-/// Warns once for each service with `grpc.services` that callers can pass by speaking gRPC.
-pub(super) fn warn_of_unrestricted_calls(
-    routes: &RoutingTable,
-    known: &ConfigDefinitions,
-    r: &mut ConfigReader<'_>,
-) {
-    let mut restricted = HashMap::new();
-    for (at, service) in known.services.valid() {
-        if let Some(first) = service.grpc.as_ref().and_then(|grpc| grpc.services.first()) {
-            restricted.insert(&service.name, (at, first));
-        }
-    }
-    if restricted.is_empty() {
-        return;
-    }
-
-    for route in routes.iter().filter(|route| takes_any_call(route)) {
-        for service in route.services() {
-            let Some((at, listed)) = restricted.remove(&service.name) else {
-                continue;
-            };
-
-            let message = format!(
-                "route `{}` passes on gRPC and gRPC-Web calls to any service of `{}`, because \
-                 `grpc.services` restricts only JSON and Connect calls",
-                route.id, service.name
-            );
-            let help = format!(
-                "match only the services and their JSON paths, for example `match = \
-                 [\"/{listed}/**\", \"/v1/**\"]`"
-            );
-            r.problems
-                .warning(codes::UNRESTRICTED_GRPC, at, message)
-                .help(help);
-        }
-    }
-}
-
-/// Whether a route passes on `POST /SERVICE/METHOD` whatever the service is.
-fn takes_any_call(route: &Route) -> bool {
-    let matcher = &route.matcher;
-    let takes_any_service = match &matcher.path.segments[..] {
-        [] => matcher.path.catch_all.is_some() && matcher.path.rest_begins.is_none(),
-        [PathSegment::Capture(_)] => matcher.path.catch_all.is_some(),
-        [PathSegment::Capture(_), _] => true,
-        _ => false,
-    };
-    let takes_post = matcher.methods.is_empty() || matcher.methods.contains(&Method::POST);
-
-    takes_any_service && takes_post && matcher.path_regex.is_none() && route.request.path.is_none()
 }

@@ -3,7 +3,11 @@
 use super::{ConfigDefinitions, header_name, path_regex, report_case_duplicates};
 use crate::{
     HostPattern, ListenerName, PathSegment, RouteMatcher, ValueMatch,
-    file::{ConfigReader, RouteTable, text::FullMatchRegex, value::KeepOrReject},
+    file::{
+        ConfigReader, RouteTable,
+        text::FullMatchRegex,
+        value::{KeepOrReject, PathCase},
+    },
     is_identity_header,
     problem::codes,
     source_text::{Span, Spanned},
@@ -38,7 +42,8 @@ pub(super) fn matcher(
     let matcher = RouteMatcher {
         match_text: Arc::clone(&written.text),
         list: None,
-        ignores_case: table.path_case.0,
+        ignores_case: table.path_case.value == PathCase::Ignore,
+        keeps_spellings: table.path_case.value == PathCase::Keep,
         methods: written.parsed.methods.clone(),
         host: written.parsed.host.clone(),
         path: written.parsed.path.clone(),

@@ -367,6 +367,9 @@ fn with_extras(
     let edited = Arc::make_mut(&mut route);
     let matcher = Arc::make_mut(&mut edited.matcher);
     matcher.is_of_ingress = extras.is_of_ingress;
+
+    // Gateway API and Ingress specify which rule takes each spelling of a path.
+    matcher.keeps_spellings = true;
     if !extras.is_of_ingress {
         // A redirect to https normally takes only plain http requests. That of an HTTPRoute also
         // applies on a listener with TLS.

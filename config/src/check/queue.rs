@@ -559,6 +559,7 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
         match_text: "".into(),
         list: None,
         ignores_case: false,
+        keeps_spellings: false,
         methods: Vec::new(),
         host: HostPattern::Any,
         path: PathPattern {

@@ -5,7 +5,6 @@ mod answers;
 pub use answers::PAGE_MAX;
 pub(crate) use answers::{
     CookiesChoice, EndpointHeadersRule, ErrorsChoice, FilesChoice, LinkRule, PageFile, PagesOrAll,
-    PathCase,
 };
 
 use super::{

@@ -5,14 +5,14 @@ use super::{
     auth::{AuthChoice, ClaimChoice},
     bodies::CostChoice,
     cache::CacheChoice,
-    choice::{CookiesChoice, CorsChoice, ErrorsChoice, LinkRule, PathCase},
+    choice::{CookiesChoice, CorsChoice, ErrorsChoice, LinkRule},
     expression::{ConditionText, HeaderText},
     overload::ImportanceChoice,
     quantity::{BoundedInt, BoundedSize, SizeOrUnlimited},
     reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
     route::SuccessTable,
     section::section,
-    value::{DoubleSlashRule, KeepOrReject, OneOrMany, SpannedList, SpannedMap},
+    value::{DoubleSlashRule, KeepOrReject, OneOrMany, PathCase, SpannedList, SpannedMap},
     value_schema::ValueSchema,
 };
 use crate::{ByteSize, LimitHeaderFormat, Requirements, problem::codes};
@@ -72,7 +72,7 @@ section! {
         deadlines: DeadlinesOverride,
         /// Default retry settings of routes, which override those of the service.
         retry: RetryOverride,
-        /// Whether routes match paths case-sensitively (`exact`) or not (`ignore`) by default.
+        /// Default handling of the letter case of a path.
         path_case: PathCase,
         /// Default handling of `%2F` and `%5C` in a path: forward them, or reject the request
         /// with 400.

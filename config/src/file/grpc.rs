@@ -29,9 +29,10 @@ section! {
         /// Whether method definitions are fetched from the endpoints by gRPC server reflection.
         /// They are saved in the node's `state_dir`, for use while the endpoints are down.
         reflection: bool = false,
-        /// The gRPC services that JSON and Connect callers may reach, such as `shop.v1.Orders`.
-        /// Default: the services in the `proto` files (not in their imports), all in the
-        /// `descriptor_set`, or all that `reflection` lists.
+        /// The gRPC services that callers may reach in any protocol, such as `shop.v1.Orders`.
+        /// Without it, gRPC and gRPC-Web calls reach all, and others the services in the `proto`
+        /// files (not in their imports), all in the `descriptor_set`, or all that `reflection`
+        /// lists.
         services: OneOrMany<SharedStr>,
         /// How fields and query parameters that the gRPC method does not define are handled:
         /// `refuse` the request, or `ignore` them.

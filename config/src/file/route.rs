@@ -5,7 +5,7 @@ use super::{
     auth::{AccountTable, AuthChoice, ClaimChoice},
     bodies::{CostChoice, JsonTable, OpenApiChoice, OperationTable, TemplateTable, XmlTable},
     cache::CacheChoice,
-    choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule, PathCase},
+    choice::{CookiesChoice, CorsChoice, ErrorsChoice, FilesChoice, LinkRule},
     endpoint::ServerName,
     expression::{ConditionText, HeaderText, ParameterText},
     fallback::FallbackChoice,
@@ -20,8 +20,8 @@ use super::{
         RedirectStatus, RedirectTarget, RespondStatus, ValueChoice,
     },
     value::{
-        ConfigName, DoubleSlashRule, KeepOrReject, OneOrMany, RedirectQueryRule, SpannedList,
-        SpannedMap,
+        ConfigName, DoubleSlashRule, KeepOrReject, OneOrMany, PathCase, RedirectQueryRule,
+        SpannedList, SpannedMap,
     },
 };
 use crate::{BodyValidation, KeyPart, LimitHeaderFormat, Requirements, WHOLE_BODY_MAX};
@@ -47,7 +47,10 @@ section! {
         /// as in `(?<name>.*)`, become captures.
         path_regex: FullMatchRegex,
         /// Whether paths are matched case-sensitively. `ignore` matches the letters A to Z in
-        /// either case; the endpoint still gets the caller's spelling.
+        /// either case; the endpoint still gets the caller's spelling. A path gets 400 if a
+        /// stricter route to the same endpoint has it in another letter case, or with a final
+        /// slash added or removed. `keep` matches like `exact` and forwards such a path: use it
+        /// only for an endpoint that tells those spellings apart.
         path_case: PathCase = "exact",
         /// Priority that decides between equally specific routes; the higher number wins.
         priority: BoundedInt<-1_000_000, 1_000_000>,
@@ -205,7 +208,7 @@ section! {
         double_escape: KeepOrReject = "reject",
         /// Whether a `transparent` route forwards a path that an endpoint may resolve to above its
         /// root, such as `/..%2Fa`, or rejects it with 400.
-        above_root: KeepOrReject = "keep",
+        above_root: KeepOrReject = "reject",
         /// Whether a request's body is [received in full](timeouts.md#buffer-uploads) before the
         /// endpoint gets it, with its length. gRPC calls and upgrades are never buffered.
         buffer_uploads: bool = false,

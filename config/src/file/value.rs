@@ -282,6 +282,15 @@ pub(crate) enum KeepOrReject {
 }
 words!(KeepOrReject { Keep = "keep", Reject = "reject" });
 
+/// How a route treats the letter case of a path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PathCase {
+    Exact,
+    Ignore,
+    Keep,
+}
+words!(PathCase { Exact = "exact", Ignore = "ignore", Keep = "keep" });
+
 /// What happens to `//` in a path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DoubleSlashRule {

@@ -424,8 +424,8 @@ impl Route {
             route["buffer_uploads"] = json!(true);
         }
 
-        if *refuses_above_root {
-            route["above_root"] = json!("reject");
+        if self.transparent && !refuses_above_root {
+            route["above_root"] = json!("keep");
         }
 
         route["websocket"] = json!(websocket);
@@ -590,6 +590,7 @@ impl RouteMatcher {
             host,
             path,
             ignores_case,
+            keeps_spellings,
             headers,
             query,
             path_regex,
@@ -623,6 +624,8 @@ impl RouteMatcher {
         }
         if *ignores_case {
             described["path_case"] = json!("ignore");
+        } else if *keeps_spellings {
+            described["path_case"] = json!("keep");
         }
         if let Some(kind) = tunnel {
             described["tunnel"] = json!({ "passthrough": *kind == crate::TunnelKind::Passthrough });

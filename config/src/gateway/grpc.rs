@@ -8,8 +8,8 @@ use std::path::PathBuf;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct GrpcTranscoding {
     pub source: ProtoSource,
-    /// The full names of the gRPC services that transcoded requests may reach. If empty, the source
-    /// of the Protobuf definitions determines them.
+    /// The full names of the gRPC services that callers may reach. If empty, the source of the
+    /// Protobuf definitions determines those of transcoded requests.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<String>,
     pub unknown_fields: UnknownFields,
@@ -19,6 +19,23 @@ pub struct GrpcTranscoding {
     pub print_defaults: bool,
     /// Whether fields are named as in the `.proto` file.
     pub proto_names: bool,
+}
+
+impl GrpcTranscoding {
+    /// Whether `services` lets a gRPC call with this path pass.
+    pub fn allows_call(&self, path: &str) -> bool {
+        // A transparent route keeps what an endpoint may read as a way to another service.
+        let is_name = |text: &str| {
+            text.bytes()
+                .all(|it| it.is_ascii_alphanumeric() || it == b'_')
+        };
+        let names = path.strip_prefix('/').and_then(|path| path.split_once('/'));
+
+        self.services.is_empty()
+            || names.is_some_and(|(service, method)| {
+                is_name(method) && self.services.iter().any(|listed| listed == service)
+            })
+    }
 }
 
 /// Where the Protobuf definitions of a service's gRPC methods come from.

@@ -5,6 +5,7 @@ mod answers;
 mod content_types;
 mod cost;
 mod destinations;
+mod identity_headers;
 mod mirror;
 mod rules;
 mod servers;
@@ -23,6 +24,7 @@ pub use cost::{
     COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost,
 };
 pub use destinations::{Destination, Way};
+pub use identity_headers::IdentityHeaders;
 pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRules, SplitShare};
 pub(crate) use servers::Server;
@@ -32,7 +34,7 @@ pub use written_keys::WrittenKeys;
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize,
-    CachePolicy, Deadlines, Enqueue, Expression, HeaderEditValue, JsonEdits, KeyPart, Limit,
+    CachePolicy, Deadlines, Enqueue, Expression, HeaderEditValue, Input, JsonEdits, KeyPart, Limit,
     ListenerName, NamedHeaders, PathPattern, ProviderName, RetryPolicy, RouteId, RouteImportance,
     RouteOperation, RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
     ValueTemplatePart, names::route_id_from_match,
@@ -40,7 +42,11 @@ use crate::{
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::{IpNet, Ipv6Net};
 use serde::Serialize;
-use std::{net::Ipv6Addr, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, Ipv6Addr},
+    sync::Arc,
+    time::Duration,
+};
 
 /// A route with its match, action and policies. One that is written with several matches becomes
 /// one `Route` for each. These follow each other and have the same id, and so the same metrics and
@@ -202,6 +208,17 @@ impl Route {
         self.rules.as_ref().map_or(&[], |rules| &rules.require)
     }
 
+    /// Whether one of the route's own conditions reads what a shared cache does not know of a URL:
+    /// who asks for it, or when.
+    pub fn has_condition_on_caller_or_time(&self) -> bool {
+        let own = self
+            .rules
+            .iter()
+            .flat_map(|rules| &rules.require[rules.of_defaults..]);
+        own.flat_map(|condition| condition.reads())
+            .any(|read| read.input == Input::Now || read.input.is_personal())
+    }
+
     pub fn processors(&self) -> &[Arc<str>] {
         self.rules.as_ref().map_or(&[], |rules| &rules.processors)
     }
@@ -314,6 +331,9 @@ pub struct RouteMatcher {
     /// Whether the path is matched without regard to ASCII case. `path_regex` is then
     /// case-insensitive too.
     pub ignores_case: bool,
+    /// Whether the route takes a path although a stricter route has it in another letter case, or
+    /// with a final slash added or removed.
+    pub keeps_spellings: bool,
     pub headers: Vec<(HeaderName, ValueMatch)>,
     pub query: Box<[(Arc<str>, ValueMatch)]>,
     /// A regular expression that must match the whole normalised path.
@@ -462,6 +482,12 @@ pub struct NetworkRules {
 }
 
 impl NetworkRules {
+    #[inline]
+    pub fn admit(&self, caller: IpAddr) -> bool {
+        let has_caller = |networks: &[IpNet]| networks.iter().any(|it| it.contains(&caller));
+        !has_caller(&self.deny) && (self.allow.is_empty() || has_caller(&self.allow))
+    }
+
     /// Whether `allow` keeps the internet out. It does not if its networks add up to all of IPv4,
     /// or to all public addresses of IPv6.
     pub fn is_restricted(&self) -> bool {

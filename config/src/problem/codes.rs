@@ -450,9 +450,6 @@ codes! {
     /// RabbitMQ drops a rejected message unless its queue has a dead-letter exchange, which shoal
     /// cannot see. A node therefore keeps dead letters in its `state_dir`, and this one has none.
     DEAD_LETTERS_LOST = "W4042";
-    /// `grpc.services` restricts only JSON and Connect calls, and a route passes on gRPC and
-    /// gRPC-Web calls to any service. Name the services in the route's `match`.
-    UNRESTRICTED_GRPC = "W4043";
 }
 
 #[cfg(test)]

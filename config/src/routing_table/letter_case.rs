@@ -90,7 +90,7 @@ fn is_spelt_alike(route: &Route, path: &str) -> bool {
 
 /// Returns a case-insensitive copy of a regular expression. If that would be too large, the result
 /// matches every path.
-fn in_any_case(regex: &Regex) -> Regex {
+pub(super) fn in_any_case(regex: &Regex) -> Regex {
     Regex::new(&format!("(?i){}", regex.as_str()))
         .or_else(|_| Regex::new(""))
         .expect("the empty expression is valid")

@@ -118,18 +118,3 @@ fn writing_the_default_max_body_changes_a_route_to_grpc_and_not_the_revision() {
         "routes ~1"
     );
 }
-
-#[test]
-fn a_route_that_lets_grpc_callers_past_the_listed_services_is_warned_of() {
-    for (pattern, is_open) in [
-        ("/**", true),
-        ("POST shop.test/{service}/{method}", true),
-        ("GET /**", false),
-        ("/shop.Orders/**", false),
-    ] {
-        let route = format!("[[route]]\nmatch = \"{pattern}\"\nservice = \"x\"");
-        let loaded = load("{ reflection = true, services = \"shop.Orders\" }", &route);
-        let found = shorts(&loaded).join(" ");
-        assert_eq!(found.contains("W4043"), is_open, "{pattern}: {found}");
-    }
-}

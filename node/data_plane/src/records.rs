@@ -141,6 +141,8 @@ pub enum RecordWriteError {
     /// This node has not received all replicated records yet, so the change might clash with a
     /// record of the same name on another node.
     NotCaughtUp,
+    /// The cluster refuses this node, so no other node would learn of the change.
+    NodeRefused,
 }
 
 /// Result of merging a batch of replicated records from another node.
@@ -341,6 +343,9 @@ impl ReplicatedRecords {
     pub fn write(&self, edits: Vec<RecordEdit>) -> Result<Vec<Record>, RecordWriteError> {
         if self.is_incomplete() {
             return Err(RecordWriteError::NotCaughtUp);
+        }
+        if self.keys.is_refused.load(Relaxed) {
+            return Err(RecordWriteError::NodeRefused);
         }
 
         self.check_disk()?;
@@ -683,6 +688,10 @@ impl fmt::Display for RecordWriteError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(refused) => refused.fmt(f),
+            Self::NodeRefused => f.write_str(
+                "the cluster refuses this node, so no other node would learn of the change; use \
+                 another node (see `shoal status` for details)",
+            ),
             Self::NotCaughtUp => f.write_str(
                 "this node just joined and is still syncing clients and API keys; retry shortly or \
                  use another node (see `shoal status` for details)",

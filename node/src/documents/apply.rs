@@ -255,6 +255,11 @@ impl Documents {
     }
 
     async fn wait_for_records(&self) -> Result<(), ChangeError> {
+        if self.node.status.is_refused() {
+            let why = RecordWriteError::NodeRefused.to_string();
+            return Err(ChangeError::NotWritten(why));
+        }
+
         let deadline = self.world.now() + RECORDS_WAIT;
         while self.node.records.is_incomplete() {
             if self.world.now() >= deadline {

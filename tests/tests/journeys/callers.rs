@@ -146,6 +146,68 @@ async fn a_caller_sees_only_its_own_limits_and_a_user_not_the_usage_of_its_appli
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_caller_sees_no_limit_of_an_operation_network_or_host_of_another_tenant() {
+    let (issuer, origin) = (Issuer::start().await, Origin::ok().await);
+    let limited = |pattern: &str, keys: &str| route(pattern, &format!("service = 'up'\n{keys}"));
+    let own_host = "require = \"host == claim.tenant + '.test'\"";
+    let file = [
+        OWN_PAGES.to_string() + &issuer.provider("a", "") + &service(&origin),
+        limited(
+            "/reports",
+            "auth = 'a'\noperations_by = 'claim:tenant'\n\
+             operations.acme.limit = '1/d per all'\noperations.bolt.limit = '2/d per all'",
+        ),
+        limited(
+            "/office",
+            "auth = 'a'\nallow = '10.0.0.0/8'\nlimit = '3/d per client'",
+        ),
+        limited(
+            "acme.test/a",
+            &format!("auth = 'a'\n{own_host}\nlimit = '4/d per client'"),
+        ),
+        limited(
+            "bolt.test/a",
+            &format!("auth = 'a'\n{own_host}\nlimit = '5/d per client'"),
+        ),
+        limited("bolt.test/b", "auth = 'a'\nlimit = '6/d per all'"),
+    ];
+    let (node, _cluster) = node(&file.concat()).await;
+    issuer.grant("ann", json!({ "tenant": "acme" }));
+
+    let page = with_token(&node, "GET /ratelimit/status", "ann")
+        .await
+        .json();
+    let limits = page["limits"].as_array().expect("a list");
+    let rates: Vec<_> = limits.iter().map(|limit| &limit["limit"]).collect();
+    assert_eq!(rates, [1, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_is_private_behind_a_condition_on_the_time_or_the_caller() {
+    let origin = Origin::start(|exchange| {
+        let head =
+            "HTTP/1.1 200 OK\r\ncache-control: public, max-age=9\r\ncontent-length: 0\r\n\r\n";
+        Box::pin(exchange.say(head))
+    })
+    .await;
+
+    for (condition, expected) in [
+        ("now > 0", "private, max-age=9"),
+        ("!('x-a' in headers)", "private, max-age=9"),
+        ("url_path != '/b'", "public, max-age=9"),
+    ] {
+        let keys = format!("service = 'up'\nrequire = {condition:?}");
+        let (node, _cluster) = node(&(service(&origin) + &route("/**", &keys))).await;
+        let answer = send(&node, "GET /a", &[], "").await;
+        assert_eq!(
+            answer.fields.get("cache-control"),
+            Some(expected),
+            "{condition}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_name_with_an_ending_does_not_get_the_file_of_the_name_without_it() {
     let (issuer, folder) = (
         Issuer::start().await,

@@ -147,3 +147,36 @@ async fn the_rule_for_a_query_parameter_holds_under_both_names_of_its_field() {
         assert_eq!(answer.status, status, "{query}");
     }
 }
+
+#[tokio::test]
+async fn a_service_that_is_not_listed_is_closed_in_every_protocol() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let proto = folder.path().join("shop.proto");
+    let definitions = "syntax = \"proto3\";\nmessage Text {}\n\
+                       service Orders { rpc Get(Text) returns (Text); }\n\
+                       service Admin { rpc Get(Text) returns (Text); }\n";
+    std::fs::write(&proto, definitions).expect("a file");
+
+    let gateway = Gateway::start(&format!(
+        "[service.up]\nendpoints = ['http://{}']\n\
+         grpc = {{ proto = {proto:?}, services = ['Orders', 'grpc.health.v1.Health'] }}\n\
+         [[route]]\nmatch = '/**'\nservice = 'up'\ntransparent = true\n",
+        unused_address()
+    ))
+    .await;
+
+    for kind in ["json", "grpc", "grpc-web+proto"] {
+        let content_type = format!("content-type: application/{kind}");
+        for (path, is_listed) in [
+            ("/Orders/Get", true),
+            ("/grpc.health.v1.Health/Check", kind != "json"),
+            ("/Admin/Get", false),
+            ("/Orders/..%2FAdmin%2FGet", false),
+        ] {
+            let fields = [&content_type, "content-length: 0"];
+            let sent = request(&format!("POST {path}"), &fields, "");
+            let answer = ask(gateway.main(), sent).await;
+            assert_eq!(answer.status != 404, is_listed, "{kind} {path}: {answer:?}");
+        }
+    }
+}

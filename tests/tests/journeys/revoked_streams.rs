@@ -144,6 +144,58 @@ async fn a_stream_needs_each_of_several_credentials_and_an_upload_ends_before_it
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stream_ends_after_a_ban_or_a_change_of_its_key() {
+    let origin = streaming().await;
+    let routes = route("/**", "auth = 'keys'\nscopes = 'read'\nservice = 'up'");
+    let (node, _cluster) = node(&format!("{OWN_TOKENS}{}{routes}", service(&origin))).await;
+
+    for (client, path, change) in [
+        ("acme", "/socket", Some(json!({ "scopes": ["write"] }))),
+        (
+            "bolt",
+            "/events",
+            Some(json!({ "networks": ["10.0.0.0/8"] })),
+        ),
+        ("core", "/events", None),
+    ] {
+        let (id, key) = new_key(&node, json!({ "client": client, "scopes": ["read"] })).await;
+        let mut caller = open(Caller::connect(node.main()).await, path, &key).await;
+        assert!(!ends(&mut caller).await, "{client}");
+
+        let changed = match change {
+            Some(terms) => {
+                node.call(&format!("PATCH /v1/apikeys/{id}"), &terms.to_string())
+                    .await
+            }
+            None => node.post("/v1/bans", json!({ "client": client })).await,
+        };
+        assert!(changed.status < 300, "{}", changed.text());
+        assert!(ends(&mut caller).await, "{client}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_ends_when_its_route_no_longer_admits_its_caller() {
+    let origin = streaming().await;
+    let file = |keys: &str| service(&origin) + &route("/**", &format!("service = 'up'\n{keys}"));
+
+    for (keys, is_refused) in [
+        ("allow = '10.0.0.0/8'", true),
+        ("require = \"client_ip == '10.0.0.1'\"", true),
+        ("auth = 'keys'\n[auth.keys]\ntype = 'api_key'", true),
+        (
+            "allow = '127.0.0.0/8'\nrequire = \"method == 'GET'\"",
+            false,
+        ),
+    ] {
+        let gateway = Gateway::start(&file("")).await;
+        let mut caller = open(Caller::connect(gateway.main()).await, "/events", "x-a: b").await;
+        gateway.reload(&file(keys)).await.expect("it is valid");
+        assert_eq!(ends(&mut caller).await, is_refused, "{keys}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_revoked_certificate_loses_its_streams() {
     let (authority, origin) = (Authority::new(), streaming().await);
     let list = authority.revoke_in_list(1, &[], 2100);

@@ -27,7 +27,8 @@ fn last(origin: &Origin) -> Recorded {
 #[tokio::test]
 async fn path_and_query_arrive_byte_for_byte() {
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&in_front_of(&origin.url(), TRANSPARENT)).await;
+    let keys = format!("{TRANSPARENT}\nabove_root = 'keep'");
+    let gateway = Gateway::start(&in_front_of(&origin.url(), &keys)).await;
     for target in [
         "/@acme%2fwidgets",
         "/login.jsp;jsessionid=A1?",

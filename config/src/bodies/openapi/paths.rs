@@ -3,7 +3,8 @@
 //! Unlike a route's `match`, an OpenAPI path may have parameters within a segment. Segments are
 //! percent-decoded before they are compared.
 
-use crate::percent;
+use super::ApiDocument;
+use crate::{lower_case, percent};
 use http::Method;
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
@@ -223,20 +224,7 @@ impl PathTree {
     pub(super) fn find(&self, method: &Method, path: &str) -> Result<usize, Vec<Method>> {
         let mut others = Vec::new();
         let found = self.descend(path.strip_prefix('/'), &mut |operations| {
-            let with = |wanted: &Method| {
-                operations
-                    .iter()
-                    .find(|(own, _)| own == wanted)
-                    .map(|(_, index)| *index)
-            };
-
-            let found = with(method).or_else(|| {
-                if method == Method::HEAD {
-                    with(&Method::GET)
-                } else {
-                    None
-                }
-            });
+            let found = with_method(operations, method);
             if found.is_none() {
                 others.extend(operations.iter().map(|(own, _)| own.clone()));
             }
@@ -286,6 +274,56 @@ impl PathTree {
             }
         })
     }
+}
+
+impl ApiDocument {
+    /// Returns the index of the operation that a request is for at an endpoint that ignores letter
+    /// case and a final slash. An operation that has the very spelling comes first.
+    pub fn find_in_any_spelling(&self, method: &Method, path: &str) -> Option<usize> {
+        self.paths.in_any_spelling(method, path.strip_prefix('/'))
+    }
+}
+
+impl PathTree {
+    /// Like [`Self::descend`].
+    fn in_any_spelling(&self, method: &Method, path: Option<&str>) -> Option<usize> {
+        let Some(path) = path else {
+            let with_slash = || with_method(&self.literals.get("")?.ends, method);
+            return with_method(&self.ends, method).or_else(with_slash);
+        };
+
+        let (head, tail) = first_segment(path);
+        let head = decoded(head);
+        let literals = self.literals.iter();
+        let in_other_case = literals
+            .filter(|(text, _)| **text != head && text.eq_ignore_ascii_case(&head))
+            .map(|(_, node)| node);
+        let templates = self
+            .templates
+            .iter()
+            .filter(|(texts, _)| {
+                values(texts, &head).is_some() || values(texts, &lower_case(&head)).is_some()
+            })
+            .map(|(_, node)| node);
+
+        let found = (self.literals.get(&*head).into_iter())
+            .chain(in_other_case)
+            .chain(templates)
+            .find_map(|node| node.in_any_spelling(method, tail));
+        let last = if path.is_empty() {
+            &self.ends
+        } else {
+            &self.rests
+        };
+        found.or_else(|| with_method(last, method))
+    }
+}
+
+/// Returns the index of the operation with this method. That for GET also takes HEAD.
+fn with_method(operations: &[(Method, usize)], method: &Method) -> Option<usize> {
+    let with = |wanted: &Method| operations.iter().find(|(own, _)| own == wanted);
+    let found = with(method).or_else(|| with(&Method::GET).filter(|_| method == Method::HEAD));
+    found.map(|(_, index)| *index)
 }
 
 #[cfg(test)]

@@ -141,6 +141,7 @@ mod tests {
                 groups: None,
             },
             ignores_case: false,
+            keeps_spellings: false,
             headers: headers
                 .iter()
                 .map(|&(name, value)| {

@@ -3,7 +3,7 @@
 
 use crate::{
     MatchList, PathGroups,
-    file::{ConfigReader, RouteTable},
+    file::{ConfigReader, RouteTable, value::PathCase},
     problem::codes,
     source_text::Spanned,
 };
@@ -14,8 +14,7 @@ pub(super) fn by_match(
     mut table: Spanned<RouteTable>,
     r: &mut ConfigReader<'_>,
 ) -> Vec<(Spanned<RouteTable>, Option<MatchList>)> {
-    let ignores_case = table.path_case.0;
-    if ignores_case {
+    if table.path_case.value == PathCase::Ignore {
         make_regex_ignore_case(&mut table.value, r);
     }
 

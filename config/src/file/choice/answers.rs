@@ -46,10 +46,6 @@ macro_rules! keyword {
 }
 
 keyword! {
-    /// The value of `path_case`: whether a route matches paths regardless of letter case.
-    PathCase(bool) { "exact" => false, "ignore" => true }
-}
-keyword! {
     LinkRule(LinkRewrite) { "keep" => LinkRewrite::Keep, "rewrite" => LinkRewrite::All, "redirects" => LinkRewrite::Redirects }
 }
 keyword! {

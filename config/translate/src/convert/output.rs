@@ -36,7 +36,7 @@ const TABLE_ORDER: [&str; 4] = ["[node", "[listen", "[auth", "[limit"];
 /// The keys whose default applies only to routes with a service.
 const SERVICE_DEFAULTS: [&str; 10] = [
     "transparent",
-    "above_root",
+    "path_case",
     "buffer_uploads",
     "request.set",
     "request.remove",

@@ -59,7 +59,8 @@ use actors::{credentials::api_keys::ApiKeyRegistry, limiter::Limiter};
 use closed_routes::ClosedRoutes;
 use cluster::World;
 use config::{
-    GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName,
+    GatewayConfig, IdentityHeaders, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable,
+    ServiceName,
 };
 use fnv::FnvHasher;
 use live_lookup::LiveLookups;
@@ -104,9 +105,9 @@ pub struct Snapshot {
     pub(crate) has_tunnels: bool,
     /// Whether a service exchanges callers' tokens, so that requests have to keep them.
     pub(crate) exchanges_tokens: bool,
-    /// Whether a route with operations matches a path that has a fixed end, and so leaves the other
-    /// spelling of that end to other routes.
-    pub(crate) has_operations_at_fixed_path: bool,
+    /// Whether any route restricts access, so that another spelling of its path could bypass it.
+    pub(crate) has_guarded_routes: bool,
+    pub identity_headers: IdentityHeaders,
     /// Whether any route of the configuration has a limit, such as a rate limit.
     uses_limits: bool,
     /// Made when an operator first lists the limits.
@@ -406,9 +407,13 @@ impl Snapshot {
             .any(|service| service.token_exchange().is_some());
 
         let uses_mcp = any(|it| it.uses_mcp, |live| live.is_mcp);
-        let has_operations_at_fixed_path = any(
-            |it| it.has_operations_at_fixed_path,
-            |live| !live.operations.is_empty() && live.route.matcher.path.catch_all.is_none(),
+        let has_guarded_routes = any(
+            |it| it.has_guarded_routes,
+            |live| live.route.protection().has_guards(),
+        );
+        let fills_identity_headers = any(
+            |it| !it.identity_headers.is_empty(),
+            |live| live.route.identity_headers().next().is_some(),
         );
 
         let uses_limits = any(
@@ -473,7 +478,12 @@ impl Snapshot {
             has_tunnels: gateway.routes.has_tunnels(),
             uses_mcp,
             exchanges_tokens,
-            has_operations_at_fixed_path,
+            has_guarded_routes,
+            identity_headers: if fills_identity_headers {
+                IdentityHeaders::of(&gateway.routes, &gateway.services)
+            } else {
+                IdentityHeaders::default()
+            },
             uses_limits,
             sorted_limits: OnceLock::new(),
             gateway,

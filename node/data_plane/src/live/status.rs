@@ -21,8 +21,6 @@ pub struct NodeStatus {
     yields: AtomicBool,
     /// Whether the node is to serve Kubernetes objects, and does not know them all yet.
     awaits_objects: AtomicBool,
-    /// Whether the cluster refuses the node for good.
-    is_refused: AtomicBool,
     pub drain: DrainState,
     records: Arc<ReplicatedRecords>,
     limiter: Arc<Limiter>,
@@ -36,7 +34,6 @@ impl NodeStatus {
             is_behind: AtomicBool::new(false),
             yields: AtomicBool::new(false),
             awaits_objects: AtomicBool::new(false),
-            is_refused: AtomicBool::new(false),
             drain: DrainState::default(),
             records,
             limiter,
@@ -68,11 +65,11 @@ impl NodeStatus {
     }
 
     pub(crate) fn set_refused(&self, is_refused: bool) {
-        self.is_refused.store(is_refused, SeqCst);
+        self.records.keys.is_refused.store(is_refused, SeqCst);
     }
 
     pub fn is_refused(&self) -> bool {
-        self.is_refused.load(SeqCst)
+        self.records.keys.is_refused.load(SeqCst)
     }
 
     pub fn is_behind(&self) -> bool {

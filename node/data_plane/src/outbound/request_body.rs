@@ -252,8 +252,8 @@ impl LimitedUpload {
     }
 
     /// Makes the upload fail when the caller's access ends.
-    pub(crate) fn end_with(&mut self, access_end: Option<AccessEnd>) {
-        self.access_end = access_end;
+    pub(crate) fn end_with(&mut self, access_end: AccessEnd) {
+        self.access_end = Some(access_end);
     }
 
     /// Makes the upload translate the request body into gRPC messages, each as soon as it has

@@ -148,6 +148,7 @@ fn upstream_request(
         live,
         target,
         identity: identity.map(|identity| &**identity),
+        identity_headers: &context.snapshot.identity_headers,
     };
     head.replace_own(
         parts,

@@ -262,7 +262,9 @@ impl OpenTunnel {
                 return self.judge(RelayEnd::Failed(broken.side, broken.kind.into()));
             }
 
-            if let Err(why) = self.check_access() {
+            let context = &*self.context;
+            let access = OpenAccess::new(&connection, &context.report, context.acceptance());
+            if let Err(why) = access.check() {
                 self.context.report.error_code = Some(why.code());
                 return TunnelEnd::AccessEnded;
             }
@@ -286,16 +288,6 @@ impl OpenTunnel {
                 TunnelEnd::EndpointReset
             }
         }
-    }
-
-    /// Refuses what would refuse a new connection: credentials that are no longer valid, or a ban.
-    fn check_access(&self) -> Result<(), Rejection> {
-        let RequestContext {
-            connection, report, ..
-        } = &*self.context;
-
-        OpenAccess::new(connection, report, self.context.acceptance()).check()?;
-        bans::check_open_connection(report, &connection.environment)
     }
 }
 

@@ -13,7 +13,7 @@ use actors::credentials::{client_link, identity::Identity, token_verifier::Token
 use config::{ClientNames, OperatorRule, ProviderName};
 use data_plane::live::auth::LiveAuthMethod;
 use http::HeaderMap;
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::sync::Arc;
 
 /// The claims that may hold an operator's readable name. The first that a token has is used.
 const READABLE: [&str; 5] = ["preferred_username", "upn", "email", "unique_name", "name"];
@@ -85,8 +85,7 @@ fn verify_token(
 
     // Until the cluster's records have arrived, the client may be revoked without this node knowing.
     let records = &*node.records.keys;
-    let is_unknown =
-        live.provider.clients == Some(ClientNames::Records) && records.is_incomplete.load(Relaxed);
+    let is_unknown = live.provider.clients == Some(ClientNames::Records) && records.lacks_records();
     let admitted = client_link::admit(identity.clone(), &live.provider, Some(records));
     if is_unknown || admitted.is_err() {
         return None;

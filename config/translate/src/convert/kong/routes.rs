@@ -441,7 +441,7 @@ impl RouteParts<'_> {
 
         keys.extend([
             ("transparent", true.into()),
-            ("above_root", "reject".into()),
+            ("path_case", "keep".into()),
             ("deadlines", deadlines(service)),
         ]);
         if self.route.get("request_buffering") != false {

@@ -172,7 +172,7 @@ impl<'a> Converter<'a> {
         keys.extend(self.cache(requests));
         keys.extend([
             ("transparent", true.into()),
-            ("above_root", "reject".into()),
+            ("path_case", "keep".into()),
             ("deadlines", self.deadlines(requests, pass)),
         ]);
         if self.buffers_uploads(requests, pass) {

@@ -340,7 +340,6 @@ impl IngressTranslation<'_, '_> {
             // Pods get the path as the caller has sent it. The body size limit stays that of
             // ingress-nginx.
             table.set("transparent", true);
-            set_if_left_to_routes(table, shared, "above_root", "reject");
             set_if_left_to_routes(table, shared, "max_body", "1MiB");
             return;
         }

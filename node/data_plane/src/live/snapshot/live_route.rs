@@ -67,8 +67,11 @@ pub struct LiveRoute {
     pub(crate) has_values_in_path: bool,
     /// Whether the route has `operations_by` or `mcp`.
     pub(crate) has_body_operations: bool,
+    /// Whether an operation is protected otherwise than the route itself.
+    pub(crate) has_operations_with_own_protection: bool,
     pub(crate) is_mcp: bool,
-    /// Whether the caller chooses the path or the operation, or the response is written for it.
+    /// Whether the caller chooses the path or the operation, the response is written for it, or the
+    /// route's own conditions admit it only for who it is or for a time.
     pub(crate) is_personal: bool,
     /// Whether this is the route as one of its fallbacks serves it.
     pub(crate) is_fallback: bool,
@@ -167,6 +170,15 @@ impl RouteSetup<'_> {
 }
 
 impl LiveRoute {
+    /// Returns the route's id in the routing table, which has neither a version nor an operation.
+    pub(crate) fn id_in_table(&self) -> &str {
+        let id = self.route.id_without_operation().as_str();
+        let version = self.version.as_deref();
+        version
+            .and_then(|(_, name)| id.strip_suffix(&**name)?.strip_suffix('@'))
+            .unwrap_or(id)
+    }
+
     pub fn all_limits(&self) -> impl Iterator<Item = &LiveLimit> {
         self.limits.iter().chain(&self.concurrent_limits)
     }
@@ -527,6 +539,7 @@ impl LiveRoute {
         let is_personal = route.choosing_values().next().is_some()
             || route.response_template().is_some()
             || !route.lookups().is_empty()
+            || route.has_condition_on_caller_or_time()
             || bodies
                 .as_ref()
                 .is_some_and(|bodies| bodies.is_response_personal);
@@ -553,6 +566,10 @@ impl LiveRoute {
             is_fallback: false,
             may_list_operations: route.is_selected_by_body(),
             has_body_operations: route.body_operations().is_some(),
+            has_operations_with_own_protection: route.operation_routes().iter().any(|operation| {
+                let (own, of_route) = (operation.protection(), route.protection());
+                !own.is_at_least_as_strict_as(of_route) || !of_route.is_at_least_as_strict_as(own)
+            }),
             is_mcp: route.is_mcp(),
             metrics: setup.metrics(route),
             loop_marks: LoopMarks::new(node, &route.id),

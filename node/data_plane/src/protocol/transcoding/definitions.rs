@@ -167,8 +167,11 @@ impl Definitions {
         };
 
         let published: Vec<_> = self.pool.services().filter(is_published).collect();
+
+        // gRPC's own services, for health and reflection, are called without definitions.
         let message = match listed
             .iter()
+            .filter(|name| !name.starts_with("grpc."))
             .find(|name| self.pool.get_service_by_name(name).is_none())
         {
             _ if self

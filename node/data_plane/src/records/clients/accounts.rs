@@ -119,7 +119,7 @@ impl Account {
         &self,
         records: &ReplicatedRecords,
     ) -> Result<Vec<(Arc<ApiKey>, ApiKeyReport)>, AccountRefusal> {
-        if records.is_incomplete() {
+        if records.keys.lacks_records() {
             return Err(AccountRefusal::NotStored);
         }
 

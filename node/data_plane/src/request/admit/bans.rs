@@ -6,13 +6,10 @@ use crate::{
         bans::{BanCaller, FoundBan},
         snapshot::LiveRoute,
     },
-    request::{
-        environment::RequestEnvironment,
-        rejection::Rejection,
-        state::{context::RequestReport, head::CheckedRequest},
-    },
+    request::{environment::RequestEnvironment, rejection::Rejection, state::head::CheckedRequest},
 };
 use actors::credentials::identity::{Client, Credential, Identity};
+use config::Route;
 use std::{net::IpAddr, time::Duration};
 
 /// Refuses a banned caller whose request has no route. A ban on the address does not apply to a
@@ -71,13 +68,15 @@ pub(in crate::request) fn check_client(
     refuse_if_banned(subject, hooks)
 }
 
-/// Refuses the caller of a tunnel that was banned after its connection had been admitted.
-pub(in crate::request) fn check_open_connection(
-    report: &RequestReport,
+/// Refuses the caller of a stream or a tunnel that was banned after it had been admitted.
+pub(super) fn check_open_connection(
+    route: &Route,
+    address: IpAddr,
+    caller: Option<&Identity>,
     environment: &RequestEnvironment,
 ) -> Result<(), Rejection> {
-    let mut subject = ban_caller(report.client_ip, report.identity.as_deref());
-    subject.route = report.route_config().map(|route| route.id.as_str());
+    let mut subject = ban_caller(address, caller);
+    subject.route = Some(route.id.as_str());
     verdict(find(subject, environment))
 }
 

@@ -45,11 +45,7 @@ use api::outcomes::SubjectKind;
 use bytes::Bytes;
 use config::{AuthRule, Route, RoutingRequest, RoutingTable, Secret};
 use http::{HeaderMap, header, request::Parts};
-use std::{
-    borrow::Cow,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 impl AdmitHooks for RequestContext {}
 
@@ -202,10 +198,7 @@ impl AuthHooks for RequestContext {
     }
 
     fn lacks_records(&self) -> bool {
-        self.environment()
-            .keys
-            .is_incomplete
-            .load(Ordering::Relaxed)
+        self.environment().keys.lacks_records()
     }
 
     fn region_silence(&self) -> Duration {

@@ -33,21 +33,10 @@ use std::net::IpAddr;
 /// allows all addresses.
 #[inline(always)]
 pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(), Rejection> {
-    let denied = networks
-        .deny
-        .iter()
-        .any(|network| network.contains(&client));
-
-    let allowed = networks.allow.is_empty()
-        || networks
-            .allow
-            .iter()
-            .any(|network| network.contains(&client));
-
-    if denied || !allowed {
-        Err(Rejection::NetworkDenied)
-    } else {
+    if networks.admit(client) {
         Ok(())
+    } else {
+        Err(Rejection::NetworkDenied)
     }
 }
 

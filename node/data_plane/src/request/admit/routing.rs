@@ -2,7 +2,7 @@
 
 use super::{
     api_version::{self, VersionRequest},
-    bans, final_slash,
+    bans,
     hooks::{BanHooks, RoutingHooks},
     limits,
     sampling::RoutedRequest,
@@ -13,7 +13,7 @@ use crate::{
     protocol::request_target::{self, NormalPath},
     request::{
         features::{cors, redirect},
-        rejection::Rejection,
+        rejection::{PathRefusal, Rejection},
         state::{
             early_answer::EarlyAnswer,
             facts::RequestFacts,
@@ -94,10 +94,6 @@ pub(in crate::request) fn find_route<'a>(
     // that concerns the request.
     if snapshot.closed.are_possible() && is_closed(route, &routing, checked, arrival) {
         return Err(Rejection::Closed.into());
-    }
-
-    if snapshot.has_operations_at_fixed_path {
-        final_slash::check(route, checked, parts, arrival)?;
     }
 
     // The route reads or edits a header that shoal adds, such as `X-Forwarded-For`, so that header
@@ -254,6 +250,10 @@ pub(in crate::request) fn choose_operation<'a>(
     };
 
     let operation = &live.operations[position];
+    if live.has_operations_with_own_protection && !live.route.matcher.keeps_spellings {
+        check_other_spellings(operations, &live.route, position, &checked.path, parts)?;
+    }
+
     hooks.route_found(operation, &parts.headers);
     limits::check_network(&operation.route.networks, checked.origin.client_ip)?;
 
@@ -270,24 +270,18 @@ pub(in crate::request) fn find_operation(
     parts: &Parts,
 ) -> Result<Option<usize>, Rejection> {
     let document = &operations.document;
-
-    // The document describes requests either as the service receives them, after the route's
-    // rewrite, or as callers send them.
-    let path = if document.is_of_service {
-        transform::rewritten_path(route, path, PathOwner::Anyone)?
-    } else {
-        Cow::Borrowed(&*path.text)
-    };
-
+    let path = described_path(document, route, path)?;
     let allowed_methods = match operation_position(operations, route, &parts.method, &path) {
         Ok(position) => return Ok(Some(position)),
         Err(allowed_methods) => allowed_methods,
     };
 
     if document.used.mode == LimitMode::Shadow {
-        return Ok(operation_in_shadow_mode(
+        // The request passes. But its endpoint may read `/Admin/` as `/admin`.
+        return Ok(stricter_operation(
             operations,
             route,
+            None,
             &parts.method,
             &path,
         ));
@@ -302,23 +296,77 @@ pub(in crate::request) fn find_operation(
     Err(Rejection::NoOperation(allowed_methods))
 }
 
-/// Returns the operation that applies in shadow mode to a path that matches none. Such a request
-/// passes. But the endpoint may ignore a final slash, so `/admin/` gets the operation of `/admin`
-/// if that is stricter than the route.
-fn operation_in_shadow_mode(
+/// Returns a path as the document has it: either as the service receives it, after the route's
+/// rewrite, or as callers send it.
+fn described_path<'p>(
+    document: &RouteDocument,
+    route: &'p Route,
+    path: &'p NormalPath<'_>,
+) -> Result<Cow<'p, str>, Rejection> {
+    if document.is_of_service {
+        transform::rewritten_path(route, path, PathOwner::Anyone)
+    } else {
+        Ok(Cow::Borrowed(&*path.text))
+    }
+}
+
+/// Refuses a path that is another spelling of a stricter operation than the one at `position`, as
+/// `/users/Admin` is of `/users/admin` beside `/users/{id}`.
+#[inline(never)]
+fn check_other_spellings(
     operations: &RouteOperations,
     route: &Route,
+    position: usize,
+    path: &NormalPath<'_>,
+    parts: &Parts,
+) -> Result<(), Rejection> {
+    let own = Some(&*operations.routes[position]);
+    let path = described_path(&operations.document, route, path)?;
+    let Some(other) = stricter_operation(operations, route, own, &parts.method, &path) else {
+        return Ok(());
+    };
+
+    let other = &operations.routes[other].id;
+    let why = format!("ambiguous path: an endpoint may interpret it as that of `{other}`");
+    Err(Rejection::Path(PathRefusal::OtherReading(why.into())))
+}
+
+/// Returns the position of the operation that has `path` in another letter case, or with a final
+/// slash added or removed, if it is stricter than the request's `own` operation, or else its route.
+fn stricter_operation(
+    operations: &RouteOperations,
+    route: &Route,
+    own: Option<&Route>,
     method: &Method,
     path: &str,
 ) -> Option<usize> {
-    let other_path = final_slash::toggled(path);
-    let position = operation_position(operations, route, method, &other_path).ok()?;
+    let document = &operations.document;
+    let method = described_method(document, route, method);
+    let below_base = document.below_base(path)?;
+    let index = document
+        .used
+        .document
+        .find_in_any_spelling(method, below_base)?;
+    let position = operations.position(index)?;
 
-    let other_protection = operations.routes[position].protection();
-    let is_stricter = !route
-        .protection()
-        .is_at_least_as_strict_as(other_protection);
+    let (own, other) = (own.unwrap_or(route), &operations.routes[position]);
+    let is_stricter = own.id != other.id
+        && !own
+            .protection()
+            .is_at_least_as_strict_as(other.protection());
     is_stricter.then_some(position)
+}
+
+fn described_method<'m>(
+    document: &RouteDocument,
+    route: &'m Route,
+    sent: &'m Method,
+) -> &'m Method {
+    if document.is_of_service {
+        route.request.method_for(sent)
+    } else {
+        sent
+    }
 }
 
 /// Returns the position of an operation among those of the route. `Err` has the methods that the
@@ -330,12 +378,7 @@ fn operation_position(
     path: &str,
 ) -> Result<usize, Vec<Method>> {
     let document = &operations.document;
-    let method = if document.is_of_service {
-        route.request.method_for(method)
-    } else {
-        method
-    };
-
+    let method = described_method(document, route, method);
     let below_base = document.below_base(path).ok_or(Vec::new())?;
     let index = document.used.document.find(method, below_base)?;
     operations.position(index).ok_or(Vec::new())

@@ -1,9 +1,9 @@
-//! Decides whether a `transparent` (pass-through) route forwards the path exactly as the caller
-//! sent it.
+//! Refuses a path that an endpoint may interpret as that of a stricter route, and decides whether a
+//! `transparent` (pass-through) route forwards the path exactly as the caller sent it.
 //!
-//! The route was matched on one interpretation of the path, and the endpoint may use another. So
-//! the request passes only if all interpretations lead to the same route, API version, operation
-//! and limit keys. CEL conditions are evaluated for each interpretation later.
+//! The route was matched on one interpretation of the path, and the endpoint may use another. So a
+//! transparent route passes the request only if all interpretations lead to the same route, API
+//! version, operation and limit keys. CEL conditions are evaluated for each interpretation later.
 //! `protocol/request_target/readings.rs` lists the interpretations, which the code calls readings.
 
 use super::{
@@ -20,7 +20,7 @@ use crate::{
     },
 };
 use config::{
-    KeyPart, LimitMode, PathRewrite, Route, RouteDocument, RoutingRequest, ServiceConfig, percent,
+    KeyPart, LimitMode, PathRewrite, Route, RouteAction, RouteDocument, RoutingRequest, percent,
 };
 use http::request::Parts;
 use std::borrow::Cow;
@@ -28,9 +28,9 @@ use std::borrow::Cow;
 /// The most bytes that operators are shown of one interpretation of an ambiguous path.
 const SHOWN_MAX: usize = 200;
 
-/// On a `transparent` (pass-through) route, decides whether the endpoint gets the path as it was
-/// sent rather than normalised. `live` is the route's variant for the request's API version and
-/// operation.
+/// Refuses an ambiguous path. On a `transparent` (pass-through) route, decides whether the endpoint
+/// gets the path as it was sent rather than normalised. `live` is the route's variant for the
+/// request's API version and operation.
 #[inline(always)]
 pub(in crate::request) fn check(
     live: &LiveRoute,
@@ -38,6 +38,14 @@ pub(in crate::request) fn check(
     parts: &Parts,
     arrival: &Arrival<'_, '_>,
 ) -> Result<(), Rejection> {
+    let (snapshot, path) = (arrival.snapshot, checked.path.match_text());
+    if snapshot.has_guarded_routes
+        && !live.route.matcher.keeps_spellings
+        && (checked.path.double_slash || snapshot.routing_table().may_have_other_spelling(path))
+    {
+        check_other_spellings(live, path, Some(&live.route), checked, parts, arrival)?;
+    }
+
     if live.route.transparent {
         checked.sent_path = decide(live, checked, parts, arrival)?;
     } else if checked.path.encoded_slash | checked.path.semicolon | checked.path.double_escape {
@@ -75,20 +83,79 @@ fn check_stricter_routes(
             path: reading,
             ..own
         };
-        if let Some(other) = routing::find_again(table, &asked, parts)
+        let owner = routing::find_again(table, &asked, parts).map(|route| &**route);
+        if let Some(other) = owner
             && Some(&other.id) != matched
             && guards_paths_of(other, &live.route, checked)
-            && !live
-                .route
-                .protection()
-                .is_at_least_as_strict_as(other.protection())
+            && is_stricter(other, &live.route)
         {
             let rule = format!("which matches route `{}`", other.id);
             return Err(other_reading(reading, &rule));
         }
+
+        check_other_spellings(live, reading, owner, checked, parts, arrival)?;
     }
 
     Ok(())
+}
+
+/// Refuses a request if a stricter route has `path` in another letter case, or with a final slash
+/// added or removed. `path` is the request's path or one of its readings, and matches `owner`.
+#[inline(never)]
+fn check_other_spellings(
+    live: &LiveRoute,
+    path: &str,
+    owner: Option<&Route>,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    arrival: &Arrival<'_, '_>,
+) -> Result<(), Rejection> {
+    let route = &*live.route;
+    if live.sides().is_empty() || route.matcher.keeps_spellings {
+        return Ok(());
+    }
+
+    let table = arrival.snapshot.routing_table();
+    let listener = arrival.connection.listener;
+    let own = checked.routing_request(table, listener, &parts.method, &parts.headers);
+    let merged = path
+        .contains("//")
+        .then(|| as_served::with_merged_slashes(path));
+    let asked = RoutingRequest {
+        path: merged.as_deref().unwrap_or(path),
+        ..own
+    };
+
+    let is_bypassed = |other: &Route| {
+        other.id.as_str() != live.id_in_table()
+            && (is_stricter(other, route) || other.inner_routes().any(|it| is_stricter(it, route)))
+            && (other.shares_endpoints_with(route) || refuses_all(other))
+    };
+
+    let owner = owner.map(|owner| &*owner.matcher);
+    match table.find_in_other_spelling(&asked, owner, is_bypassed) {
+        Some(other) => {
+            let why = format!(
+                "ambiguous path: it matches the stricter route `{}` except for letter case or a \
+                 final slash; to serve this spelling, add it to the `match` of a route",
+                other.id
+            );
+            Err(Rejection::Path(PathRefusal::OtherReading(why.into())))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether a route blocks its paths, wherever they would lead.
+fn refuses_all(route: &Route) -> bool {
+    matches!(&route.action, RouteAction::Respond(response) if response.status >= 400)
+}
+
+/// Whether `other` has a protection that `route` lacks.
+fn is_stricter(other: &Route, route: &Route) -> bool {
+    !route
+        .protection()
+        .is_at_least_as_strict_as(other.protection())
 }
 
 /// Whether `other` is there to keep callers from paths of the endpoints that `route` leads to.
@@ -102,18 +169,7 @@ fn guards_paths_of(other: &Route, route: &Route, checked: &CheckedRequest<'_>) -
         return !is_wider || StableStart::of(&checked.path.text).may_climb;
     }
 
-    other
-        .sides()
-        .any(|theirs| route.sides().any(|ours| share_endpoints(ours, theirs)))
-}
-
-fn share_endpoints(ours: &ServiceConfig, theirs: &ServiceConfig) -> bool {
-    ours.name == theirs.name
-        || ours
-            .endpoints
-            .iter()
-            .any(|endpoint| theirs.endpoints.contains(endpoint))
-        || (!ours.pods.is_empty() && ours.pods == theirs.pods)
+    other.shares_endpoints_with(route)
 }
 
 fn other_reading(reading: &str, rule: &str) -> Rejection {
@@ -353,6 +409,15 @@ impl AmbiguousRequest<'_> {
             if let Some(other) = self.other_rule(reading)? {
                 return Err(other_reading(reading, &other));
             }
+
+            let Self {
+                live,
+                checked,
+                parts,
+                arrival,
+                ..
+            } = *self;
+            check_other_spellings(live, reading, Some(&live.route), checked, parts, arrival)?;
         }
 
         Ok(readings)

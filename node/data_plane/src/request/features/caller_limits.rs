@@ -1,18 +1,18 @@
 //! Shows a caller its own limits, for `/ratelimit/status` and the page of an account.
 
 use crate::{
-    live::snapshot::LiveLimit,
+    live::snapshot::{LiveLimit, LiveRoute, Snapshot},
     membership::limit_usage::KeyUsageReport,
     protocol::field_values::seconds_rounded_up,
     request::{
         environment::RequestEnvironment,
-        features::conditions::{self},
+        features::conditions::KnownCaller,
         state::{
             context::RequestContext,
             head::{CheckedRequest, KeyInputs},
             response_body::ResponseBody,
         },
-        values::caller::Caller,
+        values::{caller::Caller, caller_values},
     },
 };
 use actors::{
@@ -21,12 +21,13 @@ use actors::{
 };
 use bytes::Bytes;
 use cluster::stable_hash;
-use config::{Expression, KeyPart, LimitMode, LimitScope};
-use config::{Input, InputValue, RequestInputs};
+use config::{Expression, HostPattern, KeyPart, LimitMode, LimitScope};
 use http::{HeaderValue, Method, Response, header, request::Parts};
 use serde_json::{Value, json};
 use std::{
     collections::HashSet,
+    net::IpAddr,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -137,22 +138,41 @@ pub(in crate::request) fn caller_limits(
     let mut seen = HashSet::new();
     let mut found = Vec::new();
 
-    for live in context.snapshot.all_routes() {
-        let request = conditions::Request {
-            live,
-            checked,
-            parts,
-            identity: Some(caller.identity),
-        };
-        let mut required = live.route.conditions().iter();
-        if !caller.may_use(&live.route) || !required.all(|it| may_hold(it, request, context)) {
-            continue;
-        }
+    let client_ip = checked.origin.client_ip;
+    let listener = &context.connection.settings.listener.name;
+    for live in selected_routes(&context.snapshot, caller, client_ip) {
+        let (route, identity) = (&*live.route, Some(caller.identity));
+        let matcher = &route.matcher;
+        let is_route_of_page = matcher.host.covers(checked.head.host())
+            && (matcher.listeners.is_empty() || matcher.listeners.contains(listener));
+        let keys = checked.key_inputs(&parts.headers, route, identity);
 
-        let keys = checked.key_inputs(&parts.headers, &live.route, Some(caller.identity));
         for limited in live.all_limits() {
-            let when = limited.limit.when.as_ref();
-            if when.is_none_or(|when| may_hold(when, request, context))
+            // A count that callers share shows what others do. So there must be no doubt that this
+            // caller is among them, at the host at which it asks.
+            let is_shared = !limited.limit.key.iter().any(names_caller);
+            let host = match &matcher.host {
+                _ if is_shared => Some(checked.head.host()),
+                HostPattern::Exact(host) => Some(&**host),
+                _ => None,
+            };
+            let known = KnownCaller {
+                route,
+                identity,
+                client_ip,
+                host,
+            };
+            let is_met = |condition: &Arc<Expression>| {
+                let is_doubtful = is_shared && condition.reads_identity();
+                known.meets(condition).unwrap_or(!is_doubtful)
+            };
+
+            if (is_route_of_page || !is_shared)
+                && route
+                    .conditions()
+                    .iter()
+                    .chain(&limited.limit.when)
+                    .all(is_met)
                 && seen.insert(limited.limit.name.clone())
             {
                 found.extend(CallerLimit::of(environment, limited, &keys, now));
@@ -163,39 +183,46 @@ pub(in crate::request) fn caller_limits(
     found
 }
 
-/// Whether a condition may hold for some request of this caller.
-fn may_hold(
-    condition: &Expression,
-    request: conditions::Request<'_>,
-    context: &RequestContext,
-) -> bool {
-    if !condition.reads_identity() {
-        return true;
-    }
+/// Returns the routes and operations that a caller's credential and address can select.
+fn selected_routes<'s>(
+    snapshot: &'s Snapshot,
+    caller: &Caller<'_>,
+    client_ip: IpAddr,
+) -> Vec<&'s Arc<LiveRoute>> {
+    let is_reachable = |live: &&Arc<LiveRoute>| live.route.networks.admit(client_ip);
+    let routes = snapshot.routes.iter();
+    let with_versions = routes.flat_map(|live| [live].into_iter().chain(&live.versions));
 
-    let holds = request.run(condition, context, |condition, inputs| {
-        condition.holds(&OnlyIdentity(inputs))
-    });
-    match holds {
-        Ok(holds) => holds,
-        Err(_) => condition
-            .reads()
-            .iter()
-            .any(|it| !it.input.needs_identity()),
-    }
-}
+    let mut selected = Vec::new();
+    for live in with_versions.filter(is_reachable) {
+        let route = &live.route;
+        let operations = route.body_operations();
 
-/// The inputs of a request of which nothing is known but its caller.
-struct OnlyIdentity<'a>(&'a dyn RequestInputs);
+        // The operation of a body or an identity is chosen only for a caller that its route admits.
+        if operations.is_some() && !caller.may_use(route) {
+            continue;
+        }
 
-impl RequestInputs for OnlyIdentity<'_> {
-    fn read(&self, input: &Input) -> InputValue<'_> {
-        if input.needs_identity() {
-            self.0.read(input)
+        if let Some(operations) = operations
+            && let Some(value) = operations.by.identity()
+        {
+            let name = caller_values::single(value, Some(caller.identity), route).ok();
+            let position = name.and_then(|name| operations.position(Some(&name)));
+            selected.extend(position.map(|position| &live.operations[position]));
         } else {
-            InputValue::Unknown("differs between requests")
+            selected.extend([live].into_iter().chain(&live.operations));
         }
     }
+
+    selected.retain(|live| is_reachable(live) && caller.may_use(&live.route));
+    selected
+}
+
+fn names_caller(part: &KeyPart) -> bool {
+    matches!(
+        part,
+        KeyPart::Client | KeyPart::ApiKey | KeyPart::Claim(_) | KeyPart::ClientIp
+    )
 }
 
 /// Builds the page `/ratelimit/status`: what a caller has left of each limit that counts it.

@@ -13,7 +13,7 @@ use crate::{
         },
         values::{
             as_served::{self, FieldNames},
-            sent_values,
+            caller_values, sent_values,
             template_context::TemplateContext,
         },
     },
@@ -21,12 +21,14 @@ use crate::{
 };
 use actors::credentials::identity::Identity;
 use config::{
-    Expression, Input, InputValue, LimitName, RequestInputs, RequestVariable, SentValue, percent,
+    Expression, Input, InputRead, InputValue, LimitName, RequestInputs, RequestVariable, Route,
+    SentValue, ValueTemplatePart, percent,
 };
 use http::request::Parts;
 use std::{
     borrow::Cow,
     iter,
+    net::IpAddr,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -313,15 +315,9 @@ impl RequestInputs for Inputs<'_> {
             Input::Variable(RequestVariable::Host) => {
                 Some(InputValue::Text(checked.head.host().into()))
             }
-            Input::Variable(variable) => self.template.variable(*variable).map(InputValue::Text),
-            Input::Plan => checked
-                .key_inputs(&self.parts.headers, route, identity)
-                .plan()
-                .map(owned_text),
-            Input::Scopes => Some(InputValue::Texts(
-                identity.map_or(&[], |identity| &identity.scopes),
-            )),
-            Input::Roles => Some(identity.map_or(InputValue::Texts(&[]), roles)),
+            Input::Variable(variable) if !input.needs_identity() => {
+                self.template.variable(*variable).map(InputValue::Text)
+            }
             Input::Version => self
                 .live
                 .version
@@ -337,13 +333,6 @@ impl RequestInputs for Inputs<'_> {
                 _ => Some(InputValue::Unknown("has not run for this request")),
             },
             Input::Capture(name) => self.capture(name),
-            Input::Claim(name) => identity.and_then(|identity| claim(identity, name)),
-            Input::Attribute(name) => identity
-                .and_then(|identity| identity.client.attribute(name))
-                .map(owned_text),
-            Input::Certificate(field) => identity
-                .and_then(|identity| identity.certificate_field(*field))
-                .map(|text| InputValue::Text(text.into())),
             Input::Sent(name) if sent_values::is_of_service(name, &route.providers) => {
                 Some(InputValue::Unknown(
                     "is set by an external service and is not available to expressions",
@@ -351,9 +340,77 @@ impl RequestInputs for Inputs<'_> {
             }
             Input::Sent(name) => grpc_field(name, self.live, checked, self.parts)
                 .or_else(|| checked.sent.as_ref()?.input(name)),
+            _ => of_identity(input, identity, route),
         };
 
         found.unwrap_or(InputValue::Missing)
+    }
+}
+
+/// A caller of a route, of whose requests nothing else is known.
+#[derive(Clone, Copy)]
+pub(in crate::request) struct KnownCaller<'a> {
+    pub(in crate::request) route: &'a Route,
+    pub(in crate::request) identity: Option<&'a Identity>,
+    pub(in crate::request) client_ip: IpAddr,
+    pub(in crate::request) host: Option<&'a str>,
+}
+
+impl KnownCaller<'_> {
+    /// Whether a condition holds for this caller. `None` if that depends on the request.
+    pub(in crate::request) fn meets(self, condition: &Expression) -> Option<bool> {
+        let is_unknown = |read: &InputRead| {
+            !read.input.needs_identity() && matches!(self.read(&read.input), InputValue::Unknown(_))
+        };
+        match condition.holds(&self) {
+            Ok(holds) => Some(holds),
+            Err(_) if condition.reads().iter().any(is_unknown) => None,
+            Err(_) => Some(false),
+        }
+    }
+}
+
+impl RequestInputs for KnownCaller<'_> {
+    fn read(&self, input: &Input) -> InputValue<'_> {
+        match (input, self.host) {
+            (Input::Variable(RequestVariable::Host), Some(host)) => InputValue::Text(host.into()),
+            (Input::Variable(RequestVariable::ClientIp), _) => {
+                InputValue::Text(self.client_ip.to_string().into())
+            }
+            _ if input.needs_identity() => {
+                of_identity(input, self.identity, self.route).unwrap_or(InputValue::Missing)
+            }
+            _ => InputValue::Unknown("differs between requests"),
+        }
+    }
+}
+
+/// Reads an input that [needs an identity](Input::needs_identity).
+fn of_identity<'i>(
+    input: &Input,
+    identity: Option<&'i Identity>,
+    route: &Route,
+) -> Option<InputValue<'i>> {
+    let Some(identity) = identity else {
+        return matches!(input, Input::Scopes | Input::Roles).then_some(InputValue::Texts(&[]));
+    };
+
+    let text = |text: &'i str| InputValue::Text(text.into());
+    match input {
+        Input::Scopes => Some(InputValue::Texts(&identity.scopes)),
+        Input::Roles => Some(roles(identity)),
+        Input::Plan => caller_values::plan(identity, route).map(owned_text),
+        Input::Claim(name) => claim(identity, name),
+        Input::Attribute(name) => identity.client.attribute(name).map(owned_text),
+        Input::Certificate(field) => identity.certificate_field(*field).map(text),
+        Input::Variable(RequestVariable::Key) => Some(identity.credential.id())
+            .filter(|id| !id.is_empty())
+            .map(text),
+        Input::Variable(variable) => {
+            let part = ValueTemplatePart::Variable(*variable);
+            caller_values::text(&part, identity, route).map(InputValue::Text)
+        }
+        _ => None,
     }
 }
 

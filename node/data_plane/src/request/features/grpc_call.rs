@@ -124,6 +124,11 @@ pub(in crate::request) async fn begin_request(
 
     // The caller speaks gRPC or gRPC-Web.
     if transcoding::is_grpc_content(&request.headers) {
+        let settings = call.service.service.grpc.as_deref();
+        if settings.is_some_and(|settings| !settings.allows_call(request.path.path())) {
+            return Err(CallRefusal::Path.into());
+        }
+
         let form = WebForm::of(&request.headers);
         if let Some(method) = named_method(transcoder.as_deref(), request)
             && form != Some(WebForm::Text)

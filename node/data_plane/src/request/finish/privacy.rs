@@ -59,9 +59,6 @@ fn needs_protection(
     let live = admitted.live_route;
     let route = &live.route;
 
-    // The route chooses the path or writes the response from the caller's identity.
-    let is_personal = live.is_personal;
-
     // A provider in shadow mode does not count as asking for credentials: such a dry run must not
     // change the responses of an endpoint that checks credentials itself.
     let has_caller = route.protection().asks_credentials()
@@ -71,7 +68,7 @@ fn needs_protection(
     let is_storable = matches!(*context.method(), Method::GET | Method::HEAD)
         && !response.status().is_informational();
 
-    is_personal || is_from_cache_or_files || (has_caller && is_storable)
+    live.is_personal || is_from_cache_or_files || (has_caller && is_storable)
 }
 
 /// Whether the route or its endpoint says in `Cache-Control` that the response may be shared.

@@ -155,9 +155,9 @@ async fn respond_to_form(
         return Err(OAuthError::invalid_request(text));
     }
 
-    if service.records.is_incomplete() {
+    if service.records.keys.lacks_records() {
         return Err(OAuthError::unavailable(
-            "this node has not received the cluster's client records yet",
+            "this node does not have the cluster's current client records",
         ));
     }
 

@@ -3,7 +3,7 @@
 
 use crate::{
     live::snapshot::LiveRoute,
-    outbound::added_headers::AddedHeaders,
+    outbound::added_headers::{AddedHeaders, added_names},
     protocol::head_checks,
     request::{
         features::process::ProcessedHeaders,
@@ -17,7 +17,7 @@ use crate::{
     telemetry::request_id::{RequestId, X_REQUEST_ID},
 };
 use actors::credentials::{api_keys::ApiKeyRegistry, identity::Identity};
-use config::HeaderEdits;
+use config::{HeaderEdits, IdentityHeaders};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri, header, request::Parts};
 
 /// What decides the headers of an upstream request.
@@ -27,6 +27,7 @@ pub struct UpstreamHead<'a> {
     pub live: &'a LiveRoute,
     pub target: &'a ForwardTarget<'a>,
     pub identity: Option<&'a Identity>,
+    pub identity_headers: &'a IdentityHeaders,
 }
 
 impl UpstreamHead<'_> {
@@ -46,6 +47,7 @@ impl UpstreamHead<'_> {
             live,
             target,
             identity,
+            identity_headers,
         } = self;
 
         // `Upgrade` is stripped with the other hop-by-hop headers. `edit` writes it again.
@@ -71,6 +73,9 @@ impl UpstreamHead<'_> {
 
         // These removals come before the additions below, which they must not affect.
         remove_credentials(headers, live, accepted_by, keys);
+        if !identity_headers.is_empty() {
+            self.remove_claimed_identity(headers, parts.extensions.get());
+        }
         if live.route.request.keep.is_some() {
             transform::keep_listed_headers(headers, live, parts.extensions.get());
         }
@@ -115,6 +120,7 @@ impl UpstreamHead<'_> {
             live,
             target,
             identity,
+            ..
         } = self;
 
         let headers = &mut parts.headers;
@@ -149,6 +155,26 @@ impl UpstreamHead<'_> {
             && let Some(OfferedProtocols(protocols)) = parts.extensions.remove()
         {
             transform::write_upgrade(headers, protocols);
+        }
+    }
+
+    /// Removes the caller's own values of the headers in which the endpoint expects an identity.
+    #[inline(never)]
+    fn remove_claimed_identity(
+        self,
+        headers: &mut HeaderMap,
+        of_services: Option<&ServiceHeaders>,
+    ) {
+        let live = self.live;
+        for name in self.identity_headers.behind(&live.route) {
+            // These have a value that a provider has checked, or that is not the caller's.
+            let is_vouched_for = live.providers.iter().any(|it| it.provider.header == name)
+                || of_services.is_some_and(|names| names.0.contains(name))
+                || added_names().contains(name);
+            if !is_vouched_for {
+                let names = std::slice::from_ref(name);
+                head_checks::remove_service_headers(headers, &self.checked.head, names);
+            }
         }
     }
 

@@ -14,7 +14,6 @@ use crate::{
 use actors::credentials::identity::Identity;
 use bytes::Bytes;
 use config::RouteId;
-use futures_util::future::OptionFuture;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use std::{future::poll_fn, sync::Arc, time::Duration};
@@ -68,7 +67,7 @@ pub(crate) fn spawn_tunnel(
     endpoint_half: Tunnel,
     idle: Duration,
     mut caller: TunnelCaller,
-    access_end: Option<AccessEnd>,
+    mut access_end: AccessEnd,
     in_flight: InFlightGuard,
 ) {
     tokio::spawn(async move {
@@ -86,11 +85,10 @@ pub(crate) fn spawn_tunnel(
         );
 
         let connection = caller.connection.clone();
-        let mut access_end = OptionFuture::from(access_end);
         loop {
             tokio::select! {
                 biased;
-                Some(()) = &mut access_end => break,
+                () = &mut access_end => break,
                 _ = &mut relay => break,
                 () = connection.listener.drain.wait_for(DrainStage::Aborted) => break,
                 () = poll_fn(|cx| permit.poll_close(cx)) => break,

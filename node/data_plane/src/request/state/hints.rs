@@ -252,7 +252,7 @@ fn of_path(why: &PathRefusal, route: Option<&Route>) -> Option<Hint> {
         PathRefusal::LeavesRoute => Hint::new(
             "leaves",
             "path traversal: `..` could escape the route's `request.strip_prefix`, the service's \
-             `base_path`, or the root (with `above_root = \"reject\"`)",
+             `base_path`, or the root (unless `above_root = \"keep\"`)",
         ),
         PathRefusal::TooManyReadings => Hint::new(
             "readings",

@@ -1,33 +1,19 @@
-//! Decides whether the caller of a tunnel, a WebSocket or a stream may go on after it was admitted.
-//!
-//! Access ends with a logout, and when a certificate, an API key, a client or one of the cluster's
-//! own tokens is no longer valid. The expiry of a token or a session does not end it, because those
-//! are short by design.
+//! Keeps what the caller of a tunnel, a WebSocket or a stream was admitted with, and ends the stream
+//! when its access does: at once after a logout, and else when `admit/recheck.rs` refuses it.
 
 use super::context::{AcceptedCaller, RequestContext, RequestReport};
 use crate::{
-    outbound::request_body::AccessEnd,
-    request::{
-        connection::ConnectionContext,
-        rejection::{CredentialRefusal, Rejection},
-    },
+    live::snapshot::LiveRoute, outbound::request_body::AccessEnd,
+    request::connection::ConnectionContext,
 };
-use actors::credentials::{
-    api_keys::{ApiKeyRegistry, KeyRefusal},
-    client_link,
-    identity::{Credential, Identity},
-    session::SessionHandle,
-};
-use config::{AuthProvider, LimitMode, TokenKeySource};
+use actors::credentials::{identity::Identity, session::SessionHandle};
+use config::ProviderName;
+use http::Method;
 use smallvec::SmallVec;
-use std::{
-    future::pending,
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{future::pending, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// How often the credentials of an open connection are checked.
+/// How often the caller of an open connection is checked.
 pub(in crate::request) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The least time between two logout checks of an open stream. Each revoked token wakes all open
@@ -45,17 +31,19 @@ pub(crate) struct Acceptance<'a> {
 
 /// What a caller was admitted with.
 pub(in crate::request) struct OpenAccess {
-    connection: Arc<ConnectionContext>,
+    pub(in crate::request) connection: Arc<ConnectionContext>,
+    pub(in crate::request) route: Option<Arc<LiveRoute>>,
+    pub(in crate::request) client_ip: IpAddr,
+    pub(in crate::request) method: Method,
+    /// The providers that have accepted the caller, in the order of the route.
+    pub(in crate::request) proofs: SmallVec<(ProviderName, Arc<Identity>), 1>,
     session: Option<Arc<SessionHandle>>,
-    /// The providers that have accepted the caller and are not in shadow mode.
-    proofs: SmallVec<(Arc<AuthProvider>, Arc<Identity>), 1>,
 }
 
 impl RequestContext {
-    /// Returns the future that ends a stream of this request. `None` without credentials.
-    #[inline]
-    pub(in crate::request) fn access_end(&self) -> Option<AccessEnd> {
-        OpenAccess::end_of(&self.connection, &self.report, self.acceptance())
+    /// Returns the future that ends a stream of this request.
+    pub(in crate::request) fn access_end(&self) -> AccessEnd {
+        OpenAccess::new(&self.connection, &self.report, self.acceptance()).end()
     }
 
     pub(in crate::request) fn acceptance(&self) -> Acceptance<'_> {
@@ -67,20 +55,6 @@ impl RequestContext {
 }
 
 impl OpenAccess {
-    #[inline]
-    pub(in crate::request) fn end_of(
-        connection: &Arc<ConnectionContext>,
-        report: &RequestReport,
-        accepted: Acceptance<'_>,
-    ) -> Option<AccessEnd> {
-        let has_certificate = connection.tls.as_ref().is_some_and(|it| it.chain.is_some());
-        if report.identity.is_none() && !has_certificate {
-            return None;
-        }
-
-        Some(Self::new(connection, report, accepted).end())
-    }
-
     pub(in crate::request) fn new(
         connection: &Arc<ConnectionContext>,
         report: &RequestReport,
@@ -94,10 +68,8 @@ impl OpenAccess {
 
         let mut proofs = SmallVec::new();
         for live in report.route.iter().flat_map(|live| &live.providers) {
-            if let Some((_, identity)) = callers.iter().find(|(index, _)| *index == live.index)
-                && live.provider.mode == LimitMode::Enforce
-            {
-                proofs.push((live.provider.clone(), identity.clone()));
+            if let Some((_, identity)) = callers.iter().find(|(index, _)| *index == live.index) {
+                proofs.push((live.provider.name.clone(), identity.clone()));
             }
         }
 
@@ -105,27 +77,15 @@ impl OpenAccess {
         let mut identities = report.identity.iter().chain(of_each);
         Self {
             connection: connection.clone(),
+            route: report.route.clone(),
+            client_ip: report.client_ip,
+            method: report.method.clone(),
             session: identities.find_map(|identity| identity.session.clone()),
             proofs,
         }
     }
 
-    /// Refuses a caller whose credentials are no longer valid.
-    pub(in crate::request) fn check(&self) -> Result<(), Rejection> {
-        let environment = &self.connection.environment;
-        let wall = environment.world.wall_time();
-        if let Some(session) = &self.connection.tls {
-            self.connection.check_certificate(session, wall)?;
-        }
-
-        for (provider, identity) in &self.proofs {
-            check_records(identity, provider, &environment.keys, wall)
-                .map_err(|why| Rejection::of_open_connection(CredentialRefusal::Key(why)))?;
-        }
-        Ok(())
-    }
-
-    fn end(self) -> AccessEnd {
+    pub(in crate::request) fn end(self) -> AccessEnd {
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -160,30 +120,5 @@ impl OpenAccess {
             revocation.await;
             sleep(LOGOUT_PAUSE).await;
         }
-    }
-}
-
-/// Checks a caller against the cluster's records of keys, tokens and clients.
-fn check_records(
-    identity: &Arc<Identity>,
-    provider: &AuthProvider,
-    records: &ApiKeyRegistry,
-    wall: SystemTime,
-) -> Result<(), KeyRefusal> {
-    if let Credential::ApiKey(id) = identity.credential
-        && let Some(key) = records.get(id)
-    {
-        key.check_valid(wall)?;
-    }
-
-    let policy = provider.token_policy();
-    let is_own_token = policy.is_some_and(|it| matches!(it.keys, TokenKeySource::Cluster));
-    if is_own_token && records.is_token_revoked(&identity.claims) {
-        return Err(KeyRefusal::Revoked);
-    }
-
-    match client_link::admit(identity.clone(), provider, Some(records)) {
-        Ok(_) => Ok(()),
-        Err(refused) => Err(refused.why),
     }
 }

@@ -209,10 +209,8 @@ impl ResponseBody {
     /// Makes a streamed body break off when the caller's access ends.
     #[inline(never)]
     fn end_with_access(&mut self, context: &RequestContext) {
-        if let ResponseSource::Streamed(StreamedBody { upstream_body, .. }) = &mut self.source
-            && let Some(end) = context.access_end()
-        {
-            let body = Box::new(upstream_body.take());
+        if let ResponseSource::Streamed(StreamedBody { upstream_body, .. }) = &mut self.source {
+            let (body, end) = (Box::new(upstream_body.take()), context.access_end());
             *upstream_body = UpstreamBody::Guarded { body, end };
         }
     }

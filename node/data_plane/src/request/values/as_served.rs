@@ -86,7 +86,7 @@ pub(in crate::request) fn routed_captures(
     (routed != path).then_some(routed)
 }
 
-fn with_merged_slashes(path: &str) -> String {
+pub(in crate::request) fn with_merged_slashes(path: &str) -> String {
     String::from_utf8_lossy(&request_target::merge_slashes(path.as_bytes())).into_owned()
 }
 

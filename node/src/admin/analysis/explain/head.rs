@@ -98,6 +98,7 @@ fn endpoint_headers(
         live,
         target,
         identity: identity.as_deref(),
+        identity_headers: &inputs.snapshot.identity_headers,
     };
     head.replace_own(&mut parts, (inputs.accepted_by, inputs.keys), || added);
     head.edit(&mut parts, inputs.request_id, true);

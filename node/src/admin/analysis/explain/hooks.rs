@@ -211,10 +211,7 @@ impl AuthHooks for ExplainHooks<'_> {
     }
 
     fn lacks_records(&self) -> bool {
-        self.context
-            .keys
-            .is_incomplete
-            .load(std::sync::atomic::Ordering::Relaxed)
+        self.context.keys.lacks_records()
     }
 
     fn region_silence(&self) -> Duration {

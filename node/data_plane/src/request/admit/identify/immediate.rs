@@ -42,8 +42,8 @@ pub(super) fn try_provider(
         return recorded::replay(answer, provider, route, hooks);
     }
 
-    // A node that has just joined lacks the cluster's API keys, clients and revocations, so it
-    // could refuse a valid credential or accept a revoked one.
+    // A node that has just joined, or that its cluster refuses, lacks API keys, clients and
+    // revocations, so it could refuse a valid credential or accept a revoked one.
     if hooks.lacks_records() && request.needs_records(provider, hooks.wall_time()) {
         return Err(IdentityRefusal::Stale);
     }

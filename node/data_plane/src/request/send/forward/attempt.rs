@@ -435,7 +435,7 @@ impl<'a> Attempt<'a> {
             .attempts
             .response_received(response.status(), self.deadlines.world.now());
 
-        let access_end = OpenAccess::end_of(caller.connection, caller.report, caller.accepted);
+        let access_end = OpenAccess::new(caller.connection, caller.report, caller.accepted).end();
         let caller = TunnelCaller::new(caller.connection, caller.report);
         spawn_tunnel(
             caller_half,

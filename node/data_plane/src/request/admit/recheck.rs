@@ -1,0 +1,181 @@
+//! Judges the caller of an open stream as that of a new request to its route: by the route's current
+//! rules, and the cluster's current records and bans.
+//!
+//! The request itself is gone by then. So what it has proven stands, although a token or a session
+//! may have expired, no service is asked again, and a condition that reads the request or the time
+//! counts as met. Limits have counted it already.
+
+use super::{bans, limits::check_network};
+use crate::{
+    live::snapshot::{LiveRoute, Snapshot},
+    request::{
+        features::conditions::KnownCaller,
+        rejection::{CredentialRefusal, Rejection},
+        state::open_access::OpenAccess,
+    },
+};
+use actors::credentials::{
+    api_keys::KeyRefusal,
+    client_link,
+    identity::{AccessDenial, Credential, Identity},
+};
+use config::{AuthProvider, AuthRule, LimitMode, Route, TokenKeySource};
+use std::sync::Arc;
+
+impl OpenAccess {
+    /// Refuses a caller that would no longer be admitted.
+    pub(in crate::request) fn check(&self) -> Result<(), Rejection> {
+        let environment = &self.connection.environment;
+        if let Some(session) = &self.connection.tls {
+            let wall = environment.world.wall_time();
+            self.connection.check_certificate(session, wall)?;
+        }
+
+        let Some(admitted) = &self.route else {
+            return Ok(());
+        };
+
+        // A route that was removed or renamed keeps its last rules.
+        let snapshot = environment.snapshot.load();
+        let (outer, live) = successor(admitted, &snapshot).unwrap_or((admitted, admitted));
+        let route = &*live.route;
+        check_network(&outer.route.networks, self.client_ip)?;
+        check_network(&route.networks, self.client_ip)?;
+
+        let identity = self.identify(route)?;
+        let identity = identity.as_deref();
+        bans::check_open_connection(route, self.client_ip, identity, environment)?;
+
+        // An OpenAPI operation replaces the rules of its route, and other operations add to them.
+        if route.body_operation().is_some() {
+            self.authorise(&outer.route, identity)?;
+        }
+        self.authorise(route, identity)?;
+
+        let caller = KnownCaller {
+            route,
+            identity,
+            client_ip: self.client_ip,
+            host: None,
+        };
+        let mut conditions = route.conditions().iter();
+        if conditions.any(|condition| caller.meets(condition) == Some(false)) {
+            return Err(Rejection::Condition);
+        }
+
+        Ok(())
+    }
+
+    /// Returns the caller's current identity, as far as the route still has the providers that have
+    /// accepted it.
+    fn identify(&self, route: &Route) -> Result<Option<Arc<Identity>>, Rejection> {
+        let mut joined: Option<Arc<Identity>> = None;
+        for (name, proven) in &self.proofs {
+            let Some(provider) = route.providers.iter().find(|it| it.name == *name) else {
+                continue;
+            };
+
+            let identity = match self.current(proven, provider, route) {
+                Ok(identity) => identity,
+                Err(_) if provider.mode == LimitMode::Shadow => proven.clone(),
+                Err(why) => return Err(why),
+            };
+            joined = Some(match joined {
+                Some(first) => first.joined_with(&identity),
+                None => identity,
+            });
+        }
+
+        Ok(joined)
+    }
+
+    /// Returns what the cluster's records now make of an identity that a provider has accepted.
+    fn current(
+        &self,
+        proven: &Arc<Identity>,
+        provider: &AuthProvider,
+        route: &Route,
+    ) -> Result<Arc<Identity>, Rejection> {
+        let environment = &self.connection.environment;
+        let records = &*environment.keys;
+        let refused = |why| Rejection::of_open_connection(CredentialRefusal::Key(why));
+
+        let is_cut_off = provider
+            .stale_ok
+            .is_some_and(|stale_ok| environment.region_silence() > stale_ok);
+        if is_cut_off || records.lacks_records() && provider.uses_records() {
+            return Err(Rejection::Stale);
+        }
+
+        let policy = provider.token_policy();
+        let is_own_token = policy.is_some_and(|it| matches!(it.keys, TokenKeySource::Cluster));
+        if is_own_token && records.is_token_revoked(&proven.claims) {
+            return Err(refused(KeyRefusal::Revoked));
+        }
+        client_link::admit(proven.clone(), provider, Some(records))
+            .map_err(|it| refused(it.why))?;
+
+        if let Credential::ApiKey(id) = proven.credential
+            && let Some(key) = records.get(id)
+        {
+            key.check_valid(environment.world.wall_time())
+                .map_err(refused)?;
+            for method in [&self.method, route.request.method_for(&self.method)] {
+                key.check_access(self.client_ip, method)
+                    .map_err(Rejection::Forbidden)?;
+            }
+            return Ok(key.identity().clone());
+        }
+
+        Ok(proven.clone())
+    }
+
+    /// Refuses a caller that lacks a credential, scope, role or claim that the route asks for.
+    fn authorise(&self, route: &Route, identity: Option<&Identity>) -> Result<(), Rejection> {
+        let enforced = || {
+            route
+                .providers
+                .iter()
+                .filter(|it| it.mode == LimitMode::Enforce)
+        };
+        let is_exempt = route
+            .access
+            .exempt
+            .iter()
+            .any(|it| it.contains(&self.client_ip));
+        if is_exempt || enforced().next().is_none() {
+            return Ok(());
+        }
+
+        let has_accepted =
+            |it: &Arc<AuthProvider>| self.proofs.iter().any(|(name, _)| *name == it.name);
+        match (identity, route.auth_rule) {
+            (None, AuthRule::Optional) => Ok(()),
+            (Some(identity), rule) if rule != AuthRule::All || enforced().all(has_accepted) => {
+                identity
+                    .check_access(&route.access)
+                    .map_err(Rejection::Forbidden)
+            }
+            _ => Err(Rejection::Forbidden(AccessDenial::Scope)),
+        }
+    }
+}
+
+/// Finds what has become of a route in the current configuration: the route or its API version, and
+/// the same again or its operation.
+fn successor<'s>(
+    admitted: &LiveRoute,
+    snapshot: &'s Snapshot,
+) -> Option<(&'s Arc<LiveRoute>, &'s Arc<LiveRoute>)> {
+    let top = snapshot.live_route(snapshot.routing_table().get(admitted.id_in_table())?);
+
+    let mut versions = top.versions.iter();
+    let outer = versions
+        .find(|it| it.version == admitted.version)
+        .unwrap_or(top);
+    let operation = outer
+        .operations
+        .iter()
+        .find(|it| it.route.id == admitted.route.id);
+    Some((outer, operation.unwrap_or(outer)))
+}

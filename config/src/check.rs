@@ -192,7 +192,7 @@ pub(crate) fn build_gateway(
     open_routes::check(&routes, &drafts, &known, r);
     loops::report(&routes, &known.listeners, &known.services, r);
     if let Some(bind) = known.admin {
-        console_route::warn(&routes, bind, &known, r);
+        console_route::check(&routes, bind, &known, r);
     }
 
     token_receivers::check(&known, r);

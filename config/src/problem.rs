@@ -6,6 +6,7 @@
 
 pub mod codes;
 mod invisible_characters;
+mod url_passwords;
 
 pub use codes::explain_code;
 
@@ -124,25 +125,6 @@ impl ConfigProblem {
             message,
             "run the node on Linux, or remove the key",
         )
-    }
-
-    /// Returns this warning as an error if a proposed configuration must not introduce it, although
-    /// a running one may have it. That applies to a route that evades access rules which
-    /// `[defaults]` has locked, and to a document that sends callers' tokens elsewhere.
-    pub fn as_error_of_draft(&self) -> Option<Self> {
-        let code = if self.code == codes::EVADED_LOCK {
-            codes::LOCKED
-        } else if self.code == codes::FOREIGN_ISSUER {
-            codes::NOT_ALLOWED
-        } else {
-            return None;
-        };
-
-        Some(Self {
-            severity: Severity::Error,
-            code,
-            ..self.clone()
-        })
     }
 
     /// Creates the error for a panic while the configuration with the main file `path` was read.
@@ -571,18 +553,19 @@ impl ProblemList {
                 |found| *found,
             );
             let invisible = invisible_characters::describe(&line, place.column);
+            let message = url_passwords::mask(&problem.message);
             ConfigProblem {
                 severity: problem.severity,
                 code: problem.code,
                 place,
                 length,
-                message: invisible.map_or_else(
-                    || problem.message.clone(),
-                    |found| format!("{} ({found})", problem.message),
-                ),
-                help: problem.help,
+                message: match invisible {
+                    Some(found) => format!("{message} ({found})"),
+                    None => message,
+                },
+                help: problem.help.as_deref().map(url_passwords::mask),
                 also: problem.also.into_iter().map(|at| texts.place(at)).collect(),
-                line,
+                line: url_passwords::mask(&line),
             }
         };
 

@@ -25,7 +25,7 @@ IMITATED = [
 
 def render(programs: Programs, values: dict[str, object]) -> str:
     """Returns the node's file for these values. Its paths are relative, so that each pod can have a directory instead of mounts."""
-    manifests = run([programs.helm, "template", "shoal", CHART, "--namespace=gateway", "--values=-"], json.dumps(values))
+    manifests = run([programs.helm, "template", "shoal", CHART, "--namespace=gateway", "--set=persistence.enabled=false", "--values=-"], json.dumps(values))
     for setting in IMITATED:
         if setting not in " ".join(manifests.split()):
             raise ValueError(f"the chart no longer has `{setting}`")

@@ -1,13 +1,15 @@
 //! A node on loopback, started from the text of a configuration.
 
-use config::{LoadResult, OsSource};
+use config::{LoadResult, OsSource, STATE_DIR_VARIABLE};
 use node::{RunningNode, StartError};
 use std::{
+    cell::RefCell,
     net::SocketAddr,
     path::Path,
     sync::{Arc, RwLock},
     time::Duration,
 };
+use tempfile::TempDir;
 
 /// The listener for test configurations that define none. The next constants are the defaults for
 /// other sections.
@@ -92,7 +94,9 @@ impl Gateway {
 
     /// Applies another configuration, or returns what is wrong with it.
     pub async fn reload(&self, text: &str) -> Result<(), String> {
-        let gateway = read(text)?;
+        let state_dir = self.running().gateway().node.state_dir.clone();
+        let state_dir = state_dir.unwrap_or_default().display().to_string();
+        let gateway = read_with(text, &[(STATE_DIR_VARIABLE, &state_dir)])?;
         self.running()
             .apply(gateway)
             .await
@@ -168,9 +172,14 @@ pub(crate) fn read_as(
     text: &str,
     variables: &[(&str, &str)],
 ) -> Result<config::GatewayConfig, String> {
-    let variables = [("TOKEN", TOKEN), ("SCRAPER", SCRAPER)]
-        .into_iter()
-        .chain(variables.iter().copied());
+    let state_dir = default_state_dir(text);
+    let variables = [
+        ("TOKEN", TOKEN),
+        ("SCRAPER", SCRAPER),
+        (STATE_DIR_VARIABLE, &state_dir),
+    ]
+    .into_iter()
+    .chain(variables.iter().copied());
     let source =
         OsSource::new(variables.map(|(name, value)| (name.to_string(), value.to_string())));
     let LoadResult {
@@ -184,6 +193,24 @@ pub(crate) fn read_as(
             .collect::<Vec<_>>()
             .join("\n")
     })
+}
+
+/// Returns a new directory for a standalone node that has something to keep, because it takes
+/// commands or has a quota. Empty for any other node. It is removed when the test ends.
+fn default_state_dir(text: &str) -> String {
+    thread_local! {
+        static FOLDERS: RefCell<Vec<TempDir>> = const { RefCell::new(Vec::new()) };
+    }
+
+    let keeps_state = text.contains("[admin]") || text.contains("quota");
+    if !keeps_state || text.contains("state_dir") || text.contains("[cluster]") {
+        return String::new();
+    }
+
+    let folder = TempDir::new().expect("a folder");
+    let path = folder.path().display().to_string();
+    FOLDERS.with_borrow_mut(|folders| folders.push(folder));
+    path
 }
 
 /// A service and a catch-all route to it with these `keys`.

@@ -41,20 +41,6 @@ pub(super) fn cluster(
             .help("to remove a member immediately, run `shoal force-leave`");
     }
 
-    if super::node::state_dir(node, r).is_none()
-        && !has_authority(&table)
-        && node.meta.has_valid(&["state_dir"])
-    {
-        r.problems
-            .warning(
-                codes::NO_STATE_DIR,
-                at,
-                "`state_dir` is not set, so the node loses its certificate and peer list on \
-                 restart",
-            )
-            .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
-    }
-
     let place = place(at, r);
     let name = table.name?.value.0;
     let bind = table.bind?.value;

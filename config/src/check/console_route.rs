@@ -1,4 +1,4 @@
-//! Warns if a route to the admin API lets others act as the operator who has signed in there.
+//! Refuses a route to the admin API that lets others act as the operator who has signed in there.
 //!
 //! The console is the web interface of the admin API. Here, the word stands for a service whose
 //! endpoint is this node's admin address.
@@ -10,7 +10,7 @@ use crate::{
 };
 use std::{net::SocketAddr, sync::Arc};
 
-pub(super) fn warn(
+pub(super) fn check(
     routes: &RoutingTable,
     admin: SocketAddr,
     known: &ConfigDefinitions,
@@ -27,16 +27,16 @@ pub(super) fn warn(
                 .iter()
                 .any(|service| service.name == console.name)
             {
-                warn_of_hidden_origin(route, at, r);
-                warn_of_shared_login(route, &console.name, routes, at, r);
+                check_hidden_origin(route, at, r);
+                check_shared_login(route, &console.name, routes, at, r);
             }
         }
     }
 }
 
-/// Warns of a route that lets pages of other sites call and drops their `Origin` header, without
+/// Reports a route that lets pages of other sites call and drops their `Origin` header, without
 /// which the admin API cannot tell them from its own pages.
-fn warn_of_hidden_origin(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+fn check_hidden_origin(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     let request = &route.request;
     let is_removed = request.headers.removes_original("origin");
     let is_not_kept = request
@@ -51,13 +51,13 @@ fn warn_of_hidden_origin(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
             route.id
         );
         r.problems
-            .warning(codes::EXPOSED_OPERATOR, at, message)
+            .error(codes::EXPOSED_OPERATOR, at, message)
             .help("forward the `origin` header, and set `cors = \"none\"`");
     }
 }
 
-/// Warns once if a login of the console's route sends its tokens to anything but the console.
-fn warn_of_shared_login(
+/// Reports the first login of the console's route that sends its tokens to anything but the console.
+fn check_shared_login(
     route: &Route,
     console: &ServiceName,
     routes: &RoutingTable,
@@ -84,10 +84,10 @@ fn warn_of_shared_login(
              them to call the admin API",
             other.id, login.name
         );
-        let help = "use a dedicated login provider for the console, and set `process = []` on the \
-                    console's route";
+        let help = "use a dedicated login provider for the console with `process = []` on its \
+                    route, or set `request.remove = [\"authorization\"]` on the other route";
         r.problems
-            .warning(codes::EXPOSED_OPERATOR, at, message)
+            .error(codes::EXPOSED_OPERATOR, at, message)
             .help(help);
         return;
     }

@@ -151,6 +151,17 @@ fn edit_value(
         });
     }
 
+    let is_key = crate::KEY_HEADERS.contains(&header.as_str()) && !fixed.is_empty();
+    if is_key && !written.is_external && r.is_in_document(value.at) {
+        r.texts.mark_secret(value.at);
+        let message = format!("`{header}` is a secret that any viewer of the document could read");
+        let help =
+            format!("use `{header} = {{ env = \"NAME\" }}`, or `credentials` of the service");
+        r.problems
+            .error(codes::SECRET_IN_FILE, value.at, message)
+            .help(help);
+    }
+
     fixed.set_sensitive(sensitive);
     Some(HeaderEditValue::Fixed(fixed))
 }

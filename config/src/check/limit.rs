@@ -205,9 +205,9 @@ fn check_quota(table: &LimitTable, r: &mut ConfigReader<'_>) {
     let is_usage_kept = r.has_state_dir || r.has_cluster;
     let lasts_over_an_hour = quota.window.max_duration() > Duration::from_secs(3_600);
     if !is_usage_kept && lasts_over_an_hour {
-        let message = "`state_dir` is not set, so quota usage is lost on restart";
+        let message = "`state_dir` is not set, so quota usage would be lost on restart";
         r.problems
-            .warning(codes::NO_STATE_DIR, quota.at, message)
+            .error(codes::NO_STATE_DIR, quota.at, message)
             .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
     }
 }

@@ -542,11 +542,11 @@ fn check_admin_secrets(table: &AdminTable, r: &mut ConfigReader<'_>) {
                 .also(earlier.at);
         }
 
-        if token.reveal().len() < TOKEN_MIN {
+        if r.has_external_values() && token.reveal().len() < TOKEN_MIN {
             let message = format!("admin token is shorter than {TOKEN_MIN} characters");
             r.problems
-                .warning(codes::SHORT_TOKEN, token.at, message)
-                .help("use 32 random characters");
+                .error(codes::SHORT_TOKEN, token.at, message)
+                .help("generate a longer token with `openssl rand -hex 32`");
         }
     }
 }

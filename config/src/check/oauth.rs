@@ -31,7 +31,7 @@ pub(super) fn check_route(
             .help(help);
     } else if let Some(Conflict { message, help }) = with_inner_routes(route).find_map(leak) {
         r.problems
-            .warning(codes::PASSED_SECRET, at, message)
+            .error(codes::PASSED_SECRET, at, message)
             .help(help);
     }
 
@@ -135,7 +135,8 @@ fn token_for_fallback(route: &Route) -> Option<Conflict> {
 
     let fallback = route.fallbacks().iter().find(|fallback| {
         let credentials = fallback.service.credentials.as_ref();
-        let is_replaced = credentials.is_some_and(|credentials| credentials.header() == header);
+        let is_replaced = credentials
+            .is_some_and(|own| own.header() == header || crate::KEY_HEADERS.contains(&header));
         !is_replaced && !fallback.request.headers.removes_original(header)
     })?;
 
@@ -145,8 +146,8 @@ fn token_for_fallback(route: &Route) -> Option<Conflict> {
              `forward`",
             fallback.service.name, provider.name
         ),
-        help: "set `credentials` on the fallback service, or add the header to the fallback's \
-               `request.remove`",
+        help: "set `credentials` on the fallback service, or remove the header in the fallback, as \
+               in `request.remove = [\"authorization\"]`",
     })
 }
 

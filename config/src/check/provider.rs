@@ -61,7 +61,7 @@ pub(super) fn provider(
     check_query_and_cookie(&table, r);
     check_permission_for_clients(&table, r);
 
-    let written_method = method(&table, kind, at, r);
+    let written_method = method(&table, kind, r);
     let method = if r.closed_at(at).is_some() {
         method_in_closed_document(written_method.as_ref(), &table, r)
     } else if r.problems.errors() == errors {
@@ -127,26 +127,11 @@ fn method_in_closed_document(
 fn method(
     table: &ProviderTable,
     kind: ProviderKind,
-    at: Span,
     r: &mut ConfigReader<'_>,
 ) -> Option<AuthMethod> {
     let method = match kind {
-        ProviderKind::ApiKey => {
-            warn_without_state(
-                "`state_dir` is not set, so API keys are lost on restart",
-                at,
-                r,
-            );
-            AuthMethod::ApiKey
-        }
-        ProviderKind::Oidc => {
-            warn_without_state(
-                "`state_dir` is not set, so all login sessions are lost on restart",
-                at,
-                r,
-            );
-            AuthMethod::Login(Arc::new(login::policy(table, r)?))
-        }
+        ProviderKind::ApiKey => AuthMethod::ApiKey,
+        ProviderKind::Oidc => AuthMethod::Login(Arc::new(login::policy(table, r)?)),
         ProviderKind::Jwt => AuthMethod::Token(token_policy(table, jwt_issuer, r)?),
         ProviderKind::Entra => AuthMethod::Token(token_policy(table, entra_issuer, r)?),
         ProviderKind::Introspection => {
@@ -166,15 +151,6 @@ fn method(
     };
 
     Some(method)
-}
-
-/// Warns with `message` if the node's state is kept neither on disk nor by other nodes.
-pub(super) fn warn_without_state(message: &str, at: Span, r: &mut ConfigReader<'_>) {
-    if !r.has_state_dir && !r.has_cluster {
-        r.problems
-            .warning(codes::NO_STATE_DIR, at, message)
-            .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
-    }
 }
 
 fn default_header(method: &AuthMethod) -> HeaderName {
@@ -312,7 +288,7 @@ fn jwt_issuer(
     }
 
     let source = sources.into_iter().next();
-    warn_of_short_secret(table, r);
+    check_secret_length(table, r);
 
     let issuer = match &table.issuer {
         Some(issuer) if *issuer.value == *CLUSTER => {
@@ -397,7 +373,7 @@ fn written_key_sources(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Vec<W
     sources
 }
 
-fn warn_of_short_secret(table: &ProviderTable, r: &mut ConfigReader<'_>) {
+fn check_secret_length(table: &ProviderTable, r: &mut ConfigReader<'_>) {
     let Some(secret) = first_secret(table) else {
         return;
     };
@@ -414,7 +390,7 @@ fn warn_of_short_secret(table: &ProviderTable, r: &mut ConfigReader<'_>) {
             "`secret` is shorter than {SECRET_MIN} bytes, so it can be brute-forced from any token"
         );
         r.problems
-            .warning(codes::SHORT_TOKEN, secret.at, message)
+            .error(codes::SHORT_TOKEN, secret.at, message)
             .help("generate a longer secret with `openssl rand -hex 32`");
     }
 }
@@ -708,7 +684,9 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
     let written_url = required(table.url.as_ref(), "url", what, table, r)?;
     let protocol = table.protocol.value;
     check_keys_of_other_protocols(table, r);
-    check_has_no_user(written_url, r)?;
+    // Unlike for an issuer, http:// gets no warning: the same requests, with the same cookies, go
+    // to endpoints on the same network anyway.
+    let (url, _is_exposed) = address(written_url, r)?;
     check_service_path(written_url, protocol, r);
 
     let login = match &table.login {
@@ -716,9 +694,6 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         None => None,
     };
 
-    // Unlike for an issuer, http:// gets no warning: the same requests, with the same cookies, go
-    // to endpoints on the same network anyway.
-    let (url, _is_exposed) = address(written_url, r)?;
     r.permit_url(written_url, written_url.at)?;
 
     Some(ExternalAuthPolicy {
@@ -734,22 +709,6 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
         ca: path(table.ca.as_ref()),
         cache: external_cache(table, r),
     })
-}
-
-/// Reports a `url` with a name or a password before its host, and returns `None` then.
-fn check_has_no_user(url: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<()> {
-    // The text between `//` and the next slash.
-    let authority = url.split('/').nth(2).unwrap_or_default();
-    if !authority.contains('@') {
-        return Some(());
-    }
-
-    r.texts.mark_secret(url.at);
-    let message = "`url` must not contain a username or password";
-    r.problems
-        .error(codes::BAD_URL, url.at, message)
-        .help("to authenticate to OPA, set `token`");
-    None
 }
 
 fn renamed_headers(table: &ProviderTable, r: &mut ConfigReader<'_>) -> BTreeMap<String, String> {
@@ -930,6 +889,16 @@ pub(super) fn address(
     written: &Spanned<Arc<str>>,
     r: &mut ConfigReader<'_>,
 ) -> Option<(Arc<str>, bool)> {
+    // The text between `//` and the next slash.
+    let authority = written.value.split('/').nth(2).unwrap_or_default();
+    if authority.contains('@') {
+        let message = "a URL must not contain a username or password";
+        r.problems
+            .error(codes::BAD_URL, written.at, message)
+            .help("remove them, because they are never sent; to authenticate to OPA, set `token`");
+        return None;
+    }
+
     let parsed = written.value.parse::<Uri>().ok();
     let scheme = parsed.as_ref().and_then(Uri::scheme_str);
     let host = parsed.as_ref().and_then(Uri::host);

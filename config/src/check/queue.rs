@@ -244,7 +244,7 @@ pub(super) fn enqueue(
     let is_on_request = route.service.is_some();
 
     if !providers.is_empty() {
-        warn_of_unsigned_messages(queue, choice.at, r);
+        check_signing_key(queue, choice.at, r);
     }
     if !is_on_request {
         warn_of_keys_for_service(route, queue, r);
@@ -296,7 +296,6 @@ fn with_options(
         None => (None, None),
     };
     let status = status(table, r);
-    warn_of_order_by_node(table, &defaults.queue, r);
 
     Enqueue {
         headers,
@@ -308,14 +307,21 @@ fn with_options(
     }
 }
 
-fn warn_of_unsigned_messages(queue: &QueueConfig, at: Span, r: &mut ConfigReader<'_>) {
-    let is_signed = !queue.secrets.is_empty() || r.has_cluster;
-    if queue.store.is_broker() && queue.deliver.is_some() && !is_signed {
-        let message = "the service will not receive the caller's identity, because messages in the \
-                       broker are not signed";
+/// Reports a queue whose deliveries would not name their callers, because the node has no lasting
+/// key with which to sign the messages in the broker.
+fn check_signing_key(queue: &QueueConfig, at: Span, r: &mut ConfigReader<'_>) {
+    let has_key = !queue.secrets.is_empty() || r.has_cluster || r.has_state_dir;
+    if queue.store.is_broker() && queue.deliver.is_some() && !has_key {
+        let message = "`state_dir` is not set, so the node has no key to sign messages with, and the \
+                       service would not receive the caller's identity";
+        let help = format!(
+            "add `secret = {{ env = \"QUEUE_SECRET\" }}` to [queue.{}], or `state_dir = \
+             \"/var/lib/shoal\"` to [node]",
+            queue.name
+        );
         r.problems
-            .warning(codes::UNSIGNED_MESSAGES, at, message)
-            .help(format!("add a `secret` to [queue.{}]", queue.name));
+            .error(codes::NO_STATE_DIR, at, message)
+            .help(help);
     }
 }
 
@@ -444,20 +450,6 @@ fn status(table: &EnqueueTable, r: &mut ConfigReader<'_>) -> u16 {
     }
 
     status
-}
-
-fn warn_of_order_by_node(table: &EnqueueTable, queue: &QueueConfig, r: &mut ConfigReader<'_>) {
-    if let Some(group) = &table.group
-        && r.has_cluster
-        && queue.deliver.is_some()
-    {
-        let message = "ordering within a `group` is guaranteed per node, not across the cluster";
-        let help = "configure the load balancer to send each group to one node, or do not rely on \
-                    ordering";
-        r.problems
-            .warning(codes::ORDER_BY_NODE, group.at, message)
-            .help(help);
-    }
 }
 
 fn names_one_field(path: &str) -> bool {

@@ -17,13 +17,17 @@ const SENTINEL_PORT: u16 = 26379;
 fn server(address: &Spanned<Arc<str>>, default_port: u16, r: &mut ConfigReader<'_>) -> RedisServer {
     let written = &*address.value;
     if !is_authority(written) {
+        // Hosting platforms hand out URLs with a password, so the address is not quoted.
+        if written.contains('@') {
+            r.texts.mark_secret(address.at);
+        }
+
         r.problems
-            .error(
-                codes::BAD_ADDRESS,
-                address.at,
-                format!("invalid Redis address `{written}`"),
-            )
-            .help("use the form HOST:PORT, for example \"redis.internal:6379\"");
+            .error(codes::BAD_ADDRESS, address.at, "invalid Redis address")
+            .help(
+                "use the form HOST:PORT, for example \"redis.internal:6379\"; `user`, `password` and \
+                 `tls` are separate keys",
+            );
     }
 
     // The last colon of an IPv6 address without brackets does not begin a port.

@@ -267,7 +267,7 @@ fn check_with_inner_routes(
         identity::check_paths_and_providers(route, at, r);
     }
     oauth::check_route(route, at, known, r);
-    passed_secrets::warn(route, table, at, r);
+    passed_secrets::check(route, table, at, r);
     operations::warn_of_unreached_documents(route, at, r);
 }
 

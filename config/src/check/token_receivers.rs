@@ -63,8 +63,8 @@ fn require_allowance(what: &str, at: Span, r: &mut ConfigReader<'_>) {
         && let Some(refusal) = r.identity_refusal(NodeIdentity::Tokens, at)
     {
         r.problems
-            .warning(
-                codes::FOREIGN_ISSUER,
+            .error(
+                codes::NOT_ALLOWED,
                 at,
                 format!("{what} ({})", refusal.message),
             )

@@ -1,9 +1,6 @@
 //! Checks `[tokens]`, and that no route has a path that a listener answers itself.
 
-use super::{
-    Definitions,
-    provider::{address, warn_without_state},
-};
+use super::{Definitions, provider::address};
 use crate::{
     AuthMethod, AuthProvider, JWKS_PATH, ListenerConfig, METADATA_PATHS, NodeConfig, PathPattern,
     PathSegment, RoutingTable, TokenKeySource, TokensConfig,
@@ -145,9 +142,6 @@ fn check_issuing_listener(
     at: Span,
     r: &mut ConfigReader<'_>,
 ) {
-    let message = "`state_dir` is not set, so clients and their secrets are lost on restart";
-    warn_without_state(message, at, r);
-
     let is_loopback = listener
         .bind
         .iter()

@@ -186,7 +186,7 @@ fn check_length(bytes: usize, secret: &Spanned<Secret>, r: &mut ConfigReader<'_>
              signed request"
         );
         r.problems
-            .warning(codes::SHORT_TOKEN, secret.at, message)
+            .warning(codes::SHORT_WEBHOOK_SECRET, secret.at, message)
             .help(
                 "generate a longer secret with `openssl rand -hex 32`, and configure it in the \
                  sender",

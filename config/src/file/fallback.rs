@@ -21,8 +21,9 @@ section! {
         /// Whether to fail over to this service also when the previous service has not responded
         /// within `first_byte`. Both services may then execute the request.
         after_timeout: bool = false,
-        /// Response statuses of the previous service that lead to this one. Default: 429 and all
-        /// from 500 to 599.
+        /// Response statuses of the previous service that lead to this one. Default: 429, and for
+        /// idempotent methods also 500 to 599. A listed status also sends a `POST` or `PATCH` on,
+        /// so both services may execute it; for those, a broken connection counts as 502.
         statuses: SpannedList<BoundedInt<400, 599>>,
     }
 }

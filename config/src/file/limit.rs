@@ -30,7 +30,7 @@ section! {
         /// rate, at least 1.
         burst: Burst,
         /// Number of requests allowed per clock `minute` or `hour`, or per calendar `day`, `week`
-        /// or `month`. The count survives restarts only with a `state_dir`.
+        /// or `month`. Above an hour, it needs a `state_dir` or a cluster to keep the count.
         quota: Quota,
         /// Maximum number of concurrent requests. A request counts until its response or WebSocket
         /// connection has ended. A low value refuses browsers, which send several requests at once;

@@ -61,7 +61,7 @@ section! {
         entity: SharedStr,
         /// Secrets that sign the messages in a broker, so that other producers cannot impersonate a
         /// caller. The first secret signs, and all are accepted. Default: one of the cluster's
-        /// keys.
+        /// keys, or without a cluster a key in `state_dir`.
         secret: OneOrMany<Secret> = [],
     }
 }

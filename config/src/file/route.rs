@@ -72,8 +72,8 @@ section! {
         /// Default: each request is assigned at random.
         sticky: KeyPart,
         /// Services for [failover](fallback.md): a name or a table, or a list of up to four. They
-        /// are tried in order when the previous service is unreachable or returns 429 or 5xx. POST
-        /// requests are also sent again.
+        /// are tried in order when the previous service is unreachable or returns 429 or 5xx. A
+        /// `POST` that may have been carried out is sent again only after a status in `statuses`.
         fallback: OneOrMany<FallbackChoice> = [],
         /// Services that receive [copies of the requests](releasing.md#traffic-mirroring-shadowing)
         /// (traffic mirroring or shadowing): a name or a table, or a list of them.

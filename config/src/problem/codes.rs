@@ -233,6 +233,10 @@ codes! {
     /// of that service can exhaust the limits of all clients, so the listener must use TLS with
     /// `client_ca` and require client certificates. Neither is needed on loopback.
     ENVOY_EXPOSED = "E2056";
+    /// The node has no place for something that has to outlast a restart: the count of a quota, the
+    /// dead letters of an `amqp` queue, or the key that signs messages in a broker. Set `state_dir`
+    /// in `[node]`.
+    NO_STATE_DIR = "E2057";
     /// A node with `source = "cluster"` loads services, routes, APIs, limits, `[defaults]`,
     /// `[auth]`, `[tokens]` and `[redis]` from documents, so that all nodes serve the same
     /// configuration. Upload them with `shoal apply FILE`, and remove them from the node's file.
@@ -254,6 +258,15 @@ codes! {
     UNKNOWN_LOOKUP = "E2065";
     /// Lookups read each other's results in a cycle, so none of them could run first.
     LOOKUP_CYCLE = "E2066";
+    /// A secret intended for one service would also be sent to another: a mirror, a fallback, or an
+    /// operation's service. All of them receive the route's `request` settings, in which every value
+    /// from a variable or a file counts as a secret. Each receives only its own `credentials`.
+    PASSED_SECRET = "E2072";
+    /// A route forwards to the admin API in a way that lets others impersonate the signed-in
+    /// operator. Either a service or processor receives the operator's token, or pages from other
+    /// origins can use the session, because the route has `cors` and hides `Origin` from the admin
+    /// API.
+    EXPOSED_OPERATOR = "E2073";
 
     /// A file that the configuration needs cannot be read. Relative paths are resolved from the
     /// directory of the file that contains them. For a Key Vault secret, the message includes the
@@ -265,7 +278,8 @@ codes! {
     EMPTY_SECRET = "E3003";
     /// A secret is stored inline in the configuration file. Reference it with `{ env = "NAME" }`,
     /// `{ file = "/path" }` or `{ key_vault = "https://…" }` instead, so that the file is safe to
-    /// share. In a document, a secret cannot have a `default` either.
+    /// share. In a document, a secret cannot have a `default` either, and a header such as
+    /// `authorization` cannot be set to a literal value.
     SECRET_IN_FILE = "E3004";
     /// An included file has its own `include`. Only the main file may include other files, so that
     /// it lists every file that is read.
@@ -293,6 +307,9 @@ codes! {
     /// A body template has a syntax error, uses a name, filter or test that does not exist, or
     /// cannot produce its `content_type`. docs/reference/bodies.md lists the names.
     BAD_TEMPLATE = "E3012";
+    /// An admin token or the `secret` of a `jwt` provider is short enough to be guessed. Generate one
+    /// with `openssl rand -hex 32`.
+    SHORT_TOKEN = "E3013";
     /// A document references a file, directory, environment variable, Key Vault secret or node
     /// identity that the node's configuration file does not allow. Without this check, anyone who
     /// can apply a document could read the node's files. Add the resource to `[[config.allow]]` on
@@ -321,12 +338,9 @@ codes! {
     NOTHING_SERVED = "W4005";
     /// A setting has no effect here, so something else was probably intended.
     NO_EFFECT = "W4006";
-    /// An admin API token or a secret is short enough to be guessed. Use 32 random characters.
-    SHORT_TOKEN = "W4007";
-    /// Without `state_dir`, a node loses its data when it stops: API keys and used quotas, and in a
-    /// cluster its certificate and the addresses of other nodes. It then needs a join token and
-    /// `join` at every start.
-    NO_STATE_DIR = "W4009";
+    /// A webhook's secret is short enough to be guessed. Use 32 random characters, if the sender
+    /// lets you choose it.
+    SHORT_WEBHOOK_SECRET = "W4007";
     /// A limit is keyed on a header whose value depends on the caller's network path, so callers
     /// can evade it. `X-Forwarded-For` lists every proxy on the way, and an IPv6 caller has
     /// millions of addresses. Use `client_ip`, which is the caller's own address, or its /64
@@ -393,17 +407,10 @@ codes! {
     /// streamed to the endpoint without validation. Set `thorough = true` in `openapi` to validate
     /// forms that contain no files.
     UNCHECKED_BODIES = "W4026";
-    /// Each node delivers the messages of a `group` in the order in which it stored them or
-    /// received them from the broker. Two messages on different nodes may be delivered in any
-    /// order, and at the same time.
-    ORDER_BY_NODE = "W4027";
     /// RabbitMQ interprets an address without `/queues/` or `/exchanges/` as an older format, for
     /// which it may create a queue and accept messages that no consumer reads. For other brokers, a
     /// plain name is correct.
     BARE_ADDRESS = "W4028";
-    /// Other programs can publish to a broker, so a delivery identifies its caller only if shoal
-    /// signed the message. A standalone node needs the queue's `secret` to sign messages.
-    UNSIGNED_MESSAGES = "W4029";
     /// The webhook secret is probably not the one that the sender signs with, so every request
     /// would be rejected.
     ODD_SECRET = "W4030";
@@ -423,15 +430,6 @@ codes! {
     /// shadow mode, so every caller is allowed. A node still serves such a file or stored document,
     /// but `shoal apply` rejects a change that adds another such route.
     EVADED_LOCK = "W4035";
-    /// A secret intended for one service is also sent to another: a mirror, a fallback, or an
-    /// operation's service. Each service receives only its own `credentials`, but all of them
-    /// receive the route's `request` settings and the caller's headers.
-    PASSED_SECRET = "W4036";
-    /// A route forwards to the admin API in a way that lets others impersonate the signed-in
-    /// operator. Either a service or processor receives the operator's token, or pages from other
-    /// origins can use the session, because the route has `cors` and hides `Origin` from the admin
-    /// API.
-    EXPOSED_OPERATOR = "W4037";
     /// Two providers can assign the same name to different callers, which then share limits, usage
     /// and bans. Set the provider's `clients` to specify whether they are the same client.
     SHARED_NAMES = "W4038";
@@ -439,17 +437,10 @@ codes! {
     /// in `client_ca` is expiring, is revoked or has no CRL in `client_crl`, or a CRL has an
     /// invalid signature.
     CLIENT_TRUST = "W4039";
-    /// A document sends callers' tokens to a host that is not an issuer in the node's configuration
-    /// file or the `main` document, and it has no `identities = "tokens"` in `[[config.allow]]`. An
-    /// already stored document is still served, but a change that introduces this is rejected.
-    FOREIGN_ISSUER = "W4040";
     /// The secret in `[cluster] authority` is damaged, or is for another cluster or region, so a
     /// node would not start with it. This is not an error, because a pipeline may check the file
     /// with a placeholder for the secret.
     REGION_SECRET = "W4041";
-    /// RabbitMQ drops a rejected message unless its queue has a dead-letter exchange, which shoal
-    /// cannot see. A node therefore keeps dead letters in its `state_dir`, and this one has none.
-    DEAD_LETTERS_LOST = "W4042";
 }
 
 #[cfg(test)]

@@ -467,7 +467,7 @@ fn a_link_counts_as_what_it_leads_to() {
 fn a_team_needs_an_allowance_to_send_callers_tokens_to_another_host() {
     let provider =
         "[auth.staff]\ntype = 'jwt'\nissuer = 'https://login.test'\naudiences = 'shop'\n";
-    let is_warned = |host: &str, allowed: &str| {
+    let errors_with = |host: &str, allowed: &str| {
         let service = format!(
             "[service.a]\nendpoints = ['https://a.test']\n[service.a.credentials]\n\
              type = 'exchange'\nfrom = 'staff'\ntoken_url = 'https://{host}/token'\n\
@@ -479,14 +479,34 @@ fn a_team_needs_an_allowance_to_send_callers_tokens_to_another_host() {
             &node(&own),
             &[document("main", provider), document("shop", &service)],
         );
-        assert_eq!(errors(&loaded), [""; 0], "{:?}", loaded.problems);
-        loaded
-            .problems
-            .iter()
-            .any(|problem| problem.code == "W4040")
+        errors(&loaded).concat()
     };
 
-    assert!(is_warned("other.test", ""));
-    assert!(!is_warned("other.test", "identities = 'tokens'"));
-    assert!(!is_warned("login.test", ""));
+    assert_eq!(errors_with("other.test", ""), "E3021");
+    assert_eq!(errors_with("other.test", "identities = 'tokens'"), "");
+    assert_eq!(errors_with("login.test", ""), "");
+}
+
+#[test]
+fn a_document_cannot_set_a_literal_credential() {
+    for (edit, expected) in [
+        ("authorization = 'Bearer hunter2'", "E3004"),
+        ("X-Goog-Api-Key = 'hunter2'", "E3004"),
+        ("authorization = 'Bearer {header.x-token}'", ""),
+        ("authorization.env = 'SHOP_KEY'", ""),
+        ("x-stage = 'test'", ""),
+    ] {
+        let text = format!(
+            "[service.a]\nendpoints = ['https://a.test']\n\
+             [[route]]\nid = 'a'\nmatch = '/a'\nservice = 'a'\nrequest.set.{edit}\n"
+        );
+        let loaded = Assembler::default().assemble(
+            Path::new("/etc/shoal/shoal.toml"),
+            &node(&format!("{OWN}[[config.allow]]\nenv = 'SHOP_*'\n")),
+            &[document("main", &text)],
+        );
+
+        assert_eq!(errors(&loaded).concat(), expected, "{edit}");
+        assert!(!format!("{:?}", loaded.problems).contains("hunter2"));
+    }
 }

@@ -210,10 +210,10 @@ fn a_node_with_a_secret_is_named_by_its_host_and_is_in_the_region_of_the_secret(
 }
 
 #[test]
-fn a_node_of_a_cluster_needs_a_name_and_a_state_dir() {
+fn a_node_of_a_cluster_needs_a_name() {
     let cluster = "[cluster]\nname = \"shop\"\nbind = \"127.0.0.1:7900\"\n";
     for (node, expected) in [
-        ("", vec!["1:1 E2053", "1:1 W4009"]),
+        ("", vec!["1:1 E2053"]),
         ("[node]\nstate_dir = \"/s\"\n", vec!["4:1 E2053"]),
         ("[node]\nname = \"node\"\nstate_dir = \"/s\"\n", vec![]),
         (
@@ -222,7 +222,7 @@ fn a_node_of_a_cluster_needs_a_name_and_a_state_dir() {
         ),
         (
             "[node]\nname = \"west.1\"\nregion = \"West Europe\"\nzone = \"a/b\"\n",
-            vec!["1:1 W4009", "6:10 E1122", "7:8 E1122"],
+            vec!["6:10 E1122", "7:8 E1122"],
         ),
     ] {
         let text = format!("{cluster}{node}{BASE}");

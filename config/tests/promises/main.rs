@@ -36,6 +36,7 @@ mod reuse;
 mod routing;
 mod rules;
 mod secrets;
+mod state;
 mod tokens;
 mod transparency;
 mod trespasses;

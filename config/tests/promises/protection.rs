@@ -237,7 +237,7 @@ fn a_list_of_operations_and_what_chooses_among_them_protect_a_route() {
 }
 
 #[test]
-fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
+fn a_secret_or_an_operators_token_that_reaches_another_service_is_refused() {
     let others = "[node]\nstate_dir = 'state'\n[service.console]\n\
                   endpoints = ['http://127.0.0.1:9901']\n\
                   [service.other]\nendpoints = ['http://127.0.0.1:1']\n\
@@ -251,24 +251,24 @@ fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
         (
             "",
             "auth = 'none'\nmirror = 'other'\nrequest.set.api-key = 'a'",
-            "W4036",
+            "E2072",
         ),
         (
             "",
             "auth = 'none'\nmirror = 'other'\nrequest.path.expand = '/${KEY}/a'",
-            "W4036",
+            "E2072",
         ),
-        ("", "auth = 'none'\nfallback = 'other'", "W4036"),
+        ("", "auth = 'none'\nfallback = 'other'", ""),
         (
             "",
             "auth = 'none'\nfallback = { service = 'other', request.remove = ['authorization'] }",
             "",
         ),
-        ("", "", "W4037"),
+        ("", "", "E2073"),
         (
             "request.remove = ['origin']\ncors.origins = 'https://shop.test'",
             "auth = 'none'",
-            "W4037",
+            "E2073",
         ),
     ] {
         let text = format!("{SERVICE}{others}{console}\n{}", route("a", "/a", keys));
@@ -281,9 +281,7 @@ fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
             .map(|problem| problem.code.to_string());
 
         assert_eq!(
-            String::from_iter(
-                codes.filter(|code| code.starts_with('E') || ["W4036", "W4037"].contains(&&**code))
-            ),
+            String::from_iter(codes.filter(|code| code.starts_with('E'))),
             code,
             "{keys}"
         );

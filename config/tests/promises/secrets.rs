@@ -130,13 +130,13 @@ fn a_secret_in_the_file_is_masked_in_problems() {
 }
 
 #[test]
-fn an_empty_token_is_an_error_and_a_short_one_a_warning() {
+fn an_empty_or_short_token_is_an_error() {
     let load = |content: &str| {
         let main = format!("[admin]\ntoken = {{ file = \"token\" }}\n{BASE}");
         crate::shorts(&Files::new(&[("shoal.toml", &main), ("token", content)]).load("shoal.toml"))
     };
     assert_eq!(load("\n"), ["shoal.toml:2:9 E3003"]);
-    assert_eq!(load("short"), ["shoal.toml:2:9 W4007"]);
+    assert_eq!(load("short"), ["shoal.toml:2:9 E3013"]);
 }
 
 #[test]
@@ -181,4 +181,45 @@ fn a_file_can_be_checked_without_its_secrets() {
         1,
         "what is written is checked all the same"
     );
+}
+
+#[test]
+fn a_url_with_a_password_is_refused_and_not_quoted() {
+    let jwt = "[auth.a]\ntype = 'jwt'\naudiences = 'shop'";
+    for text in [
+        "[redis]\naddress = URL".to_string(),
+        "[listen.other]\nbind = URL".to_string(),
+        "[service.other]\nendpoints = [URL]".to_string(),
+        format!("{jwt}\nissuer = URL"),
+        format!("{jwt}\nissuer = 'https://a.test'\njwks = URL"),
+    ] {
+        for url in [
+            format!("https://me:{SECRET}@a.test"),
+            format!("redis://:{SECRET}/+@a.test:6379"),
+        ] {
+            for written in [format!("'{url}'"), "{ env = 'ADDRESS' }".to_string()] {
+                let main = format!("{}\n{BASE}", text.replace("URL", &written));
+                let files = Files::new(&[("shoal.toml", &main)]).env("ADDRESS", &url);
+
+                assert!(files.load("shoal.toml").gateway.is_none(), "{main}");
+                for problem in files.load("shoal.toml").problems {
+                    assert!(!problem.render().contains(SECRET), "{problem}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_short_secret_of_a_jwt_provider_is_an_error() {
+    let main = format!(
+        "[auth.a]\ntype = 'jwt'\nsecret.env = 'KEY'\nissuer = 'a'\naudiences = 'shop'\n{BASE}"
+    );
+    for (length, expected) in [(31, vec!["E3013"]), (32, vec![])] {
+        let files = Files::new(&[("shoal.toml", &main)]).env("KEY", &"k".repeat(length));
+        assert_eq!(
+            crate::allowances::errors(&files.load("shoal.toml")),
+            expected
+        );
+    }
 }

@@ -93,7 +93,7 @@ fn settings_with_which_no_token_would_be_accepted_are_warned_of() {
     let provider = "[defaults]\nauth = \"own\"\n[auth.own]\ntype = \"jwt\"\nissuer = \"cluster\"\n";
     let stored = "[node]\nstate_dir = \"/s\"\n";
     check(&format!("{provider}{LISTENER}{stored}"), &[]);
-    check(&format!("{provider}{LISTENER}"), &["6:9 W4009"]);
+    check(&format!("{provider}{LISTENER}"), &[]);
     check(&format!("{provider}{stored}"), &["3:7 W4006"]);
     check(
         &format!("{provider}audiences = \"orders\"\n{LISTENER}{stored}"),

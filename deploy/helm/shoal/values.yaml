@@ -122,9 +122,9 @@ autoscaling:
 # Persistent volumes, so that clients, API keys and quotas survive a restart of all pods at once.
 # Without volumes, they are kept only while at least one pod is running.
 # Queues on disk need them, with a `size` above the sum of the queues' sizes (1GiB each by default).
-# Turning this on or off replaces all pods.
+# They need a default StorageClass, or `storageClass`. Turning this on or off replaces all pods.
 persistence:
-  enabled: false
+  enabled: true
   # Whether pods with and without volumes run side by side, so that the new ones get the API keys from the old ones.
   # auto: in the upgrade that turns volumes on or off, until an upgrade finds a new pod ready. With `helm template`, as in Argo CD,
   # set it to true for one upgrade.

@@ -14,8 +14,6 @@ pub(super) struct StartupBanner {
     /// The cluster's name and the address at which other nodes reach this one, as text for the
     /// startup banner.
     cluster: Option<String>,
-    /// The admin token, if it was created at the start.
-    pub(super) token: Option<String>,
     /// A hint that says where commands find the admin token.
     pub(super) token_place: Option<String>,
     serves: String,
@@ -39,11 +37,6 @@ impl StartupBanner {
         let admin = running
             .admin_address()
             .map(|address| url(address, gateway.admin.tls.is_some()));
-        let made = gateway
-            .admin
-            .token
-            .is_none()
-            .then(|| running.admin_token().reveal().to_string());
 
         let for_envoy = gateway.limits.iter().filter(|limit| limit.envoy.is_some());
         let used = gateway
@@ -62,7 +55,6 @@ impl StartupBanner {
             source,
             revision: gateway.revision.to_string(),
             listeners,
-            token: if admin.is_some() { made } else { None },
             token_place: None,
             admin,
             cluster: running.cluster().map(|(name, advertised, _)| {
@@ -101,9 +93,6 @@ impl fmt::Display for StartupBanner {
             None => writeln!(f, "  {:<width$}  off", "admin")?,
         }
 
-        if let Some(token) = &self.token {
-            writeln!(f, "  {:<width$}  token {token}, generated for this run", "")?;
-        }
         if let Some(place) = &self.token_place {
             writeln!(f, "  {:<width$}  {place}", "")?;
         }
@@ -196,8 +185,7 @@ mod tests {
             ],
             admin: Some("http://127.0.0.1:9901".into()),
             cluster: None,
-            token: Some("4fe1".into()),
-            token_place: None,
+            token_place: Some("token saved to /run/shoal/a.token".into()),
             serves: "3 routes, 1 service, 0 limits".into(),
         };
 
@@ -206,7 +194,7 @@ shoal VERSION  config shop.toml (a1f3c9)
   main        http://0.0.0.0:8080  h1  h2
   secure-one  https://[::]:8443  h2  tls 1.3
   admin       http://127.0.0.1:9901
-              token 4fe1, generated for this run
+              token saved to /run/shoal/a.token
   serves      3 routes, 1 service, 0 limits
 ";
         assert_eq!(banner.to_string(), expected.replace("VERSION", VERSION));
@@ -216,7 +204,7 @@ shoal VERSION  config shop.toml (a1f3c9)
             listeners: Vec::new(),
             admin: None,
             cluster: None,
-            token: None,
+            token_place: None,
             ..banner
         };
 

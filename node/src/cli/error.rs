@@ -493,8 +493,9 @@ const TABLE: &[(&str, &str)] = &[
     ),
     (
         "E9045",
-        "The change could not be stored, usually because the node's disk is full. Nothing was \
-         changed. The node still serves requests, and other nodes may accept the change.",
+        "The change could not be stored, usually because the node's disk is full or it has no \
+         `state_dir`. Nothing was changed. The node still serves requests, and other nodes may \
+         accept the change.",
     ),
     (
         "E9046",

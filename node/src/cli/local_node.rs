@@ -197,8 +197,8 @@ pub(super) fn token_help(address: &HostAddress, context: &CliContext) -> String 
     };
 
     format!(
-        "pass the `[admin]` token, or the token from the node's log, with `--token` or \
-         `SHOAL_TOKEN` ({why})"
+        "pass the `[admin]` token, or the one in the file that the node names at its start, with \
+         `--token` or `SHOAL_TOKEN` ({why})"
     )
 }
 

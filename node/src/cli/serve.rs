@@ -74,26 +74,20 @@ pub(super) fn serve(
 
         // The unit's directory is in memory, so it may also have a configured token.
         let token = running.admin_token().reveal().to_string();
-        let token_address = if banner.token.is_some() || has_token_directory_of_unit(context) {
+        let is_generated = running.gateway().admin.token.is_none();
+        let token_address = if is_generated || has_token_directory_of_unit(context) {
             running.admin_address()
         } else {
             None
         };
 
         let token_file = token_address.map(|address| TokenFile::write(address, &token, context));
-        if matches!(token_file, Some(Ok(_))) && systemd::writes_to_journal(context) {
-            banner.token = None;
-        }
-
         banner.token_place = token_file.as_ref().map(|written| match written {
-            Ok(file) if banner.token.is_none() => {
-                format!("token saved to {} for CLI commands", file.path.display())
-            }
-            Ok(file) => format!(
-                "token saved to {} for this user's CLI commands",
-                file.path.display()
+            Ok(file) => format!("token saved to {} for CLI commands", file.path.display()),
+            Err(why) => format!(
+                "for CLI commands, set `SHOAL_TOKEN` and `token = {{ env = \"SHOAL_TOKEN\" }}` in \
+                 [admin] ({why})"
             ),
-            Err(why) => format!("set `SHOAL_TOKEN` to the admin token for CLI commands ({why})"),
         });
 
         write!(terminal.err, "{banner}")?;

@@ -1,29 +1,10 @@
-//! What a running node learns from systemd, and tells it.
+//! What a running node tells systemd.
 
 use super::CliContext;
 use std::{
     io,
     os::unix::net::{SocketAddr, UnixDatagram},
-    path::Path,
 };
-
-/// Whether standard error goes to the journal. Programs that write elsewhere may have inherited the
-/// variable, which is `DEVICE:INODE`.
-pub(super) fn writes_to_journal(context: &CliContext) -> bool {
-    let is_own = |stream: &String| {
-        context
-            .world
-            .disk()
-            .stamp(Path::new("/dev/stderr"))
-            .ok()
-            .is_none_or(|own| stream.ends_with(&format!(":{}", own.identity)))
-    };
-
-    context
-        .environment
-        .get("JOURNAL_STREAM")
-        .is_some_and(is_own)
-}
 
 /// Ends the start of a unit with `Type=notify`: see sd_notify(3).
 pub(super) fn report_started(context: &CliContext) -> io::Result<()> {

@@ -126,7 +126,6 @@ impl Documents {
             return Err(ChangeError::Invalid(taken_ids));
         }
 
-        self.check_new_warnings(request, &base, &new.warnings)?;
         let mut diff = config::diff_of_change(&old, &new.gateway);
         if !old.held.is_empty() {
             let opened = self
@@ -282,43 +281,6 @@ impl Documents {
         }
 
         Ok(Change::new(revisions, &base.merged, &self.library, now)?)
-    }
-
-    /// Refuses a change that adds a problem which is only a warning in stored documents, because an
-    /// earlier release accepted it. An example is a route that evades the locks of `[defaults]`.
-    fn check_new_warnings(
-        &self,
-        request: &ChangeRequest,
-        base: &Version,
-        warnings: &[ConfigProblem],
-    ) -> Result<(), ChangeError> {
-        if request.replaces_files {
-            return Ok(());
-        }
-
-        let mut errors = Vec::new();
-        for warning in warnings {
-            if let Some(document) = warning.place.document()
-                && request.edits.contains_key(document)
-            {
-                errors.extend(warning.as_error_of_draft());
-            }
-        }
-
-        if !errors.is_empty() {
-            let known = self
-                .composer
-                .check(&base.contents, &[])
-                .map(|before| before.warnings)
-                .unwrap_or_default();
-            errors.retain(|error| known.iter().all(|known| known.message != error.message));
-        }
-
-        if errors.is_empty() {
-            Ok(())
-        } else {
-            Err(ChangeError::Invalid(errors))
-        }
     }
 
     /// For a rollback that undoes a document's last change, returns the configuration from before

@@ -81,7 +81,7 @@ pub(crate) async fn save(
         return;
     };
 
-    // A configuration without `state_dir` has a warning of its own.
+    // A node without a `state_dir` is not meant to save anything.
     if let Err(error) = offload(world, move || store.keep_configuration(&saved.to_json())).await
         && error != StoreError::NoStateDir
     {

@@ -441,7 +441,7 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
         node.limiter.set_quota_seed(seed);
         node.cache
             .secret
-            .rcu(|secret| secret.with_cookies_from(&seed));
+            .rcu(|secret| secret.with_lasting_key(&seed));
     }
 
     node.quotas.resume();

@@ -1,8 +1,12 @@
 //! Failover to other services, and operations that a body names.
 
 use shoal_tests::{
-    Answer, Gateway, Origin, ask, clock::takes_ms, gateway::read, in_front_of, request,
+    Answer, Gateway, Origin, ask,
+    clock::takes_ms,
+    gateway::{TOKEN, read},
+    in_front_of, request,
     setups::fallbacks::answering,
+    wait::until,
 };
 
 async fn post(gateway: &Gateway, fields: &[&str], body: &str) -> Answer {
@@ -25,7 +29,7 @@ fn with_second(first: &str, second: &Origin, route: &str) -> String {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_429_or_5xx_goes_on_with_its_whole_body_and_takes_its_limit_once() {
+async fn only_a_listed_status_goes_on_with_its_whole_body_and_takes_its_limit_once() {
     let body = "x".repeat(300_000);
     for (status, goes_on) in [
         ("429 Slow", true),
@@ -38,7 +42,8 @@ async fn only_a_429_or_5xx_goes_on_with_its_whole_body_and_takes_its_limit_once(
         let gateway = Gateway::start(&with_second(
             &first.url(),
             &second,
-            "fallback = 'second'\nlimit = '1/h per client_ip'",
+            "fallback = { service = 'second', statuses = [429, 500, 529] }\n\
+             limit = '1/h per client_ip'",
         ))
         .await;
 
@@ -51,6 +56,81 @@ async fn only_a_429_or_5xx_goes_on_with_its_whole_body_and_takes_its_limit_once(
         assert_eq!(
             answer.text().len(),
             if goes_on { body.len() } else { "first".len() }
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_may_have_been_carried_out_goes_on_only_where_the_fallback_says_so() {
+    let listed = "{ service = 'second', statuses = [500, 502] }";
+    for (failure, method, fallback, goes_on) in [
+        ("500 Failed", "POST", "'second'", false),
+        ("503 Busy", "PATCH", "'second'", false),
+        ("broken", "POST", "'second'", false),
+        ("429 Slow", "POST", "'second'", true),
+        ("unreachable", "POST", "'second'", true),
+        ("500 Failed", "PUT", "'second'", true),
+        ("529 Overloaded", "GET", "'second'", true),
+        ("broken", "GET", "'second'", true),
+        ("404 Missing", "GET", "'second'", false),
+        ("500 Failed", "POST", listed, true),
+        ("broken", "POST", listed, true),
+    ] {
+        let first = match failure {
+            "broken" => {
+                Origin::start(|exchange| {
+                    exchange.hang_up();
+                    Box::pin(exchange.say(""))
+                })
+                .await
+            }
+            status => answering(status, "").await,
+        };
+        let url = match failure {
+            "unreachable" => "http://127.0.0.1:1".to_string(),
+            _ => first.url(),
+        };
+        let second = Origin::ok().await;
+        let text = with_second(&url, &second, &format!("fallback = {fallback}"));
+        let gateway = Gateway::start(&text).await;
+
+        let sent = request(&format!("{method} /pay"), &["content-length: 1"], "a");
+        let answer = ask(gateway.main(), sent).await;
+        assert_eq!(
+            (answer.status == 200, second.count()),
+            (goes_on, usize::from(goes_on)),
+            "{failure} {method} {fallback}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fallback_or_mirror_with_credentials_gets_no_key_of_the_caller() {
+    let passing = "fallback.service = 'second'\n\
+                   fallback.request.set.authorization = '{header.authorization}'";
+    for (route, expected) in [
+        ("fallback = 'second'", None),
+        ("mirror = 'second'", None),
+        (passing, Some("Bearer own")),
+    ] {
+        let (first, second) = (answering("429 Slow", "").await, Origin::ok().await);
+        let text = format!(
+            "[service.second]\nendpoints = ['{}']\n\
+             credentials = {{ type = 'header', name = 'api-key', value.env = 'TOKEN' }}\n{}",
+            second.url(),
+            in_front_of(&first.url(), route)
+        );
+        let gateway = Gateway::start(&text).await;
+
+        let keys = ["authorization: Bearer own", "x-api-key: own"];
+        ask(gateway.main(), request("GET /chat", &keys, "")).await;
+        until("the second service is asked", || second.count() == 1).await;
+
+        let seen = second.last();
+        assert_eq!(
+            ["api-key", "x-api-key", "authorization"].map(|name| seen.fields.get(name)),
+            [Some(TOKEN), None, expected],
+            "{route}"
         );
     }
 }
@@ -212,7 +292,7 @@ async fn a_service_that_only_fails_its_probe_is_asked_once_its_fallback_has_fail
     );
 
     let gateway = Gateway::start(&text).await;
-    shoal_tests::wait::until("failed probes", || first.count() > 5).await;
+    until("failed probes", || first.count() > 5).await;
     assert_eq!(post(&gateway, &[], "order").await.text(), "order");
     assert_eq!(second.count(), 1);
 }

@@ -6,7 +6,7 @@ use shoal_tests::{
     Answer, Caller, Gateway, Origin, ask,
     clock::takes_ms,
     cluster::{Cluster, Node, together},
-    gateway::SCRAPER,
+    gateway::{SCRAPER, read_with},
     get, in_front_of,
     setups::keys::{CALLED, show, until_answers},
 };
@@ -48,6 +48,24 @@ impl Lone {
         let made = made.json();
         let word = |name: &str| made[name].as_str().expect("a word").to_string();
         (word("id"), word("key"))
+    }
+}
+
+#[tokio::test]
+async fn a_lone_node_without_a_state_dir_creates_nothing_that_it_would_lose() {
+    let origin = Origin::ok().await;
+    let text = format!("{KEYS}{}", in_front_of(&origin.url(), ""));
+    let read = read_with(&text, &[(config::STATE_DIR_VARIABLE, "")]).expect("it is good");
+    let running = node::start(shoal_tests::world(), read).await;
+    let lone = Lone(Gateway::of(running.expect("it starts")), origin);
+
+    for (line, order) in [
+        ("POST /apikeys", json!({ "client": "acme" })),
+        ("POST /clients", json!({ "name": "acme" })),
+    ] {
+        let answer = lone.order(line, "", order).await;
+        assert_eq!(answer.status, 503, "{line}");
+        assert!(answer.text().contains("state_dir"), "{}", answer.text());
     }
 }
 

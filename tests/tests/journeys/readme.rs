@@ -76,11 +76,17 @@ async fn the_first_configuration_of_each_guide_is_a_whole_file_that_passes_the_c
 )]
 async fn the_made_up_token_is_in_a_private_file_while_the_node_runs() {
     let reader = Reader::new(202);
-    let (mut node, _) = reader.start("XDG_RUNTIME_DIR=$HOME/run").await;
+    let (mut node, printed) = reader.start("XDG_RUNTIME_DIR=$HOME/run").await;
     let file = reader
         .folder
         .path()
         .join(format!("run/shoal/admin-{}-9901.token", reader.ip));
+
+    let token = fs::read_to_string(&file).expect("it exists");
+    assert!(
+        printed.contains(".token") && !printed.contains(token.trim()),
+        "{printed}"
+    );
 
     let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
     assert_eq!(
@@ -118,7 +124,7 @@ async fn a_node_that_cannot_write_its_token_starts_and_says_so() {
     let reader = Reader::new(203);
     let (_node, printed) = reader.start("HOME=$HOME/shoal.toml").await;
     assert!(
-        printed.contains("set `SHOAL_TOKEN` to the admin token")
+        printed.contains("for CLI commands, set `SHOAL_TOKEN`")
             && printed.contains("(cannot write "),
         "{printed}"
     );

@@ -356,7 +356,7 @@ async fn a_release_is_a_region_whose_pods_come_and_go_unnoticed() {
     let config = place.config(&origin, &["/hello"]);
     let install = format!(
         "install shoal CHART --namespace shop --create-namespace --set \
-         region=eu,regions={{us}},{QUICK} {config}"
+         region=eu,regions={{us}},persistence.enabled=false,{QUICK} {config}"
     );
     printed(&place.helm(&install).await);
 
@@ -886,7 +886,7 @@ async fn queues_on_disk_need_volumes_and_those_in_brokers_can_add_pods() {
             "template",
             "shoal",
             CHART,
-            "--set=region=eu",
+            "--set=region=eu,persistence.enabled=false",
             "--set-literal",
             &config,
         ];

@@ -160,11 +160,11 @@ fn amqp(table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<Amq
         && !table.broker_keeps_dead_letters.value
         && !r.has_state_dir
     {
-        let message = "dead letters are lost unless the broker keeps rejected messages";
-        let help = "give the queue a dead-letter exchange and set `broker_keeps_dead_letters = \
-                    true`, or add `state_dir` to [node]";
+        let message = "`state_dir` is not set, so dead letters would be lost";
+        let help = "add `state_dir = \"/var/lib/shoal\"` to [node], or give the queue a dead-letter \
+                    exchange and set `broker_keeps_dead_letters = true`";
         r.problems
-            .warning(codes::DEAD_LETTERS_LOST, deliver.at, message)
+            .error(codes::NO_STATE_DIR, deliver.at, message)
             .help(help);
     }
 

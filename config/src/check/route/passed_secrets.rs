@@ -3,36 +3,35 @@
 
 use super::with_inner_routes;
 use crate::{
-    Fallback, HeaderEditValue, JsonPath, JsonSetValue, KEY_HEADERS, LimitMode, RequestRewrite,
-    Route, ServiceConfig, ServiceName,
+    HeaderEditValue, JsonPath, JsonSetValue, KEY_HEADERS, RequestRewrite, Route, ServiceName,
     file::{ConfigReader, RequestTable, RouteTable},
     problem::codes,
     source_text::Span,
 };
 use http::HeaderName;
 
-/// Warns of each kind of secret that may reach another service, once for a route with its versions
+/// Reports each kind of secret that may reach another service, once for a route with its versions
 /// and operations.
-pub(super) fn warn(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigReader<'_>) {
-    if let Some(message) = with_inner_routes(route).find_map(mirrored_secret) {
-        r.problems
-            .warning(codes::PASSED_SECRET, at, message)
-            .help("move the secret to `credentials` of the route's service");
+pub(super) fn check(route: &Route, table: &RouteTable, at: Span, r: &mut ConfigReader<'_>) {
+    // Gateway API specifies that a mirror gets the edits of its rule, whose values are no secrets.
+    if r.is_for_object {
+        return;
     }
 
-    if let Some(message) = passed_secret_path(route, table, r) {
-        let help = "move the secret to `credentials`, or set a separate `request.path` for the \
-                    other service";
+    if let Some(message) = with_inner_routes(route).find_map(mirrored_secret) {
+        let help = "set it on the route's service instead, as in `credentials = { type = \"header\", \
+                    name = \"api-key\", value = { env = \"NAME\" } }`, or write a value that is no \
+                    secret into the file";
         r.problems
-            .warning(codes::PASSED_SECRET, at, message)
+            .error(codes::PASSED_SECRET, at, message)
             .help(help);
     }
 
-    if let Some(message) = with_inner_routes(route).find_map(callers_key_at_fallbacks) {
-        let help = "add the header to the fallback's `request.remove`, or to its `request.keep` if \
-                    the service requires it";
+    if let Some(message) = passed_secret_path(route, table, r) {
+        let help = "set it on the route's service instead, as in `base_path = { expand = \
+                    \"/${NAME}\" }`, or give a fallback or an operation its own `request.path`";
         r.problems
-            .warning(codes::PASSED_SECRET, at, message)
+            .error(codes::PASSED_SECRET, at, message)
             .help(help);
     }
 }
@@ -106,56 +105,6 @@ fn is_fallback_with_own_path(route: &Route, service: &ServiceName) -> bool {
         .fallbacks()
         .iter()
         .any(|fallback| fallback.service.name == *service && fallback.request.path.is_some())
-}
-
-fn callers_key_at_fallbacks(route: &Route) -> Option<String> {
-    route
-        .fallbacks()
-        .iter()
-        .find_map(|fallback| callers_key(route, fallback))
-}
-
-/// Describes a fallback that would get the key which callers send for the route's own service.
-///
-/// Callers send that key in `authorization`. A fallback with its own key in the same header
-/// replaces it, but one with its key in `x-api-key`, for example, gets both.
-fn callers_key(route: &Route, fallback: &Fallback) -> Option<String> {
-    let fallback_header = fallback.service.credentials.as_ref()?.header();
-    let header = "authorization";
-    let is_replaced = fallback_header == header;
-    let is_for_own_service = route.sides().any(|service| key_header(service) == header);
-    if is_replaced || !is_for_own_service {
-        return None;
-    }
-
-    let is_edited =
-        decides_on_header(&route.request, header) || decides_on_header(&fallback.request, header);
-    let is_for_gateway = route
-        .providers
-        .iter()
-        .any(|provider| provider.mode == LimitMode::Enforce && provider.header == header);
-    if is_edited || is_for_gateway {
-        return None;
-    }
-
-    Some(format!(
-        "fallback service `{}` authenticates with `{fallback_header}`, but would also receive any \
-         credential that the caller sends in `{header}`",
-        fallback.service.name
-    ))
-}
-
-/// Returns the header in which the service expects its key.
-fn key_header(service: &ServiceConfig) -> &str {
-    match &service.credentials {
-        Some(credentials) => credentials.header(),
-        None => "authorization",
-    }
-}
-
-/// Whether the rewrite removes the caller's header, or lists the headers that are meant to pass.
-fn decides_on_header(request: &RequestRewrite, name: &str) -> bool {
-    request.keep.is_some() || request.headers.removes_original(name)
 }
 
 /// Returns the name of a header, query parameter or JSON field that the rewrite `earlier` sets to a

@@ -44,6 +44,12 @@ impl Fallback {
                 statuses.contains(&status)
             })
     }
+
+    /// As [`Self::follows`], for a request that must not take effect twice. Only 429 says that it
+    /// has not taken effect, so any other status has to be listed.
+    pub fn follows_write(&self, status: u16) -> bool {
+        self.follows(status) && (status == 429 || self.statuses.is_some())
+    }
 }
 
 impl PartialEq for Fallback {

@@ -75,27 +75,17 @@ fn mistakes_in_authentication_are_reported() {
         )
     };
 
-    // There is no `state_dir`, so the loss of keys is reported too.
-    check(&asked(""), &["1:1 W4009"]);
-    check(&asked("auth = \"none\""), &["1:1 W4009"]);
-    check(
-        &asked("auth = [\"partner\"]\nscopes = [\"read\"]"),
-        &["1:1 W4009"],
-    );
-    check(&asked("auth = [\"partnr\"]"), &["1:1 W4009", "6:9 E2004"]);
-    check(&asked("auth = []"), &["1:1 W4009", "6:8 E1119"]);
-    check(
-        &asked("auth = [\"none\", \"partner\"]"),
-        &["1:1 W4009", "6:8 E2023"],
-    );
+    check(&asked(""), &[]);
+    check(&asked("auth = \"none\""), &[]);
+    check(&asked("auth = [\"partner\"]\nscopes = [\"read\"]"), &[]);
+    check(&asked("auth = [\"partnr\"]"), &["6:9 E2004"]);
+    check(&asked("auth = []"), &["6:8 E1119"]);
+    check(&asked("auth = [\"none\", \"partner\"]"), &["6:8 E2023"]);
     check(
         &asked("auth = \"none\"\nscopes = [\"read\"]"),
-        &["1:1 W4009", "7:10 E2023"],
+        &["7:10 E2023"],
     );
-    check(
-        "[auth.none]\ntype = \"api_key\"\n",
-        &["1:1 E1110", "1:1 W4009"],
-    );
+    check("[auth.none]\ntype = \"api_key\"\n", &["1:1 E1110"]);
     check("[auth.x]\ntype = \"mtls\"\nnames = []\n", &["3:9 E1119"]);
     check(
         "[auth.x]\ntype = \"api_key\"\nheader = \"x_key\"\nstale_ok = \"ever\"\n",

@@ -81,6 +81,11 @@ pub(super) fn write(domains: &[Domain]) -> Result<String, EnvoyYamlError> {
         text.push_str(&leaf.table(&leaves)?);
     }
 
+    // Envoy's service keeps its counts in Redis, so they outlast a restart.
+    if text.lines().any(|line| line.starts_with("quota ")) {
+        text.push_str("\n[node]\nstate_dir = \"/var/lib/shoal\"\n");
+    }
+
     Ok(text)
 }
 

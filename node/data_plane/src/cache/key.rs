@@ -14,8 +14,9 @@ pub(crate) type CacheKey = u128;
 /// The secrets with which cache keys are hashed and responses in Redis are encrypted.
 pub struct CacheSecret {
     hash: [u8; 16],
-    /// The hash key for the cookies of load balancers.
-    cookies: [u8; 16],
+    /// The key for what outlasts a restart: the cookies of load balancers and, without a cluster,
+    /// the signatures of queued messages.
+    pub(crate) lasting: [u8; 16],
     pub(crate) encryption: [u8; 32],
 }
 
@@ -43,23 +44,23 @@ impl CacheSecret {
         let hash = std::array::from_fn(|at| hash.as_ref()[at]);
         Self {
             hash,
-            cookies: hash,
+            lasting: hash,
             encryption: std::array::from_fn(|at| encryption.as_ref()[at]),
         }
     }
 
-    /// Returns this cache secret with the hash key for load balancer cookies derived from the
-    /// persistent secret `stored`, for a node without a cluster. The cookies have to stay valid
-    /// after a restart. Cache keys must not, because the node does not remember its purges.
-    pub fn with_cookies_from(&self, stored: &[u8]) -> Self {
+    /// Returns this cache secret with its lasting key derived from the persistent secret `stored`,
+    /// for a node without a cluster. Cache keys must not outlast a restart, because the node does
+    /// not remember its purges.
+    pub fn with_lasting_key(&self, stored: &[u8]) -> Self {
         Self {
-            cookies: Self::derive(stored).hash,
+            lasting: Self::derive(stored).hash,
             ..*self
         }
     }
 
     pub fn cookie_writer(&self) -> KeyWriter {
-        KeyWriter(SipHasher13::new_with_key(&self.cookies))
+        KeyWriter(SipHasher13::new_with_key(&self.lasting))
     }
 
     pub(crate) fn writer(&self) -> KeyWriter {

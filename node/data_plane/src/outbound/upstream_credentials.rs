@@ -22,7 +22,7 @@ pub(crate) use token_response::lifetime as token_lifetime;
 
 use crate::protocol::tls::{ReadFile, SystemRoots, TlsError, UpstreamTls};
 use api::upstreams::UpstreamCredentialsReport;
-use config::UpstreamCredentials;
+use config::{KEY_HEADERS, UpstreamCredentials};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use std::{
     sync::Arc,
@@ -122,6 +122,15 @@ impl ServiceCredentials {
             Self::Fixed { name, value } => _ = headers.insert(name, value.clone()),
             Self::Token { .. } | Self::Exchange(_) => _ = headers.remove(header::AUTHORIZATION),
         }
+    }
+
+    /// As [`Self::replace`], for a fallback or a mirror. A key that the caller has sent is meant for
+    /// the route's own service, whichever header it is in.
+    pub(crate) fn replace_every_key(&self, headers: &mut HeaderMap) {
+        for name in KEY_HEADERS {
+            headers.remove(name);
+        }
+        self.replace(headers);
     }
 
     /// Removes the fixed credentials that [`Self::replace`] has added, from a copy of the request

@@ -84,19 +84,21 @@ impl RequestEnvironment {
         }
     }
 
-    /// Returns the signing keys of a queue: from its own secrets, or else those of the cluster.
+    /// Returns the signing keys of a queue: from its own secrets, or else those of the cluster or of
+    /// this node alone.
     pub(crate) fn signing_keys(&self, queue: &QueueConfig) -> Arc<SigningKeys> {
-        if let Some(cluster) = &self.cluster_node
-            && queue.secrets.is_empty()
-        {
-            return cluster.signing_keys.load_full();
+        if !queue.secrets.is_empty() {
+            let secrets = queue.secrets.iter().map(|it| it.reveal().as_bytes());
+            return Arc::new(SigningKeys::new(secrets));
         }
 
-        let secrets = queue
-            .secrets
-            .iter()
-            .map(|secret| secret.reveal().as_bytes());
-        Arc::new(SigningKeys::new(secrets))
+        match &self.cluster_node {
+            Some(cluster) => cluster.signing_keys.load_full(),
+            None => {
+                let own = self.cache.secret.load();
+                Arc::new(SigningKeys::new(std::iter::once(&own.lasting[..])))
+            }
+        }
     }
 
     pub(crate) fn is_trusted(&self, address: IpAddr) -> bool {

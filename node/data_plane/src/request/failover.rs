@@ -1,6 +1,7 @@
 //! Sends a request to the route's next fallback if the current service is unreachable, or answers
 //! with one of the fallback's statuses. If the last one fails too, the first service that was
-//! skipped for seeming down is asked after all.
+//! skipped for seeming down is asked after all. As with retries, a write that a service may have
+//! carried out is not sent again, unless the fallback lists the status.
 //!
 //! Each attempt is rebuilt from the request as it was after the access checks and external
 //! processors, so no service gets what was added for another. Limits are charged once, and no
@@ -32,6 +33,7 @@ use crate::{
         },
     },
     telemetry::{
+        access_log::AttemptOutcome,
         metrics::FALLBACKS,
         outcomes::{Outcome, Unserved},
         rule_notes::LeftService,
@@ -204,11 +206,13 @@ async fn send(
     let answer = stream_usage::forward(prepared, &admitted.checked, context).await;
 
     if !is_last {
-        let reason = reason_to_leave(&answer, prepared.to.route)
-            .or_else(|| progress.turn_to_last_resort(&answer, admitted.primary_route));
+        let failed = failure(&answer, prepared, context);
+        let reason = reason_to_leave(&answer, failed, prepared.to.route)
+            .or_else(|| progress.turn_to_last_resort(&answer, failed, admitted.primary_route));
         if let Some(reason) = reason {
             record_failure(&answer, reason, prepared, has_callers_key, context);
-            progress.leave_after(answer);
+            progress.has_to_leave = true;
+            progress.failed = failed;
             return None;
         }
 
@@ -295,6 +299,7 @@ impl<'a> Progress<'a> {
     fn turn_to_last_resort(
         &mut self,
         answer: &Answer,
+        failed: Failed,
         primary_route: &LiveRoute,
     ) -> Option<&'static str> {
         let LastResort::Skipped(skipped) = self.last_resort else {
@@ -311,16 +316,7 @@ impl<'a> Progress<'a> {
         }
 
         self.last_resort = LastResort::Due(skipped);
-        reason_to_leave(answer, primary_route)
-    }
-
-    fn leave_after(&mut self, answer: Answer) {
-        self.has_to_leave = true;
-        self.failed = match answer {
-            Ok(response) => Failed::Status(response.status().as_u16()),
-            Err(Rejection::FirstByteTimeout) => Failed::Timeout,
-            Err(_) => Failed::WithoutResponse,
-        };
+        reason_to_leave(answer, failed, primary_route)
     }
 }
 
@@ -540,12 +536,29 @@ fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
     has_key
 }
 
+/// Describes an answer as a failure, for the choice of a fallback.
+fn failure(answer: &Answer, prepared: &PreparedForward<'_>, context: &RequestContext) -> Failed {
+    let is_write = !prepared.request.tolerates_repeats();
+    let last = context.attempts.last.as_ref();
+    let is_unread = last.is_some_and(|attempt| attempt.outcome == Some(AttemptOutcome::Closed));
+
+    match answer {
+        Ok(response) if is_write => Failed::Write(response.status().as_u16()),
+        Ok(response) => Failed::Status(response.status().as_u16()),
+        Err(Rejection::FirstByteTimeout) => Failed::Timeout,
+        Err(Rejection::BadGateway | Rejection::ResponseHeadTooLarge) if is_write && !is_unread => {
+            Failed::Write(StatusCode::BAD_GATEWAY.as_u16())
+        }
+        Err(_) => Failed::WithoutResponse,
+    }
+}
+
 /// Returns why the request goes on to a fallback. `None` if the caller gets this answer.
-fn reason_to_leave(answer: &Answer, live: &LiveRoute) -> Option<&'static str> {
+fn reason_to_leave(answer: &Answer, failed: Failed, live: &LiveRoute) -> Option<&'static str> {
     use Rejection::*;
 
     match answer.as_ref().map(|response| response.status().as_u16()) {
-        Ok(status) if !live.fallbacks().any(|later| later.config.follows(status)) => None,
+        _ if !live.fallbacks().any(|later| failed.leads_to(&later.config)) => None,
         Ok(429) => Some("throttled"),
         Ok(..500) => Some("refused"),
         Ok(_) | Err(BadGateway | ResponseHeadTooLarge) => Some("failed"),

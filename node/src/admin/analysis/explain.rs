@@ -726,7 +726,9 @@ impl ExplainedRule {
         let statuses = fallback
             .statuses
             .as_ref()
-            .map_or("429 or 5xx".into(), |all| format!("one of {all:?}"));
+            .map_or("429, or 5xx to an idempotent request".into(), |all| {
+                format!("one of {all:?}")
+            });
         let (result, reason) = match skipped {
             Some(Obstacle::Paused) => (
                 "in_use",

@@ -56,7 +56,7 @@ async fn rotations_and_a_lock_out_outlive_all_pods_and_fail_no_request() {
     .expect("a file");
 
     let values = format!(
-        "--set region=eu,{QUICK} --set-file config={}",
+        "--set region=eu,persistence.enabled=false,{QUICK} --set-file config={}",
         file.display()
     );
     printed(

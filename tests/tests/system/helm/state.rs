@@ -10,7 +10,7 @@ async fn clients_outlive_all_pods_that_have_volumes() {
     let place = Place::new().await;
     let install = format!(
         "install shoal CHART --namespace shop --create-namespace --set \
-         region=eu,persistence.enabled=true,{QUICK}"
+         region=eu,{QUICK}"
     );
     printed(&place.helm(&install).await);
     let pods = place.until_ready("shop", 2).await;
@@ -64,7 +64,8 @@ async fn a_key_works_again_after_the_namespace_was_deleted_and_restored_from_its
             .await;
 
         let values = format!(
-            "region=eu,backup.claim=backups,backup.passphraseSecret=backup,backup.keep=2,{more},{QUICK}"
+            "region=eu,persistence.enabled=false,backup.claim=backups,\
+             backup.passphraseSecret=backup,backup.keep=2,{more},{QUICK}"
         );
         printed(
             &place
@@ -161,7 +162,8 @@ impl Place {
         .await;
 
         let values = format!(
-            "--set region=eu,replicas=1,{values}{QUICK} --set-file config={}",
+            "--set region=eu,replicas=1,persistence.enabled=false,{values}{QUICK} --set-file \
+             config={}",
             file.display()
         );
         printed(

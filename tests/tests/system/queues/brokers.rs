@@ -379,6 +379,15 @@ async fn a_status_page_follows_a_message_through_a_broker() {
 
 #[tokio::test]
 async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_request() {
+    check_callers_from_redis("secret.env = 'TOKEN'").await;
+}
+
+#[tokio::test]
+async fn a_lone_node_signs_its_messages_with_a_key_of_its_own() {
+    check_callers_from_redis("").await;
+}
+
+async fn check_callers_from_redis(queue_keys: &str) {
     let origin = scripted().await;
     let key = SigningKey::new("k");
     let address = unused_address();
@@ -393,10 +402,7 @@ async fn a_caller_is_delivered_from_a_broker_only_if_shoal_has_stored_its_reques
     let gateway = Gateway::start(
         &(with_queues(
             &origin,
-            &[(
-                "q",
-                format!("type = 'redis'\nsecret.env = 'TOKEN'\n{DELIVER}"),
-            )],
+            &[("q", format!("type = 'redis'\n{queue_keys}\n{DELIVER}"))],
         ) + &provider),
     )
     .await;

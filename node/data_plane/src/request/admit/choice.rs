@@ -65,6 +65,8 @@ impl<'a> Chosen<'a> {
 #[derive(Clone, Copy)]
 pub(in crate::request) enum Failed {
     Status(u16),
+    /// A request that is not idempotent has ended with this status, and may have been carried out.
+    Write(u16),
     Timeout,
     WithoutResponse,
 }
@@ -74,6 +76,7 @@ impl Failed {
     pub(in crate::request) fn leads_to(self, fallback: &Fallback) -> bool {
         match self {
             Self::Status(status) => fallback.follows(status),
+            Self::Write(status) => fallback.follows_write(status),
             Self::Timeout => fallback.after_timeout,
             Self::WithoutResponse => true,
         }

@@ -103,8 +103,10 @@ impl UpstreamHead<'_> {
             }
         }
 
-        if let Some(credentials) = &target.to.service.credentials {
-            credentials.replace(headers);
+        match &target.to.service.credentials {
+            Some(credentials) if live.is_fallback => credentials.replace_every_key(headers),
+            Some(credentials) => credentials.replace(headers),
+            None => {}
         }
         if live.names_added_header {
             insert_added(headers, added(), live.route.transparent);

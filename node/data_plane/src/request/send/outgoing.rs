@@ -35,15 +35,18 @@ impl Outgoing<'_> {
             made_for,
         } = own;
 
-        let has_right_credentials =
-            made_for.is_some_and(|other| other.service.name == self.service().service.name);
-        if !has_right_credentials {
-            if let Some(credentials) = made_for.and_then(|other| other.credentials.as_ref()) {
-                credentials.remove(&mut headers);
+        match (made_for, &self.service().credentials) {
+            (Some(other), _) if other.service.name == self.service().service.name => {}
+            (Some(other), own) => {
+                if let Some(credentials) = &other.credentials {
+                    credentials.remove(&mut headers);
+                }
+                if let Some(credentials) = own {
+                    credentials.replace_every_key(&mut headers);
+                }
             }
-            if let Some(credentials) = &self.service().credentials {
-                credentials.replace(&mut headers);
-            }
+            (None, Some(credentials)) => credentials.replace(&mut headers),
+            (None, None) => {}
         }
 
         UpstreamRequest {

@@ -54,6 +54,19 @@ pub(crate) trait ChangedRecord: Serialize + Send + 'static {
 }
 
 impl AdminRequest<'_> {
+    /// Refuses a change that would not be stored. Call it before the lock is taken, because the
+    /// thread that holds the lock may be waiting for the disk.
+    pub(super) fn check_storage(&self) -> Result<(), AdminError> {
+        // In a cluster, the other nodes keep the records.
+        if self.node.state_dir.is_none() && self.node.cluster_node.is_none() {
+            let why = "the change would be lost when the node stops; add `state_dir = \
+                       \"/var/lib/shoal\"` to [node], and restart the node";
+            return Err(AdminError::NotWritten { why: why.into() });
+        }
+
+        Ok(self.node.records.check_disk().map_err(ChangeError::from)?)
+    }
+
     /// Changes replicated records, such as clients or API keys, and builds the response. Handles
     /// `Idempotency-Key`, `If-Match` and `?wait=`.
     pub(crate) fn apply_change<T: ChangedRecord>(
@@ -77,8 +90,7 @@ impl AdminRequest<'_> {
         let guarded = self.head.headers.contains_key(header::IF_MATCH);
         let state: Option<&StateCheck<'_>> = if guarded { Some(&has_state) } else { None };
 
-        // Checked before the lock: the thread that holds the lock may be waiting for the disk.
-        self.node.records.check_disk().map_err(ChangeError::from)?;
+        self.check_storage()?;
 
         let lock = self.node.records.lock_changes();
         let AppliedChange {

@@ -9,7 +9,7 @@ use crate::admin::exchange::{
 };
 use api::clients::import::{KeyImport, KeyImportReport};
 use cluster::member::MemberLiveness;
-use data_plane::records::clients::{ChangeError, import};
+use data_plane::records::clients::import;
 
 impl AdminRequest<'_> {
     pub(crate) fn check_key_import(self) -> AdminResult<KeyImportReport> {
@@ -74,8 +74,7 @@ impl AdminRequest<'_> {
         let (batch, warnings) = self.import_batch()?;
         let records = &self.node.records;
 
-        // Checked before the lock, as for all changes.
-        records.check_disk().map_err(ChangeError::from)?;
+        self.check_storage()?;
         let lock = records.lock_changes();
         self.check_members(&batch)?;
         let (plan, changed, changes) = import::apply(records, batch, &self.operator.name)?;

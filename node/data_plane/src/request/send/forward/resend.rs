@@ -36,15 +36,18 @@ impl UpstreamRequest {
         }
     }
 
-    /// Whether the method is idempotent (RFC 9110, section 9.2.2) and all of the body is still
-    /// kept.
-    pub(super) fn is_repeatable(&self) -> bool {
-        let is_idempotent = self.is_idempotent
+    /// Whether acting twice on the request is the same as once (RFC 9110, section 9.2.2).
+    pub(in crate::request) fn tolerates_repeats(&self) -> bool {
+        self.is_idempotent
             || matches!(
                 self.method,
                 Method::GET | Method::HEAD | Method::OPTIONS | Method::PUT | Method::DELETE
-            );
-        is_idempotent && self.has_whole_body()
+            )
+    }
+
+    /// Whether the request is idempotent and all of its body is still kept.
+    pub(super) fn is_repeatable(&self) -> bool {
+        self.tolerates_repeats() && self.has_whole_body()
     }
 
     fn has_whole_body(&self) -> bool {

@@ -110,6 +110,7 @@ def keys(folder: pathlib.Path, size: int) -> Costs:
     gateway = Gateway(
         folder,
         f'[auth.people]\ntype = "jwt"\nissuer = "{ISSUER}"\naudiences = "bench"\npublic_key = "issuer.pem"\n'
+        'clients = "separate"\n'
         '[auth.partners]\ntype = "api_key"\n[[route]]\nmatch = "/api"\nauth = "partners"\nrespond = {}\n'
         '[[route]]\nmatch = "/account/**"\nauth = "people"\nroles = "developer"\naccount = { keys = 2, expires = "1d" }\n',
     )

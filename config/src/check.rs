@@ -166,6 +166,9 @@ pub(crate) fn build_gateway(
         object_settings::objects(settings, defaults.as_ref(), &routes, &mut known, r)
     });
 
+    let operators = admin.as_ref().map_or(&[][..], |admin| &admin.operators);
+    oauth::check_shared_names(&routes, operators, &known, r);
+
     // After an error, a part may only seem to be unused.
     r.drop_closed_problems();
     if r.problems.errors() == 0 {
@@ -322,8 +325,7 @@ fn warn_of_ineffective_definitions(
     known.lookups.report_unused(r);
 
     auth::check_plans(routes, known, r);
-    oauth::warn_of_unknown_sources(known, r);
-    oauth::warn_of_shared_names(routes, known, r);
+    oauth::report_unknown_sources(known, r);
     auth::check_certificate_listeners(routes, known, r);
 }
 

@@ -41,11 +41,27 @@ enum Named {
     Lookup(Arc<str>),
 }
 
+/// Whether `pattern`, which is a header name or a prefix followed by `*`, includes the header
+/// `name`. Both are in lower case. Many servers read any punctuation in a name as `-`, so
+/// `x-internal-*` also includes `x_internal_role`.
+pub fn covers_header(pattern: &str, name: &str) -> bool {
+    let Some(start) = pattern.strip_suffix('*') else {
+        return pattern == name;
+    };
+
+    let is_alike =
+        |(own, other): (u8, u8)| own == other || own == b'-' && !other.is_ascii_alphanumeric();
+    start.len() <= name.len() && start.bytes().zip(name.bytes()).all(is_alike)
+}
+
 impl NamedHeaders {
     pub fn contains(&self, name: &HeaderName) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|lists| lists.headers.contains(name))
+        self.0.as_ref().is_some_and(|lists| {
+            lists
+                .headers
+                .iter()
+                .any(|own| covers_header(own.as_str(), name.as_str()))
+        })
     }
 
     pub(crate) fn claims(&self) -> &[ClaimRead] {

@@ -91,7 +91,7 @@ pub use gateway::*;
 pub use gateway_config::{
     DocumentInputs, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig,
 };
-pub use header_names::NamedHeaders;
+pub use header_names::{NamedHeaders, covers_header};
 pub use header_text::header_text;
 pub use json_path::{JsonPath, JsonStep};
 pub use log_levels::{LOG_VARIABLE, LogArea, LogFilter, LogFilterError, LogLevel};

@@ -14,10 +14,14 @@ const PROTECTED_HEADERS: [&str; 9] = [
     "x-frame-options",
 ];
 
-/// Whether `[defaults]` leave this response header of an own page alone.
+/// Whether `[defaults]` leave this response header of an own page alone. For a prefix with `*`,
+/// whether that holds for any of its headers.
 pub fn is_protected_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    name.starts_with("access-control-") || PROTECTED_HEADERS.contains(&&*name)
+    name.starts_with("access-control-")
+        || PROTECTED_HEADERS
+            .iter()
+            .any(|own| crate::covers_header(&name, own))
 }
 
 /// Returns the defaults for a route that is an own page. Processors stay, because they may refuse

@@ -10,8 +10,10 @@ mod path;
 mod value_template;
 
 pub use limit::{BURST_MAX, is_inline_limit, parse_inline_limit, parse_key_part};
-pub(crate) use lookalikes::{lookalikes, meant_placeholder};
+pub use lookalikes::escape_lookalikes;
+pub(crate) use lookalikes::{lookalikes, meant_placeholder, unescape};
 pub(crate) use path::{ParsedPathTemplate, is_capture_name, parse_path, parse_path_template};
+pub use value_template::is_request_value;
 pub(crate) use value_template::{
     is_claim_name, parse_value_template, placeholder, value_placeholder,
 };

@@ -102,7 +102,7 @@ impl ConfigProblem {
     /// Creates the warning that a file of public keys has a private one.
     pub fn private_key(place: SourceLocation, message: String) -> Self {
         Self::warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             place,
             message,
             "provide only the public key",
@@ -112,19 +112,6 @@ impl ConfigProblem {
     /// Creates the warning that a path in the definitions of a gRPC service is not served.
     pub fn unmapped_path(place: SourceLocation, message: String, help: &str) -> Self {
         Self::warning(codes::UNMAPPED_PATH, place, message, help)
-    }
-
-    /// Creates the warning that this system does not tell a node how much memory it uses.
-    pub fn memory_not_measured(place: SourceLocation) -> Self {
-        let message =
-            "`memory` in [node] has no effect, because this system has no /proc/self/status"
-                .to_string();
-        Self::warning(
-            codes::MEMORY_NOT_MEASURED,
-            place,
-            message,
-            "run the node on Linux, or remove the key",
-        )
     }
 
     /// Creates the error for a panic while the configuration with the main file `path` was read.
@@ -368,6 +355,8 @@ impl SpannedProblem {
 pub struct ProblemList {
     all: Vec<SpannedProblem>,
     errors: usize,
+    /// The codes of errors that count only as warnings.
+    pub(crate) tolerated: &'static [&'static str],
 }
 
 impl ProblemList {
@@ -378,8 +367,29 @@ impl ProblemList {
         at: Span,
         message: impl Into<String>,
     ) -> &mut SpannedProblem {
+        if self.tolerated.contains(&code) {
+            return self.warning(code, at, message);
+        }
+
         self.errors += 1;
         self.push(Severity::Error, code, at, message.into())
+    }
+
+    /// Reports a setting that has no effect. That is an error with `code` if its line is wrong
+    /// (`is_mistake`), and a warning if the line may be right for another node or route.
+    #[cold]
+    pub(crate) fn ineffective(
+        &mut self,
+        is_mistake: bool,
+        code: &'static str,
+        at: Span,
+        message: impl Into<String>,
+    ) -> &mut SpannedProblem {
+        if is_mistake {
+            self.error(code, at, message)
+        } else {
+            self.warning(codes::INACTIVE_SETTING, at, message)
+        }
     }
 
     #[cold]

@@ -576,12 +576,11 @@ fn is_as_strict(own: &ProcessorConfig, wanted: &ProcessorConfig) -> bool {
 /// those required by `wanted`.
 fn implies(own: &RequiredValues, wanted: &RequiredValues) -> bool {
     let is_met = |has: &[Arc<str>]| wanted.is_met(|value| has.iter().any(|own| **own == *value));
-    (own.is_whole || !wanted.is_whole)
-        && if own.any && !own.values.is_empty() {
-            own.values.chunks(1).all(is_met)
-        } else {
-            is_met(&own.values)
-        }
+    if own.any && !own.values.is_empty() {
+        own.values.chunks(1).all(is_met)
+    } else {
+        is_met(&own.values)
+    }
 }
 
 impl Guard {

@@ -13,7 +13,7 @@ mod assembled;
 use super::{DocumentCache, NodeValues, Outcome, Sources, read_and_check};
 use crate::{
     CarriedFiles, ConfigProblem, ConfigSource, Document, LoadResult, MAIN_DOCUMENT, Route,
-    check::Link, is_among, problem::codes, recording_source::RecordingSource,
+    check::Link, is_among, recording_source::RecordingSource,
 };
 use assembled::Assembled;
 use std::{
@@ -195,25 +195,19 @@ impl Latest {
     }
 
     /// Returns the configuration documents that every incremental update checks: the changed ones,
-    /// `main`, and those that affect all others. It adds one unchanged document with `cors` and one
-    /// with a service of Kubernetes pods, because the checks only ask whether any exists.
+    /// `main`, and those that affect all others. It adds one unchanged document with a service of
+    /// Kubernetes pods, because the checks only ask whether any exists.
     fn always_near(&self, changed: &Names) -> Names {
-        let samples = [Link::HasCors, Link::HasPods]
-            .map(|link| self.with(&link).find(|name| !changed.contains(*name)));
-        let lacking_cors = self
-            .whole
-            .problems
-            .iter()
-            .filter(|it| it.code == codes::NO_CORS)
-            .filter_map(|it| it.place.document());
-        let named = lacking_cors.chain([MAIN_DOCUMENT]).map(Arc::from);
+        let with_pods = self
+            .with(&Link::HasPods)
+            .find(|name| !changed.contains(*name));
 
         changed
             .iter()
             .chain(self.with(&Link::ConcernsAll))
-            .chain(samples.into_iter().flatten())
+            .chain(with_pods)
             .cloned()
-            .chain(named)
+            .chain([MAIN_DOCUMENT.into()])
             .collect()
     }
 
@@ -236,7 +230,7 @@ impl Latest {
                     }
                     Link::ConcernsAll | Link::MayLoop => return None,
                     Link::Protects(_) | Link::Exposes(_) => {}
-                    Link::Uses(_) | Link::Numbers(_) | Link::HasCors | Link::HasPods => {}
+                    Link::Uses(_) | Link::Numbers(_) | Link::HasPods => {}
                 }
             }
 
@@ -325,12 +319,6 @@ impl Latest {
                 .any(|place| place.document().is_some_and(|it| changed.contains(it)))
         };
 
-        let has_cors = |it: &Assembled| {
-            it.documents()
-                .iter()
-                .any(|document| it.links(&document.name).contains(&Link::HasCors))
-        };
-
         let pods = |it: &Assembled| {
             it.gateway
                 .services
@@ -359,7 +347,6 @@ impl Latest {
                 .iter()
                 .filter(is_about_changed)
                 .all(|problem| before.problems.contains(problem))
-            && has_cors(before) == has_cors(after)
             && pods(after).is_subset(&pods(before))
             && after.shares_providers_of(whole)
             && replaced

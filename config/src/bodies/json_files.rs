@@ -13,6 +13,9 @@ use std::{
 /// The maximum length of a chain of `$ref`s in which each leads to the next.
 const CHAIN_MAX: usize = 32;
 
+/// The start of each message about a `$ref` that leads to no value.
+pub(super) const UNRESOLVED: &str = "cannot resolve `$ref`";
+
 /// A JSON or YAML file and all local files that it refers to, by their paths relative to the
 /// configuration's directory.
 pub struct JsonFiles {
@@ -104,7 +107,7 @@ impl<'f> Located<'f> {
                 .ok_or("target not found".to_string())
         });
 
-        found.map_err(|why| format!("cannot resolve `$ref` `{reference}`: {why}"))
+        found.map_err(|why| format!("{UNRESOLVED} `{reference}`: {why}"))
     }
 
     /// Follows a chain of `$ref`s to its end. A value without `$ref` is returned as it is.
@@ -117,7 +120,7 @@ impl<'f> Located<'f> {
         }
 
         Err(format!(
-            "`$ref` `{}` is a circular reference",
+            "{UNRESOLVED} `{}`: it is a circular reference",
             self.text("$ref").unwrap_or_default()
         ))
     }

@@ -14,7 +14,7 @@ pub use paths::{ApiPath, ApiSegment};
 
 use super::{
     BodyFormat, BodySchema, FormatRules, Strictness, hash_with,
-    json_files::{JsonFiles, Located},
+    json_files::{JsonFiles, Located, UNRESOLVED},
 };
 use crate::names::route_id_from_match;
 use http::Method;
@@ -35,7 +35,7 @@ pub const MULTIPART_FORM: &str = "multipart/form-data";
 const NAME_MAX: usize = 120;
 
 /// The settings by which an OpenAPI document is compiled.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct DocumentRules {
     /// Whether OpenAPI validation also checks form bodies, and regex patterns with lookaround or
     /// backreferences.
@@ -44,6 +44,16 @@ pub struct DocumentRules {
     /// The names of OpenAPI path parameters that may span several segments, slashes included, at
     /// the end of a path.
     pub multi_segment: Vec<Arc<str>>,
+}
+
+impl Default for DocumentRules {
+    fn default() -> Self {
+        Self {
+            thorough: true,
+            formats: FormatRules::default(),
+            multi_segment: Vec::new(),
+        }
+    }
 }
 
 impl DocumentRules {
@@ -91,9 +101,6 @@ pub struct ApiBody {
     /// The schema by which the body is checked, if the body is JSON or there is a `form`.
     pub schema: Option<Arc<BodySchema>>,
     pub form: Option<ApiForm>,
-    /// Whether the request body is a form that OpenAPI validation would only check with the setting
-    /// `thorough = true`.
-    pub(crate) needs_thorough: bool,
 }
 
 /// The rules by which the fields of a form body are converted to JSON, for validation against an
@@ -190,6 +197,16 @@ impl ApiDocument {
             document.operations.push(operation);
         }
 
+        // Without its target, a reference would let any value pass.
+        let of_operations = document.operations.iter().flat_map(|it| &it.unchecked);
+        let mut gaps = document.skipped.iter().chain(of_operations);
+        if let Some(gap) = gaps.find(|gap| gap.contains(UNRESOLVED)) {
+            return Err((
+                format!("in `{file}`: {gap}"),
+                "correct the reference, or save its target in a local file",
+            ));
+        }
+
         if document.operations.is_empty() {
             let why = document
                 .skipped
@@ -274,7 +291,6 @@ impl ApiBody {
             media_type,
             schema: None,
             form: None,
-            needs_thorough: has_schema && is_form && !schemas.rules.thorough,
         };
 
         if has_schema && is_form && schemas.rules.thorough {

@@ -231,8 +231,8 @@ fn with_version_settings(
         .services
         .resolve(service_name, codes::UNKNOWN_SERVICE, r)??;
 
-    warn_of_inherit(&table.request.meta, table.request.inherit.at, r);
-    warn_of_inherit(&table.response.meta, table.response.inherit.at, r);
+    check_inherit(&table.request.meta, table.request.inherit.at, r);
+    check_inherit(&table.response.meta, table.response.inherit.at, r);
 
     let path = Some(&base.matcher.path);
     let request = base.request.then(route::request(&table.request, path, r)?);
@@ -280,7 +280,7 @@ fn version_sources(
             api.name
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .warning(codes::INACTIVE_SETTING, at, message)
             .help("add \"path\" to `from`, or rename the capture");
     }
 
@@ -309,12 +309,12 @@ fn varied_header(source: &VersionSource) -> Option<HeaderName> {
     }
 }
 
-fn warn_of_inherit(changes: &TableMeta, inherit_at: Span, r: &mut ConfigReader<'_>) {
+fn check_inherit(changes: &TableMeta, inherit_at: Span, r: &mut ConfigReader<'_>) {
     if changes.is_written("inherit") {
         let message = "`inherit` has no effect on an API version: the version's edits are always \
                        applied after the route's";
         r.problems
-            .warning(codes::NO_EFFECT, inherit_at, message)
+            .error(codes::NO_EFFECT, inherit_at, message)
             .help("remove `inherit`");
     }
 }

@@ -3,8 +3,8 @@
 
 use super::{ConfigDefinitions, span_of, webhook};
 use crate::{
-    AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, LimitMode, RequestVariable,
-    Route, ValueTemplatePart,
+    AccessRules, AuthMethod, AuthProvider, AuthRule, KeyPart, Limit, RequestVariable, Route,
+    ValueTemplatePart,
     file::{ConfigReader, RouteTable, auth::AuthChoice},
     problem::codes,
     source_text::Span,
@@ -184,7 +184,6 @@ pub(super) fn access_rules(
 ) -> AccessRules {
     webhook::check_route(table, providers, rule(table), r);
     if !providers.is_empty() {
-        warn_of_open_google_login(table, providers, r);
         check_sources_of_roles_and_claims(table, providers, r);
     }
 
@@ -203,37 +202,6 @@ pub(super) fn access_rules(
             .map(|auth| auth.exempt.clone())
             .unwrap_or_default(),
     }
-}
-
-fn warn_of_open_google_login(
-    table: &RouteTable,
-    providers: &[Arc<AuthProvider>],
-    r: &mut ConfigReader<'_>,
-) {
-    let Some(google) = providers.iter().find(|provider| is_google_login(provider)) else {
-        return;
-    };
-
-    let restricts_callers = !table.claims.0.is_empty() || table.meta.is_written("require");
-    if restricts_callers || rule(table) == AuthRule::Optional {
-        return;
-    }
-
-    let message = format!(
-        "provider `{}` allows anyone with a Google account to access this route",
-        google.name
-    );
-    let help = "set `claims = { hd = \"your.domain\" }` to restrict access to your domain, or \
-                `claims = { email_verified = \"true\" }` to allow any verified account";
-    r.problems
-        .warning(codes::NO_EFFECT, route_span(table), message)
-        .help(help);
-}
-
-fn is_google_login(provider: &AuthProvider) -> bool {
-    provider
-        .login()
-        .is_some_and(|login| &*login.issuer == "https://accounts.google.com")
 }
 
 /// Reports `roles` and `claims` that no provider of the route can supply.
@@ -265,71 +233,24 @@ fn check_sources_of_roles_and_claims(
     }
 }
 
-/// Warns if callers without a plan have no limit on a route, and if no limit names the default
-/// `plan` of an auth provider. A plan is a client's tier, such as `free`; a limit with a `plan`
-/// counts only the clients of that tier.
+/// Warns if no limit names the default `plan` of an auth provider. A plan is a client's tier, such
+/// as `free`; a limit with a `plan` counts only the clients of that tier.
 pub(super) fn check_plans(
     routes: &[Arc<Route>],
     known: &ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) {
-    // Only named limits can have a plan, so the inline limits of routes are not searched.
-    if known.limits.values().any(|limit| limit.plan.is_some()) {
-        warn_of_callers_without_plan(routes, known, r);
-    }
-
     for (at, provider) in known.providers.valid() {
         if let Some(plan) = &provider.plan
             && !routes.iter().any(|route| uses_plan(route, plan))
         {
             let message = format!("no route has a limit for plan `{plan}`");
             let help = format!("set `plan = \"{plan}\"` in a [limit.NAME] that a route uses");
-            r.problems.warning(codes::NO_EFFECT, at, message).help(help);
+            r.problems
+                .warning(codes::INACTIVE_SETTING, at, message)
+                .help(help);
         }
     }
-}
-
-fn warn_of_callers_without_plan(
-    routes: &[Arc<Route>],
-    known: &ConfigDefinitions,
-    r: &mut ConfigReader<'_>,
-) {
-    // Only the first route is reported, because the same change corrects the others.
-    let Some(route) = routes
-        .iter()
-        .find(|route| exempts_callers_without_plan(route))
-    else {
-        return;
-    };
-    let provider = &route.providers[0];
-    let Some(definition) = known.providers.get(provider.name.as_str()) else {
-        return;
-    };
-
-    let message = format!(
-        "clients without a plan bypass all limits on route `{}`",
-        route.id
-    );
-    let help = format!(
-        "set a default `plan` in [auth.{}], or add a limit that applies to all callers",
-        provider.name
-    );
-    r.problems
-        .warning(codes::NO_PLAN, definition.at, message)
-        .help(help);
-}
-
-fn exempts_callers_without_plan(route: &Route) -> bool {
-    let Route {
-        providers, limits, ..
-    } = route;
-    let has_default_plan = providers.iter().any(|provider| provider.plan.is_some());
-    let has_limit_for_plan = limits.iter().any(|limit| limit.plan.is_some());
-    let has_limit_for_all = limits
-        .iter()
-        .any(|limit| limit.mode == LimitMode::Enforce && limit.plan.is_none());
-
-    !providers.is_empty() && !has_default_plan && has_limit_for_plan && !has_limit_for_all
 }
 
 /// Whether having this plan makes a difference to a caller of the route.
@@ -374,7 +295,9 @@ pub(super) fn check_certificate_listeners(
         );
         let help = "add `client_ca` to the listener's `tls`, and set `client_auth = \"optional\"` \
                     if some callers have no certificate";
-        r.problems.warning(codes::NO_EFFECT, at, message).help(help);
+        r.problems
+            .warning(codes::INACTIVE_SETTING, at, message)
+            .help(help);
     }
 }
 
@@ -396,11 +319,12 @@ fn gets_certificates(route: &Route, known: &ConfigDefinitions) -> bool {
         .any(|listener| listener.asks_for_certificates())
 }
 
-/// Warns of limits by client, API key or plan on a route without authentication.
+/// Reports limits by client, API key or plan on a route without authentication. Unless they are
+/// the route's own (`is_own`), they are meant for other routes.
 pub(super) fn check_anonymous_limits(
     limits: &[Arc<Limit>],
     providers: &[Arc<AuthProvider>],
-    at: Span,
+    (at, is_own): (Span, bool),
     r: &mut ConfigReader<'_>,
 ) {
     if !providers.is_empty() {
@@ -418,7 +342,7 @@ pub(super) fn check_anonymous_limits(
                 limit.name
             );
             r.problems
-                .warning(codes::NO_EFFECT, at, message)
+                .ineffective(is_own, codes::NO_EFFECT, at, message)
                 .help("add an [auth.NAME] provider, or key the limit by `client_ip`");
         }
 
@@ -428,7 +352,7 @@ pub(super) fn check_anonymous_limits(
                 limit.name
             );
             r.problems
-                .warning(codes::NO_EFFECT, at, message)
+                .ineffective(is_own, codes::NO_EFFECT, at, message)
                 .help("add an [auth.NAME] provider, or remove the limit");
         }
     }

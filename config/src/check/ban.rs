@@ -101,7 +101,7 @@ pub(super) fn rules(
     r: &mut ConfigReader<'_>,
 ) -> Vec<Arc<BanRule>> {
     if let Some(routes) = routes {
-        warn_of_unknown_routes(&defined, routes, r);
+        report_unknown_routes(&defined, routes, r);
     }
 
     if let Some(excess) = defined.all.get(RULES_MAX) {
@@ -116,7 +116,7 @@ pub(super) fn rules(
     defined.into_values()
 }
 
-fn warn_of_unknown_routes(
+fn report_unknown_routes(
     defined: &Definitions<BanRule>,
     routes: &[Arc<Route>],
     r: &mut ConfigReader<'_>,
@@ -124,8 +124,10 @@ fn warn_of_unknown_routes(
     for (at, rule) in defined.valid() {
         for id in rule.routes.iter().filter(|id| !names_a_route(id, routes)) {
             let message = format!("unknown route ID `{}`", id.0);
+            // The route may come and go with another document.
+            let is_mistake = !r.is_in_document(at);
             r.problems
-                .warning(codes::UNKNOWN_NAME, at, message)
+                .ineffective(is_mistake, codes::UNKNOWN_NAME, at, message)
                 .help("set `id` on the route; run `shoal routes` to list route IDs");
         }
     }

@@ -122,7 +122,7 @@ fn edits(
         if table.meta.is_valid() {
             r.problems
                 .warning(
-                    codes::NO_EFFECT,
+                    codes::INACTIVE_SETTING,
                     table.meta.at,
                     "`json` has no effect: no edits are configured",
                 )
@@ -245,7 +245,7 @@ fn set_value(
             if matches!(&members[..], [(name, _)] if &**name == "expr") {
                 let message = "`expr` is not evaluated in `json.set`, and is sent as it is written";
                 r.problems
-                    .warning(codes::NO_EFFECT, written.at, message)
+                    .error(codes::NO_EFFECT, written.at, message)
                     .help("use a placeholder or a template");
             }
 
@@ -379,14 +379,14 @@ fn warn_of_single_braces(
         is_file: true,
         path,
     };
-    text.warn_of_placeholders(
+    text.report_placeholders(
         &[],
         "use double braces in templates, for example `{{ claim.sub }}`",
         r,
     );
 }
 
-/// Warns of settings that check or change bodies on a route that forwards to no service, where they
+/// Reports settings that check or change bodies on a route that forwards to no service, where they
 /// have no effect.
 pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut ConfigReader<'_>) {
     if matches!(route.action, RouteAction::Forward(_)) {
@@ -406,7 +406,7 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
 
     for at in body_settings.into_iter().flatten() {
         r.problems
-            .warning(
+            .error(
                 codes::NO_EFFECT,
                 at,
                 "body validation and transformation have no effect on a route without a service",

@@ -46,7 +46,7 @@ pub(super) fn node_cache(
             .help("add [cluster], or remove `region`");
     } else if table.region.value == RegionTier::Redis && !has_redis {
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             table.region.at,
             "[redis] is not configured, so nodes do not share cached responses",
         );
@@ -59,7 +59,7 @@ pub(super) fn node_cache(
         && table.meta.is_written("body_max")
     {
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             table.body_max.at,
             "`body_max` is too large: bodies over 1/16 of `memory` are never cached",
         );
@@ -89,7 +89,7 @@ pub(super) fn policy(
     if let Some((message, help)) = why_nothing_is_stored(route, &matched.methods) {
         // A `cache` that comes from `[defaults]` gets no warning: it is meant for other routes.
         if route.meta.is_written("cache") {
-            r.problems.warning(codes::NO_EFFECT, at, message).help(help);
+            r.problems.error(codes::NO_EFFECT, at, message).help(help);
         }
         return None;
     }
@@ -205,7 +205,7 @@ fn warn_of_no_store(route: &RouteTable, r: &mut ConfigReader<'_>) {
             let help = "set `cache = false` to stop shoal from storing the response, or use \
                         \"no-cache\" to keep caching it and make callers revalidate";
             r.problems
-                .warning(codes::NO_EFFECT, value.at, message)
+                .warning(codes::INACTIVE_SETTING, value.at, message)
                 .help(help);
             return;
         }
@@ -284,7 +284,7 @@ fn check_sharing(
             shadow.name
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .warning(codes::INACTIVE_SETTING, at, message)
             .help("set `per = \"all\"` if the response is the same for all callers");
     }
 }
@@ -306,7 +306,7 @@ fn warn_of_personal_values(request: &RequestRewrite, at: Span, r: &mut ConfigRea
             ValueTemplate(vec![part.clone()])
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .warning(codes::INACTIVE_SETTING, at, message)
             .help("remove the placeholder from `request` if the response does not depend on it");
     }
 }
@@ -320,7 +320,7 @@ pub(super) fn purged_tags(route: &RouteTable, r: &mut ConfigReader<'_>) -> Vec<V
     let takes_only_reads =
         !matched.methods.is_empty() && matched.methods.iter().all(Method::is_safe);
     if !route.purge.0.is_empty() && takes_only_reads {
-        let problem = r.problems.warning(
+        let problem = r.problems.error(
             codes::NO_EFFECT,
             route.purge.at,
             "`purge` has no effect: this route matches no write methods",

@@ -41,7 +41,7 @@ pub(super) fn ciphers(
         problem.help("set `min = \"1.3\"`, or add a suite such as ECDHE-ECDSA-AES256-GCM-SHA384");
     } else if has_12 && version_min == TlsVersion::Tls13 {
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             written.at,
             "TLS 1.2 cipher suites have no effect with `min = \"1.3\"`",
         );

@@ -102,7 +102,7 @@ fn check_certificate_source(table: &ClusterTable, r: &mut ConfigReader<'_>) {
 
         if let Some(token) = &table.token {
             r.problems
-                .warning(
+                .error(
                     codes::NO_EFFECT,
                     token.at,
                     "`token` has no effect when `tls` is set: join tokens are only used by nodes \
@@ -124,7 +124,7 @@ fn check_certificate_source(table: &ClusterTable, r: &mut ConfigReader<'_>) {
 
     if let (Some(authority), Some(token)) = (&table.authority, &table.token) {
         r.problems
-            .warning(
+            .error(
                 codes::NO_EFFECT,
                 token.at,
                 "`token` has no effect when `authority` is set: the node signs its own certificate",

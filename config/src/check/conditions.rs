@@ -94,7 +94,7 @@ impl RouteInputs<'_> {
                 read.input
             );
             r.problems
-                .warning(codes::NO_EFFECT, condition.place_of(read, r), message)
+                .error(codes::NO_EFFECT, condition.place_of(read, r), message)
                 .help("set `auth` on the route");
         }
     }
@@ -130,7 +130,7 @@ impl RouteInputs<'_> {
                     limit.name
                 );
                 r.problems
-                    .warning(codes::NO_EFFECT, at, message)
+                    .warning(codes::INACTIVE_SETTING, at, message)
                     .help(GUARD_HELP);
             }
         }

@@ -1,55 +1,13 @@
 //! Checks `cors` of routes.
 
-use super::{header_names, overlap::RouteDraft, values_of};
+use super::{header_names, values_of};
 use crate::{
-    CorsOrigin, CorsPolicy, Route, RouteAction,
+    CorsOrigin, CorsPolicy,
     file::{ConfigReader, auth::CorsTable},
     problem::codes,
     source_text::Spanned,
 };
 use std::sync::Arc;
-
-/// Warns of a route that browsers cannot call cross-origin, because it requires credentials and
-/// preflight requests have none. Called only if no route has `cors`: otherwise the operator is
-/// assumed to know about CORS.
-pub(super) fn check_missing_cors(
-    routes: &[Arc<Route>],
-    drafts: &[&RouteDraft],
-    r: &mut ConfigReader<'_>,
-) {
-    let Some(first) = routes.iter().find(|route| refuses_preflights(route)) else {
-        return;
-    };
-    let Some(draft) = drafts.iter().find(|draft| draft.id == first.id) else {
-        return;
-    };
-
-    let message = format!(
-        "cross-origin requests to route `{}` will fail: `cors` is not set, and preflight requests \
-         do not carry the required credentials",
-        first.id
-    );
-
-    let help = "add `cors = { origins = \"https://app.example.com\" }`, or `cors = \"none\"` if no \
-                web page calls this route";
-    r.problems
-        .warning(codes::NO_CORS, draft.at, message)
-        .help(help);
-}
-
-/// Whether web pages may want to call this route, and their preflight requests, which have no
-/// credentials, would fail. Only routes that name their methods are considered.
-fn refuses_preflights(route: &Route) -> bool {
-    let is_for_pages = route
-        .providers
-        .iter()
-        .any(|provider| !provider.is_webhook());
-
-    is_for_pages
-        && route.protection().needs_credentials()
-        && matches!(route.action, RouteAction::Forward(_))
-        && !route.matcher.methods.is_empty()
-}
 
 pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPolicy> {
     let errors = r.problems.errors();

@@ -314,7 +314,7 @@ fn check_without_name(
     } else if endpoints.is_some_and(|endpoints| endpoints.iter().all(WrittenEndpoint::has_address))
     {
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             at,
             format!(
                 "`discovery` has no effect: no endpoint of service `{service}` requires a lookup"

@@ -4,10 +4,12 @@ use super::{conditions::RouteInputs, header_name, report_case_duplicates};
 use crate::{
     HeaderEditValue, HeaderEdits, PathPattern, RequestVariable, ValueTemplate, ValueTemplatePart,
     file::{
-        AccessLogTable, ConfigReader,
+        AccessLogTable, ConfigReader, RouteTable,
+        defaults::DefaultsTable,
         expression::{HeaderText, OrExpression, WrittenExpression},
         value::{SpannedList, SpannedMap},
     },
+    header_names::covers_header,
     pattern,
     problem::codes,
     source_text::{Span, Spanned},
@@ -38,19 +40,9 @@ pub(super) fn header_edits(
     r: &mut ConfigReader<'_>,
 ) -> HeaderEdits {
     report_case_duplicates(set, r);
-    for name in remove.iter().filter(|name| name.contains('*')) {
-        let message = format!(
-            "`remove` does not support wildcards, so `{}` only matches a header with that literal \
-             name",
-            name.value
-        );
-        r.problems
-            .warning(codes::NO_EFFECT, name.at, message)
-            .help("list each header by name");
-    }
 
     HeaderEdits {
-        remove: collect_exact(remove.iter().filter_map(|name| editable(name, r))),
+        remove: collect_exact(remove.iter().filter_map(|name| removable(name, r))),
         set: collect_exact(
             set.0
                 .iter()
@@ -64,22 +56,77 @@ pub(super) fn header_edits(
     }
 }
 
+/// Returns where `[defaults]` has header values that do no harm on a route without their capture:
+/// those of responses, those that are computed or else removed, and those that no endpoint gets.
+pub(super) fn spare_values(
+    defaults: Option<&DefaultsTable>,
+    route: Option<&RouteTable>,
+) -> Vec<Span> {
+    let Some(DefaultsTable {
+        request, response, ..
+    }) = defaults
+    else {
+        return Vec::new();
+    };
+    let is_answered = route.is_none_or(|route| {
+        route.service.is_none()
+            && route.split.is_none()
+            && route.api.is_none()
+            && route.enqueue.is_none()
+    });
+
+    let of_requests = request
+        .set
+        .iter()
+        .chain(&request.add)
+        .flat_map(|edits| &edits.0);
+    let of_responses = response
+        .set
+        .iter()
+        .chain(&response.add)
+        .flat_map(|edits| &edits.0);
+    of_requests
+        .filter(|(_, value)| is_answered || matches!(value.value, OrExpression::Computed(_)))
+        .chain(of_responses)
+        .map(|(_, value)| value.text_at())
+        .collect()
+}
+
+/// Checks an entry of `remove`. A prefix keeps its `*`, which is a valid character of a header name.
+fn removable(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<HeaderName> {
+    let pattern = editable(name, r)?;
+    check_header_pattern(name, r);
+
+    if let Some(header) = FORBIDDEN
+        .iter()
+        .find(|own| pattern != **own && covers_header(pattern.as_str(), own))
+    {
+        let message = format!("`{pattern}` includes header `{header}`, which cannot be modified");
+        r.problems
+            .error(codes::FORBIDDEN_HEADER, name.at, message)
+            .help("use a longer prefix, or list the headers that may pass in `request.keep`");
+    }
+
+    Some(pattern)
+}
+
+fn check_header_pattern(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) {
+    let start = name.strip_suffix('*').unwrap_or(name);
+    if start.contains('*') || r.header_names.parse(start).is_err() {
+        let message = format!("invalid header name or prefix `{}`", name.value);
+        r.problems
+            .error(codes::BAD_TEXT, name.at, message)
+            .help("use a header name, or a prefix followed by `*`, for example \"x-shop-*\"");
+    }
+}
+
 /// Checks the header names in `request.keep`, and returns them in lower case.
 pub(super) fn kept_headers(
     names: &SpannedList<Arc<str>>,
     r: &mut ConfigReader<'_>,
 ) -> Vec<Arc<str>> {
     for name in names {
-        let start = name.strip_suffix('*').unwrap_or(name);
-        if start.contains('*') || r.header_names.parse(start).is_err() {
-            let problem = r.problems.error(
-                codes::BAD_TEXT,
-                name.at,
-                format!("invalid header name or prefix `{}`", name.value),
-            );
-            problem
-                .help("use a header name, or a prefix followed by `*`, for example \"x-shop-*\"");
-        }
+        check_header_pattern(name, r);
     }
 
     names
@@ -166,7 +213,7 @@ fn edit_value(
     Some(HeaderEditValue::Fixed(fixed))
 }
 
-/// Returns the template for a value that an expression computes. Warns if the expression reads a
+/// Returns the template for a value that an expression computes. Reports an expression that reads a
 /// path capture that the route does not have.
 pub(super) fn computed_value(
     written: &Spanned<WrittenExpression<false>>,
@@ -180,8 +227,14 @@ pub(super) fn computed_value(
     };
     if let Some((read, message, help)) = inputs.first_lacking(written.expression.unguarded_reads())
     {
+        let is_mistake = !r.spare_values.contains(&written.at);
         r.problems
-            .warning(codes::UNKNOWN_NAME, written.place_of(read, r), message)
+            .ineffective(
+                is_mistake,
+                codes::UNKNOWN_NAME,
+                written.place_of(read, r),
+                message,
+            )
             .help(help);
     }
 
@@ -191,8 +244,8 @@ pub(super) fn computed_value(
 }
 
 /// Parses the value of a header or query edit, and returns its template if it has placeholders;
-/// `None` for a fixed value. Warns of text that looks like a placeholder but is not one. The
-/// warning does not quote a secret.
+/// `None` for a fixed value. Reports text that looks like a placeholder but is not one. The
+/// message does not quote a secret.
 pub(super) fn value_template(
     text: &str,
     at: Span,
@@ -210,7 +263,15 @@ pub(super) fn value_template(
     for range in pattern::lookalikes(text, is_replaced) {
         let found = &text[range.clone()];
         let found_at = r.texts.subspan(at, text, range);
-        warn_of_lookalike(found, found_at, is_secret, path, r);
+        let (message, help) = lookalike_texts(found, is_secret, path, knows_lookups);
+
+        let is_capture = pattern::is_capture_name(found.trim_matches(['{', '}']));
+        let is_spare = is_capture && r.spare_values.contains(&at);
+        // The text of a variable is not the file's, and may be a password with a `$`.
+        let is_mistake = !is_spare && !r.texts.is_external(at);
+        r.problems
+            .ineffective(is_mistake, codes::UNKNOWN_NAME, found_at, message)
+            .help(help);
     }
 
     let template = pattern::parse_value_template(text, path, knows_lookups)?;
@@ -218,14 +279,13 @@ pub(super) fn value_template(
     Some(template)
 }
 
-/// Warns of a part of a value that looks like a placeholder but is not one.
-fn warn_of_lookalike(
+/// Returns the message and the hint for a part of a value that only looks like a placeholder.
+fn lookalike_texts(
     found: &str,
-    at: Span,
     is_secret: bool,
     path: &PathPattern,
-    r: &mut ConfigReader<'_>,
-) {
+    knows_lookups: bool,
+) -> (String, String) {
     let message = if is_secret {
         "this value contains an unknown placeholder, which will not be substituted".to_string()
     } else {
@@ -244,16 +304,18 @@ fn warn_of_lookalike(
         .map(|name| format!("{{{name}}}"))
         .collect();
     let mut help = format!("valid placeholders are {}", known.join(", "));
-    if found.starts_with("{lookup.") && !r.knows_lookups {
+    if found.starts_with("{lookup.") && !knows_lookups {
         help = "define the lookup in `[lookup.NAME]`, and add it to the route's `lookup`".into();
     }
     if found.starts_with('$') {
         help += "; to read the whole value from an environment variable, use `{ env = \"NAME\" }`";
     }
+    if !is_secret {
+        let escaped = pattern::escape_lookalikes(found, |_| false);
+        help += &format!("; to send this very text, write `{escaped}`");
+    }
 
-    r.problems
-        .warning(codes::UNKNOWN_NAME, at, message)
-        .help(help);
+    (message, help)
 }
 
 fn suggested_placeholder(found: &str, path: &PathPattern) -> Option<String> {

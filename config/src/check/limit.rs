@@ -2,8 +2,8 @@
 
 use super::{ConfigDefinitions, Definitions, did_you_mean, place, span_of, values_of};
 use crate::{
-    KeyPart, Limit, LimitBackend, LimitName, LimitScope, PartitionPolicy, PathPattern, Rate,
-    RouteId, StrictMode, StrictScope, TimeZone,
+    AuthRule, KeyPart, Limit, LimitBackend, LimitMode, LimitName, LimitScope, PartitionPolicy,
+    PathPattern, Rate, Route, RouteId, StrictMode, StrictScope, TimeZone,
     file::{
         ConfigReader,
         limit::LimitTable,
@@ -193,7 +193,7 @@ fn check_quota(table: &LimitTable, r: &mut ConfigReader<'_>) {
         if let Some(zone) = &table.time_zone {
             let message = "`time_zone` has no effect on a `rate`";
             r.problems
-                .warning(codes::NO_EFFECT, zone.at, message)
+                .error(codes::NO_EFFECT, zone.at, message)
                 .help("remove `time_zone`, or use a `quota`");
         }
         return;
@@ -356,7 +356,7 @@ fn strict(
 ) -> Option<StrictMode> {
     let Some(within) = within else {
         if let Some(wait) = wait {
-            let problem = r.problems.warning(
+            let problem = r.problems.error(
                 codes::NO_EFFECT,
                 wait.at,
                 "`wait` has no effect without `strict`",
@@ -372,7 +372,8 @@ fn strict(
 
     let wait = wait.filter(|wait| is_wait_allowed(wait, r));
     if !is_shared {
-        let problem = r.problems.warning(
+        let problem = r.problems.ineffective(
+            r.has_cluster,
             codes::NO_EFFECT,
             within.at,
             "`strict` has no effect on a limit that is counted per node or in Redis",
@@ -444,7 +445,7 @@ pub(super) fn scope(
             let message = "`scope = \"cluster\"` has no effect without [cluster]: the limit is \
                            counted per node";
             r.problems
-                .warning(codes::NO_EFFECT, written.at, message)
+                .warning(codes::INACTIVE_SETTING, written.at, message)
                 .help("add [cluster], or remove `scope`");
             LimitScope::Node
         }
@@ -587,17 +588,58 @@ pub(super) fn check_yielding(limits: &Definitions<Limit>, r: &mut ConfigReader<'
                 limit.name
             );
             r.problems
-                .warning(codes::NO_EFFECT, at, message)
+                .warning(codes::INACTIVE_SETTING, at, message)
                 .help("use the name of a limit that has `when`, or a name prefix followed by `*`");
         }
     }
+}
+
+/// Reports a route whose limits all have plans, if a caller could have none of them.
+pub(super) fn check_plans(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+    let enforced = || {
+        route
+            .limits
+            .iter()
+            .filter(|limit| limit.mode == LimitMode::Enforce)
+    };
+    let (Some(provider), Some(example)) = (
+        route.providers.first(),
+        enforced().find_map(|limit| limit.plan.as_ref()),
+    ) else {
+        return;
+    };
+    if enforced().any(|limit| limit.plan.is_none()) {
+        return;
+    }
+
+    let (callers, help) = match route.default_plan() {
+        _ if route.auth_rule == AuthRule::Optional => (
+            "anonymous callers".to_string(),
+            "add a limit without `plan`".to_string(),
+        ),
+        Some(plan) if route.has_limit_for(plan) => return,
+        Some(plan) => (
+            format!("clients with the default plan `{plan}`"),
+            format!("add a limit with `plan = \"{plan}\"`, or one without `plan`"),
+        ),
+        None => (
+            "clients without a plan".to_string(),
+            format!(
+                "set `plan = \"{example}\"` in [auth.{}], or add a limit without `plan`",
+                provider.name
+            ),
+        ),
+    };
+
+    let message = format!("{callers} bypass all limits on route `{}`", route.id);
+    r.problems.error(codes::NO_PLAN, at, message).help(help);
 }
 
 /// Reports a `cost` that exceeds a limit, so that no request could pass, or that has no effect.
 pub(super) fn check_cost(cost: u64, at: Span, limits: &[Arc<Limit>], r: &mut ConfigReader<'_>) {
     if cost > 1 && !limits.is_empty() && limits.iter().all(|limit| limit.concurrent.is_some()) {
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             at,
             "`cost` has no effect on `concurrent` limits: each request uses one slot",
         );
@@ -655,7 +697,7 @@ fn check_header_key(part: &KeyPart, at: Span, r: &mut ConfigReader<'_>) {
         let message =
             format!("header `{name}` is never present: shoal strips it from incoming requests");
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .error(codes::NO_EFFECT, at, message)
             .help("key the limit by `client` or `api_key` instead");
     }
 }

@@ -19,9 +19,6 @@ pub(crate) enum Link {
     /// The document has a route without an `id`, whose derived id got a number appended because
     /// another route has the same one. This is that id without the number.
     Numbers(Arc<str>),
-    /// The configuration document has a route with `cors`. One such route suppresses the warning
-    /// about missing CORS settings for all routes.
-    HasCors,
     /// The configuration document has a service whose endpoints are Kubernetes pods, which needs
     /// `[kubernetes]`.
     HasPods,
@@ -76,9 +73,6 @@ impl Part {
                 .collect::<HashSet<_>>(),
         );
 
-        if built.has_cors {
-            links.push(Link::HasCors);
-        }
         if services.iter().any(|service| !service.pods.is_empty()) {
             links.push(Link::HasPods);
         }

@@ -73,7 +73,7 @@ pub(super) fn check_protection(
         if lock.0 == "allow" {
             report_widened_allow(lock, table.allow.at, r);
         } else if let Some(auth) = own_auth {
-            warn_of_evaded_lock(lock, route, auth.at, r);
+            report_evaded_lock(lock, route, auth.at, r);
         }
     }
 
@@ -87,7 +87,7 @@ pub(super) fn check_protection(
         for lock in broken_locks(inner, defaults, &networks) {
             // A widened `allow` is reported for the route, and not for each operation.
             if lock.0 != "allow" {
-                warn_of_evaded_lock(lock, inner, auth.at, r);
+                report_evaded_lock(lock, inner, auth.at, r);
             }
         }
     }
@@ -100,9 +100,9 @@ fn report_widened_allow(lock: &Spanned<LockedKey>, at: Span, r: &mut ConfigReade
         .also(lock.at);
 }
 
-/// Warns of locked scopes, roles or claims that are not enforced, because the `auth` at `auth_at`
+/// Reports locked scopes, roles or claims that are not enforced, because the `auth` at `auth_at`
 /// names only providers in shadow mode, which let every caller pass.
-fn warn_of_evaded_lock(
+fn report_evaded_lock(
     lock: &Spanned<LockedKey>,
     route: &Route,
     auth_at: Span,
@@ -114,7 +114,7 @@ fn warn_of_evaded_lock(
         lock.0, route.id
     );
     r.problems
-        .warning(codes::EVADED_LOCK, auth_at, message)
+        .error(codes::LOCKED, auth_at, message)
         .help("use a provider that is not in shadow mode")
         .also(lock.at);
 }

@@ -7,15 +7,16 @@ use super::{
     span_of,
 };
 use crate::{
-    ClaimNames, ClientAssertion, ClientRegistration, DONE_PLACEHOLDER, EntraPolicy, LoginPolicy,
-    LogoutPolicy, SESSION_MAX, TokenAlgorithm, TokenIssuer, TokenKeySource, TokenPolicy,
+    AuthRule, ClaimNames, ClientAssertion, ClientRegistration, DONE_PLACEHOLDER, EntraPolicy,
+    LimitMode, LoginPolicy, LogoutPolicy, Route, SESSION_MAX, TokenAlgorithm, TokenIssuer,
+    TokenKeySource, TokenPolicy,
     allowances::NodeIdentity,
     entra_tenant,
     file::{ConfigReader, auth::ProviderTable, credentials::HttpUrl, value::SpannedMap},
     issuer_host,
     pattern::lookalikes,
     problem::codes,
-    source_text::Spanned,
+    source_text::{Span, Spanned},
 };
 use TokenAlgorithm::{EdDsa, Es256, Es384, Ps256, Ps384, Ps512, Rs256, Rs384, Rs512};
 use std::{collections::BTreeMap, sync::Arc};
@@ -380,7 +381,7 @@ fn check_logout(table: &ProviderTable, r: &mut ConfigReader<'_>) {
 
     for (_, value) in &table.logout_parameters.0 {
         for range in lookalikes(value, |name| name == "done") {
-            let problem = r.problems.warning(
+            let problem = r.problems.error(
                 codes::UNKNOWN_NAME,
                 value.at,
                 format!(
@@ -393,6 +394,38 @@ fn check_logout(table: &ProviderTable, r: &mut ConfigReader<'_>) {
             ));
         }
     }
+}
+
+/// Reports a route that admits anyone with a Google account without saying so.
+pub(super) fn check_google(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+    let Some(google) = route.providers.iter().find(|provider| {
+        let issuer = provider.login().map(|login| &*login.issuer);
+        provider.mode == LimitMode::Enforce && issuer == Some("https://accounts.google.com")
+    }) else {
+        return;
+    };
+
+    let mut reads = route
+        .conditions()
+        .iter()
+        .flat_map(|condition| condition.reads());
+    let is_restricted = !route.access.claims.is_empty()
+        || !route.access.roles.is_empty()
+        || reads.any(|read| {
+            read.input.needs_identity() || matches!(read.input, crate::Input::Lookup(_))
+        })
+        || route.auth_rule == AuthRule::All && route.providers.len() > 1;
+    if is_restricted || route.auth_rule == AuthRule::Optional {
+        return;
+    }
+
+    let message = format!(
+        "provider `{}` allows anyone with a Google account to access route `{}`",
+        google.name, route.id
+    );
+    let help = "set `claims = { hd = \"your.domain\" }` for your domain, `claims = { \
+                email_verified = \"true\" }` for any verified account, or `claims = { hd = \"*\" }`";
+    r.problems.error(codes::OPEN_LOGIN, at, message).help(help);
 }
 
 fn is_address(text: &str) -> bool {

@@ -276,7 +276,6 @@ fn warn_of_missing_identity(
 
     let mut routes = route::with_inner_routes(route);
     if let Some(value) = of_identity
-        && !r.has_only_some
         && routes.all(|route| route.providers.is_empty())
     {
         let message = format!(
@@ -284,7 +283,7 @@ fn warn_of_missing_identity(
             lookup.name
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .error(codes::NO_EFFECT, at, message)
             .help("set `auth` on the route");
     }
 }

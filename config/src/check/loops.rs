@@ -1,4 +1,4 @@
-//! Warns of services that lead back to this gateway, so that requests would loop.
+//! Reports services that lead back to this gateway, so that requests would loop.
 //!
 //! For each route, a sample request is followed through the routing table. Loops that depend on
 //! more than the file, such as DNS names or rewritten paths, are not found here; the node detects
@@ -56,7 +56,7 @@ pub(super) fn report(
             let help = "point the endpoints at the actual upstream, or use `listen` to restrict \
                         the route to other listeners";
             r.problems
-                .warning(codes::ROUTING_LOOP, at, message)
+                .error(codes::ROUTING_LOOP, at, message)
                 .help(help);
             break;
         }

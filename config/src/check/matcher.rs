@@ -184,8 +184,12 @@ fn check_path_regex(
         .unwrap_or(whole);
 
     // `^/api/` matches a prefix in nginx, but only that very path here.
-    let looks_like_prefix =
-        written.starts_with('^') && !written.trim_end_matches(')').ends_with(['$', '*', '+']);
+    let is_anchored = written
+        .trim_start_matches("(?i)")
+        .trim_start_matches('(')
+        .starts_with('^');
+    let is_open = |choice: &str| !choice.trim_end_matches(')').ends_with(['$', '*', '+']);
+    let looks_like_prefix = is_anchored && written.split("|^").any(is_open);
 
     if path_regex::can_match(whole, &matcher.path) == Some(false) {
         let message = format!(
@@ -198,9 +202,11 @@ fn check_path_regex(
     } else if looks_like_prefix {
         let message = "`path_regex` looks like a prefix pattern, but it must match the whole path";
         r.problems
-            .warning(codes::PARTIAL_REGEX, regex.at, message)
+            .error(codes::PARTIAL_REGEX, regex.at, message)
             .help(format!(
-                "use `{written}.*` for a prefix match, or `{written}$` for an exact match"
+                "use `{}.*` for a prefix match, or `{}$` for an exact match",
+                written.replace("|^", ".*|^"),
+                written.replace("|^", "$|^")
             ));
     }
 }

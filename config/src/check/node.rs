@@ -24,7 +24,7 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
         && node.trusted_proxies.is_empty()
         && node.meta.has_valid(&["trusted_proxies"])
     {
-        let problem = r.problems.warning(
+        let problem = r.problems.error(
             codes::NO_EFFECT,
             first.at,
             "`client_ip_headers` has no effect without `trusted_proxies`",
@@ -99,7 +99,7 @@ pub(super) fn listener(
     {
         let message = format!("`redirect` has no effect: listener `{name}` already uses HTTPS");
         r.problems
-            .warning(codes::NO_EFFECT, redirect.at, message)
+            .error(codes::NO_EFFECT, redirect.at, message)
             .help("move `redirect` to the plaintext listener");
     }
 
@@ -562,7 +562,7 @@ fn log_filter(telemetry: &Spanned<TelemetryTable>, r: &mut ConfigReader<'_>) -> 
             // Only a warning, because the saved configuration would fail in the same way.
             let message = format!("ignoring environment variable `{LOG_VARIABLE}`: {error}");
             r.problems
-                .warning(codes::NO_EFFECT, telemetry.at, message)
+                .warning(codes::INACTIVE_SETTING, telemetry.at, message)
                 .help(error.help());
             of_file
         }

@@ -6,8 +6,8 @@ use super::{
     route::{Conflict, with_inner_routes},
 };
 use crate::{
-    AccountPolicy, AuthMethod, AuthProvider, AuthRule, CacheSharing, ClientNames, KeyPart,
-    LimitMode, PathPattern, Route, ServiceConfig, TokenIssuer,
+    AccountPolicy, AuthMethod, AuthProvider, AuthRule, CacheSharing, ClientNames, LimitMode,
+    OperatorRule, PathPattern, Route, ServiceConfig, TokenIssuer,
     allowances::NodeIdentity,
     client_values,
     file::{ConfigReader, auth::AccountTable},
@@ -15,7 +15,7 @@ use crate::{
     problem::codes,
     source_text::{Span, Spanned},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 /// Checks that the providers of a route, its versions and its operations fit each other and what
 /// the route does.
@@ -42,7 +42,7 @@ pub(super) fn check_route(
             open.id
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .error(codes::NO_EFFECT, at, message)
             .help("route these callers to a service with `oauth2` credentials or no credentials");
     }
 
@@ -56,7 +56,7 @@ pub(super) fn check_route(
                  can exchange",
                 service.name
             );
-            r.problems.warning(codes::NO_EFFECT, at, message).help(
+            r.problems.error(codes::NO_EFFECT, at, message).help(
                 "add the route's token provider to `credentials.from` of the mirror's service; \
                  otherwise the mirror receives no requests",
             );
@@ -340,8 +340,8 @@ fn fixed_path(pattern: &PathPattern) -> Option<String> {
     Some(path)
 }
 
-/// Warns of names in a service's `credentials.from` that are not those of auth providers.
-pub(super) fn warn_of_unknown_sources(known: &ConfigDefinitions, r: &mut ConfigReader<'_>) {
+/// Reports names in a service's `credentials.from` that are not those of auth providers.
+pub(super) fn report_unknown_sources(known: &ConfigDefinitions, r: &mut ConfigReader<'_>) {
     for definition in &known.services.all {
         let names = definition
             .value
@@ -350,7 +350,7 @@ pub(super) fn warn_of_unknown_sources(known: &ConfigDefinitions, r: &mut ConfigR
             .flat_map(|exchange| &exchange.from);
 
         for name in names.filter(|name| known.providers.get(name).is_none()) {
-            let problem = r.problems.warning(
+            let problem = r.problems.error(
                 codes::NO_EFFECT,
                 definition.at,
                 format!("`credentials.from` refers to unknown provider `{name}`"),
@@ -360,91 +360,68 @@ pub(super) fn warn_of_unknown_sources(known: &ConfigDefinitions, r: &mut ConfigR
     }
 }
 
-/// Warns if a limit counts by client, and two of its providers can give the same name to different
-/// callers.
-pub(super) fn warn_of_shared_names(
+/// Requires `clients` of each provider whose callers an issuer or a CA names, if another provider
+/// can give the same names. Limits, usage and bans would take them for one caller.
+pub(super) fn check_shared_names(
     routes: &[Arc<Route>],
+    operators: &[OperatorRule],
     known: &ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) {
-    let mut providers = known
+    let is_only_for_operators = |provider: &AuthProvider| {
+        let mut routes = routes.iter().flat_map(|route| with_inner_routes(route));
+        operators.iter().any(|rule| rule.auth == provider.name)
+            && !routes.any(|route| route.has_provider(&provider.name))
+    };
+    let naming: Vec<_> = known
         .providers
-        .all
-        .iter()
-        .filter_map(|definition| definition.value.as_deref());
-    if !providers.any(may_share_names) {
-        return;
-    }
+        .valid()
+        .filter(|(_, provider)| gives_plain_names(provider) && !is_only_for_operators(provider))
+        .collect();
 
-    let providers_by_limit = providers_by_limit(routes);
-    for definition in &known.providers.all {
-        if let Some(provider) = definition.value.as_deref()
-            && may_share_names(provider)
-            && let Some((limit, other)) =
-                limit_shared_with_other_issuer(provider, &providers_by_limit)
+    for (at, provider) in &naming {
+        if provider.clients.is_none()
+            && may_give_any_name(provider)
+            && let Some((other_at, other)) = naming
+                .iter()
+                .find(|(_, other)| !have_one_issuer(provider, other))
         {
             let message = format!(
-                "callers with the same name in providers `{}` and `{}` share limit `{limit}` and \
-                 usage counts",
+                "provider `{}` must set `clients`: its callers can have the same names as those of \
+                 provider `{}`",
                 provider.name, other.name
             );
-            let problem = r
-                .problems
-                .warning(codes::SHARED_NAMES, definition.at, message);
-            problem.help(
-                "on the provider, set `clients = \"records\"` to treat callers with the same name \
-                 as one client, or `clients = \"separate\"` to count them separately",
+            let help = format!(
+                "in [auth.{0}], set `clients = \"separate\"` to name its callers `{0}:NAME`, or \
+                 `clients = \"records\"` if the same name means the same client",
+                provider.name
             );
+            r.problems
+                .error(codes::SHARED_NAMES, *at, message)
+                .help(help)
+                .also(*other_at);
         }
     }
 }
 
-/// Whether an outside party names the provider's callers, and `clients` does not say how these
-/// names relate to those of other providers.
-fn may_share_names(provider: &AuthProvider) -> bool {
-    provider.has_outside_names() && provider.clients.is_none()
+/// Whether a provider names callers, without a prefix. A webhook's caller is the provider itself,
+/// and most external services only judge a caller that another provider has named.
+fn gives_plain_names(provider: &AuthProvider) -> bool {
+    provider.clients != Some(ClientNames::Separate)
+        && !matches!(
+            provider.method,
+            AuthMethod::Webhook(_) | AuthMethod::External(_)
+        )
 }
 
-/// For each limit that counts by client, the providers from which its clients come. The keys are
-/// the names of the limit and of the provider.
-type ProvidersByLimit<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a AuthProvider>>;
+/// Whether an outside party chooses the names. If the name is the issuer's own, the file has it.
+fn may_give_any_name(provider: &AuthProvider) -> bool {
+    let is_named_by_file = provider.token_policy().is_some_and(|policy| {
+        policy.claims.client.as_deref() == Some("iss")
+            && matches!(policy.issuer, TokenIssuer::Exact(_))
+    });
 
-fn providers_by_limit(routes: &[Arc<Route>]) -> ProvidersByLimit<'_> {
-    let mut by_limit = ProvidersByLimit::new();
-    for route in routes.iter().flat_map(|route| with_inner_routes(route)) {
-        for limit in &route.limits {
-            if !limit.key.contains(&KeyPart::Client) {
-                continue;
-            }
-
-            let providers = by_limit.entry(limit.name.as_str()).or_default();
-            for provider in &route.providers {
-                if !provider.is_webhook() && provider.clients != Some(ClientNames::Separate) {
-                    providers.insert(provider.name.as_str(), provider);
-                }
-            }
-        }
-    }
-
-    by_limit
-}
-
-/// Returns the first limit that also counts the clients of another issuer, and their provider.
-fn limit_shared_with_other_issuer<'a>(
-    provider: &AuthProvider,
-    by_limit: &ProvidersByLimit<'a>,
-) -> Option<(&'a str, &'a AuthProvider)> {
-    for (limit, providers) in by_limit {
-        if providers.contains_key(provider.name.as_str())
-            && let Some(other) = providers
-                .values()
-                .find(|other| !have_one_issuer(provider, other))
-        {
-            return Some((limit, other));
-        }
-    }
-
-    None
+    provider.has_outside_names() && !is_named_by_file
 }
 
 /// Whether a client name means the same caller at both providers. Token providers that accept any

@@ -156,6 +156,8 @@ pub struct PartValues<'v> {
     pub root: DeTable<'v>,
     /// The number of values in `root`.
     pub count: usize,
+    /// Whether the value at a position was written as one of shoal's own settings.
+    pub is_setting: &'v dyn Fn(usize) -> bool,
 }
 
 impl PartValues<'_> {
@@ -178,6 +180,15 @@ pub fn check_object_part(
 ) -> Result<CheckedPart, Vec<ConfigProblem>> {
     let r = &mut ConfigReader::new(source);
     r.is_for_object = true;
+    // Gateway API and Ingress say what their fields mean, so a literal `$name` or an annotation that
+    // does not concern one of the paths is no mistake.
+    r.problems.tolerated = &[
+        codes::NO_EFFECT,
+        codes::UNKNOWN_NAME,
+        codes::PARTIAL_REGEX,
+        codes::NO_PLAN,
+        codes::ROUTING_LOOP,
+    ];
     r.header_names.allows_underscores = true;
     r.has_cluster = shared.has_cluster;
     r.has_state_dir = shared.has_state_dir;
@@ -186,6 +197,7 @@ pub fn check_object_part(
     // A copy of all texts. `only` also prepares it to number the object's file apart from them.
     r.texts = shared.texts.only(|_file| true);
 
+    let is_setting = values.is_setting;
     let mut part = read_part(values, r);
     for definition in &mut part.services {
         if let Some(service) = &mut definition.value {
@@ -196,12 +208,18 @@ pub fn check_object_part(
     let mut known = visible_definitions(&part, shared, r);
     let routes = build_routes(&mut part, extras, shared, &mut known, r);
 
-    if r.problems.errors() > 0 {
-        return Err(std::mem::take(&mut r.problems)
-            .into_problems(&r.texts)
-            .into_iter()
-            .filter(ConfigProblem::is_error)
-            .collect());
+    let mut errors = std::mem::take(&mut r.problems).into_problems(&r.texts);
+    errors.retain_mut(|problem| {
+        if problem.code == codes::UNKNOWN_NAME
+            && problem.place.object_key().is_some()
+            && is_setting(PartValues::position(&problem.place))
+        {
+            problem.severity = crate::Severity::Error;
+        }
+        problem.is_error()
+    });
+    if !errors.is_empty() {
+        return Err(errors);
     }
 
     Ok(CheckedPart {
@@ -299,6 +317,7 @@ fn read_part(values: PartValues<'_>, r: &mut ConfigReader<'_>) -> Part {
         files,
         root,
         count,
+        is_setting: _,
     } = values;
     r.carried = CarriedFiles::new(std::slice::from_ref(document));
     r.carried.of_objects = Arc::clone(files);

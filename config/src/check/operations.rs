@@ -12,15 +12,12 @@ mod taken_requests;
 pub(super) use taken_requests::report_taken_requests;
 
 use self::settings::{has_policies, with_settings};
-use super::{ConfigDefinitions, auth, route::span_of};
+use super::{ConfigDefinitions, route::span_of};
 use crate::{
     ApiOperation, ApiSegment, OpenApiUse, PathPattern, PathRewrite, PathSegment, PathTemplate,
     PathTemplatePart, Route, RouteDocument, RouteId, RouteOperation, RouteOperations,
     ServiceConfig,
-    file::{
-        ConfigReader, RouteTable,
-        bodies::{OpenApiChoice, OperationTable},
-    },
+    file::{ConfigReader, RouteTable, bodies::OpenApiChoice},
     problem::codes,
     source_text::{Span, Spanned},
     spelling::closest_match,
@@ -215,7 +212,7 @@ fn warn_of_doubled_base(
              duplicated: {path} is forwarded as {}",
             service.path_below_base(path)
         );
-        r.problems.warning(codes::NO_EFFECT, at, message).help(
+        r.problems.warning(codes::INACTIVE_SETTING, at, message).help(
             "remove `base_path` from the service, or move the prefix to `servers` in the OpenAPI \
              document",
         );
@@ -262,15 +259,15 @@ fn reaches_any(route: &Route, reach: &Reach, used: &OpenApiUse, base: &Segments)
         .any(|operation| reaches(route, reach, base, operation))
 }
 
-/// Warns if the OpenAPI document of a fallback's or an operation's service has none of the requests
+/// Reports if the OpenAPI document of a fallback's or an operation's service has none of the requests
 /// that the service would get.
-pub(super) fn warn_of_unreached_documents(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+pub(super) fn report_unreached_documents(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     let found = unreached_by_fallbacks(route).or_else(|| unreached_by_inner_routes(route));
 
     if let Some(message) = found {
         let help = "use `request.path` to rewrite requests to a path that the OpenAPI document \
                     defines, or set `openapi = \"none\"` on the route";
-        r.problems.warning(codes::NO_EFFECT, at, message).help(help);
+        r.problems.error(codes::NO_EFFECT, at, message).help(help);
     }
 }
 
@@ -310,7 +307,7 @@ pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigR
         return;
     }
 
-    for (index, (key, settings)) in table.operations.0.iter().enumerate() {
+    for (index, (key, _)) in table.operations.0.iter().enumerate() {
         let Some(operation) = reached_operations(routes).find(|operation| operation.is_named(key))
         else {
             report_unknown_operation(key, routes, r);
@@ -319,7 +316,7 @@ pub(super) fn check_names(routes: &[&Route], table: &RouteTable, r: &mut ConfigR
 
         // The versions of a route may have the same operation under different paths.
         for route in routes {
-            check_unique(route, key, settings, r);
+            check_unique(route, key, r);
         }
 
         let mut earlier_keys = table.operations.0[..index].iter().map(|(key, _)| key);
@@ -366,14 +363,8 @@ fn report_unknown_operation(key: &Spanned<Arc<str>>, routes: &[&Route], r: &mut 
     }
 }
 
-/// Reports a key that is the `operationId` of several operations. That is an error if its `auth`
-/// would open all of them to callers without a credential, and otherwise a warning.
-fn check_unique(
-    route: &Route,
-    key: &Spanned<Arc<str>>,
-    settings: &OperationTable,
-    r: &mut ConfigReader<'_>,
-) {
+/// Reports a key that is the `operationId` of several operations.
+fn check_unique(route: &Route, key: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) {
     let routes = route
         .operations
         .iter()
@@ -390,11 +381,7 @@ fn check_unique(
         "ambiguous `operationId` `{}`: used by both {} {} and {} {}",
         key.value, first.method, first.path.text, second.method, second.path.text
     );
-    let problem = if settings.auth.as_ref().is_some_and(|own| auth::is_open(own)) {
-        r.problems.error(codes::DUPLICATE_KEY, key.at, message)
-    } else {
-        r.problems.warning(codes::NO_EFFECT, key.at, message)
-    };
+    let problem = r.problems.error(codes::DUPLICATE_KEY, key.at, message);
     problem.help("identify each operation by method and path, for example \"POST /orders\"");
 }
 

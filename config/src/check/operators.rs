@@ -59,7 +59,7 @@ pub(super) fn rules(
         && !is_admin_enabled
     {
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             first.at,
             "[[admin.operators]] has no effect, because the admin API is disabled",
         );
@@ -115,35 +115,11 @@ fn check_claims(table: &OperatorTable, r: &mut ConfigReader<'_>) {
     if claims.0.is_empty() {
         let message = "`claims` is empty, so anyone with a token from this provider would be an \
                        operator";
-        let help = "require a claim that only operators have, for example `claims = { groups = { \
-                    is = \"platform\" } }`";
+        let help = "require a claim that only operators have, for example `claims = { groups = \
+                    \"platform\" }`";
         r.problems
             .error(codes::EMPTY, claims.at, message)
             .help(help);
-    }
-
-    for (name, choice) in &claims.0 {
-        let required = &choice.0;
-        // Without `is`, a value also matches one word of a claim, as `ops` does in "dev ops".
-        if !required.is_whole
-            && let Some(value) = required.values.first()
-        {
-            let name = &name.value;
-            let example = if required.values.len() == 1 {
-                format!("\"{value}\"")
-            } else {
-                "…".to_string()
-            };
-
-            let message = format!(
-                "claim `{name}` is matched word by word, so any string value that contains the \
-                 word `{value}` grants operator access"
-            );
-            let help = format!("use `{name} = {{ is = {example} }}` for an exact match");
-            r.problems
-                .warning(codes::CLAIM_BY_WORD, choice.at, message)
-                .help(help);
-        }
     }
 }
 

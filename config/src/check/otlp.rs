@@ -162,7 +162,7 @@ fn warn_of_unused_log_keys(table: &OtlpTable, r: &mut ConfigReader<'_>) {
 
     r.problems
         .warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             at,
             "`log_format` and `log_fields` have no effect, because log export is disabled",
         )
@@ -221,7 +221,7 @@ fn collector(
 fn warn_of_missing_endpoint(signal: Signal, at: Span, r: &mut ConfigReader<'_>) {
     let message = format!("{}: `endpoint` is not set", signal.not_sent_message());
     r.problems
-        .warning(codes::NO_EFFECT, at, message)
+        .warning(codes::INACTIVE_SETTING, at, message)
         .help("add `endpoint = \"http://collector:4318\"`, or set `OTEL_EXPORTER_OTLP_ENDPOINT`");
 }
 
@@ -232,7 +232,7 @@ fn warn_of_disabled_endpoint(signal: Signal, at: Span, r: &mut ConfigReader<'_>)
         signal.variable()
     );
     r.problems
-        .warning(codes::NO_EFFECT, at, message)
+        .warning(codes::INACTIVE_SETTING, at, message)
         .help("unset the environment variable");
 }
 
@@ -298,7 +298,7 @@ impl Variables<'_, '_> {
     fn warn_ignored(&mut self, name: &str, why: &str) {
         if self.ignored.insert(name.to_string()) {
             self.r.problems.warning(
-                codes::NO_EFFECT,
+                codes::INACTIVE_SETTING,
                 self.at,
                 format!("ignoring environment variable `{name}`: {why}"),
             );

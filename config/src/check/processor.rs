@@ -4,7 +4,7 @@
 use super::{ConfigDefinitions, place, queue::own_route};
 use crate::{
     Deadlines, EndpointProtocol, ProcessorConfig, ProcessorProtocol, ProcessorWithRoute, Route,
-    ServiceConfig, ShownPart, WHOLE_BODY_MAX,
+    ServiceConfig, ShownPart,
     file::{ConfigReader, RouteTable, processor::ProcessorTable},
     problem::codes,
     shared_definitions::ProcessorDefinition,
@@ -68,7 +68,7 @@ fn check_timeouts(table: &ProcessorTable, r: &mut ConfigReader<'_>) {
         && table.protocol.value == ProcessorProtocol::Http
     {
         r.problems
-            .warning(
+            .error(
                 codes::NO_EFFECT,
                 written.at,
                 "`timeout_max` has no effect: only `ext_proc` processors can extend their timeout",
@@ -99,7 +99,6 @@ fn check_received_parts(table: &ProcessorTable, r: &mut ConfigReader<'_>) {
 /// Checks and returns the processor names in `process` of a route that forwards to these services.
 pub(super) fn of_route(
     route: &RouteTable,
-    services: &[&Arc<ServiceConfig>],
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> Vec<Arc<str>> {
@@ -131,8 +130,6 @@ pub(super) fn of_route(
         if let Some(service) = known.services.get(&config.service) {
             r.note_use(service.at);
         }
-
-        warn_of_whole_bodies(name, config, route, services, r);
     }
 
     names.iter().map(|name| Arc::clone(&name.value)).collect()
@@ -153,53 +150,6 @@ fn report_repeated_name(
             .help("remove the duplicate")
             .also(earlier.at);
     }
-}
-
-fn warn_of_whole_bodies(
-    name: &Spanned<Arc<str>>,
-    config: &ProcessorConfig,
-    route: &RouteTable,
-    services: &[&Arc<ServiceConfig>],
-    r: &mut ConfigReader<'_>,
-) {
-    if services.is_empty() {
-        return;
-    }
-    let Some(drawback) = whole_body_drawback(config, route, services) else {
-        return;
-    };
-
-    let at = route.r#match.as_ref().map_or(name.at, |written| written.at);
-    let message = format!(
-        "processor `{}` requires fully buffered bodies on this route: {drawback}",
-        name.value
-    );
-    r.problems.warning(codes::WHOLE_BODIES, at, message).help(
-        "use a headers-only processor on this route (`request` and `response` set to \"head\" or \
-         \"none\")",
-    );
-}
-
-/// Returns what stops working on a route because its bodies are buffered for this processor.
-fn whole_body_drawback(
-    config: &ProcessorConfig,
-    route: &RouteTable,
-    services: &[&Arc<ServiceConfig>],
-) -> Option<String> {
-    let allows_larger_bodies = route.max_body.0.is_none_or(|max| max.0 > WHOLE_BODY_MAX);
-    if config.request == ShownPart::Body && allows_larger_bodies {
-        return Some(format!(
-            "request bodies larger than {} MiB are rejected",
-            WHOLE_BODY_MAX >> 20
-        ));
-    }
-
-    let gets_bodies = config.request == ShownPart::Body || config.response == ShownPart::Body;
-    if gets_bodies && services.iter().any(|service| service.grpc.is_some()) {
-        return Some("gRPC streaming does not work".to_string());
-    }
-
-    None
 }
 
 /// Returns each processor that has no errors, with the route by which the node calls its service.

@@ -188,7 +188,7 @@ fn certificate_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Certif
                 name.value
             );
             r.problems
-                .warning(codes::NO_EFFECT, name.at, message)
+                .ineffective(name.starts_with("CN="), codes::NO_EFFECT, name.at, message)
                 .help("remove the `CN=` prefix, or set `client_name = \"uri\"` to match a URI");
         }
 
@@ -208,7 +208,7 @@ fn check_query_and_cookie(table: &ProviderTable, r: &mut ConfigReader<'_>) {
         && query.is_empty()
     {
         r.problems
-            .warning(codes::NO_EFFECT, query.at, "`query` is empty")
+            .error(codes::NO_EFFECT, query.at, "`query` is empty")
             .help("set a query parameter name, such as `access_token`");
     }
 
@@ -312,7 +312,7 @@ fn check_secret_keys(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
     if has_base64_secret(table) && table.secret.is_none() && table.meta.is_valid() {
         let message = "`secret_encoding` has no effect without `secret`";
         r.problems
-            .warning(codes::NO_EFFECT, table.secret_encoding.at, message)
+            .error(codes::NO_EFFECT, table.secret_encoding.at, message)
             .help("remove `secret_encoding`");
     }
 
@@ -687,7 +687,7 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
     // Unlike for an issuer, http:// gets no warning: the same requests, with the same cookies, go
     // to endpoints on the same network anyway.
     let (url, _is_exposed) = address(written_url, r)?;
-    check_service_path(written_url, protocol, r);
+    check_service_path(written_url, table, r);
 
     let login = match &table.login {
         Some(written) => Some(login(written, r)?),
@@ -782,23 +782,20 @@ fn check_keys_of_other_protocols(table: &ProviderTable, r: &mut ConfigReader<'_>
 }
 
 /// Reports a `url` of an external auth service whose path does not fit the protocol.
-fn check_service_path(
-    url: &Spanned<Arc<str>>,
-    protocol: ExternalAuthProtocol,
-    r: &mut ConfigReader<'_>,
-) {
+fn check_service_path(url: &Spanned<Arc<str>>, table: &ProviderTable, r: &mut ConfigReader<'_>) {
     let Ok(uri) = url.parse::<Uri>() else { return };
     let path = format!("{}/", uri.path());
 
-    match protocol {
-        ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp
-            if path.contains("/v1/data/") || path.contains("/v0/data/") =>
+    match table.protocol.value {
+        _ if !table.meta.is_written("protocol")
+            && (path.contains("/v1/data/") || path.contains("/v0/data/")) =>
         {
-            let message = "OPA returns 200 at this URL regardless of the policy decision, so every \
-                           caller would be allowed";
-            r.problems
-                .warning(codes::OPA_BY_STATUS, url.at, message)
-                .help("set `protocol = \"opa\"`, and use a path that starts with /v1/data/");
+            let message = "`protocol` is required for this URL: OPA returns 200 regardless of the \
+                           policy decision, so every caller would be allowed";
+            r.problems.error(codes::MISSING_KEY, url.at, message).help(
+                "set `protocol = \"opa\"` with a path that starts with /v1/data/, or `protocol = \
+                 \"http\"` if this service refuses by its status",
+            );
         }
         ExternalAuthProtocol::EnvoyHttp if uri.query().is_some() => {
             let message = "`url` must not have a query string with `envoy_http`, which appends the \
@@ -867,7 +864,7 @@ fn login(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<st
             );
             let at = r.texts.subspan(written.at, written, range);
             r.problems
-                .warning(codes::UNKNOWN_NAME, at, message)
+                .error(codes::UNKNOWN_NAME, at, message)
                 .help("valid placeholders are {path}, {url} and {method}");
         }
 

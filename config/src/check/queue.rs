@@ -338,7 +338,7 @@ fn warn_of_keys_for_service(route: &RouteTable, queue: &QueueConfig, r: &mut Con
         {
             let message = format!("route-level `{key}` does not apply to queue deliveries");
             r.problems
-                .warning(codes::NO_EFFECT, at, message)
+                .error(codes::NO_EFFECT, at, message)
                 .help(format!("move this key to {}", service_section(queue)));
         }
     }

@@ -108,7 +108,7 @@ fn sentinel(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<RedisSentine
 
     if let (Some(user), None) = (user, password) {
         r.problems
-            .warning(
+            .error(
                 codes::NO_EFFECT,
                 user.at,
                 "`sentinel_user` has no effect without a password",
@@ -163,7 +163,7 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
             .help("use a plain name, for example `prefix = \"shoal\"`");
     }
 
-    warn_of_unused_keys(&table, r);
+    report_unused_keys(&table, r);
 
     // Called only for the error that it reports if `wait` is too long.
     limit::is_wait_allowed(&table.wait, r);
@@ -193,12 +193,12 @@ pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Opt
     })
 }
 
-fn warn_of_unused_keys(table: &RedisTable, r: &mut ConfigReader<'_>) {
+fn report_unused_keys(table: &RedisTable, r: &mut ConfigReader<'_>) {
     if let Some(at) = span_of(&table.ca).or(span_of(&table.cert))
         && !table.tls.value
     {
         r.problems
-            .warning(
+            .error(
                 codes::NO_EFFECT,
                 at,
                 "`ca` and `cert` have no effect, because TLS is disabled",
@@ -211,7 +211,7 @@ fn warn_of_unused_keys(table: &RedisTable, r: &mut ConfigReader<'_>) {
         && table.credentials.is_none()
     {
         r.problems
-            .warning(
+            .error(
                 codes::NO_EFFECT,
                 user.at,
                 "`user` has no effect without a password",

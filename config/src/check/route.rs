@@ -268,7 +268,7 @@ fn check_with_inner_routes(
     }
     oauth::check_route(route, at, known, r);
     passed_secrets::check(route, table, at, r);
-    operations::warn_of_unreached_documents(route, at, r);
+    operations::report_unreached_documents(route, at, r);
 }
 
 /// Whether the route's list of providers is complete. A route without `auth` lacks its provider if

@@ -2,9 +2,9 @@
 //! source are either built together, or reused from an earlier configuration.
 
 use super::{
-    ConfigDefinitions, Part, cors,
+    ConfigDefinitions, Part,
     defaults::apply_defaults,
-    locks, operations,
+    header_edits, locks, operations,
     overlap::{self, RouteDraft},
     route::{self, CheckedRoute},
     route_ids,
@@ -38,9 +38,6 @@ pub(super) fn routes(
     let routes = finished_routes(&mut all, takes_head, r.has_only_some);
 
     let drafts = drafts(&all);
-    if !all.iter().any(|built| built.has_cors) {
-        cors::check_missing_cors(&routes, &drafts, r);
-    }
     operations::report_taken_requests(&routes, &drafts, r);
     overlap::check_plaintext_routes(&drafts, &known.listeners, r);
 
@@ -160,7 +157,6 @@ fn build(
     r: &mut ConfigReader<'_>,
 ) -> BuiltRoutes {
     let tables = part.take_route_tables(r);
-    let mut has_cors = false;
     let (routes, findings) = Findings::of(r, |r| {
         let mut warned = BTreeSet::new();
 
@@ -171,7 +167,7 @@ fn build(
                 Some(defaults) => merge_defaults(&mut table.value, defaults, known, r),
                 None => None,
             };
-            has_cors |= table.cors.is_some();
+            r.spare_values = header_edits::spare_values(defaults, Some(&table));
 
             r.knows_lookups = !part.lookups.is_empty() || !table.lookup.0.is_empty();
             let before = r.problems.count();
@@ -184,7 +180,6 @@ fn build(
 
     BuiltRoutes {
         routes,
-        has_cors,
         findings,
         inputs: RouteInputs::take(in_effect, known),
     }

@@ -21,8 +21,6 @@ use std::sync::Arc;
 /// later configuration can reuse them.
 pub(super) struct BuiltRoutes {
     pub(super) routes: Vec<CheckedRoute>,
-    /// Whether any of these routes has the key `cors`, whatever its value.
-    pub(super) has_cors: bool,
     /// The problems that building the routes has found. They are reported again at each reuse.
     pub(super) findings: Findings,
     pub(super) inputs: RouteInputs,

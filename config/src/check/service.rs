@@ -126,7 +126,7 @@ fn service_tls(
     {
         let message = format!("`tls` has no effect: no endpoint of service `{name}` uses TLS");
         r.problems
-            .warning(codes::NO_EFFECT, tls.at, message)
+            .error(codes::NO_EFFECT, tls.at, message)
             .help("use https:// endpoints, or remove `tls`");
     }
 
@@ -190,7 +190,7 @@ fn warn_of_unreachable_latency(
             "requests to service `{name}` time out before reaching the `overload.latency` threshold"
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .warning(codes::INACTIVE_SETTING, at, message)
             .help("set `latency` well below `deadlines.first_byte`, or remove it");
     }
 }
@@ -344,7 +344,7 @@ fn check_one_takes_requests(
         .iter()
         .all(|endpoint| endpoint.drain || endpoint.weight == 0)
     {
-        let problem = r.problems.warning(
+        let problem = r.problems.error(
             codes::NO_EFFECT,
             at,
             format!(

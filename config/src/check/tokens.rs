@@ -121,7 +121,7 @@ pub(super) fn check_use(
             let message =
                 "this provider accepts cluster-issued tokens, but no listener issues them";
             r.problems
-                .warning(codes::NO_EFFECT, definition.at, message)
+                .warning(codes::INACTIVE_SETTING, definition.at, message)
                 .help("set `serve = [\"auth\"]` on a listener");
         }
 
@@ -129,7 +129,7 @@ pub(super) fn check_use(
             let message = "`audiences` does not include the audience of cluster-issued tokens, so \
                            all of them are rejected";
             r.problems
-                .warning(codes::NO_EFFECT, definition.at, message)
+                .error(codes::NO_EFFECT, definition.at, message)
                 .help("remove `audiences`, or set `audience` in [tokens]");
         }
     }
@@ -153,7 +153,7 @@ fn check_issuing_listener(
             tokens.path, listener.name
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .warning(codes::INACTIVE_SETTING, at, message)
             .help("add `tls`, or add the TLS-terminating proxy to `trusted_proxies` in [node]");
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn apply(
 
             let message = format!("`transparent` has no effect on a route {what}");
             r.problems
-                .warning(codes::NO_EFFECT, table.transparent.at, message)
+                .error(codes::NO_EFFECT, table.transparent.at, message)
                 .help("remove `transparent`");
         }
 

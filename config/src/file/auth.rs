@@ -44,16 +44,16 @@ section! {
         /// or an unsafe method, it is accepted only if `Origin` is absent, is the requested host,
         /// or is listed in `cors.origins`.
         cookie: SharedStr,
-        /// Default plan for callers whose credential and client have no plan. If unset, limits with
-        /// a `plan` do not apply to these callers.
+        /// Default plan for callers whose credential and client have no plan. A route's limits also
+        /// use it for a plan that none of them names. Required if all limits of a route have plans.
         plan: SharedStr,
         /// Whether authentication is enforced. `shadow` admits requests without a valid credential
         /// and only counts them.
         mode: LimitMode = "enforce",
         /// For tokens, logins and certificates: how callers relate to [clients](clients.md).
         /// `records`: the client of the same name gives its plan and attributes, and can be
-        /// disabled or revoked. `separate`: callers are named `PROVIDER:NAME`. If unset, equal
-        /// names share limits, usage and bans, and nothing else.
+        /// disabled or revoked. `separate`: callers are named `PROVIDER:NAME`. Required if
+        /// another provider could give the same names.
         clients: ClientNames,
         /// For `introspection`: how long the issuer's answer about a token is used; default `30s`.
         /// For `external`: how long an acceptance holds for equal requests; by default, the service
@@ -128,6 +128,7 @@ section! {
         /// For `external`: protocol of the authorization service. `http` sends a request without a
         /// body, as nginx's `auth_request` and Traefik's `forwardAuth` do; `grpc` and `envoy_http`
         /// are the two forms of Envoy's `ext_authz`; `opa` is the REST API of Open Policy Agent.
+        /// Required if `url` has the path of an OPA rule.
         protocol: ExternalAuthProtocol = "http",
         /// For `external`: timeout for the authorization service's response. When it expires, the
         /// caller gets 503. For `introspection`: the same for the issuer, with the default `5s`.
@@ -343,18 +344,11 @@ impl ConfigValue for RequiredValuesChoice {
             let message =
                 format!("`{value}` is compared literally; placeholders are not supported here");
             r.problems
-                .warning(codes::UNKNOWN_NAME, node.at, message)
-                .help(
-                    "use a literal value, or do the comparison in an external authorization \
-                     service",
-                );
+                .error(codes::UNKNOWN_NAME, node.at, message)
+                .help("use a literal value, or do the comparison in `require`");
         }
 
-        Some(Self(RequiredValues {
-            values,
-            any,
-            is_whole: false,
-        }))
+        Some(Self(RequiredValues { values, any }))
     }
 }
 
@@ -374,8 +368,7 @@ section! {
         /// Required value, compared with the whole claim, or with a whole entry if the claim is a
         /// list. A list requires all of its values, and `{ any = […] }` at least one.
         is: RequiredValuesChoice,
-        /// Accepted values; the claim must contain at least one of them. A string claim also
-        /// matches each of its words, so `"sales"` matches `"after sales"`.
+        /// Accepted values; the claim must contain at least one of them.
         any: SpannedList<SharedStr>,
     }
 }
@@ -412,10 +405,7 @@ impl ConfigValue for ClaimChoice {
                     .help("set a value, or remove `is`");
                 None
             }
-            (Some(is), None) => Some(Self(RequiredValues {
-                is_whole: true,
-                ..is.value.0
-            })),
+            (Some(is), None) => Some(Self(is.value.0)),
             (None, Some(_)) => RequiredValuesChoice::read(node, r).map(|choice| Self(choice.0)),
             _ => {
                 let problem = r.problems.error(

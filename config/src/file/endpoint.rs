@@ -329,8 +329,9 @@ impl ConfigValue for HostChoice {
                         "use \"{meant}\"; \"keep\" forwards the caller's host, and \"endpoint\" \
                          sends the endpoint's host"
                     );
+                    // A server may really be called `upstream` or `node`.
                     r.problems
-                        .warning(codes::UNKNOWN_NAME, node.at, message)
+                        .ineffective(meant == "keep", codes::UNKNOWN_NAME, node.at, message)
                         .help(help);
                 }
 

@@ -74,7 +74,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
         if expression.has_backspace_in_pattern() {
             let message = "`\\b` is parsed as a backspace here, so the regular expression will not \
                            match a word boundary";
-            r.problems.warning(codes::NO_EFFECT, node.at, message).help(
+            r.problems.error(codes::BAD_REGEX, node.at, message).help(
                 r#"use a raw string in TOML single quotes: 'url_path.matches(r"\badmin\b")'"#,
             );
         }

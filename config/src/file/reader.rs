@@ -89,6 +89,8 @@ pub struct ConfigReader<'s> {
     /// Whether `{lookup.NAME}` is a placeholder in the table being read. It is text where neither
     /// the route nor its file or document has a lookup, as in files older than lookups.
     pub(crate) knows_lookups: bool,
+    /// The header values of `[defaults]` that may name a capture which the current route lacks.
+    pub(crate) spare_values: Vec<Span>,
     /// The number by which spans refer to the configuration file being read.
     file: u32,
     /// While a default is read: the location of the table in which the key is missing.
@@ -150,6 +152,7 @@ impl<'s> ConfigReader<'s> {
             has_redis: false,
             has_state_dir: false,
             knows_lookups: false,
+            spare_values: Vec::new(),
             file: 0,
             default_at: None,
             path: Vec::new(),

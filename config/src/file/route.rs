@@ -284,7 +284,7 @@ section! {
         set: SpannedMap<HeaderText> = {},
         /// Request headers to add, keeping existing values.
         add: SpannedMap<HeaderText> = {},
-        /// Request headers to remove.
+        /// Request headers to remove. A trailing `*` matches any characters, as in `x-internal-*`.
         remove: SpannedList<SharedStr> = [],
         /// Allowlist of request headers. If set, all other headers from the caller are removed,
         /// except [those that the request needs](headers.md#allow-only-some-headers). A trailing
@@ -337,7 +337,7 @@ section! {
         set: SpannedMap<HeaderText> = {},
         /// Response headers to add, keeping existing values.
         add: SpannedMap<HeaderText> = {},
-        /// Response headers to remove.
+        /// Response headers to remove. A trailing `*` matches any characters, as in `x-amz-*`.
         remove: SpannedList<SharedStr> = [],
         /// Whether `set`, `add` and `remove` extend the response changes in `[defaults]`. If
         /// `false`, each replaces the default with the same name.

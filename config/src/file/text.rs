@@ -252,18 +252,18 @@ fn capture_uses(
         .collect()
 }
 
-/// Warns of the variables of other gateways in a path, such as `$1`. Unknown names in braces are
-/// errors there.
-fn warn_of_lookalikes(text: &str, at: Span, r: &mut ConfigReader<'_>) {
+/// Reports the variables of other gateways in a path, such as `$1`. The parser has reported unknown
+/// names in braces.
+fn report_lookalikes(text: &str, at: Span, r: &mut ConfigReader<'_>) {
     for range in pattern::lookalikes(text, |_| true) {
         let message = format!(
             "`{}` is not a placeholder and will not be substituted",
             &text[range.clone()]
         );
         let help = "capture part of the path in `match` (/old/{rest=**}) or `path_regex` \
-                    ((?<rest>.*)), then use {rest} here";
+                    ((?<rest>.*)), then use {rest} here; write a literal `$` as %24";
         r.problems
-            .warning(
+            .error(
                 codes::UNKNOWN_NAME,
                 r.texts.subspan(at, text, range),
                 message,
@@ -288,7 +288,7 @@ impl ConfigValue for PathTemplateText {
         let text = r.text(node, &Self::schema())?;
         match pattern::parse_path_template(text, false) {
             Ok(written) => {
-                warn_of_lookalikes(text, node.at, r);
+                report_lookalikes(text, node.at, r);
                 Some(Self {
                     uses: capture_uses(&written, text, 0, node.at, r),
                     template: written.template,
@@ -361,7 +361,7 @@ impl ConfigValue for RedirectTarget {
 
         match pattern::parse_path_template(path, true) {
             Ok(written) => {
-                warn_of_lookalikes(text, node.at, r);
+                report_lookalikes(text, node.at, r);
                 target.uses = capture_uses(&written, text, offset, node.at, r);
                 target.path = Some(written.template);
                 Some(target)

@@ -1,12 +1,10 @@
-//! Warns of placeholders in text that is used as it is written.
+//! Reports placeholders in text that is used as it is written.
 //!
 //! The reader checks every key that is not in [`OWN_SYNTAX`], so a new key needs no call. Bodies
 //! are full of braces, so only names that shoal or another gateway fills in elsewhere are reported.
 
 use super::{ConfigReader, value_schema::ValueSchema};
-use crate::{
-    PathPattern, RequestVariable, ValueTemplatePart, pattern, problem::codes, source_text::Span,
-};
+use crate::{PathPattern, pattern, problem::codes, source_text::Span};
 use toml::de::DeValue;
 
 /// Keys that fill placeholders and report the others themselves, or in which braces mean something
@@ -29,8 +27,8 @@ pub(crate) struct SentText<'t> {
 }
 
 impl SentText<'_> {
-    /// Warns of the first placeholder whose name is not among `filled`.
-    pub(crate) fn warn_of_placeholders(
+    /// Reports the first placeholder whose name is not among `filled`.
+    pub(crate) fn report_placeholders(
         &self,
         filled: &[&str],
         help: &str,
@@ -59,8 +57,10 @@ impl SentText<'_> {
             r.texts.subspan(self.at, self.text, range)
         };
 
+        // A page or a script may have such text for its own purposes.
+        let is_mistake = !self.is_file && !r.texts.is_external(self.at);
         r.problems
-            .warning(codes::UNKNOWN_NAME, at, message)
+            .ineffective(is_mistake, codes::UNKNOWN_NAME, at, message)
             .help(help);
     }
 
@@ -69,8 +69,7 @@ impl SentText<'_> {
             .strip_prefix('{')
             .and_then(|rest| rest.strip_suffix('}'))
             .unwrap_or_default();
-        let is_known = ValueTemplatePart::of_prefixed_name(name).is_some()
-            || RequestVariable::from_name(name).is_some();
+        let is_known = pattern::is_request_value(name);
         if self.is_file {
             return is_known && name.contains(['.', '_']);
         }
@@ -121,7 +120,7 @@ pub(super) fn check_key(
                 is_file: false,
                 path: None,
             }
-            .warn_of_placeholders(&[], help, r);
+            .report_placeholders(&[], help, r);
         }
     }
 }

@@ -36,8 +36,8 @@ pub struct AuthProvider {
     /// of the settings and older nodes lack this field.
     #[serde(rename = "forward", skip_serializing_if = "std::ops::Not::not")]
     pub forwards_key: bool,
-    /// How the names of its callers relate to the cluster's clients. With `None`, equal names share
-    /// limits and usage, but no record.
+    /// How the names of its callers relate to the cluster's clients. It may be `None` only where
+    /// no other provider could give the same names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clients: Option<ClientNames>,
     /// How the credential is verified. Not serialized for API keys: nodes compare a hash of the
@@ -494,9 +494,6 @@ pub struct AccessRules {
 pub struct RequiredValues {
     pub values: Vec<Arc<str>>,
     pub any: bool,
-    /// Whether a string claim has to equal the value as a whole. Otherwise one of its words
-    /// suffices.
-    pub is_whole: bool,
 }
 
 impl RequiredValues {
@@ -576,19 +573,11 @@ impl AccessRules {
     }
 }
 
-/// Serializes the required values as a file writes them: a list for all of them, `{ any = […] }`
-/// for one, and `{ is = … }` around either.
+/// Serializes the required values as a file writes them: a list for all of them, and
+/// `{ any = […] }` for one.
 impl Serialize for RequiredValues {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.is_whole {
-            serializer.collect_map([(
-                "is",
-                Self {
-                    is_whole: false,
-                    ..self.clone()
-                },
-            )])
-        } else if self.any {
+        if self.any {
             serializer.collect_map([("any", &self.values)])
         } else {
             self.values.serialize(serializer)

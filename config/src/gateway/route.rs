@@ -203,6 +203,20 @@ impl Route {
         self.providers.iter().any(|provider| provider.name == *name)
     }
 
+    /// Returns the plan of callers that have none: that of the first provider that has one.
+    pub fn default_plan(&self) -> Option<&Arc<str>> {
+        self.providers
+            .iter()
+            .find_map(|provider| provider.plan.as_ref())
+    }
+
+    /// Whether one of the route's limits names this plan.
+    pub fn has_limit_for(&self, plan: &str) -> bool {
+        self.limits
+            .iter()
+            .any(|limit| limit.plan.as_deref() == Some(plan))
+    }
+
     /// Returns the CEL conditions (`require`) that a request must meet to be admitted.
     pub fn conditions(&self) -> &[Arc<Expression>] {
         self.rules.as_ref().map_or(&[], |rules| &rules.require)
@@ -644,6 +658,7 @@ impl ResponseRewrite {
 /// Changes to headers, applied in this order: remove, set, add.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HeaderEdits {
+    /// Names, and prefixes that end with `*`.
     pub remove: Vec<HeaderName>,
     pub set: Vec<(HeaderName, HeaderEditValue)>,
     pub add: Vec<(HeaderName, HeaderEditValue)>,
@@ -666,12 +681,16 @@ impl HeaderEdits {
         self.remove.is_empty() && self.set.is_empty() && self.add.is_empty()
     }
 
-    /// Returns whether the original values of a header are removed.
-    pub fn removes_original(&self, name: &str) -> bool {
+    /// Returns whether `remove` includes a header.
+    pub fn removes(&self, name: &str) -> bool {
         self.remove
             .iter()
-            .chain(self.set.iter().map(|(name, _)| name))
-            .any(|known| known == name)
+            .any(|pattern| crate::covers_header(pattern.as_str(), name))
+    }
+
+    /// Returns whether the original values of a header are removed.
+    pub fn removes_original(&self, name: &str) -> bool {
+        self.removes(name) || self.set.iter().any(|(set, _)| set == name)
     }
 }
 

@@ -1,11 +1,14 @@
 //! Finds text that looks like a placeholder but is not one, because it is mistyped or uses another
 //! gateway's syntax.
 //!
-//! Such text is sent as it is, so all callers get the same value. JSON, prices, escapes and hashes
-//! of passwords are not reported.
+//! Such text would be sent as it is, so all callers would get the same value. JSON, prices, escapes
+//! and hashes of passwords are not reported. Text that is meant has its mark in braces: `{$}top`.
 
 use regex::Regex;
 use std::{ops::Range, sync::LazyLock};
+
+/// The characters with which lookalikes begin. Alone in braces, each stands for itself.
+pub(super) const MARKS: [&str; 4] = ["{", "$", "%", "@"];
 
 static LOOKALIKE: LazyLock<Regex> = LazyLock::new(|| {
     let forms = [
@@ -48,6 +51,32 @@ pub(crate) fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<
         .filter(|found| !is_real(found.as_str()))
         .map(|found| found.range())
         .collect()
+}
+
+/// Rewrites a value so that what [`lookalikes`] finds in it is sent as it is.
+pub fn escape_lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> String {
+    let mut escaped = text.to_string();
+    for range in lookalikes(text, is_replaced).into_iter().rev() {
+        let mut literal = String::new();
+        for piece in text[range.clone()].split("") {
+            literal += &if MARKS.contains(&piece) {
+                format!("{{{piece}}}")
+            } else {
+                piece.into()
+            };
+        }
+        escaped.replace_range(range, &literal);
+    }
+
+    escaped
+}
+
+/// Undoes [`escape_lookalikes`] in a text that has no placeholders.
+pub(crate) fn unescape(text: &str) -> String {
+    // The brace comes last, or it could become part of another escape.
+    MARKS.iter().rev().fold(text.to_string(), |text, mark| {
+        text.replace(&format!("{{{mark}}}"), mark)
+    })
 }
 
 /// Returns the shoal placeholder that was probably meant by a mistyped one or one of another
@@ -159,6 +188,10 @@ mod tests {
             "{http.request.header.X-User}",
         ] {
             check(text, &[text]);
+
+            let escaped = escape_lookalikes(text, |_| false);
+            check(&escaped, &[]);
+            assert_eq!(unescape(&escaped), text);
         }
 
         check("$scheme://$host/{client}", &["$scheme", "$host"]);

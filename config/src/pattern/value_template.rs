@@ -2,7 +2,7 @@
 //!
 //! Only known names are replaced, because braces are ordinary text in values such as JSON.
 
-use super::path::is_capture_name;
+use super::{lookalikes::MARKS, path::is_capture_name};
 use crate::{
     PathPattern, RequestVariable, SentValue, ValueTemplate, ValueTemplatePart, is_attribute_name,
 };
@@ -50,6 +50,10 @@ pub(crate) fn value_placeholder(
     path: &PathPattern,
     knows_lookups: bool,
 ) -> Option<ValueTemplatePart> {
+    if MARKS.contains(&name) {
+        return Some(ValueTemplatePart::Literal(name.into()));
+    }
+
     placeholder(name, path)
         .filter(|part| knows_lookups || !matches!(part, ValueTemplatePart::Lookup(_)))
 }
@@ -64,6 +68,12 @@ pub(crate) fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplat
     } else {
         RequestVariable::from_name(name).map(ValueTemplatePart::Variable)
     }
+}
+
+/// Whether a name in braces is a placeholder on any route, such as `host` or `claim.sub`.
+pub fn is_request_value(name: &str) -> bool {
+    ValueTemplatePart::of_prefixed_name(name).is_some()
+        || RequestVariable::from_name(name).is_some()
 }
 
 impl ValueTemplatePart {
@@ -145,6 +155,12 @@ mod tests {
             r#"[Attribute("email"), Certificate(CommonName)]"#,
         );
         check("{{id}}", r#"[Literal("{"), Capture("id"), Literal("}")]"#);
+    }
+
+    #[test]
+    fn a_mark_in_braces_is_that_character() {
+        check("{{}id}", r#"[Literal("{"), Literal("id}")]"#);
+        check("{$}{id}", r#"[Literal("$"), Capture("id")]"#);
     }
 
     #[test]

@@ -149,6 +149,15 @@ codes! {
     /// to true or false. All request values are strings, so use `int(query.page) < 10` or
     /// `query.page == '1'`.
     EXPRESSION_TYPE = "E1210";
+    /// This text looks like a placeholder, a keyword or a route's ID but is not one, so all callers
+    /// would get the same literal text. Header and parameter values may contain captures from
+    /// `match` and placeholders such as `{client}` and `{claim.NAME}`; the error lists them all.
+    /// Variables of other gateways, such as `$remote_addr`, are not supported. If the text is
+    /// meant, write its `{`, `$` or `%` in braces, as in `{$}top`; in a path, percent-encode it.
+    UNKNOWN_NAME = "E1211";
+    /// `path_regex` must match the whole path. An expression that begins with `^` and does not end
+    /// with `$` was probably written to match only the start. Add `.*`, or `$` if it is complete.
+    PARTIAL_REGEX = "E1212";
 
     /// A route references a service that is not defined.
     UNKNOWN_SERVICE = "E2001";
@@ -198,6 +207,12 @@ codes! {
     /// probes would serve all routes to callers without a certificate. Set `listen` on the route or
     /// in `[defaults]`; `listen = []` means all listeners.
     UNNAMED_LISTENERS = "E2027";
+    /// Two providers can give the same name to different callers, which would then share limits,
+    /// usage and bans. Set the provider's `clients` to say whether they are the same client.
+    SHARED_NAMES = "E2029";
+    /// All of a route's limits apply only to specific plans, so other callers would not be limited.
+    /// Set `plan` in `[auth.NAME]` to one of these plans, or add a limit without `plan`.
+    NO_PLAN = "E2030";
     /// Two routes match the same requests and neither is more specific. Their order in the file
     /// does not matter. Add a method, a header, a literal segment or a `priority` to one of them.
     AMBIGUOUS_ROUTES = "E2041";
@@ -214,6 +229,9 @@ codes! {
     /// `auth`, scopes, networks or limit, so these would not be enforced. An operation can set
     /// `max_body`, edits and other policies directly, so it does not need its own route.
     OPERATION_TAKEN = "E2045";
+    /// A service's endpoint is a listener in the same file, and the forwarded requests match the
+    /// same route again, so each of them would end with 508.
+    ROUTING_LOOP = "E2046";
     /// The admin API, which exposes the whole configuration, is reachable from other machines.
     /// Configure your own token and TLS, or set `tls = "none"` if the network is already encrypted.
     ADMIN_EXPOSED = "E2051";
@@ -258,6 +276,9 @@ codes! {
     UNKNOWN_LOOKUP = "E2065";
     /// Lookups read each other's results in a cycle, so none of them could run first.
     LOOKUP_CYCLE = "E2066";
+    /// A setting cannot do what it says, so a protection that relies on it would be missing. Add
+    /// what it needs, or remove it.
+    NO_EFFECT = "E2071";
     /// A secret intended for one service would also be sent to another: a mirror, a fallback, or an
     /// operation's service. All of them receive the route's `request` settings, in which every value
     /// from a variable or a file counts as a secret. Each receives only its own `credentials`.
@@ -267,6 +288,9 @@ codes! {
     /// origins can use the session, because the route has `cors` and hides `Origin` from the admin
     /// API.
     EXPOSED_OPERATOR = "E2073";
+    /// Anyone can create an account at Google, so its login alone restricts nobody. Name your
+    /// domain with `claims = { hd = "example.com" }`, or admit all accounts with `hd = "*"`.
+    OPEN_LOGIN = "E2078";
 
     /// A file that the configuration needs cannot be read. Relative paths are resolved from the
     /// directory of the file that contains them. For a Key Vault secret, the message includes the
@@ -336,8 +360,9 @@ codes! {
     UNUSED = "W4004";
     /// The configuration has no listener or no route, so there is nothing to serve.
     NOTHING_SERVED = "W4005";
-    /// A setting has no effect here, so something else was probably intended.
-    NO_EFFECT = "W4006";
+    /// The configuration works as it is written, but a setting has less effect than it may seem to:
+    /// on this node, in this environment, or on one of the routes that share it.
+    INACTIVE_SETTING = "W4006";
     /// A webhook's secret is short enough to be guessed. Use 32 random characters, if the sender
     /// lets you choose it.
     SHORT_WEBHOOK_SECRET = "W4007";
@@ -346,30 +371,10 @@ codes! {
     /// millions of addresses. Use `client_ip`, which is the caller's own address, or its /64
     /// network for IPv6.
     EVADABLE_LIMIT = "W4010";
-    /// A service's endpoint is a listener in the same file, and the forwarded requests match the
-    /// same route again. The node responds with 508 as soon as a request loops back.
-    ROUTING_LOOP = "W4011";
     /// A route redirects all requests to HTTPS, but more specific routes on the same listener still
     /// respond in plaintext. Set `redirect = "https"` on the listener to redirect all requests,
     /// except for routes that explicitly list the listener.
     PLAINTEXT_ROUTE = "W4012";
-    /// A route requires an API key but has no `cors` settings. Browsers send a preflight request
-    /// without the key before a cross-origin call; the preflight is rejected, so pages on other
-    /// sites cannot call the route. Only the first such route is reported, and none if any route in
-    /// the file has `cors`.
-    NO_CORS = "W4013";
-    /// This text looks like a placeholder or a keyword but is not one, so it is sent literally for
-    /// all callers. Header and parameter values may contain captures from `match` and placeholders
-    /// such as `{client}`, `{client_ip}`, `{host}` and `{claim.NAME}`; the warning lists them all.
-    /// Variables from other gateways, such as `$remote_addr`, are not supported. Ignore this
-    /// warning if the text is intended.
-    UNKNOWN_NAME = "W4014";
-    /// `path_regex` must match the whole path. An expression that begins with `^` and does not end
-    /// with `$` was probably written to match only the start. Add `.*`, or `$` if it is complete.
-    PARTIAL_REGEX = "W4015";
-    /// All of a route's limits apply only to specific plans, so callers without a plan are not
-    /// limited. New clients have no plan. Set `plan` in `[auth.NAME]` to assign a default plan.
-    NO_PLAN = "W4016";
     /// A certificate expires within two weeks. Replace the files; the node reloads them without a
     /// restart.
     CERTIFICATE_EXPIRES = "W4017";
@@ -383,14 +388,6 @@ codes! {
     /// A gRPC service's definitions map a method to a path that shoal does not support. JSON
     /// callers cannot use that path; the service's other paths and methods are still served.
     UNMAPPED_PATH = "W4020";
-    /// A claim without `is` also matches a string that contains the value as one of its words:
-    /// `groups = "platform"` accepts a token with `groups: "former platform interns"`.
-    /// `groups = { is = "platform" }` compares the whole string, or each entry of a list.
-    CLAIM_BY_WORD = "W4021";
-    /// The URL points to an Open Policy Agent rule, and OPA responds with 200 regardless of the
-    /// decision. With this `protocol`, 200 means allow, so every caller is allowed. Set
-    /// `protocol = "opa"`.
-    OPA_BY_STATUS = "W4022";
     /// A key in a provider's key file has an unsupported size, so tokens signed with it are
     /// rejected. RSA keys must have 2048 to 8192 bits; create a new key at the issuer.
     KEY_SIZE = "W4023";
@@ -398,14 +395,12 @@ codes! {
     /// `[telemetry]` and `[drills]` are per-node settings and are ignored in a document. Move them
     /// to each node's configuration file.
     NODE_SECTION = "W4024";
-    /// Part of an OpenAPI operation cannot be validated, such as an unresolved reference or a
-    /// pattern with lookahead. Its requests are accepted if they pass all other checks. An
+    /// Part of an OpenAPI operation cannot be validated, such as a malformed keyword or an
+    /// invalid pattern. Its requests are accepted if they pass all other checks. An
     /// operation that cannot be parsed at all is not served.
     UNCHECKED_OPERATION = "W4025";
-    /// Some OpenAPI operations accept non-JSON bodies, such as forms and uploads, or any type
-    /// through `*/*`. The `Content-Type` must be one that the operation lists, but the content is
-    /// streamed to the endpoint without validation. Set `thorough = true` in `openapi` to validate
-    /// forms that contain no files.
+    /// Some OpenAPI operations accept uploads as `multipart/form-data`. These are streamed to the
+    /// endpoint, so none of their fields is validated.
     UNCHECKED_BODIES = "W4026";
     /// RabbitMQ interprets an address without `/queues/` or `/exchanges/` as an older format, for
     /// which it may create a queue and accept messages that no consumer reads. For other brokers, a
@@ -418,21 +413,6 @@ codes! {
     /// queue rejects requests even when it is empty, or Redis evicts the queue's messages or
     /// deduplication IDs.
     SHARED_REDIS = "W4032";
-    /// Processors only receive complete bodies, so the request is held until the entire body has
-    /// arrived, and bodies over 64 MiB are rejected. Large uploads and gRPC streams need a route
-    /// whose processors receive only headers.
-    WHOLE_BODIES = "W4033";
-    /// A node reads its memory usage from /proc/self/status, which exists only on Linux. On this
-    /// system, `memory` in `[node]` has no effect, and the node does not shed requests when its
-    /// memory usage grows.
-    MEMORY_NOT_MEASURED = "W4034";
-    /// `[defaults]` locks `scopes`, `roles` or `claims`, but the route only uses providers in
-    /// shadow mode, so every caller is allowed. A node still serves such a file or stored document,
-    /// but `shoal apply` rejects a change that adds another such route.
-    EVADED_LOCK = "W4035";
-    /// Two providers can assign the same name to different callers, which then share limits, usage
-    /// and bans. Set the provider's `clients` to specify whether they are the same client.
-    SHARED_NAMES = "W4038";
     /// A listener's CAs or revocation lists may reject valid callers or accept revoked ones: a CA
     /// in `client_ca` is expiring, is revoked or has no CRL in `client_crl`, or a CRL has an
     /// invalid signature.

@@ -62,7 +62,7 @@ fn a_path_that_cannot_do_what_its_key_does_is_an_error() {
     check(
         "request.json.set.a = '{clinet}'",
         "",
-        &["shoal.toml:18:23 W4014"],
+        &["shoal.toml:18:23 E1211"],
     );
     check("request.json = {}", "", &["shoal.toml:18:16 W4006"]);
 }
@@ -130,15 +130,35 @@ fn a_schema_or_document_that_cannot_be_used_is_an_error_and_nothing_is_fetched()
 #[test]
 fn what_cannot_be_checked_costs_its_operation_a_warning() {
     let body = |content: &str| format!("{{post: {{requestBody: {{content: {content}}}}}}}");
-    let (remote, form) = (
-        body("{application/json: {schema: {$ref: 'https://a.example/b'}}}"),
+    let (malformed, form) = (
+        body("{application/json: {schema: {maximum: ten}}}"),
         body("{multipart/form-data: {}}"),
     );
     check(
         "openapi = 'f'",
-        &format!("openapi: 3.0.1\npaths: {{/v1/a: {remote}, /v1/b: {form}, /v1/c: {form}}}"),
+        &format!("openapi: 3.0.1\npaths: {{/v1/a: {malformed}, /v1/b: {form}, /v1/c: {form}}}"),
         &["shoal.toml:18:11 W4025", "shoal.toml:18:11 W4026"],
     );
+}
+
+#[test]
+fn a_reference_of_a_request_without_a_target_is_an_error() {
+    for operation in [
+        "{requestBody: {content: {application/json: {schema: {$ref: '#/Ordre'}}}}}",
+        "{requestBody: {content: {application/json: {schema: {$ref: 'https://a.example/b'}}}}}",
+        "{requestBody: {content: {application/json: {schema: {$ref: '#/Outer'}}}}}",
+        "{requestBody: {$ref: '#/Loop'}}",
+        "{parameters: [{$ref: 'missing.yaml'}]}",
+    ] {
+        let document = format!(
+            "openapi: 3.1.0\npaths: {{/v1/a: {{post: {operation}}}}}\n\
+             Outer: {{items: {{$ref: '#/Inner'}}}}\nLoop: {{$ref: '#/Loop'}}"
+        );
+        check("openapi = 'f'", &document, &["shoal.toml:18:11 E3011"]);
+    }
+
+    let of_response = "openapi: 3.1.0\npaths: {/v1/a: {get: {responses: {200: {$ref: '#/No'}}}}}";
+    check("openapi = 'f'", of_response, &[]);
 }
 
 #[test]
@@ -275,15 +295,10 @@ fn referenced_files_travel_in_a_document_and_cannot_name_those_of_the_node() {
         )
     };
 
-    let served = assemble("{\"$ref\":\"gone.json\"}");
-    assert!(
-        served.gateway.is_some()
-            && served
-                .problems
-                .iter()
-                .any(|problem| problem.code == "W4025"),
-        "{:?}",
-        served.problems
+    assert!(assemble("{}").gateway.is_some());
+    assert_eq!(
+        super::allowances::errors(&assemble("{\"$ref\":\"gone.json\"}")),
+        ["E3011"]
     );
     assert_eq!(
         super::allowances::errors(&assemble("{\"$ref\":\"/etc/secret.json\"}")),

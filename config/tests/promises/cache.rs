@@ -55,7 +55,7 @@ fn what_cannot_work_as_written_is_reported_with_what_would() {
         ("[cache]\nregion = \"redis\"", true, "requires [cluster]"),
         (
             "cache = { tags = [\"item:{idd}\"] }",
-            false,
+            true,
             "`{idd}` will not be substituted",
         ),
         (
@@ -70,12 +70,12 @@ fn what_cannot_work_as_written_is_reported_with_what_would() {
         ),
         (
             "[[route]]\nmatch = \"/fixed\"\nrespond = {}\ncache = true",
-            false,
+            true,
             "without a service",
         ),
         (
             "[[route]]\nmatch = \"GET /read\"\nrespond = {}\npurge = \"a\"",
-            false,
+            true,
             "matches no write methods",
         ),
         (

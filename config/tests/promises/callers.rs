@@ -9,6 +9,7 @@ fn load(listener: &str, text: &str) -> LoadResult {
          endpoints = ['http://127.0.0.1:1']\n\
          [auth.one]\ntype = 'jwt'\nissuer = 'https://one.test'\naudiences = 'a'\n\
          [auth.two]\ntype = 'jwt'\nissuer = 'https://two.test'\naudiences = 'a'\n\
+         clients = 'separate'\n\
          [[route]]\nid = 'base'\nmatch = '/base'\nservice = 's'\nauth = ['one', 'two']\n[[route]]\n\
          id = 'r'\n{text}"
     );
@@ -79,7 +80,7 @@ fn a_value_that_cannot_safely_choose_is_reported() {
         (
             "['one', 'two']",
             "service = 's'\nlimit = ['1/s per client']",
-            Some("with the same name in providers"),
+            None,
         ),
         (
             "'one'",

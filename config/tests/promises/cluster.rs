@@ -154,7 +154,7 @@ fn mistakes_in_the_cluster_section_are_reported() {
     );
     check(
         &format!("{good}{tls}secrets = {{ file = \"ring\" }}\ntoken = {{ file = \"token\" }}\n"),
-        &["11:9 W4006"],
+        &["11:9 E2071"],
     );
     check(
         &format!("{good}tls = {{ cert = \"cert.pem\" }}\n"),

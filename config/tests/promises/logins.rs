@@ -111,7 +111,7 @@ fn settings_with_which_no_login_could_work_are_errors() {
 }
 
 #[test]
-fn settings_that_would_not_do_what_they_seem_to_are_warned_of() {
+fn settings_that_would_not_do_what_they_seem_to_are_refused() {
     let route = "[[route]]\nid = 'shop'\nmatch = '/**'\nservice = 'shop'";
     for (keys, expected) in [
         (
@@ -145,7 +145,8 @@ fn settings_that_would_not_do_what_they_seem_to_are_warned_of() {
             .map(|problem| &problem.message)
             .collect();
         assert!(
-            loaded.gateway.is_some() && said.len() == usize::from(!expected.is_empty()),
+            loaded.gateway.is_some() == expected.is_empty()
+                && said.len() == usize::from(!expected.is_empty()),
             "{keys}: {said:?}"
         );
         assert!(

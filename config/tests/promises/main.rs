@@ -19,6 +19,7 @@ mod header_names;
 mod health;
 mod held;
 mod includes;
+mod ineffective;
 mod kubernetes;
 mod logins;
 mod manual;

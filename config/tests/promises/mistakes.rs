@@ -147,7 +147,7 @@ fn headers_that_callers_can_forge_are_reported() {
 
     check(&counts("header:x-forwarded-for"), &["4:18 W4010"]);
     check(&counts("client_ip,header:forwarded"), &["4:28 W4010"]);
-    check(&counts("header:x-shoal-client"), &["4:18 W4006"]);
+    check(&counts("header:x-shoal-client"), &["4:18 E2071"]);
     check(&counts("header:x-tenant"), &[]);
 }
 
@@ -161,7 +161,7 @@ fn a_routing_loop_is_reported() {
     };
 
     for url in ["http://127.0.0.1:8080", "http://localhost:8080"] {
-        check(&service(url, ""), &["1:10 W4011"]);
+        check(&service(url, ""), &["1:10 E2046"]);
     }
 
     check(&service("http://127.0.0.1:8081", ""), &[]);
@@ -183,7 +183,7 @@ fn a_routing_loop_is_reported() {
     );
     check(
         &(service("http://127.0.0.1:8082", "") + side),
-        &["1:10 W4011"],
+        &["1:10 E2046"],
     );
 }
 
@@ -205,24 +205,6 @@ fn routes_that_bypass_a_redirect_to_https_are_reported() {
 }
 
 #[test]
-fn a_route_with_api_keys_and_without_cors_is_reported() {
-    let asks = |keys: &str| {
-        let auth = "[node]\nstate_dir = \"/x\"\n[auth.keys]\ntype = \"api_key\"\n";
-        format!(
-            "{auth}[[route]]\nmatch = \"POST /x\"\nservice = \"hello\"\nauth = \"keys\"\n{keys}"
-        )
-    };
-
-    check(&asks(""), &["6:9 W4013"]);
-    check(&asks("cors = \"none\"\n"), &[]);
-    check(
-        &asks("cors = { origins = \"https://app.example.com\" }\n"),
-        &[],
-    );
-    check(&asks("cors = \"no\"\n"), &["9:8 E1106"]);
-}
-
-#[test]
 fn unknown_names_in_braces_are_reported() {
     let sets = |edits: &str| {
         route(&format!(
@@ -236,7 +218,7 @@ fn unknown_names_in_braces_are_reported() {
     );
     check(
         &sets("request = { set = { x-user = \"a {user}\" } }"),
-        &["4:33 W4014"],
+        &["4:33 E1211"],
     );
     check(
         &sets("request = { add = { x-user = \"{\\\"a\\\": {}}\" } }"),
@@ -244,11 +226,11 @@ fn unknown_names_in_braces_are_reported() {
     );
     check(
         &sets("request = { query = { set = { user = \"{ids}\" } } }"),
-        &["4:39 W4014"],
+        &["4:39 E1211"],
     );
     check(
         &sets("response = { set = { x-user = \"{idd}\" } }"),
-        &["4:32 W4014"],
+        &["4:32 E1211"],
     );
     check(
         &sets("request = { set = { x-user = { env = \"X\", default = \"{user}\" } } }"),
@@ -695,7 +677,7 @@ fn mistakes_in_the_redis_settings_are_reported() {
     check("[redis]\naddress = \"redis://x\"\n", &["2:11 E1108"]);
     check(
         &format!("{limit}[redis]\naddress = \"x\"\nuser = \"me\"\n"),
-        &["10:8 W4006"],
+        &["10:8 E2071"],
     );
     check("[redis]\naddress = \"x\"\n", &["1:1 W4004"]);
     check(
@@ -769,10 +751,6 @@ fn a_line_that_cannot_work_is_an_error() {
     check(
         &route("match = \"/x\"\npath_regex = \"/y\"\nservice = \"hello\"\n"),
         &["3:14 E2043"],
-    );
-    check(
-        &route("match = \"/x\"\nrespond = {}\nretry = { max = 2 }\n"),
-        &["4:9 W4006"],
     );
 }
 
@@ -861,7 +839,9 @@ fn a_path_regex_for_a_part_of_the_path_is_reported() {
     check(&route("/api/v[0-9]+/.*"), &[]);
     check(&route("v[0-9]+/.*"), &["3:14 E2043"]);
     check(&route("/v[0-9]+/.*"), &["3:14 E2043"]);
-    check(&route("^/api/v[0-9]+/"), &["3:14 W4015"]);
+    check(&route("^/api/v[0-9]+/"), &["3:14 E1212"]);
+    check(&route("(?i)^/api/admin"), &["3:14 E1212"]);
+    check(&route("^/api/admin|^/api/export$"), &["3:14 E1212"]);
     check(&route("^/api/v[0-9]+/$"), &[]);
 }
 
@@ -879,12 +859,12 @@ fn limits_that_exempt_clients_without_a_plan_are_reported() {
     };
 
     let found = |text: &str| shorts(&Files::new(&[("shoal.toml", text)]).load("shoal.toml"));
-    assert_eq!(found(&text("", "\"gold\"")), ["shoal.toml:3:7 W4016"]);
+    assert_eq!(found(&text("", "\"gold\"")), ["shoal.toml:25:9 E2030"]);
     assert_eq!(found(&text("plan = \"gold\"\n", "\"gold\"")), [""; 0]);
     assert_eq!(found(&text("", "\"gold\", \"5/s per client_ip\"")), [""; 0]);
     assert_eq!(
         found(&text("plan = \"free\"\n", "\"gold\"")),
-        ["shoal.toml:3:7 W4006"]
+        ["shoal.toml:26:9 E2030"]
     );
 }
 

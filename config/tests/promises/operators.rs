@@ -6,7 +6,8 @@ use crate::{BASE, Files, shorts};
 #[track_caller]
 fn check(admin: &str, operator: &str, problems: &[&str]) {
     let providers = "[auth.staff]\ntype = \"jwt\"\nissuer = \"https://login.example\"\n\
-                     audiences = \"shoal\"\n[auth.partner]\ntype = \"api_key\"\n\
+                     audiences = \"shoal\"\nclients = \"separate\"\n\
+                     [auth.partner]\ntype = \"api_key\"\n\
                      [auth.own]\ntype = \"jwt\"\nissuer = \"cluster\"\n\
                      [listen.tokens]\nbind = \"127.0.0.1:9\"\nserve = [\"auth\"]\n";
     let text = format!(
@@ -63,16 +64,16 @@ fn operators_need_a_provider_for_tokens_a_claim_and_a_role() {
 }
 
 #[test]
-fn a_claim_that_a_word_of_a_text_would_fit_is_warned_of() {
+fn a_claim_needs_no_is() {
     check(
         "",
         "auth = \"staff\"\nclaims = { groups = \"platform\" }\nroles = \"viewer\"",
-        &["shoal.toml:7:21 W4021"],
+        &[],
     );
     check(
         "",
         "auth = \"staff\"\nclaims = { groups = { any = [\"a\", \"b\"] } }\nroles = \"viewer\"",
-        &["shoal.toml:7:21 W4021"],
+        &[],
     );
 
     check(

@@ -1,22 +1,21 @@
-//! Tests the warnings about text that looks like a placeholder but would be sent literally.
+//! Tests the errors about text that looks like a placeholder but would be sent literally.
 
 use super::{BASE, Files};
 
-/// The warnings of the base configuration with further lines of its route.
-fn warnings(lines: &str) -> Vec<String> {
+/// The errors of the base configuration with further lines of its route.
+fn errors(lines: &str) -> Vec<String> {
     let loaded = Files::new(&[("shoal.toml", &format!("{BASE}{lines}\n"))]).load("shoal.toml");
-    assert!(loaded.gateway.is_some(), "{:?}", loaded.problems);
 
     loaded
         .problems
         .iter()
-        .filter(|problem| problem.code == "W4014")
+        .filter(|problem| problem.code == "E1211")
         .map(|problem| problem.render())
         .collect()
 }
 
 #[test]
-fn what_looks_like_a_placeholder_is_warned_of_wherever_placeholders_work() {
+fn what_looks_like_a_placeholder_is_refused_wherever_placeholders_work() {
     for (lines, said) in [
         (
             r#"request.set = { x-user = "{claims.sub}" }"#,
@@ -45,30 +44,30 @@ fn what_looks_like_a_placeholder_is_warned_of_wherever_placeholders_work() {
             "use \"keep\"",
         ),
     ] {
-        let warnings = warnings(lines);
+        let errors = errors(lines);
         assert!(
-            matches!(&warnings[..], [only] if only.contains(said)),
-            "{lines}: {warnings:?}"
+            matches!(&errors[..], [only] if only.contains(said)),
+            "{lines}: {errors:?}"
         );
     }
 
     assert_eq!(
-        warnings(r#"request.set = { x-user = "{claim.sub} {client}", nel = '{"max_age":1}' }"#),
+        errors(r#"request.set = { x-user = "{claim.sub} {client}", nel = '{"max_age":1}' }"#),
         [""; 0]
     );
 }
 
 #[test]
-fn the_warning_does_not_quote_a_secret() {
-    let warnings = warnings(r#"request.set = { authorization = "Bearer ab$cdefgh" }"#);
+fn the_error_does_not_quote_a_secret() {
+    let errors = errors(r#"request.set = { authorization = "Bearer ab$cdefgh" }"#);
     assert!(
-        matches!(&warnings[..], [only] if !only.contains("cdefgh")),
-        "{warnings:?}"
+        matches!(&errors[..], [only] if !only.contains("cdefgh")),
+        "{errors:?}"
     );
 }
 
 #[test]
-fn a_placeholder_in_text_that_is_sent_as_written_is_warned_of() {
+fn a_placeholder_in_text_that_is_sent_as_written_is_refused() {
     let service = "[service.other]\nendpoints = ['http://127.0.0.1:1']\n\
                    credentials = { type = 'oauth2', client_id = 'a', client_secret = { env = 'S', \
                    default = 's' }, token_url = 'https://login.test/token', ";
@@ -98,16 +97,16 @@ fn a_placeholder_in_text_that_is_sent_as_written_is_warned_of() {
             "{client}",
         ),
     ] {
-        let warnings = warnings(lines);
+        let errors = errors(lines);
         let said = format!("`{found}` is not substituted");
         assert!(
-            matches!(&warnings[..], [only] if only.contains(&said)),
-            "{lines}: {warnings:?}"
+            matches!(&errors[..], [only] if only.contains(&said)),
+            "{lines}: {errors:?}"
         );
     }
 
     assert_eq!(
-        warnings("errors.403.body = '{\"a\":{\"b\":1}} p{color:red} `${total}` $5 {code}'"),
+        errors("errors.403.body = '{\"a\":{\"b\":1}} p{color:red} `${total}` $5 {code}'"),
         [""; 0]
     );
 }

@@ -55,14 +55,17 @@ fn a_route_has_one_rule_for_its_providers() {
     check(
         STAFF,
         "claims = { client_id = { is = \"{client}\" } }",
-        &["W4014"],
+        &["E1211"],
     );
 }
 
 #[test]
 fn an_address_of_opa_needs_its_protocol() {
-    check(&service("http", "/v1/data/shop/allow"), "", &["W4022"]);
-    check(&service("envoy_http", "/opa/v1/data"), "", &["W4022"]);
+    for path in ["/v1/data/shop/allow", "/opa/v1/data"] {
+        let written = service("http", path);
+        check(&written, "", &[]);
+        check(&written.replace("protocol = \"http\"", ""), "", &["E1102"]);
+    }
     check(&service("opa", "/shop/allow"), "", &["E1123"]);
     check(&service("envoy_http", "/check?a=1"), "", &["E1123"]);
     check(

@@ -74,7 +74,7 @@ fn a_mistake_in_a_mirror_is_reported() {
         ("['next', { service = 'next' }]", Some("E2011")),
         ("{ service = 'next', methods = ['get'] }", Some("E1120")),
         ("{ service = 'next', methods = [] }", Some("E1119")),
-        ("{ service = 'next', ignore = 'id' }", Some("W4006")),
+        ("{ service = 'next', ignore = 'id' }", Some("E2071")),
     ] {
         let found = problems(&format!(
             "mirror = {mirror}\n[service.next]\nendpoints = ['http://127.0.0.1:1']"

@@ -89,7 +89,7 @@ fn mistakes_in_the_settings_of_tokens_are_reported() {
 }
 
 #[test]
-fn settings_with_which_no_token_would_be_accepted_are_warned_of() {
+fn settings_with_which_no_token_would_be_accepted_are_reported() {
     let provider = "[defaults]\nauth = \"own\"\n[auth.own]\ntype = \"jwt\"\nissuer = \"cluster\"\n";
     let stored = "[node]\nstate_dir = \"/s\"\n";
     check(&format!("{provider}{LISTENER}{stored}"), &[]);
@@ -97,7 +97,7 @@ fn settings_with_which_no_token_would_be_accepted_are_warned_of() {
     check(&format!("{provider}{stored}"), &["3:7 W4006"]);
     check(
         &format!("{provider}audiences = \"orders\"\n{LISTENER}{stored}"),
-        &["3:7 W4006"],
+        &["3:7 E2071"],
     );
 
     check(

@@ -31,7 +31,6 @@ use data_plane::{
     telemetry::metrics::Metrics,
 };
 use std::{
-    path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -129,7 +128,6 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
             .flat_map(|snapshot| unused_keys(snapshot, wall)),
     );
     warnings.extend(prepared.snapshot.iter().flat_map(unmapped_paths));
-    warnings.extend(memory_without_effect(&gateway, &*world));
     warnings.extend(unusable_region_secret(&gateway));
 
     let mut problems = prepared.into_problems();
@@ -190,19 +188,6 @@ fn unusable_region_secret(gateway: &GatewayConfig) -> Option<ConfigProblem> {
     let error = RegionSecret::for_node(secret, &cluster.name, &gateway.node.region).err()?;
     let message = JoinMethodError::RegionSecret(error).to_string();
     Some(ConfigProblem::region_secret(cluster.place.clone(), message))
-}
-
-fn memory_without_effect(gateway: &GatewayConfig, world: &dyn World) -> Option<ConfigProblem> {
-    if gateway.node.memory.is_none() || world.disk().read(Path::new("/proc/self/status")).is_ok() {
-        return None;
-    }
-
-    let (file, _) = gateway.sources.first()?;
-    Some(ConfigProblem::memory_not_measured(SourceLocation {
-        file: Arc::new(file.clone()),
-        line: 1,
-        column: 1,
-    }))
 }
 
 fn password_file_warnings(snapshot: &Snapshot) -> Vec<ConfigProblem> {

@@ -20,9 +20,9 @@ use std::time::Duration;
 /// The ways past the route's first service. `TO` stands for the keys that name the second, and its
 /// edits.
 const WAYS: [&str; 3] = [
-    "fallback = { TO }",
+    "fallback = { statuses = [500], TO }",
     "operations_by = 'body:model'\noperations.large = { TO }",
-    "operations_by = 'body:model'\noperations.large = { fallback = { TO } }",
+    "operations_by = 'body:model'\noperations.large = { fallback = { statuses = [500], TO } }",
 ];
 
 fn configuration(first: &str, second: &str, route: &str) -> String {

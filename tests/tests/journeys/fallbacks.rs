@@ -286,7 +286,8 @@ async fn a_service_that_only_fails_its_probe_is_asked_once_its_fallback_has_fail
     let text = format!(
         "[service.first]\nendpoints = ['{}']\nhealth = {{ path = '/healthz', interval = '1s' }}\n\
          [service.second]\nendpoints = ['{}']\n\
-         [[route]]\nmatch = '/**'\nservice = 'first'\nfallback = 'second'\n",
+         [[route]]\nmatch = '/**'\nservice = 'first'\n\
+         fallback = {{ service = 'second', statuses = [503] }}\n",
         first.url(),
         second.url()
     );

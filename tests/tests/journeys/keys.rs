@@ -61,7 +61,7 @@ async fn a_lone_node_without_a_state_dir_creates_nothing_that_it_would_lose() {
 
     for (line, order) in [
         ("POST /apikeys", json!({ "client": "acme" })),
-        ("POST /clients", json!({ "name": "acme" })),
+        ("POST /v1/clients", json!({ "name": "acme" })),
     ] {
         let answer = lone.order(line, "", order).await;
         assert_eq!(answer.status, 503, "{line}");
@@ -1047,7 +1047,7 @@ async fn a_caller_sees_by_its_own_key_what_is_left_of_its_limits() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_without_a_plan_has_that_of_its_provider() {
+async fn a_client_without_a_limited_plan_has_that_of_its_provider() {
     let limits = "[auth.trial]\ntype = \"api_key\"\nplan = \"free\"\n[limit.free]\n\
                   rate = \"2/min\"\nkey = \"client\"\nplan = \"free\"\n\
                   [limit.gold]\nrate = \"100/min\"\nkey = \"client\"\nplan = \"gold\"\n";
@@ -1057,7 +1057,14 @@ async fn a_client_without_a_plan_has_that_of_its_provider() {
     let (_, gold) = lone
         .make(json!({ "client": "globex", "plan": "gold" }))
         .await;
-    for (key, expected) in [(&none, [200, 200, 429]), (&gold, [200, 200, 200])] {
+    let (_, trial) = lone
+        .make(json!({ "client": "bolt", "plan": "trial" }))
+        .await;
+    for (key, expected) in [
+        (&none, [200, 200, 429]),
+        (&trial, [200, 200, 429]),
+        (&gold, [200, 200, 200]),
+    ] {
         for status in expected {
             assert_eq!(
                 show(lone.0.main(), "GET /", &format!("x-api-key: {key}\r\n"))
@@ -1072,7 +1079,7 @@ async fn a_client_without_a_plan_has_that_of_its_provider() {
 #[tokio::test(start_paused = true)]
 async fn a_plan_that_no_limit_is_for_is_warned_of() {
     let limits = "[limit.gold]\nrate = \"100/min\"\nkey = \"client\"\nplan = \"gold\"\n";
-    let lone = Lone::new("limit = \"gold\"", limits).await;
+    let lone = Lone::new("limit = [\"gold\", \"9/s per client\"]", limits).await;
     for (plan, warned) in [("gold", false), ("golden", true)] {
         let made = lone
             .order(

@@ -111,7 +111,12 @@ async fn a_provider_that_refuses_the_key_or_fails_behind_its_fallback_is_a_probl
             200,
             "credentials_refused",
         ),
-        ("500 No", "", 200, "service_failing"),
+        (
+            "500 No",
+            "fallback.statuses = [500]",
+            200,
+            "service_failing",
+        ),
         ("500 No", "fallback.statuses = [402]", 500, "server_errors"),
     ] {
         let (first, spare) = (answering(answer, "").await, Origin::ok().await);

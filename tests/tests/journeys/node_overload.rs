@@ -651,19 +651,3 @@ async fn the_bound_is_what_the_limits_of_a_cgroup_of_version_1_leave() {
     check("4:memory:/\n", &mounted, &[(root, "512M")], [100, 512]).await;
     check("4:memory:/not/mounted\n", "", &[(root, "512M")], [0, 0]).await;
 }
-
-#[tokio::test]
-async fn check_warns_of_a_bound_of_memory_on_a_system_that_does_not_tell_the_memory() {
-    let routes = "[[route]]\nmatch = '/'\nrespond = {}\n";
-    let bounded = format!("[node]\nmemory = '1GiB'\n{routes}");
-    let (machine, _gateway) = Machine::start(&bounded).await;
-    let codes = |text: &str| -> Vec<&str> {
-        let report = node::check_files(machine.clone(), read(text).expect("a good text"));
-        report.warnings.iter().map(|warning| warning.code).collect()
-    };
-    assert_eq!(codes(&bounded), ["W4034"]);
-    assert!(codes(routes).is_empty());
-
-    machine.uses(100);
-    assert!(codes(&bounded).is_empty());
-}

@@ -178,7 +178,9 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
     let (issuer, other) = (Issuer::start().await, Issuer::start().await);
     let account = "account = { expires = '90d', scopes = 'orders', plan = 'free' }";
     let text = [
-        issuer.provider("a", "") + &other.provider("b", "") + "[auth.keys]\ntype = 'api_key'\n",
+        issuer.provider("a", "clients = 'separate'")
+            + &other.provider("b", "clients = 'separate'")
+            + "[auth.keys]\ntype = 'api_key'\n",
         route("/a/**", &format!("auth = 'a'\n{account}"))
             + &route("/b/**", &format!("auth = 'b'\n{account}")),
         route(

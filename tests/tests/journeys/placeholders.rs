@@ -30,6 +30,28 @@ async fn key_of(gateway: &Gateway, client: &str) -> String {
 }
 
 #[tokio::test]
+async fn remove_takes_a_prefix_and_an_escaped_mark_is_sent_as_it_is() {
+    let origin = Origin::ok().await;
+    let keys = "request.remove = ['X-Internal-*', 'x-forwarded-*']\n\
+                request.set.x-internal-own = '{{}host} {$}top {scheme}'";
+    let gateway = Gateway::start(&in_front_of(&origin.url(), keys)).await;
+
+    let sent = [
+        "x-internal-role: root",
+        "x-internal.role: root",
+        "x-internals: 1",
+    ];
+    ask(gateway.main(), request("GET /", &sent, "")).await;
+
+    let heard = origin.request();
+    for name in ["x-internal-role", "x-internal.role", "x-forwarded-for"] {
+        assert_eq!(heard.fields.get(name), None, "{name}");
+    }
+    assert_eq!(heard.fields.get("x-internals"), Some("1"));
+    assert_eq!(heard.fields.get("x-internal-own"), Some("{host} $top http"));
+}
+
+#[tokio::test]
 async fn placeholders_have_what_the_caller_sent_whatever_the_edits_do() {
     let origin = Origin::ok().await;
     let keys = r#"

@@ -29,7 +29,7 @@ const WAYS: [(&str, &str); 8] = [
     ),
     (
         "fallback",
-        "service = 'decoy'\n$RULES\n[route.fallback]\n$TO",
+        "service = 'decoy'\n$RULES\n[route.fallback]\nstatuses = [500]\n$TO",
     ),
     (
         "drained",
@@ -46,7 +46,7 @@ const WAYS: [(&str, &str); 8] = [
     (
         "operation-fallback",
         "service = 'decoy'\noperations_by = 'body:model'\n[route.operations.large]\n$RULES\n\
-         [route.operations.large.fallback]\n$TO",
+         [route.operations.large.fallback]\nstatuses = [500]\n$TO",
     ),
 ];
 

@@ -377,7 +377,6 @@ fn a_key_allows_what_its_terms_say() {
         let scopes = RequiredValues {
             values: scopes.iter().map(|scope| Arc::from(*scope)).collect(),
             any: false,
-            is_whole: false,
         };
         let rules = AccessRules {
             scopes: scopes.into(),

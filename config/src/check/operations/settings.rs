@@ -56,7 +56,7 @@ pub(super) fn with_settings(
     }
     route.cache = cache::policy(&table, &route.providers, Some(&route.request), r);
 
-    auth::check_anonymous_limits(&own_limits, &route.providers, settings.limit.at, r);
+    auth::check_anonymous_limits(&own_limits, &route.providers, (settings.limit.at, true), r);
     add_limits(&mut route, own_limits, settings, &table, r);
 
     route.named_headers = r.header_names.since(names_mark);

@@ -321,7 +321,7 @@ fn queue_at(
     let tls = match &table.tls {
         Some(tls) if !has_tls => {
             r.problems
-                .warning(
+                .error(
                     codes::NO_EFFECT,
                     tls.at,
                     "`tls` has no effect: the broker connection does not use TLS",

@@ -163,7 +163,7 @@ fn check_balance_capture(
             service.name
         );
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .warning(codes::INACTIVE_SETTING, at, message)
             .help(format!("add a `{{{name}}}` segment to `match`"));
     }
 }

@@ -4,7 +4,10 @@
 use super::span_of;
 use crate::{
     BodyTemplate, DirectResponse, HeaderEdits, PathPattern,
-    check::{bodies, header_edits::header_edits},
+    check::{
+        bodies,
+        header_edits::{header_edits, spare_values},
+    },
     file::{
         ConfigReader, RespondTable, RouteTable,
         bodies::TemplateFile,
@@ -53,6 +56,7 @@ fn unrouted_headers(defaults: &DefaultsTable, r: &mut ConfigReader<'_>) -> Optio
     let problems_before = r.problems.count();
     let errors = r.problems.errors();
     let any_path = parse_path("/**").ok();
+    r.spare_values = spare_values(Some(defaults), None);
     let edits = header_edits(set, add, remove, any_path.as_ref(), r);
 
     // Warnings are dropped: the values may name captures, which only routes have, and the checks
@@ -70,12 +74,12 @@ pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
     if has_service {
         check_files_with_service(table, r);
     } else {
-        warn_of_keys_for_endpoints(table, r);
+        report_keys_for_endpoints(table, r);
     }
 }
 
 /// Warns of keys that have no effect, on a route without a service.
-fn warn_of_keys_for_endpoints(table: &RouteTable, r: &mut ConfigReader<'_>) {
+fn report_keys_for_endpoints(table: &RouteTable, r: &mut ConfigReader<'_>) {
     let response_keys = [
         ("links", span_of(&table.response.links)),
         ("cookies", span_of(&table.response.cookies)),
@@ -85,7 +89,7 @@ fn warn_of_keys_for_endpoints(table: &RouteTable, r: &mut ConfigReader<'_>) {
         let message =
             format!("`{key}` applies only to upstream responses, but this route has no service");
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .error(codes::NO_EFFECT, at, message)
             .help("remove this key");
     }
 
@@ -94,7 +98,7 @@ fn warn_of_keys_for_endpoints(table: &RouteTable, r: &mut ConfigReader<'_>) {
     {
         let message = "`method` applies only to upstream requests, but this route has no service";
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .error(codes::NO_EFFECT, at, message)
             .help("remove `request.method`");
     }
 }
@@ -147,12 +151,15 @@ pub(super) fn respond(
         path,
     };
     let help = "to insert values, set `template` to a Jinja file and use expressions such as \
-                `{{ client }}`";
-    text.warn_of_placeholders(&[], help, r);
+                `{{ client }}`; in `body`, `{{}` is a literal brace";
+    text.report_placeholders(&[], help, r);
 
     Some(DirectResponse {
         status: table.status.value.0,
-        body: Arc::clone(body),
+        body: match table.file {
+            Some(_) => Arc::clone(body),
+            None => crate::pattern::unescape(body).into(),
+        },
         content_type: content_type(table),
         template,
     })

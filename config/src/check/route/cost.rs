@@ -92,14 +92,14 @@ pub(super) fn of_route(
     if table.service.is_none() && table.split.is_none() && table.api.is_none() {
         let message = "`cost` is read from upstream responses, but this route has no service";
         r.problems
-            .warning(codes::NO_EFFECT, table.cost.at, message)
+            .error(codes::NO_EFFECT, table.cost.at, message)
             .help("use a fixed number, or remove `cost`");
     }
 
     if table.meta.is_written("websocket") && table.websocket.value {
         r.problems
             .warning(
-                codes::NO_EFFECT,
+                codes::INACTIVE_SETTING,
                 table.websocket.at,
                 "`cost` cannot be measured from WebSocket messages",
             )

@@ -86,7 +86,7 @@ fn warn_of_cached_requests(
     let takes_get = methods.is_empty() || methods.contains(&http::Method::GET);
     if takes_get && with_fallbacks.iter().any(|route| route.cache.is_some()) {
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             at,
             "`fallback` does not apply to requests that go through the cache",
         );

@@ -6,8 +6,8 @@
 use super::with_inner_routes;
 use crate::{
     AuthMethod, AuthProvider, AuthRule, ClientNames, LimitMode, OTHER_OPERATIONS, PathPattern,
-    PathTemplate, PathTemplatePart, RequestRewrite, RequestVariable, Route, ValueTemplatePart,
-    check::{limit, oauth},
+    PathTemplate, PathTemplatePart, RequestRewrite, Route, ValueTemplatePart,
+    check::{limit, login, oauth},
     file::{ConfigReader, text::PathTemplateText},
     pattern,
     problem::codes,
@@ -137,44 +137,35 @@ pub(super) fn check_query_in_path(route: &Route, at: Span, r: &mut ConfigReader<
     }
 }
 
-/// Runs both checks that need the route's providers to be known: whether each path keeps the values
-/// that the providers give, and whether the providers give them reliably.
+/// Runs the checks that need the route's providers to be known.
 pub(super) fn check_paths_and_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     warn_of_replaced_path(route, at, r);
-    warn_of_unfit_providers(route, at, r);
-}
 
-/// Warns of a value that no provider of the route gives, or that two issuers give.
-fn warn_of_unfit_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
     // An operation of an OpenAPI document may have other providers than its route.
     let innermost = with_inner_routes(route)
         .filter(|route| route.operations.is_none() && route.versions.is_none());
+    let before = r.problems.count();
     for route in innermost {
+        limit::check_plans(route, at, r);
+        login::check_google(route, at, r);
         for value in route.choosing_values().filter(|it| it.is_of_identity()) {
-            if let Some(warning) = warning_about_providers(route, value, r.has_only_some) {
-                r.problems
-                    .warning(warning.code, at, warning.message)
-                    .help(warning.help);
-                // One warning is enough for a route.
-                return;
-            }
+            check_providers_of(value, route, at, r);
+        }
+
+        // The same change usually corrects the other operations.
+        if r.problems.count() > before {
+            return;
         }
     }
 }
 
-struct ProviderWarning {
-    code: &'static str,
-    message: String,
-    help: &'static str,
-}
-
-/// Returns what is wrong with the providers from which the route gets `value`, if anything. If only
-/// some documents are checked, a provider that seems to be missing may be in another one.
-fn warning_about_providers(
-    route: &Route,
+/// Reports a value that no provider of the route gives, or that two issuers give.
+fn check_providers_of(
     value: &ValueTemplatePart,
-    has_only_some_documents: bool,
-) -> Option<ProviderWarning> {
+    route: &Route,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) {
     let sources: Vec<&AuthProvider> = route
         .providers
         .iter()
@@ -182,51 +173,38 @@ fn warning_about_providers(
         .filter(|provider| gives(provider, value))
         .collect();
 
-    if sources.is_empty() && !has_only_some_documents {
+    if sources.is_empty() {
         let message = format!(
             "no enforcing provider on route `{}` supplies `{value}`, and requests that are missing \
              this value are rejected",
             route.id
         );
-        return Some(ProviderWarning {
-            code: codes::NO_EFFECT,
-            message,
-            help: "add a provider to `auth` that supplies this value and is not in shadow mode",
-        });
-    }
-
-    if route.auth_rule == AuthRule::Optional {
+        r.problems
+            .error(codes::NO_EFFECT, at, message)
+            .help("add a provider to `auth` that supplies this value and is not in shadow mode");
+    } else if route.auth_rule == AuthRule::Optional {
         let message = format!(
             "route `{}` requires `{value}`, so anonymous callers are rejected even though `auth` \
              is optional",
             route.id
         );
-        return Some(ProviderWarning {
-            code: codes::NO_EFFECT,
-            message,
-            help: "make authentication required, so that callers are prompted for credentials",
-        });
-    }
-
-    if route.auth_rule != AuthRule::All
-        && let Some((one, other)) = clashing_providers(value, &sources)
+        r.problems
+            .error(codes::NO_EFFECT, at, message)
+            .help("make authentication required, so that callers are prompted for credentials");
+    } else if route.auth_rule != AuthRule::All
+        && matches!(value, ValueTemplatePart::Claim(_))
+        && let Some((one, other)) = clash_of_claims(&sources)
     {
         let message = format!(
             "a caller from provider `{}` can impersonate a caller from provider `{}` if both have \
              the same `{value}`",
             one.name, other.name
         );
-        let help = "use a separate route for each provider; for `{client}`, you can instead set \
-                    `clients` on the provider to \"separate\" (callers with the same name are \
-                    different clients) or \"records\" (they are the same client)";
-        return Some(ProviderWarning {
-            code: codes::SHARED_NAMES,
-            message,
-            help,
-        });
+        r.problems.error(codes::SHARED_NAMES, at, message).help(
+            "use a separate route for each provider, or set `clients = \"records\"` on both if \
+             they have the same callers",
+        );
     }
-
-    None
 }
 
 /// Warns of a version, an operation or a fallback whose own path lacks the value that keeps the
@@ -245,7 +223,7 @@ fn warn_of_replaced_path(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
                 inner.id
             );
             r.problems
-                .warning(codes::NO_EFFECT, at, message)
+                .warning(codes::INACTIVE_SETTING, at, message)
                 .help("add the placeholder to the rewritten path, or use a separate route");
             return;
         }
@@ -287,54 +265,17 @@ fn gives(provider: &AuthProvider, value: &ValueTemplatePart) -> bool {
         }
 }
 
-/// Returns two providers that may give the same value to different callers, such as two issuers
-/// that both have a user `alice`.
-fn clashing_providers<'p>(
-    value: &ValueTemplatePart,
-    sources: &[&'p AuthProvider],
-) -> Option<(&'p AuthProvider, &'p AuthProvider)> {
-    match value {
-        ValueTemplatePart::Claim(_) => clash_of_claims(sources),
-        ValueTemplatePart::Variable(RequestVariable::Client) => clash_of_client_names(sources),
-        _ => None,
-    }
-}
-
-/// Returns two providers with different issuers. Each issuer chooses its claims without regard to
-/// the other, and no setting separates them.
+/// Returns two providers with different issuers, each of which chooses its claims without regard to
+/// the other. An issuer with `clients = "records"` is trusted with the names of all callers.
 fn clash_of_claims<'p>(
-    sources: &[&'p AuthProvider],
-) -> Option<(&'p AuthProvider, &'p AuthProvider)> {
-    let (one, others) = sources.split_first()?;
-    let other = others
-        .iter()
-        .find(|other| !oauth::have_one_issuer(one, other))?;
-
-    Some((one, other))
-}
-
-/// Returns a provider whose callers may have any name, and one with whose callers they could be
-/// confused.
-fn clash_of_client_names<'p>(
     sources: &[&'p AuthProvider],
 ) -> Option<(&'p AuthProvider, &'p AuthProvider)> {
     let one = sources
         .iter()
-        .find(|provider| may_give_any_client_name(provider))?;
-
-    // This never finds `one` itself, because a provider has one issuer with itself.
-    let other = sources.iter().find(|other| {
-        let has_prefixed_names = other.clients == Some(ClientNames::Separate);
-        !has_prefixed_names && !oauth::have_one_issuer(one, other)
-    })?;
+        .find(|it| it.clients != Some(ClientNames::Records))?;
+    let other = sources
+        .iter()
+        .find(|other| !oauth::have_one_issuer(one, other))?;
 
     Some((one, other))
-}
-
-/// Whether a token issuer, a CA or an external authentication service names the provider's callers,
-/// and `clients` does not say how these names relate to others. A user who signs up there as
-/// `alice` then passes for the `alice` who has an API key.
-fn may_give_any_client_name(provider: &AuthProvider) -> bool {
-    let is_external = matches!(provider.method, AuthMethod::External(_));
-    (provider.has_outside_names() || is_external) && provider.clients.is_none()
 }

@@ -108,7 +108,7 @@ fn mirror(service: ServiceName, table: &MirrorTable, r: &mut ConfigReader<'_>) -
 
     if !table.compare.value && !table.ignore.0.is_empty() {
         r.problems
-            .warning(
+            .error(
                 codes::NO_EFFECT,
                 table.ignore.at,
                 "`ignore` has no effect without `compare`",

@@ -129,7 +129,7 @@ fn parameter_names(written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>) -> V
                 name.value
             );
             r.problems
-                .warning(codes::NO_EFFECT, name.at, message)
+                .error(codes::NO_EFFECT, name.at, message)
                 .help("use a prefix followed by `*`, for example \"utm_*\"");
         }
     }

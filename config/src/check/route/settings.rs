@@ -72,12 +72,12 @@ impl RouteSettings {
         let callers = CallerSettings::check(table, id, known, r);
         let mut rules = callers.conditions(table, defaults, known, r);
         if callers.has_no_authentication() {
-            warn_of_importance_by_plan(table, r);
+            report_importance_by_plan(table, r);
         }
         let (cost, reported_cost) = cost::of_route(table, callers.limits.as_deref(), r);
 
         let services = services_of(action.as_ref());
-        rules.processors = processor::of_route(table, &services, known, r);
+        rules.processors = processor::of_route(table, known, r);
         rules.lookups = lookup::of_route(table, known, r);
         rules.mirrors = mirrors::of_route(table, &services, known, r);
         rules.fallbacks = fallbacks::read(&table.fallback, path, known, r);
@@ -94,7 +94,7 @@ impl RouteSettings {
             .and_then(|written| retry(written, &services, r));
         let may_have_service = matches!(action, None | Some(RouteAction::Forward(_)));
         if !may_have_service {
-            warn_of_keys_for_services(table, r);
+            report_keys_for_services(table, r);
         }
 
         let cors = match table.cors.as_deref() {
@@ -241,7 +241,9 @@ impl CallerSettings {
         let providers = auth::route_providers(table, known, r);
         let access = auth::access_rules(table, providers.as_deref().unwrap_or_default(), r);
         if let (Some(limits), Some(providers)) = (&limits, &providers) {
-            auth::check_anonymous_limits(limits, providers, table.limit.at, r);
+            // Operations inherit the limits, and may have providers of their own.
+            let is_own = table.meta.is_written("limit") && !table.meta.is_written("operations");
+            auth::check_anonymous_limits(limits, providers, (table.limit.at, is_own), r);
         }
 
         Self {
@@ -309,16 +311,16 @@ fn networks(table: &RouteTable) -> NetworkRules {
     }
 }
 
-fn warn_of_importance_by_plan(table: &RouteTable, r: &mut ConfigReader<'_>) {
+fn report_importance_by_plan(table: &RouteTable, r: &mut ConfigReader<'_>) {
     if table.meta.is_written("importance") && !table.importance.0.plans.is_empty() {
         let message = "`importance` is set per plan, but this route has no authentication";
         r.problems
-            .warning(codes::NO_EFFECT, table.importance.at, message)
+            .error(codes::NO_EFFECT, table.importance.at, message)
             .help("add an [auth.NAME] provider, or set a single importance for all callers");
     }
 }
 
-fn warn_of_keys_for_services(table: &RouteTable, r: &mut ConfigReader<'_>) {
+fn report_keys_for_services(table: &RouteTable, r: &mut ConfigReader<'_>) {
     let keys = [
         ("deadlines", span_of(&table.deadlines)),
         ("retry", span_of(&table.retry)),
@@ -328,7 +330,7 @@ fn warn_of_keys_for_services(table: &RouteTable, r: &mut ConfigReader<'_>) {
         let Some(at) = at else { continue };
         let message = format!("`{key}` has no effect on a route without a service");
         r.problems
-            .warning(codes::NO_EFFECT, at, message)
+            .error(codes::NO_EFFECT, at, message)
             .help("remove this key");
     }
 }

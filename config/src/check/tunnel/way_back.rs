@@ -108,7 +108,7 @@ impl OwnNode<'_> {
 
                 if way.effect == Effect::HidesCallers {
                     r.problems
-                        .warning(codes::NO_EFFECT, draft.at, message)
+                        .warning(codes::INACTIVE_SETTING, draft.at, message)
                         .help(help);
                 } else {
                     report(draft.at, message, help, r);

@@ -1,8 +1,8 @@
 //! The keys `validate` and `openapi`, whose files are compiled while they are read.
 
 use crate::{
-    ApiDocument, BodySchema, BodyValidation, DocumentRules, FormatRules, LimitMode, OpenApiUse,
-    Strictness,
+    ApiDocument, BodySchema, BodyValidation, DocumentRules, FormatRules, LimitMode, MULTIPART_FORM,
+    OpenApiUse, Strictness,
     bodies::{hash_with, json_files::JsonFiles},
     file::{
         reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
@@ -51,7 +51,7 @@ section! {
         base_path: SharedStr,
         /// Whether OpenAPI validation also checks form bodies, and patterns with lookahead,
         /// lookbehind or backreferences.
-        thorough: bool = false,
+        thorough: bool = true,
         /// How strictly the schema keyword `format` is validated. `lenient` accepts values as
         /// frameworks and browsers write them, such as times without an offset; `strict` follows
         /// the standards; `none` skips the check. A table sets this per format, as in
@@ -240,36 +240,22 @@ pub fn compile_document(
             .help("run `shoal routes` to list them all");
     }
 
-    let mut others = document
+    let mut uploads = document
         .operations
         .iter()
-        .filter_map(|operation| Some((operation, operation.checked_by_type().next()?)));
-
-    if let Some((first, media_type)) = others.next() {
-        let more = Some(others.count())
+        .filter(|operation| operation.checked_by_type().any(|it| it == MULTIPART_FORM));
+    if let Some(first) = uploads.next() {
+        let more = Some(uploads.count())
             .filter(|more| *more > 0)
             .map(|more| format!(" and {more} more"))
             .unwrap_or_default();
         let message = format!(
-            "only the content type is validated for non-JSON bodies: {media_type} in {}{more}",
+            "only the content type is validated for uploads: {MULTIPART_FORM} in {}{more}",
             first.name
         );
-
-        let help = match document
-            .operations
-            .iter()
-            .flat_map(|operation| &operation.bodies)
-            .any(|body| body.needs_thorough)
-        {
-            true => {
-                format!("set openapi = {{ file = {written:?}, thorough = true }} to validate forms")
-            }
-            false => "validate these bodies in the service".to_string(),
-        };
-
         r.problems
             .warning(codes::UNCHECKED_BODIES, at, message)
-            .help(help);
+            .help("validate the fields of these bodies in the service");
     }
 
     r.compiled.documents.insert(hash, Arc::clone(&document));

@@ -178,7 +178,7 @@ impl ConfigValue for ServedDirectory {
         };
 
         let problem = r.problems.warning(
-            codes::NO_EFFECT,
+            codes::INACTIVE_SETTING,
             node.at,
             format!("`{}` {why}, so no files will be served", path.display()),
         );
@@ -439,7 +439,7 @@ fn page(table: &ErrorPageTable, at: Span, r: &mut ConfigReader<'_>) -> Option<Er
         is_file: table.file.is_some(),
         path: None,
     };
-    text.warn_of_placeholders(
+    text.report_placeholders(
         &["status", "code", "title", "request_id"],
         "available placeholders: {status}, {code}, {title} and {request_id}",
         r,

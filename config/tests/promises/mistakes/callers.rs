@@ -93,14 +93,14 @@ fn mistakes_in_authentication_are_reported() {
     );
     check(
         &route("match = \"/x\"\nservice = \"hello\"\nlimit = [\"5/s per client\"]\n"),
-        &["4:9 W4006"],
+        &["4:9 E2071"],
     );
     check(
         &route(
             "match = \"/x\"\nservice = \"hello\"\nlimit = [\"gold\"]\n[limit.gold]\n\
              rate = \"5/s\"\nplan = \"gold\"\n",
         ),
-        &["4:9 W4006"],
+        &["4:9 E2071"],
     );
 }
 

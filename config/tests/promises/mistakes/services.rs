@@ -125,5 +125,5 @@ fn invalid_balancing_settings_are_reported() {
     check(&endpoint("region = \"\""), &["2:43 E1119"]);
     check(&endpoint("zone = 1"), &["2:41 E1101"]);
     check(&endpoint("drain = \"yes\""), &["2:42 E1101"]);
-    check(&endpoint("drain = true"), &["2:13 W4006"]);
+    check(&endpoint("drain = true"), &["2:13 E2071"]);
 }

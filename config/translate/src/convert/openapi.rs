@@ -55,10 +55,7 @@ pub fn convert_openapi(
 ) -> Result<String, Box<ConfigProblem>> {
     let mut reader = ConfigReader::new(source);
     let span = Span::new(reader.texts.add(Path::new(""), file.into()), 0..file.len());
-    let rules = DocumentRules {
-        thorough: true,
-        ..DocumentRules::default()
-    };
+    let rules = DocumentRules::default();
 
     if let Some(files) = JsonFiles::read(file, span, &mut reader)
         && let Some(document) = compile_document(file, &files, &rules, span, &mut reader)
@@ -304,7 +301,7 @@ impl<'f> Conversion<'f> {
         }
 
         let file = quoted(&self.document.file);
-        self.line(format!("openapi   = {{ file = {file}, thorough = true }}"));
+        self.line(format!("openapi   = {file}"));
         self.left_out(
             "additional `servers` (possibly other environments)",
             urls.into_iter().skip(1).collect(),
@@ -326,7 +323,10 @@ impl<'f> Conversion<'f> {
 
             let definition = definitions.get(scheme);
             self.line(format!("[auth.{name}]"));
-            self.provider(definition.resolved().unwrap_or(definition));
+            self.provider(
+                definition.resolved().unwrap_or(definition),
+                schemes.len() == 1,
+            );
             self.comment(
                 "change: shoal verifies this credential and strips it from the request; add \
                  `forward = true` if the service also verifies it",
@@ -338,7 +338,7 @@ impl<'f> Conversion<'f> {
         names
     }
 
-    fn provider(&mut self, scheme: Located<'_>) {
+    fn provider(&mut self, scheme: Located<'_>, is_alone: bool) {
         let kind = scheme.text("type").unwrap_or_default();
         if kind == "apiKey"
             && let Some(place @ ("header" | "query" | "cookie")) = scheme.text("in")
@@ -353,7 +353,9 @@ impl<'f> Conversion<'f> {
             .to_ascii_lowercase();
         match (kind, http_scheme.as_str()) {
             ("http", "basic") => self.basic_provider(),
-            ("http", "bearer") | ("oauth2" | "openIdConnect", _) => self.jwt_provider(scheme),
+            ("http", "bearer") | ("oauth2" | "openIdConnect", _) => {
+                self.jwt_provider(scheme, is_alone)
+            }
             ("", _) => self.stand_in_provider("that the document does not define"),
             _ => self.stand_in_provider(&format!("of type `{kind}` {http_scheme}")),
         }
@@ -390,7 +392,7 @@ impl<'f> Conversion<'f> {
         self.line("file = \"users.htpasswd\"");
     }
 
-    fn jwt_provider(&mut self, scheme: Located<'_>) {
+    fn jwt_provider(&mut self, scheme: Located<'_>, is_alone: bool) {
         let issuer = scheme
             .text("openIdConnectUrl")
             .and_then(|url| url.strip_suffix("/.well-known/openid-configuration"))
@@ -420,6 +422,9 @@ impl<'f> Conversion<'f> {
             quoted(issuer.unwrap_or(PLACEHOLDER_ISSUER))
         ));
         self.line("audiences = [\"change-me\"]");
+        if !is_alone {
+            self.line("clients = \"separate\"");
+        }
     }
 
     /// Writes an API key provider for a scheme that shoal does not have, so that its operations

@@ -1,6 +1,7 @@
 //! Assembles the TOML tables of a converted configuration: names them, makes the routes that
 //! `shoal check` would refuse answer 503, and moves what all routes share into `[defaults]`.
 
+mod rewording;
 mod tunnels;
 
 use super::{
@@ -19,7 +20,7 @@ use tunnels::Tunnels;
 
 /// The maximum number of rounds in which the converted configuration is checked and repaired.
 /// Several are needed because one error can hide another.
-const CHECKS_MAX: usize = 8;
+const CHECKS_MAX: usize = 12;
 
 /// The maximum length of a generated name, before a number is appended to make it unique.
 const NAME_LENGTH_MAX: usize = 60;
@@ -257,10 +258,25 @@ impl Output {
             };
 
             message = format!("the converted configuration is invalid: {}", first.message);
-            self.repair(&errors, &rendered, ledger)?;
+            if !self.reword(&errors, &rendered) {
+                self.repair(&errors, &rendered, ledger)?;
+            }
         }
 
         Err(unusable(message))
+    }
+
+    /// Corrects those `errors` that need not close a route. Returns whether there were any.
+    fn reword(&mut self, errors: &[ConfigProblem], rendered: &Rendered) -> bool {
+        let mut tables: Vec<_> = self.tables.iter_mut().chain(&mut self.routes).collect();
+        let mut has_changed = false;
+        for error in errors {
+            if let Some(table) = tables.get_mut(rendered.index_at(error.place.line as usize)) {
+                has_changed |= rewording::reword(table, error);
+            }
+        }
+
+        has_changed
     }
 
     /// Makes each route that has one of the `errors` answer 503, and removes each other table that

@@ -307,6 +307,7 @@ impl PartDraft {
             files,
             root,
             count: values.origins.len(),
+            is_setting: &|at| matches!(values.origins.get(at), Some(Some(Origin::Settings(_)))),
         };
 
         // The validator calls `finish_service` for each service. It takes an `Fn`, hence the cell.

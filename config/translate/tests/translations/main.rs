@@ -3,6 +3,7 @@
 mod envoy;
 mod nginx_stream;
 mod objects;
+mod rewording;
 
 #[path = "../../../../tests/support/inputs.rs"]
 mod inputs;

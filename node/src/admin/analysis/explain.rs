@@ -677,7 +677,7 @@ impl ExplainContext<'_> {
                 Some(true) => ExplainedLimitResult::Grant,
                 Some(_) if limit.mode == LimitMode::Shadow => ExplainedLimitResult::ShadowRefusal,
                 Some(_) => ExplainedLimitResult::Refusal,
-                None if limit.plan.is_some() && keys.plan() != limit.plan
+                None if limit.plan.is_some() && keys.limited_plan() != limit.plan
                     || trace.exempt.contains(&limit.name) =>
                 {
                     ExplainedLimitResult::Others

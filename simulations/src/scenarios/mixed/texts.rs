@@ -134,10 +134,11 @@ pub(super) fn main_document(defaults: Defaults) -> String {
 
     let staff = format!(
         "type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nrequire_exp = false\n\
-         secret.file = '{SIGNING_FILE}'"
+         clients = 'records'\nsecret.file = '{SIGNING_FILE}'"
     );
     let people = format!(
-        "type = 'oidc'\nissuer = '{}'\nclient_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'",
+        "type = 'oidc'\nissuer = '{}'\nclient_id = 'shop'\nclients = 'records'\n\
+         client_secret.file = '{SIGNING_FILE}'",
         issuer::address()
     );
 

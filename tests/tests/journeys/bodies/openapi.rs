@@ -374,15 +374,15 @@ components:
 "##;
 
 #[tokio::test]
-async fn forms_and_patterns_that_look_ahead_are_checked_where_the_route_asks_for_it() {
+async fn forms_and_patterns_that_look_ahead_are_checked_unless_the_route_declines() {
     let files = [("forms.yaml", FORMS)];
-    let (thorough, origin, _folder) = serving(
-        "openapi = { file = 'DIR/forms.yaml', thorough = true }",
+    let (thorough, origin, _folder) = serving("openapi = 'DIR/forms.yaml'", &files).await;
+
+    let (lax, _origin, _folder) = serving(
+        "openapi = { file = 'DIR/forms.yaml', thorough = false }",
         &files,
     )
     .await;
-
-    let (usual, _origin, _folder) = serving("openapi = 'DIR/forms.yaml'", &files).await;
     let form = ["content-type: application/x-www-form-urlencoded"];
     for (body, expected) in [
         (
@@ -406,7 +406,7 @@ async fn forms_and_patterns_that_look_ahead_are_checked_where_the_route_asks_for
             "{body}"
         );
         assert_eq!(
-            outcome(&usual, "POST /charges", &form, body).await,
+            outcome(&lax, "POST /charges", &form, body).await,
             "200",
             "{body}"
         );
@@ -441,7 +441,7 @@ async fn forms_and_patterns_that_look_ahead_are_checked_where_the_route_asks_for
         ("GET /files/a", "n=1; n=b", "cookie /n"),
     ] {
         assert_eq!(
-            outcome(&usual, line, &[&format!("cookie: {cookie}")], "").await,
+            outcome(&lax, line, &[&format!("cookie: {cookie}")], "").await,
             expected
         );
     }

@@ -353,7 +353,9 @@ async fn roles_are_compared_whole_and_claims_where_the_route_says_so() {
     for (rule, status) in [
         ("roles = \"Admin\"", 403),
         ("roles = \"Billing Admin\"", 200),
-        ("claims = { team = \"sales\" }", 200),
+        ("claims = { team = \"sales\" }", 403),
+        ("require = \"'sales' in claim.team.split(' ')\"", 200),
+        ("claims = { hd = \"*\" }", 200),
         ("claims = { team = { is = \"sales\" } }", 403),
         (
             "claims = { team = { is = { any = [\"sales\", \"after sales\"] } }, groups = { is = \

@@ -79,6 +79,7 @@ impl<'a> Converter<'a> {
         let mut keys: Keys = vec![
             ("type", "external".into()),
             ("url", text(&url)),
+            ("protocol", "http".into()),
             ("timeout", "10s".into()),
         ];
         keys.extend(self.headers_from_auth(requests));

@@ -103,6 +103,7 @@ impl External {
         let mut table = Table::default()
             .with("type", "external")
             .with("url", url)
+            .with("protocol", "http")
             .with("timeout", "10s")
             .with("endpoint_headers", self.headers.clone());
         table.mark_origin(&Origin::required("auth-url"));

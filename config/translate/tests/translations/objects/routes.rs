@@ -57,6 +57,29 @@ fn a_bad_rule_costs_only_itself_and_keeps_its_place() {
 }
 
 #[test]
+fn only_shoals_own_settings_are_refused_for_an_unknown_placeholder() {
+    let mut site = Site::new();
+    site.apply(&http_route(
+        "shop/literal",
+        "literal.test",
+        "[{matches: [{path: {type: RegularExpression, value: '^/a'}}],
+           filters: [{type: RequestHeaderModifier, requestHeaderModifier:
+             {set: [{name: x-a, value: '{claims.sub}'}, {name: x-b, value: $remote_addr}]}}],
+           backendRefs: [{name: web, port: 80}]}]",
+    ));
+    site.apply(&http_route("shop/all", "shop.test", WITH_SETTINGS));
+
+    site.settings("shop/admin", "request.set.x-user = '{client_ip}'");
+    site.check(&[
+        ("literal.test/a", "shop/web"),
+        ("shop.test/admin", "shop/api"),
+    ]);
+
+    site.settings("shop/admin", "request.set.x-user = '{claims.sub}'");
+    site.check(&[("shop.test/admin", "500")]);
+}
+
+#[test]
 fn another_namespace_is_reached_only_while_it_grants_that() {
     let mut site = Site::new();
     site.apply(&http_route(

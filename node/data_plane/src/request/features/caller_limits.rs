@@ -53,7 +53,7 @@ impl CallerLimit {
         now: Instant,
     ) -> Option<Self> {
         let limit = &limited.limit;
-        let is_for_other_plan = limit.plan.is_some() && keys.plan() != limit.plan;
+        let is_for_other_plan = limit.plan.is_some() && keys.limited_plan() != limit.plan;
         let counts_by_path = limit
             .key
             .iter()

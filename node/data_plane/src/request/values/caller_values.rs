@@ -35,12 +35,7 @@ pub(in crate::request) enum PathOwner<'i> {
 /// that has one.
 #[inline]
 pub(in crate::request) fn plan(identity: &Identity, route: &Route) -> Option<Arc<str>> {
-    identity.plan().or_else(|| {
-        route
-            .providers
-            .iter()
-            .find_map(|provider| provider.plan.clone())
-    })
+    identity.plan().or_else(|| route.default_plan().cloned())
 }
 
 /// Returns what a placeholder for the caller's identity, such as a claim, stands for. `None` if the

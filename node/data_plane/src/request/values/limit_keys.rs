@@ -152,6 +152,14 @@ impl KeyInputs<'_> {
         caller_values::plan(self.identity?, self.route)
     }
 
+    /// Returns the plan by which limits select the caller. A plan that none of the route's limits
+    /// names counts as the default plan, or a misspelt one would be unlimited.
+    pub fn limited_plan(&self) -> Option<Arc<str>> {
+        let own = self.identity?.plan();
+        own.filter(|plan| self.route.has_limit_for(plan))
+            .or_else(|| self.route.default_plan().cloned())
+    }
+
     /// Whether the limit counts this request. `identified` is false for a request that
     /// authentication has refused, which only some limits count.
     pub(in crate::request) fn is_subject_to(&self, limit: &Limit, identified: bool) -> bool {
@@ -160,7 +168,7 @@ impl KeyInputs<'_> {
         }
 
         match &limit.plan {
-            Some(plan) => self.plan().is_some_and(|theirs| theirs == *plan),
+            Some(plan) => self.limited_plan().is_some_and(|theirs| theirs == *plan),
             None => identified || !self.counts_only_identified(limit),
         }
     }

@@ -200,7 +200,11 @@ pub(in crate::request) fn edit_headers(
     render: impl Fn(&HeaderEditValue) -> Option<HeaderValue>,
 ) {
     for name in &edits.remove {
-        headers.remove(name);
+        if name.as_str().ends_with('*') {
+            remove_by_prefix(headers, name);
+        } else {
+            headers.remove(name);
+        }
     }
 
     for (name, value) in &edits.set {
@@ -216,6 +220,16 @@ pub(in crate::request) fn edit_headers(
         if let Some(value) = render(value) {
             headers.append(name, value);
         }
+    }
+}
+
+#[inline(never)]
+fn remove_by_prefix(headers: &mut HeaderMap, pattern: &http::HeaderName) {
+    let is_covered =
+        |name: &&http::HeaderName| config::covers_header(pattern.as_str(), name.as_str());
+    let covered: Vec<_> = headers.keys().filter(is_covered).cloned().collect();
+    for name in covered {
+        headers.remove(name);
     }
 }
 

@@ -223,7 +223,7 @@ fn reason(
     };
 
     match name.as_str() {
-        _ if edits.remove.contains(name) => "listed in the route's `request.remove`",
+        _ if edits.removes(name.as_str()) => "listed in the route's `request.remove`",
         _ if edits
             .set
             .iter()

@@ -46,12 +46,29 @@ fn client_limits(node: &Node, name: &str) -> LimitsOfClient {
         .iter()
         .filter_map(|live| live.provider.plan.clone())
         .collect();
-    let has_plan = |of_key: Option<&Arc<str>>, limit: &Limit| {
-        limit.plan.as_ref().is_none_or(|plan| {
-            of_key
-                .or(own_plan.as_ref())
-                .map_or_else(|| of_providers.contains(plan), |own| own == plan)
+    // A route without a limit for the client's plan counts the client under its default plan.
+    let is_counted_as = |own: &str, limit: &Limit| {
+        let mut routes = snapshot
+            .gateway
+            .routes
+            .iter()
+            .flat_map(|route| std::iter::once(route).chain(route.inner_routes()));
+        routes.any(|route| {
+            route.default_plan() == limit.plan.as_ref()
+                && !route.has_limit_for(own)
+                && route.limits.iter().any(|it| it.name == limit.name)
         })
+    };
+    let has_plan = |of_key: Option<&Arc<str>>, limit: &Limit| {
+        limit
+            .plan
+            .as_ref()
+            .is_none_or(|plan| match of_key.or(own_plan.as_ref()) {
+                Some(own) => {
+                    own == plan || of_providers.contains(plan) && is_counted_as(own, limit)
+                }
+                None => of_providers.contains(plan),
+            })
     };
 
     let mut keys = registry.keys_of_client(name);

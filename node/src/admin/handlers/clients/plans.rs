@@ -1,5 +1,5 @@
 //! Compares the plans that operators give to keys and clients with the plans that limits are for. A
-//! plan that no limit names escapes all limits by plan.
+//! plan that no limit names counts as the provider's default plan.
 
 use crate::admin::exchange::request::AdminRequest;
 use std::{collections::BTreeSet, sync::Arc};
@@ -22,8 +22,8 @@ impl LimitedPlans {
     pub(super) fn warning(&self, plan: &str) -> Option<String> {
         (!self.0.contains(plan)).then(|| {
             format!(
-                "no limit on this node applies to plan `{plan}`, so the plan does not \
-                 restrict requests"
+                "no limit on this node applies to plan `{plan}`, so limits use the provider's \
+                 `plan` instead"
             )
         })
     }

@@ -160,15 +160,6 @@ impl RecordAge {
         }
     }
 
-    /// What to assume of a peer of release 0.5.0 or earlier, which knows no age. It confirms nothing,
-    /// so that a new node first meets the members.
-    pub fn of_older_peer() -> Self {
-        Self {
-            age: Some(Duration::ZERO),
-            ..Self::default()
-        }
-    }
-
     pub fn is_cut_off(&self) -> bool {
         self.losses != Losses::default()
     }

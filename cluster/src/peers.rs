@@ -47,8 +47,7 @@ pub use hello::{LinkRefusal, NAME_MAX, PeerInfo, is_name, refusal};
 pub use link_clock::{LinkLiveness, SilenceTimeouts};
 pub use link_end::LinkEndReason;
 pub use proto::{
-    AskReply, AskRequest, EnrolReply, EnrolRequest, PROTOCOL_TWO_WAY, Reason, Refusal, Side,
-    Signer,
+    AskReply, AskRequest, EnrolReply, EnrolRequest, Reason, Refusal, Side, Signer,
     frame::{BATCH_MAX, Frame, FrameKind, Ring},
 };
 pub use receive_limiter::ReceiveRates;

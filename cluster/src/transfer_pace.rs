@@ -9,8 +9,7 @@ use std::time::Duration;
 /// The smallest reply size that is asked for. It has room for the longest record.
 const REPLY_MIN: usize = proto::records::BYTES_MAX + 1_024;
 
-/// The largest reply, and the size that a peer with protocol 1 always uses. Records take several
-/// times the space in memory.
+/// The largest reply. Records take several times the space in memory.
 const REPLY_MAX: usize = 512 << 10;
 
 const REPLY_FIRST: usize = 32 << 10;
@@ -52,16 +51,13 @@ impl TransferPace {
         self.bytes = REPLY_MIN;
     }
 
-    /// Returns the path by which a peer with this protocol is asked for `page` in the current size.
-    pub fn path(self, page: &str, protocol: u32) -> String {
-        if protocol >= proto::PROTOCOL_TWO_WAY {
-            format!("{page}/{}", self.bytes)
-        } else {
-            page.into()
-        }
+    /// Returns the path by which a peer is asked for `page` in the current size.
+    pub fn path(self, page: &str) -> String {
+        format!("{page}/{}", self.bytes)
     }
 
-    /// Splits such a path into the page and the size of the reply.
+    /// Splits such a path into the page and the size of the reply. A path without a size gets the
+    /// largest.
     pub fn read_path(path: &str) -> Option<(&str, usize)> {
         let Some((page, bytes)) = path.split_once('/') else {
             return Some((path, REPLY_MAX));
@@ -112,11 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_peer_that_knows_sizes_is_told_one_and_it_keeps_its_own_limits() {
-        assert_eq!(
-            [1, 2].map(|protocol| TransferPace::default().path("page", protocol)),
-            ["page", "page/32768"]
-        );
+    fn a_peer_is_told_a_size_and_keeps_its_own_limits() {
+        assert_eq!(TransferPace::default().path("page"), "page/32768");
 
         let sizes = ["page", "page/32768", "page/0", "page/99999999", "page/x"]
             .map(|path| Some(TransferPace::read_path(path)?.1));

@@ -104,7 +104,6 @@ enum Verb {
     /// Show help for a command.
     Help(help::Args),
     /// Check a configuration file without starting a node.
-    #[command(visible_alias = "validate")]
     Check(check::Args),
     /// Show how a change would affect recent requests.
     Diff(documents::DiffArgs),

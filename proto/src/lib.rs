@@ -41,10 +41,6 @@ pub use peer::{
     refusal::Reason,
 };
 
-/// The protocol versions that this build supports on a connection between nodes: the newest, and
-/// the one before it.
-pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=2;
-
-/// The first protocol with requests in both directions of a link, limit messages that are relayed
-/// within a region, and replies whose size the requesting node chooses.
-pub const PROTOCOL_TWO_WAY: u32 = 2;
+/// The protocol versions that this build supports on a connection between nodes. They include the
+/// newest one of the previous release.
+pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 2..=2;

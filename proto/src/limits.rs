@@ -113,7 +113,6 @@ pub struct UsageReport {
     /// last. A new owner may not know of anything admitted after it.
     pub confirmed: u32,
     /// Whether the node has refused a request for lack of tokens since the previous report.
-    /// Releases up to 0.5.0 set it in every urgent report.
     pub refused: bool,
 }
 
@@ -210,8 +209,8 @@ pub struct QuotaTotal {
 /// Tells a node that an operator has reset the count of one key of a rate limit or quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Encode, Decode)]
 pub struct KeyReset {
-    /// The quota's window after the reset, encoded as in [`QuotaUsed::window_start`]; 0 if the
-    /// limit is no quota.
+    /// The quota's window after the reset, encoded as in [`QuotaUsed::window_start`]. For a
+    /// rate, the time of the reset in milliseconds since 1970.
     pub stamp: u64,
 }
 
@@ -233,7 +232,6 @@ impl QuotaRow {
     /// Set in the [window start](QuotaUsed::window_start) of a stored quota row that has the usage
     /// of all other nodes together. A node that does not track each node's usage of a key knows
     /// only this sum. It includes the node's own usage if there is no row of [`Self::THIS_NODE`].
-    /// Version 0.1.0 takes such a row for one of another window and ignores it.
     pub const OTHER_NODES_FLAG: u64 = 1 << 63;
 
     /// Converts stored rows of quota usage for another node's disk. What this node stored about

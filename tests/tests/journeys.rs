@@ -24,7 +24,6 @@ mod journeys {
     mod base_paths;
     mod bodies;
     mod bounds;
-    mod browser_logins;
     mod browsers;
     mod by_caller;
     mod cache;

@@ -42,10 +42,8 @@ const CLOCKS_APART_MAX: u64 = 30;
 const USER_CLAIMS: [&str; 4] = ["sub", "oid", "email", "preferred_username"];
 
 /// The tokens and claims that an OIDC issuer has returned for an authorization code or a refresh
-/// token. It has secrets, so it cannot be printed. Nodes of release 0.3.0 send only the first five
-/// fields.
+/// token. It has secrets, so it cannot be printed.
 #[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
 pub struct Grant {
     /// The user's claims; `None` if a refresh has not returned all of them.
     pub claims: Option<Map<String, Value>>,

@@ -624,7 +624,7 @@ impl QuotaSync {
             others: account.used_by_others(member),
         };
 
-        // Nodes do not know the ids of each other's runs, and earlier releases have none.
+        // Nodes do not know the ids of each other's runs.
         if is_used_up {
             let others = owners
                 .reachable_nodes()

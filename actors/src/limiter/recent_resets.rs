@@ -24,7 +24,7 @@ use std::{
 const RESETS_MAX: usize = 1_024;
 
 /// How often the reset of a rate limit key is sent to a node that does not confirm it. After that
-/// it counts as confirmed, because releases up to 0.1.0 never confirm.
+/// it counts as confirmed, so that lost confirmations do not void its reports for good.
 const SENT_MAX: u8 = 3;
 const SEND_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -591,11 +591,6 @@ impl ShardSync {
         wants_reply: bool,
         now: Instant,
     ) {
-        if stamp == 0 {
-            // Releases up to 0.1.0 reset a rate without a stamp and expect no confirmation.
-            return self.reset(limiter, limit_key, WindowStart(stamp), now);
-        }
-
         let rate = limiter.current_policy(limit_key.limit);
         let kept_for = rate
             .as_ref()

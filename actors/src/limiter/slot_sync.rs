@@ -4,9 +4,9 @@
 //! shares.
 //!
 //! Each key has one owner in the whole cluster. Only members that announce that they enforce
-//! concurrency limits can be owners, so a node of an earlier release, or one without such a limit,
-//! is never asked. Counters are sampled periodically, not on every change: a request that begins
-//! and ends between two samples causes no message.
+//! concurrency limits can be owners, so a node without such a limit is never asked. Counters are
+//! sampled periodically, not on every change: a request that begins and ends between two samples
+//! causes no message.
 
 mod reported_key;
 #[cfg(test)]
@@ -399,7 +399,7 @@ impl SlotSync {
             };
 
             let hops: &Vec<Arc<str>> = routes.entry(item.to).or_insert_with(|| {
-                // A peer that does not count along may be of a release that forwards nothing.
+                // A peer that does not count along forwards only at long intervals.
                 let mut hops = next_hops(name);
                 hops.sort_by_key(|hop| hop != name && !self.members.contains(&member_id(hop)));
                 hops

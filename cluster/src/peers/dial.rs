@@ -21,7 +21,7 @@ use crate::{
 };
 use futures_util::FutureExt;
 use proto::{
-    PROTOCOL_TWO_WAY, PeerClient, Reason, Refusal,
+    PeerClient, Reason, Refusal,
     codec::WireMessage,
     frame::{self, Frame},
 };
@@ -544,7 +544,7 @@ pub(super) async fn ask(
         let accepted = inner
             .table()
             .get(to)
-            .filter(|link| !link.dialed_by_us && link.peer.protocol >= PROTOCOL_TWO_WAY)
+            .filter(|link| !link.dialed_by_us)
             .cloned();
         if let Some(link) = accepted {
             return link_asks::ask(inner, link, ask).await;

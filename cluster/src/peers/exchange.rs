@@ -50,8 +50,7 @@ impl ExchangeConnection {
     }
 
     /// Opens an exchange (a bidirectional message stream) with the peer, and sends the short
-    /// message `first`. Returns `None` if the connection has ended, or if the peer's release has no
-    /// exchanges.
+    /// message `first`. Returns `None` if the connection has ended.
     pub async fn open(&self, first: &[u8]) -> Option<Exchange> {
         let (outgoing, mut frames) = mpsc::channel(1);
         outgoing.try_send(piece(LAST, first)).ok()?;

@@ -221,16 +221,6 @@ impl Replica {
                 .oldest_key
                 .is_some_and(|oldest| oldest <= theirs.stamp)
     }
-
-    /// Whether the record is a key that a complete replica can lack only because it has removed the
-    /// tombstone.
-    pub fn has_forgotten(&self, record: &Record, wall: SystemTime) -> bool {
-        let is_older =
-            |old: OldRevocation| record.groups.values().any(|group| group.stamp <= old.stamp);
-        record.kind == RecordKind::API_KEY
-            && self.old_revocation(wall).is_some_and(is_older)
-            && self.held.get(record.id).is_none()
-    }
 }
 
 impl OldRevocation {

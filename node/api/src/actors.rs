@@ -75,7 +75,6 @@ pub struct ActorExit {
 
 /// An entry in the list of actors: an actor's status, with totals over its descendants.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ListedActor {
     #[serde(flatten)]
     pub actor: ActorReport,
@@ -84,7 +83,6 @@ pub struct ListedActor {
 
 /// Totals over all descendants of an actor in the supervision tree.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ActorSums {
     pub actors: u64,
     pub not_running: u64,
@@ -157,7 +155,6 @@ pub struct DrillRequest {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct DrillReport {
     pub actor: String,
     #[serde(rename = "do")]

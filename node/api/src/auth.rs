@@ -11,7 +11,6 @@ use strum::VariantNames;
 
 /// A provider that authenticates callers.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ProviderReport {
     /// The provider's name.
     pub provider: String,
@@ -27,7 +26,6 @@ pub struct ProviderReport {
 
 /// Where the configuration defines a provider.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ProviderPlace {
     pub file: String,
     pub line: u32,
@@ -36,7 +34,6 @@ pub struct ProviderPlace {
 
 /// A JWT issuer, and the keys that this node has for verifying its tokens.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct IssuerReport {
     pub name: String,
     /// Where the keys that verify the issuer's tokens come from.
@@ -53,7 +50,6 @@ pub struct IssuerReport {
 
 /// A key of a JWT issuer that is not used to verify tokens, with the reason.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct UnusedIssuerKey {
     pub id: Option<String>,
     pub why: String,
@@ -72,7 +68,6 @@ pub struct LogoutOrder {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct EndedSessions {
     pub user: String,
     /// The authentication providers at which the user's login sessions have ended.
@@ -190,7 +185,6 @@ pub struct CallerToForget {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ForgottenCaller {
     pub client: Option<String>,
     /// Says so if the name can mean no caller.

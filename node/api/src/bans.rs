@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 /// A caller that is banned.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct BanReport {
     /// The banned IP address, network or client name.
     pub subject: String,
@@ -57,7 +56,6 @@ pub struct BannedCaller {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct LiftedBans {
     pub subject: String,
     /// The number of bans that have ended.

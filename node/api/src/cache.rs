@@ -10,7 +10,6 @@ pub const PURGED_MAX: usize = 1000;
 
 /// What the cache of one node holds and has done.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct NodeCacheReport {
     #[serde(flatten)]
     pub state: CacheState,
@@ -20,7 +19,6 @@ pub struct NodeCacheReport {
 /// The cache statistics of the cluster: totals of all members by route, and each member's own
 /// report.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ClusterCacheReport {
     pub routes: Vec<RouteCacheReport>,
     pub nodes: Vec<MemberCacheState>,
@@ -28,7 +26,6 @@ pub struct ClusterCacheReport {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct MemberCacheState {
     pub name: Arc<str>,
     #[serde(flatten)]
@@ -36,7 +33,6 @@ pub struct MemberCacheState {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct CacheState {
     /// The bytes that the cache may take.
     pub memory: u64,
@@ -59,7 +55,6 @@ pub struct CacheState {
 
 /// The cache statistics of a route, for one node or for all.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RouteCacheReport {
     pub route: String,
     /// Which callers share a cached response, as `per` of the route's `cache` says.
@@ -89,7 +84,6 @@ pub struct PurgeOrder {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct PurgeReport {
     /// The cluster members that have confirmed the cache purge.
     pub confirmed: Vec<Arc<str>>,

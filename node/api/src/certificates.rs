@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 /// A certificate that a node shows to callers, operators or other nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct CertificateReport {
     /// Where the certificate comes from: `file`, `acme` or `cluster`.
     pub source: String,
@@ -25,7 +24,6 @@ pub struct CertificateReport {
 
 /// The state of a certificate's ACME orders.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct AcmeOrderReport {
     /// The node that has ordered the present certificate.
     pub ordered_by: Option<Arc<str>>,

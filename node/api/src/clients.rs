@@ -157,7 +157,6 @@ pub struct NewPublicKeys {
 
 /// The limits that count a client or its keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct LimitsOfClient {
     /// The limits that apply to the client. A limit that counts by API key has an item for each
     /// valid key.
@@ -167,7 +166,6 @@ pub struct LimitsOfClient {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct LimitOfClient {
     pub limit: String,
     /// What the limit allows: a rate, a quota or a number of concurrent requests.

@@ -75,7 +75,6 @@ pub struct RouteResponse {
 
 /// A service, and how this node sees its endpoints.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ServiceSummary {
     pub name: String,
     pub place: ServicePlace,
@@ -88,7 +87,6 @@ pub struct ServiceSummary {
 
 /// Where a service is written. Lines and columns count from 1.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ServicePlace {
     pub file: String,
     pub line: u32,
@@ -105,7 +103,6 @@ pub struct ReloadOptions {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ReloadReport {
     pub revision: String,
     /// A summary of what the configuration reload changed, such as `routes +1`, or `nothing`.

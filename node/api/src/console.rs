@@ -18,7 +18,6 @@ pub struct ConsoleCodeRequest {
 
 /// A one-time code with which a browser can log in to the web console.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ConsoleCode {
     pub code: String,
     /// The path on the admin listener that the browser opens to log in to the web console.
@@ -37,7 +36,6 @@ pub struct ConsoleSessionChange {}
 
 /// The operator and the node of a web console session.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ConsoleSession {
     pub operator: String,
     /// The operator's admin roles, and all roles that these imply.

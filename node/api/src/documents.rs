@@ -101,7 +101,6 @@ impl DocumentFiles {
 /// One revision of a configuration document. Of a revision that the node has yet to fetch, it knows
 /// only `document`, `revision` and `at`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RevisionSummary {
     pub document: Arc<str>,
     /// A prefix of the hash that identifies this revision of the configuration document.
@@ -131,7 +130,6 @@ pub struct RevisionSummary {
 
 /// A configuration document with the revision that is served.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ListedDocument {
     #[serde(flatten)]
     pub summary: RevisionSummary,
@@ -149,7 +147,6 @@ pub struct ListedDocument {
 
 /// A revision in the history of a configuration document.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ListedRevision {
     #[serde(flatten)]
     pub summary: RevisionSummary,
@@ -160,7 +157,6 @@ pub struct ListedRevision {
 
 /// A revision of a configuration document, with its files. One that removes its document has none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RevisionWithFiles {
     #[serde(flatten)]
     pub summary: RevisionSummary,
@@ -177,7 +173,6 @@ pub struct RevisionWithFiles {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RevisionDiff {
     /// A unified diff. Null if the revision or the one before it is no longer kept.
     pub text_diff: Option<String>,
@@ -195,11 +190,10 @@ pub struct RollbackTarget {
 /// The configuration changes that are not served because of conflicts, and the configuration that
 /// each cluster member serves.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ConfigConflicts {
     pub items: Vec<DocumentConflict>,
     pub members: Vec<MemberDocuments>,
-    /// The cluster members whose shoal release is too old to support configuration documents.
+    /// Always empty.
     pub older: Vec<Arc<str>>,
     pub silent: Vec<SilentMember>,
 }
@@ -207,7 +201,6 @@ pub struct ConfigConflicts {
 /// A configuration change that is stored and not served, because another one was made at the same
 /// time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct DocumentConflict {
     #[serde(flatten)]
     pub summary: RevisionSummary,
@@ -224,7 +217,6 @@ pub struct DocumentConflict {
 /// Which configuration a member serves, and which of the cluster's configuration documents it
 /// cannot serve.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct MemberDocuments {
     pub name: Arc<str>,
     /// `cluster` if the member serves the documents, `file` if it serves its own files.
@@ -250,7 +242,6 @@ pub struct MemberDocuments {
 
 /// A configuration document that a cluster member cannot serve in its current version.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct HeldDocumentReport {
     pub document: Arc<str>,
     /// Whether the cluster member answers 503 on the configuration document's routes. Otherwise it

@@ -121,24 +121,6 @@ impl ImpactReport {
         }
     }
 
-    /// Adapts an older node's report on the impact of a configuration change. Releases before 0.4.0
-    /// list predicted response statuses together with those that may result from changes that they
-    /// cannot evaluate.
-    pub fn of_earlier_release(mut self) -> Self {
-        if self
-            .findings
-            .iter()
-            .all(|finding| finding.kind != FindingKind::NotJudged)
-        {
-            let forecasts = self.routes.values_mut().chain([&mut self.all]);
-            for (statuses, _) in forecasts.flat_map(|forecast| &mut forecast.new_statuses) {
-                statuses.foretold = statuses.listed.clone();
-            }
-        }
-
-        self
-    }
-
     pub fn add_unjudged(&mut self, changes: impl IntoIterator<Item = String>) {
         for change in changes {
             self.unjudged.insert(change);

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 /// The problems that have one cause. Text between backticks is a name.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Incident {
     /// Names the cause, as `service:orders` or `member_gone` do.
     pub id: String,
@@ -40,7 +39,6 @@ pub struct Incident {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Affected {
     /// `route`, `service`, `listener`, `provider`, `queue`, `node` or `other`.
     pub kind: String,
@@ -51,7 +49,6 @@ pub struct Affected {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Acknowledged {
     pub by: String,
     pub until: String,
@@ -75,7 +72,6 @@ pub struct AcknowledgementOrder {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct AcknowledgementReport {
     pub incident: String,
     pub until: String,

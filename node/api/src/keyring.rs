@@ -25,7 +25,6 @@ pub struct RotationRequest {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RotationReport {
     /// What the rotation ends or refills.
     pub effects: Vec<String>,
@@ -41,7 +40,6 @@ pub struct RotationReport {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct DependentCredential {
     pub id: String,
     pub kind: String,
@@ -80,7 +78,6 @@ pub struct NewAuthority {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct LockOutReport {
     pub effects: Vec<String>,
     pub locked_out: bool,
@@ -95,7 +92,6 @@ pub struct LockOutReport {
 
 /// What `authority` or `secrets` in `[cluster]` should contain now.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ExportedSecret {
     /// The region of the node that was asked.
     pub region: String,

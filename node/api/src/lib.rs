@@ -2,8 +2,8 @@
 //! commands.
 //!
 //! The OpenAPI document is derived from these types, so their comments are its descriptions.
-//! Replies have `#[serde(default)]`, because CLI commands and cluster members also read replies
-//! from the previous release. A released field is never removed.
+//! CLI commands and cluster members also read replies from the previous release, so a field that
+//! is new in a reply needs `#[serde(default)]`. A released field is never removed.
 
 pub mod actors;
 pub mod auth;

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 /// The log levels of one node, each written like `info,dns=debug`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct LogLevelReport {
     /// The levels in effect.
     pub level: String,

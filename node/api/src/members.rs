@@ -160,7 +160,6 @@ pub struct JoinRequest {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct JoinReport {
     pub address: String,
 }
@@ -176,7 +175,6 @@ pub struct GoneMembers {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ForgottenMembers {
     pub forgotten: Vec<String>,
 }
@@ -190,7 +188,6 @@ pub struct LeaveRequest {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct LeaveReport {
     pub name: String,
     pub wait: bool,
@@ -200,7 +197,6 @@ pub struct LeaveReport {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ForceReadyReport {
     pub name: String,
     /// Whether the node was waiting for its cluster, and has stopped waiting.

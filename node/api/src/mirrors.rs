@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 /// The reports of all mirrors, summed over all members.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ClusterMirrors {
     pub items: Vec<MirrorReport>,
     pub silent: Vec<SilentMember>,
@@ -15,7 +14,6 @@ pub struct ClusterMirrors {
 
 /// The results of the requests that a route has copied to one mirror service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct MirrorReport {
     pub route: String,
     pub service: String,
@@ -33,7 +31,6 @@ pub struct MirrorReport {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 #[schemars(rename = "MirrorDifference")]
 pub struct DifferenceReport {
     /// The API operation, or the HTTP method on a route without an OpenAPI document.

@@ -34,7 +34,6 @@ pub enum SubjectKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OutcomeCounts {
     pub served: u64,
     /// Requests that were not served, possibly through the caller's fault.
@@ -45,7 +44,6 @@ pub struct OutcomeCounts {
 
 /// The numbers by which the health of a subject is judged. Those of several nodes can be added up.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct SubjectOutcomes {
     pub kind: SubjectKind,
     pub name: String,
@@ -69,7 +67,7 @@ pub struct SubjectOutcomes {
     pub change: Option<String>,
     /// The last change at the node that could have caused them.
     pub possible_cause: Option<Change>,
-    /// `failure_reasons` and `refusal_reasons` as fields. Earlier releases have neither.
+    /// `failure_reasons` and `refusal_reasons` as fields.
     pub failures: Vec<WeightedReason>,
     pub refusals: Vec<WeightedReason>,
     pub shift: Shift,
@@ -79,7 +77,6 @@ pub struct SubjectOutcomes {
 
 /// Why requests were not served.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Reason {
     /// The status that the callers have got.
     pub status: Option<u16>,
@@ -99,7 +96,6 @@ pub struct Reason {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct WeightedReason {
     pub reason: Reason,
     /// Grows with the number of requests. Recent ones weigh more.
@@ -111,7 +107,6 @@ pub struct WeightedReason {
 /// The time since a subject has begun to refuse more requests than it used to. All zero if it has
 /// not.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Shift {
     pub seconds: f64,
     pub served: u64,
@@ -142,7 +137,6 @@ pub struct Change {
 
 /// The recent requests of several subjects of one kind.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OutcomeHistories {
     /// By name. Subjects without a request in these minutes are left out.
     pub items: BTreeMap<String, RecentOutcomes>,
@@ -152,7 +146,6 @@ pub struct OutcomeHistories {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RecentOutcomes {
     /// The oldest first, and the current minute last.
     pub minutes: Vec<OutcomeCounts>,
@@ -161,7 +154,6 @@ pub struct RecentOutcomes {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OutcomeRates {
     pub served: f64,
     pub refused: f64,
@@ -171,7 +163,6 @@ pub struct OutcomeRates {
 /// The time since the successes of a subject have stopped while requests went on. All zero if they
 /// have not.
 #[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct Interruption {
     pub seconds: f64,
     pub unserved: u64,
@@ -184,7 +175,6 @@ pub struct Interruption {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OutcomeHistory {
     /// The last 60 minutes, the current one last. A node has only the time since its start.
     pub minutes: Vec<OutcomeCounts>,

@@ -108,7 +108,6 @@ pub struct NodeProblems {
 
 /// The revocation lists of a listener that asks for client certificates.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ListenerRevocations {
     /// The listener's section, such as `[listen.main]`.
     pub listener: String,
@@ -119,7 +118,6 @@ pub struct ListenerRevocations {
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema,
 )]
-#[serde(default)]
 pub struct RevocationListAge {
     /// When the CA has issued the list, in seconds since 1970.
     pub issued_s: u64,
@@ -143,7 +141,6 @@ pub struct Finding {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ClusterProblems {
     /// Whether the cluster has no problems, only notes or problems that are acknowledged.
     pub is_well: bool,

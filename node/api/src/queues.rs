@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 /// The queues of one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct NodeQueues {
     pub items: Vec<QueueReport>,
     /// The queues of members that are not alive, as they last reported them.
@@ -16,7 +15,6 @@ pub struct NodeQueues {
 
 /// The queues of all members.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ClusterQueues {
     /// The queue reports, sorted by queue and then by node.
     pub items: Vec<QueueReport>,
@@ -25,7 +23,6 @@ pub struct ClusterQueues {
 
 /// One queue on one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct QueueReport {
     pub queue: String,
     pub node: String,
@@ -95,7 +92,6 @@ pub struct AbsentNode {
 
 /// Each member's result of an admin command on a queue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct QueueOrderReport {
     /// The results of the members that have the queue. One that has messages both in a broker and
     /// on its disk is listed twice.
@@ -104,7 +100,6 @@ pub struct QueueOrderReport {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct MemberQueueResult {
     pub name: Arc<str>,
     #[serde(flatten)]

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 /// The recent requests in a node's memory that match the query.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct FoundRequests {
     /// The matching requests, newest first.
     pub items: Vec<RecentRequest>,
@@ -23,7 +22,6 @@ pub struct FoundRequests {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ClusterRequests {
     #[serde(flatten)]
     pub found: FoundRequests,

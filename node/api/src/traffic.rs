@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 /// What a node has answered since it started, without health probes and scrapes. Two such pages
 /// give the rates between them.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
+// In a page of all members, one member's error must not make the others unreadable.
 #[serde(default)]
 pub struct NodeTraffic {
     /// The time of the node, in milliseconds since 1970.
@@ -18,7 +19,6 @@ pub struct NodeTraffic {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct RouteResponses {
     /// The route's id. Null for requests without a route, and `(own pages)` for pages that a
     /// listener answers itself.
@@ -27,15 +27,15 @@ pub struct RouteResponses {
     pub responses: Vec<u64>,
     /// The responses that took no longer than each of `bounds_ms`, and then all.
     pub durations: Vec<u64>,
-    /// How many were refused, and how many have failed, as `shoal status` counts them. Earlier
-    /// releases have neither.
-    pub refused: Option<u64>,
-    pub failed: Option<u64>,
+    /// How many were refused, and how many have failed, as `shoal status` counts them.
+    pub refused: u64,
+    pub failed: u64,
 }
 
 /// A node's current traffic, limits and services. The lists are truncated, so that the response
 /// does not grow with the configuration.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+// In a page of all members, one member's error must not make the others unreadable.
 #[serde(default)]
 pub struct NodeOverview {
     pub traffic: OverviewTraffic,
@@ -44,7 +44,6 @@ pub struct NodeOverview {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OverviewTraffic {
     /// The time in which these responses were counted; 0 if the node's overview was not requested
     /// recently.
@@ -55,13 +54,11 @@ pub struct OverviewTraffic {
     pub items: Vec<RouteResponses>,
     /// The number of routes that have answered within `for_ms`.
     pub count: usize,
-    /// The responses of all routes together. Earlier releases lack it.
-    #[serde(default)]
-    pub total: Option<RouteResponses>,
+    /// The responses of all routes together.
+    pub total: RouteResponses,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OverviewLimits {
     /// The time in which these requests were counted; 0 if the node's overview was not requested
     /// recently.
@@ -73,7 +70,6 @@ pub struct OverviewLimits {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OverviewLimit {
     pub name: String,
     /// What the limit allows, such as `10/s` or `3 at once`.
@@ -87,7 +83,6 @@ pub struct OverviewLimit {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct OverviewServices {
     pub count: usize,
     pub endpoints: usize,
@@ -101,19 +96,15 @@ pub struct OverviewServices {
 /// Recent requests that failed, were refused, were slow or were retried, in groups of equal ones.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RecentFailures {
-    // No default, so that a member's error is not taken for an empty list.
     /// The groups of equal failures, newest first.
     pub items: Vec<EqualFailures>,
     /// Whether some items are left out.
-    #[serde(default)]
     pub more: bool,
     /// Whether older requests had to make room, so that counts are too low.
-    #[serde(default)]
     pub has_forgotten: bool,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ClusterFailures {
     #[serde(flatten)]
     pub failures: RecentFailures,
@@ -122,7 +113,6 @@ pub struct ClusterFailures {
 
 /// Requests with the same kind, status, code and route.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct EqualFailures {
     pub count: u64,
     /// The time of the oldest request of the group.

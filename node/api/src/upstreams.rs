@@ -266,7 +266,6 @@ pub struct UndrainRequest {
 
 /// The result of draining an endpoint or ending its drain, and the nodes at which it applies.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct DrainReport {
     pub service: String,
     pub endpoint: String,
@@ -289,7 +288,6 @@ pub struct DrainReport {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct EndpointAtMember {
     /// The member's name.
     pub name: String,

@@ -6,7 +6,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// One page of a report of usage.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct UsageTable {
     pub since: String,
     pub until: String,
@@ -64,7 +63,6 @@ pub struct UsageCounts {
 
 /// The sums of all rows, with those that a ranking leaves out.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct UsageTotal {
     pub rows: u64,
     #[serde(flatten)]
@@ -82,7 +80,6 @@ pub struct UsageLatency {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct UsageGap {
     /// Why usage counts may be missing or wrong: `expired`, `widened`, `dropped`, `unfinished`,
     /// `unreadable`, `lost`, `clock`, `restored`, `unheard` or `off`.
@@ -95,7 +92,6 @@ pub struct UsageGap {
 
 /// The versions of all members. Those that only some members have are listed, too.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ClusterVersions {
     pub items: Vec<VersionedApi>,
     pub silent: Vec<SilentMember>,

@@ -565,16 +565,6 @@ impl ReplicatedRecords {
         *lock(&self.old_revocation)
     }
 
-    /// Removes from a batch the keys whose tombstones this node no longer has.
-    pub(crate) fn without_forgotten_keys(&self, batch: &[u8]) -> bytes::Bytes {
-        let state = self.state();
-        let kept: Vec<Record> = read_batch(batch)
-            .flatten()
-            .filter(|it| !state.replica.has_forgotten(it, self.wall()))
-            .collect();
-        batches(&kept, usize::MAX).pop().unwrap_or_default()
-    }
-
     pub fn wall(&self) -> SystemTime {
         self.world.wall_time()
     }

@@ -42,6 +42,7 @@ pub use report_json::{time_text, usage_table};
 
 use crate::telemetry::Telemetry;
 use actors::credentials::api_keys::ApiKeyRegistry;
+use api::NoAnswer;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use caller_page::CallerPages;
@@ -83,15 +84,7 @@ pub trait UsagePeers: Send + Sync {
         &'a self,
         member: &'a str,
         question: String,
-    ) -> BoxFuture<'a, Result<Bytes, AskFailure>>;
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum AskFailure {
-    /// The member runs a release of shoal that keeps no usage statistics, and so does not know the
-    /// question.
-    Unknown,
-    Unreachable(String),
+    ) -> BoxFuture<'a, Result<Bytes, NoAnswer>>;
 }
 
 pub struct UsageEnvironment {
@@ -225,7 +218,7 @@ impl Usage {
         self: &Arc<Self>,
         member: &str,
         question: Question,
-    ) -> Result<T, AskFailure> {
+    ) -> Result<T, NoAnswer> {
         if *member == *self.environment.node {
             return decoded(self.answer_question(question).await.into());
         }
@@ -236,8 +229,12 @@ impl Usage {
         &self,
         member: &str,
         question: Question,
-    ) -> Result<T, AskFailure> {
-        let peers = self.environment.peers.as_ref().ok_or(AskFailure::Unknown)?;
+    ) -> Result<T, NoAnswer> {
+        let peers = self
+            .environment
+            .peers
+            .as_ref()
+            .ok_or("this node is not part of a cluster")?;
         decoded(
             peers
                 .ask(
@@ -286,17 +283,6 @@ impl Usage {
     }
 }
 
-impl std::fmt::Display for AskFailure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if let Self::Unreachable(why) = self {
-            why
-        } else {
-            "the node's version does not record usage"
-        })
-    }
-}
-
-fn decoded<T: Message + Default>(answer: Bytes) -> Result<T, AskFailure> {
-    T::decode(answer)
-        .map_err(|error| AskFailure::Unreachable(format!("cannot decode the response: {error}")))
+fn decoded<T: Message + Default>(answer: Bytes) -> Result<T, NoAnswer> {
+    T::decode(answer).map_err(|error| format!("cannot decode the response: {error}").into())
 }

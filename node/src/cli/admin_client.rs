@@ -84,10 +84,6 @@ impl<T> std::ops::Deref for Received<T> {
 pub(super) enum SendFailure {
     /// Nothing listens at the address, so no node runs there.
     ConnectionRefused(CliError),
-    /// The node's release does not have the API path (E9008).
-    UnknownPath(CliError),
-    /// The node has refused a parameter of the request (E9011), and has done nothing.
-    InvalidParameter(CliError),
     Other(CliError),
 }
 
@@ -100,10 +96,7 @@ impl From<CliError> for SendFailure {
 impl From<SendFailure> for CliError {
     fn from(failure: SendFailure) -> Self {
         match failure {
-            SendFailure::ConnectionRefused(error)
-            | SendFailure::UnknownPath(error)
-            | SendFailure::InvalidParameter(error)
-            | SendFailure::Other(error) => error,
+            SendFailure::ConnectionRefused(error) | SendFailure::Other(error) => error,
         }
     }
 }
@@ -134,28 +127,6 @@ impl AdminClient {
         Ok(self.node.received(json)?)
     }
 
-    /// Fetches a path of the admin API. `None` if the node's release does not have that path.
-    pub(super) fn fetch_if_known<T: DeserializeOwned>(
-        &self,
-        path: &str,
-        surroundings: &CliContext,
-    ) -> Result<Option<Received<T>>, CliError> {
-        let answer = self.node.exchange(
-            self.authorization(surroundings),
-            Request::get(path),
-            None,
-            RESPONSE_TIMEOUT,
-            surroundings,
-        )?;
-        if answer.status == StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-
-        self.node
-            .received(self.with_token_help(self.node.read_answer(&answer), surroundings)?)
-            .map(Some)
-    }
-
     /// Fetches all items of a list, page by page. `path` must already have a query.
     pub(super) fn fetch_all<T: DeserializeOwned>(
         &self,
@@ -177,24 +148,6 @@ impl AdminClient {
             .received(self.send(method, path, Some(&serde_json::json!(body)), surroundings)?)
     }
 
-    /// Sends a POST, for a command that acts differently if the node's release does not understand
-    /// it.
-    pub(super) fn try_post(
-        &self,
-        path: &str,
-        body: &Value,
-        surroundings: &CliContext,
-    ) -> Result<Value, SendFailure> {
-        let answer = self.node.exchange(
-            self.authorization(surroundings),
-            Request::post(path),
-            Some(body),
-            RESPONSE_TIMEOUT,
-            surroundings,
-        )?;
-        self.read_reply(&answer, surroundings)
-    }
-
     pub(super) fn remove<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -212,7 +165,7 @@ impl AdminClient {
         self.node.received(json)
     }
 
-    /// Sends a POST that waits for other members, and that earlier releases do not know.
+    /// Sends a POST that waits for other members.
     pub(super) fn order<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -226,21 +179,6 @@ impl AdminClient {
             CHANGE_TIMEOUT,
             surroundings,
         )?;
-
-        if serde_json::from_slice::<ErrorReply>(&answer.body)
-            .is_ok_and(|reply| ["E9008", "E9010"].contains(&&*reply.code))
-        {
-            let message = format!(
-                "{} runs a release that does not support this command; upgrade all members first",
-                self.node.name()
-            );
-            return Err(CliError {
-                exit: Exit::Failed,
-                code: error::OTHER_VERSION,
-                message,
-                help: None,
-            });
-        }
 
         self.received(self.with_token_help(self.node.read_answer(&answer), surroundings)?)
     }
@@ -358,7 +296,7 @@ impl AdminClient {
         json: Option<&Value>,
         surroundings: &CliContext,
         terminal: &mut Terminal<'_>,
-    ) -> Result<Value, SendFailure> {
+    ) -> Result<Value, CliError> {
         let may_change = precondition.is_some();
         let request = precondition.into_iter().fold(
             Request::builder().method(method).uri(path),
@@ -393,28 +331,11 @@ impl AdminClient {
                 .unwrap_or_default()
                 .problems
             {
-                write!(terminal.err, "{}", problem.text).map_err(CliError::from)?;
+                write!(terminal.err, "{}", problem.text)?;
             }
         }
 
-        self.read_reply(&answer, surroundings)
-    }
-
-    /// Returns the JSON of a reply, or the failure that its error code stands for.
-    fn read_reply(
-        &self,
-        answer: &HttpResponse,
-        surroundings: &CliContext,
-    ) -> Result<Value, SendFailure> {
-        self.with_token_help(self.node.read_answer(answer), surroundings)
-            .map_err(|error| {
-                let reply: ErrorReply = serde_json::from_slice(&answer.body).unwrap_or_default();
-                match reply.code.as_str() {
-                    "E9008" => SendFailure::UnknownPath(error),
-                    "E9011" => SendFailure::InvalidParameter(error),
-                    _ => SendFailure::Other(error),
-                }
-            })
+        self.with_token_help(self.node.read_answer(&answer), surroundings)
     }
 
     fn with_token_help(
@@ -634,7 +555,6 @@ impl AdminNode {
                         "fix the cause and apply again; if this failure is expected, pass `--now` \
                          to skip the canary trial",
                     ),
-                    // Also for a node of an earlier release, whose reply lacks the field.
                     "E9058" => Some(
                         "fix the cause and apply again; pass `--accept-refusals` if the change is \
                          meant to reject these requests, or `--now` to skip the canary trial",

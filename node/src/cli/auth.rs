@@ -3,7 +3,7 @@
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     actors::format_duration,
-    admin_client::{AdminClient, SendFailure},
+    admin_client::AdminClient,
     keys::changes::{MissingMembersArgs, replication_text},
     table::aligned,
 };
@@ -114,17 +114,12 @@ fn logout(
         user: args.user.clone(),
         provider: args.provider.clone(),
     };
-    let send = |path: &str| {
-        args.admin
-            .try_post(path, &serde_json::json!(order), context)
-    };
-
-    let done = match send("/v1/auth/logout?wait=cluster") {
-        // A node of version 0.3.0 refuses `wait`, and has not ended any session then.
-        Err(SendFailure::InvalidParameter(_)) => send("/v1/auth/logout")?,
-        done => done?,
-    };
-    let done = args.admin.received::<EndedSessions>(done)?;
+    let done = args.admin.submit::<EndedSessions>(
+        Method::POST,
+        "/v1/auth/logout?wait=cluster",
+        &order,
+        context,
+    )?;
     if let Some(warning) = &done.warning {
         writeln!(terminal.err, "warning: {warning}")?;
     }
@@ -133,31 +128,18 @@ fn logout(
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
         OutputFormat::Text => {
-            let place = if held_by.is_some() {
-                replication_text(held_by)
-            } else {
-                "on this node".into()
-            };
-
             writeln!(
                 terminal.out,
-                "revoked all sessions for {} (providers: {}) {place}",
+                "revoked all sessions for {} (providers: {}) {}",
                 args.user,
-                done.providers.join(", ")
+                done.providers.join(", "),
+                replication_text(held_by)
             )?;
             writeln!(
                 terminal.err,
                 "the user can sign in again unless the account is disabled at the issuer"
             )?;
         }
-    }
-
-    if held_by.is_none() {
-        writeln!(
-            terminal.err,
-            "warning: this node's release does not report which members received the logout; run \
-             `shoal members` to check for unreachable members"
-        )?;
     }
 
     args.missing.exit_status(held_by, terminal)

@@ -78,13 +78,7 @@ pub(super) fn perform(
                         writeln!(terminal.out, "{:#}", served.json)?;
                         return Ok(Exit::Ok);
                     }
-                    Err(
-                        SendFailure::UnknownPath(failure)
-                        | SendFailure::InvalidParameter(failure)
-                        | SendFailure::Other(failure),
-                    ) => {
-                        return Err(failure);
-                    }
+                    Err(SendFailure::Other(failure)) => return Err(failure),
                     Err(SendFailure::ConnectionRefused(failure)) => {
                         let file = context.file(None).map_err(|_| failure.clone())?;
                         writeln!(

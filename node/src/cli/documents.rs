@@ -8,7 +8,7 @@ mod text;
 
 pub(super) use directory::read_listed;
 pub(super) use export::{ExportArgs, export};
-pub(super) use text::member_notes;
+pub(super) use text::member_lines;
 
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
@@ -274,7 +274,6 @@ impl ChangeArgs {
             accepts_refusals,
         } = change;
 
-        // A node of an earlier release does not know the parameter.
         let query = self.query(now)
             + if accepts_refusals {
                 "&accept_refusals"
@@ -399,19 +398,13 @@ impl Target {
             ),
         };
 
-        let sent = admin.send_change(
+        admin.received(admin.send_change(
             (method, &(path + query)),
             after.map(precondition),
             body.as_ref(),
             context,
             terminal,
-        );
-
-        admin.received(if matches!(self, Self::Directory(_)) {
-            sent.map_err(directory::of_earlier_release)
-        } else {
-            sent.map_err(CliError::from)
-        }?)
+        )?)
     }
 }
 

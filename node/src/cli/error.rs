@@ -603,8 +603,8 @@ const TABLE: &[(&str, &str)] = &[
     (
         "E9063",
         "`shoal cluster rotate` or `shoal cluster lock-out` cannot start or continue, usually \
-         because a member is down or runs an older release. The cluster keeps working at every \
-         step of a rotation; run the same command again on any member to resume.",
+         because a member is down. The cluster keeps working at every step of a rotation; run the \
+         same command again on any member to resume.",
     ),
     (
         "E9064",

@@ -369,11 +369,7 @@ pub(super) fn keys(
             let (all, not_heard) = pages_of_all_members::<ApiKeyReport>(admin, &at(id), context)?;
 
             // Dates in this format sort as text.
-            let last_used = all
-                .into_iter()
-                .flat_map(|key| [key.last_used, key.last_used_here])
-                .flatten()
-                .max();
+            let last_used = all.into_iter().filter_map(|key| key.last_used).max();
             if let Value::Object(members) = &mut shown {
                 members.insert("last_used".into(), last_used.into());
             }

@@ -9,7 +9,7 @@ use super::{
     table::aligned,
 };
 use api::{
-    ByMember, List, NoAnswer, Page,
+    ByMember, List, Page,
     limits::{
         LimitKeyAccount, LimitKeyReset, LimitKeyStatus, LimitKeyToReset, LimitLease, LimitReport,
         LimitRequests, LimitTotals, RefusedLimitKey,
@@ -238,8 +238,9 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
 
     let mut all = admin.fetch_all::<LimitReport>(ALL_LIMITS, context)?.content;
 
-    // A node of an earlier release does not have this page.
-    if let Ok(by_member) = totals_by_member(admin, context) {
+    // Without the totals, the node's own counters are shown.
+    let totals = admin.fetch::<ByMember<LimitTotals>>("/v1/cluster/limit-totals", context);
+    if let Ok(by_member) = totals {
         let sums = sums_of_members(&by_member);
         for limit in &mut all {
             if let Some(sum) = sums.get(limit.name.as_str()) {
@@ -304,41 +305,6 @@ fn limits_by_member(
     }
 
     Ok(all)
-}
-
-/// The counters of all members. Earlier releases have them only in their whole lists, which cost
-/// far more.
-fn totals_by_member(
-    admin: &AdminClient,
-    context: &CliContext,
-) -> Result<ByMember<LimitTotals>, CliError> {
-    let short = admin.fetch::<ByMember<LimitTotals>>("/v1/cluster/limit-totals", context);
-    if let Some(short) = short.ok().filter(|short| {
-        short
-            .silent
-            .iter()
-            .all(|member| member.why != NoAnswer::OlderRelease)
-    }) {
-        return Ok(short.content);
-    }
-
-    let ByMember { members, silent } = limits_by_member(admin, context)?;
-    let totals = |LimitReport {
-                      name, requests: it, ..
-                  }: &LimitReport| {
-        (
-            name.clone(),
-            [it.granted, it.refused, it.shadow_refused, it.overflowed],
-        )
-    };
-
-    let members = members.into_iter().filter_map(|(member, limits)| {
-        Some((member, limits.page()?.items.iter().map(totals).collect()))
-    });
-    Ok(ByMember {
-        members: members.collect(),
-        silent,
-    })
 }
 
 /// The requests that each limit granted and refused on all nodes, by limit.

@@ -12,6 +12,7 @@ use super::{
 use ::config::SeedAddress;
 use api::{
     configuration::{ConfigDescription, NodeDescription},
+    documents::ConfigConflicts,
     members::{
         ClusterMember, ForceReadyReport, ForgottenMembers, GoneMembers, JoinReport, JoinRequest,
         LeaveReport, LeaveRequest, MemberViews,
@@ -170,13 +171,13 @@ fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
     Ok(match args.output {
         OutputFormat::Json => format!("{:#}\n", members.json),
         OutputFormat::Text => {
-            // An older release does not have the page, and has nothing to add.
+            // The list is of use without the notes, too.
             let conflicts = args
                 .admin
-                .fetch("/v1/config/conflicts", context)
+                .fetch::<ConfigConflicts>("/v1/config/conflicts", context)
                 .map(|page| page.content)
                 .unwrap_or_default();
-            table(&members) + &super::documents::member_notes(&conflicts)
+            table(&members) + &super::documents::member_lines(&conflicts.members)
         }
     })
 }

@@ -11,7 +11,7 @@ use api::incidents::{AcknowledgementOrder, AcknowledgementReport, Incident};
 use api::{
     ByMember,
     members::ClusterMember,
-    problems::{ClusterProblems, Finding, NodeProblem, Severity},
+    problems::{ClusterProblems, Finding, NodeProblem},
     traffic::NodeOverview,
 };
 use config::parse_duration;
@@ -90,13 +90,10 @@ pub(super) fn status(
     pause(COUNTING_TIME);
 
     let overviews = overviews()?;
-    let (problems, well) = match args
+    let problems = args
         .admin
-        .fetch_if_known::<ClusterProblems>("/v1/cluster/problems", context)?
-    {
-        Some(fetched) => (fetched.content, "no problems"),
-        None => (of_earlier_release(&overviews), "no nodes down"),
-    };
+        .fetch::<ClusterProblems>("/v1/cluster/problems", context)?
+        .content;
 
     let ClusterProblems {
         is_well,
@@ -117,7 +114,7 @@ pub(super) fn status(
 
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", serde_json::json!(status))?,
-        OutputFormat::Text => write!(terminal.out, "{}", text::of(&status, well))?,
+        OutputFormat::Text => write!(terminal.out, "{}", text::of(&status))?,
     }
 
     Ok(if is_well { Exit::Ok } else { Exit::Failed })
@@ -156,42 +153,6 @@ fn acknowledge(
     Ok(Exit::Ok)
 }
 
-/// Builds the problem list for a node of 0.3.0, which keeps none: only the members that do not
-/// answer are known.
-fn of_earlier_release(overviews: &ByMember<NodeOverview>) -> ClusterProblems {
-    let finding = |level, text: String, next: &str| Finding {
-        level,
-        text,
-        details: Vec::new(),
-        next: next.into(),
-    };
-
-    let silent: Vec<&str> = overviews
-        .silent
-        .iter()
-        .map(|member| member.name.as_str())
-        .collect();
-
-    let mut findings = Vec::new();
-    if !silent.is_empty() {
-        findings.push(finding(
-            Severity::Problem,
-            format!("down or unreachable nodes: {}", silent.join(", ")),
-            "members --views",
-        ));
-    }
-
-    let text = "this node's version is too old to report problems; query an upgraded node, or use \
-                the `shoal` binary that matches the node";
-    findings.push(finding(Severity::Note, text.into(), "members"));
-
-    ClusterProblems {
-        is_well: silent.is_empty(),
-        findings,
-        ..ClusterProblems::default()
-    }
-}
-
 fn summary(members: &[ClusterMember], overviews: &ByMember<NodeOverview>) -> String {
     let members: Vec<_> = members
         .iter()
@@ -211,27 +172,16 @@ fn summary(members: &[ClusterMember], overviews: &ByMember<NodeOverview>) -> Str
         .unwrap_or_default();
 
     let rate = |overview: &NodeOverview| {
-        let traffic = &overview.traffic;
-        let rows = traffic
-            .total
-            .as_ref()
-            .map_or(&traffic.items[..], std::slice::from_ref);
-        let responses: u64 = rows.iter().flat_map(|route| &route.responses).sum();
+        let responses: u64 = overview.traffic.total.responses.iter().sum();
         responses as f64 * 1e3 / overview.traffic.for_ms.max(1) as f64
     };
 
     let rate = all().map(rate).sum::<f64>().round();
 
-    // A node of an earlier release reports only its busiest routes.
-    let is_cut = all().any(|NodeOverview { traffic, .. }| {
-        traffic.total.is_none() && traffic.count > traffic.items.len()
-    });
-
     let nodes = count(members.len(), "node");
     let services = count(services, "service");
     format!(
-        "{nodes}{place}, {services}, {}{} per second",
-        if is_cut { "at least " } else { "" },
+        "{nodes}{place}, {services}, {} per second",
         count(rate as usize, "request")
     )
 }

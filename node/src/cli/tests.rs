@@ -77,7 +77,7 @@ fn all_documented_arguments_are_accepted() {
         "shoal run",
         "shoal run -c a.toml",
         "shoal check",
-        "shoal validate a.toml -o json --strict",
+        "shoal check a.toml -o json --strict",
         "shoal config schema",
         "shoal config show a.toml",
         "shoal config dump -c a.toml",

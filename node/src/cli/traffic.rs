@@ -142,14 +142,9 @@ fn between(
     (routes, bounds)
 }
 
-/// A node of an earlier release has only the classes of statuses.
+/// Returns the numbers of all responses, of refusals and of failures.
 fn outcomes(route: &RouteResponses) -> [u64; 3] {
-    let class = |index: usize| route.responses.get(index).copied().unwrap_or_default();
-    [
-        route.responses.iter().sum(),
-        route.refused.unwrap_or(class(3)),
-        route.failed.unwrap_or(class(4)),
-    ]
+    [route.responses.iter().sum(), route.refused, route.failed]
 }
 
 /// By how much each counter has grown.
@@ -224,7 +219,13 @@ mod tests {
         json!({
             "at_ms": at,
             "bounds_ms": [1, 10],
-            "routes": [{ "route": "shop", "responses": answers, "durations": durations }],
+            "routes": [{
+                "route": "shop",
+                "responses": answers,
+                "durations": durations,
+                "refused": answers[3],
+                "failed": answers[4],
+            }],
         })
     }
 

@@ -101,7 +101,7 @@ pub(super) fn upstreams(
         OutputFormat::Text => {
             write!(terminal.out, "{}", table(&services))?;
 
-            // A node of an earlier release does not have this page.
+            // The node's own table is of use without the others' judgement, too.
             if let Ok(page) = of_cluster() {
                 write!(terminal.out, "{}", differences(&services, &page))?;
                 super::cluster_pages::report_silent(&page.silent, terminal)?;

@@ -201,7 +201,7 @@ impl Documents {
         on_stored: impl FnOnce(&Change) + Send + 'static,
     ) -> Result<ChangeReport, ChangeError> {
         let mut survey = self.survey().await;
-        let skip_notes = remove_skipped(&mut survey, request)?;
+        let skip_notes = remove_skipped(&mut survey, request);
 
         let mut trial = Trial::new(self, draft.change.lead(), request.accepts_refusals);
         let try_and_commit = async {
@@ -720,32 +720,15 @@ fn members_on_hold(survey: &Survey) -> Vec<MemberDocuments> {
 }
 
 /// Takes the members that the operator skips out of a configuration change, and returns a note on
-/// each. Fails for a member whose release is too old, unless it is skipped or this is a rollback.
-fn remove_skipped(
-    survey: &mut Survey,
-    request: &ChangeRequest,
-) -> Result<Vec<MemberNote>, ChangeError> {
-    let mut skip_notes = Vec::new();
-    let mut blocking = Vec::new();
-    for name in &survey.older {
-        let note = (name.clone(), CallError::OlderRelease.sentence());
-        if request.is_rollback || request.skips(name) {
-            skip_notes.push(note);
-        } else {
-            blocking.push(note);
-        }
-    }
-    if !blocking.is_empty() {
-        return Err(ChangeError::Members(blocking));
-    }
-
+/// each.
+fn remove_skipped(survey: &mut Survey, request: &ChangeRequest) -> Vec<MemberNote> {
     survey.skipped = survey
         .present
         .extract_if(.., |member| request.skips(&member.name))
         .collect();
-    for member in &survey.skipped {
-        skip_notes.push((member.name.clone(), "the member was skipped".into()));
-    }
 
-    Ok(skip_notes)
+    let skipped = survey.skipped.iter();
+    skipped
+        .map(|member| (member.name.clone(), "the member was skipped".into()))
+        .collect()
 }

@@ -125,9 +125,8 @@ pub(super) struct MemberStatus {
     pub(super) fetching: usize,
     pub(super) is_ready: bool,
     pub(super) connections: usize,
-    /// Whether the member runs 0.4.0 or later. Earlier releases do not say which response statuses
-    /// are certain when they predict a configuration change's effect, and bans caused by their
-    /// canary trials remain after the trial.
+    /// Always true. A member of 0.6.0 reads it, and would otherwise misread this member's
+    /// predictions of a change's effect.
     pub(super) knows_sets: bool,
 }
 

@@ -7,12 +7,11 @@ use super::{
     member_side::{CALL_PAGE, Call, MemberStatus, Task},
 };
 use api::{
-    SilentMember,
+    NoAnswer, SilentMember,
     documents::{DraftImpact, ImpactReport},
 };
 use bytes::Bytes;
 use cluster::{documents::BlobId, member::MemberLiveness};
-use data_plane::membership::member_api::DocumentApiError;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -39,8 +38,6 @@ pub(super) struct OtherMember {
     pub(super) name: Arc<str>,
     pub(super) region: Arc<str>,
     pub(super) is_alive: bool,
-    /// The newest peer protocol that the member supports.
-    pub(super) protocol: u32,
 }
 
 /// A cluster member that has reported its status, and so can take part in a configuration change.
@@ -65,8 +62,6 @@ pub(super) struct Survey {
     pub(super) skipped: Vec<Participant>,
     /// The members that are down or have not answered.
     pub(super) away: Vec<MemberNote>,
-    /// The members whose shoal release is too old to support configuration documents.
-    pub(super) older: Vec<Arc<str>>,
 }
 
 #[derive(Clone, Debug)]
@@ -77,8 +72,6 @@ pub(super) enum CallError {
     Refused(String),
     /// The member has crashed while it worked on the call.
     Crashed(JobLoss),
-    /// The release of the member does not know configuration documents.
-    OlderRelease,
 }
 
 impl CallError {
@@ -91,7 +84,7 @@ impl CallError {
     pub(super) fn is_fatal(&self) -> bool {
         match self {
             Self::Silent(_) | Self::Crashed(_) => true,
-            Self::Refused(_) | Self::OlderRelease => false,
+            Self::Refused(_) => false,
         }
     }
 
@@ -104,11 +97,6 @@ impl CallError {
             }
             Self::Crashed(JobLoss::Panicked) => {
                 "the member panicked while loading the change".into()
-            }
-            Self::OlderRelease => {
-                "the member runs a release without document support and would keep serving its own \
-                 configuration file"
-                    .into()
             }
         }
     }
@@ -128,17 +116,7 @@ impl Impact {
             .failures
             .iter()
             .map(|(name, error)| (name.clone(), error.sentence()));
-
-        let older = survey.older.iter().map(|name| {
-            (
-                name.clone(),
-                "the member runs a release that does not sample requests".to_string(),
-            )
-        });
-        let missing: Vec<MemberNote> = failed
-            .chain(older)
-            .chain(survey.away.iter().cloned())
-            .collect();
+        let missing: Vec<MemberNote> = failed.chain(survey.away.iter().cloned()).collect();
 
         DraftImpact {
             text: self.report.text(),
@@ -177,7 +155,6 @@ impl Documents {
                 name: member.name.clone(),
                 region: member.info.region.clone(),
                 is_alive: member.is_alive(),
-                protocol: member.info.protocol.1.into(),
             })
             .collect()
     }
@@ -217,8 +194,8 @@ impl Documents {
             .document_page(member, page, query, within)
             .await
             .map_err(|failure| match failure {
-                DocumentApiError::Unknown => CallError::OlderRelease,
-                DocumentApiError::Unreachable(why) => CallError::Silent(why),
+                NoAnswer::OlderRelease => CallError::Refused(failure.into()),
+                NoAnswer::Other(why) => CallError::Silent(why),
             })
     }
 
@@ -326,14 +303,7 @@ impl Documents {
         for (name, result) in self.run_everywhere(members, Task::Impact, revision).await {
             match result {
                 Ok(report) => {
-                    let mut report: ImpactReport =
-                        serde_json::from_value(report).unwrap_or_default();
-                    let runs_earlier_release = members
-                        .iter()
-                        .any(|member| member.name == name && !member.status.knows_sets);
-                    if runs_earlier_release {
-                        report = report.of_earlier_release();
-                    }
+                    let report = serde_json::from_value(report).unwrap_or_default();
                     impact.report.merge(report);
                 }
                 Err(error) => impact.failures.push((name, error)),
@@ -376,7 +346,6 @@ impl Documents {
                     region: member.region,
                     status,
                 }),
-                Some(Err(CallError::OlderRelease)) => survey.older.push(member.name),
                 Some(Err(error)) => survey.away.push((member.name, error.sentence())),
                 None => survey
                     .away
@@ -414,7 +383,6 @@ struct CanaryDrawbacks {
     serves_local_files: bool,
     is_on_hold: bool,
     is_not_ready: bool,
-    runs_earlier_release: bool,
     has_no_connections: bool,
     is_in_other_region: bool,
 }
@@ -426,7 +394,6 @@ impl CanaryDrawbacks {
             serves_local_files: !status.follows,
             is_on_hold: status.hold.is_some(),
             is_not_ready: !status.is_ready,
-            runs_earlier_release: !status.knows_sets,
             has_no_connections: status.connections == 0,
             is_in_other_region: *member.region != *own_region,
         }

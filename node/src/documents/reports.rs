@@ -377,7 +377,7 @@ impl Documents {
         ConfigConflicts {
             items,
             members,
-            older: survey.older,
+            older: Vec::new(),
             silent: silent_members(&survey.away),
         }
     }

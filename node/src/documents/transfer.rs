@@ -207,7 +207,7 @@ impl Documents {
             let offset = lock(&self.partial_blobs).length(first);
             let hashes: Vec<String> = ids.iter().map(BlobId::to_string).collect();
             let query = format!("{offset}:{}", hashes.join(","));
-            let page = pace.path(BLOBS_PAGE, member.protocol);
+            let page = pace.path(BLOBS_PAGE);
 
             let asked = self.world.now();
             let reply = match self.ask(&member.name, &page, &query, REPLY_TIMEOUT).await {

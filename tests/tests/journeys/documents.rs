@@ -1,6 +1,5 @@
 //! The configuration that a cluster holds: changes, their trial, and what becomes of them in a cut.
 
-mod commands;
 mod folders;
 mod logins;
 mod rest;

@@ -94,8 +94,8 @@ fn each_refusal_has_its_reason_and_names_both_nodes() {
                 (hello.protocol_min, hello.protocol_max) = (3, 4);
             },
         ),
-        (Reason::Protocol, "supports 0 to 0", |_, hello| {
-            (hello.protocol_min, hello.protocol_max) = (0, 0)
+        (Reason::Protocol, "supports 1 to 1", |_, hello| {
+            (hello.protocol_min, hello.protocol_max) = (1, 1)
         }),
         (Reason::Protocol, "supports 5 to 1", |_, hello| {
             (hello.protocol_min, hello.protocol_max) = (5, 1)

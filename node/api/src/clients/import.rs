@@ -95,7 +95,6 @@ pub struct KeyToImport {
 
 /// The result of importing a batch of API keys, for each key in its order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct KeyImportReport {
     pub keys: Vec<ImportedKeyReport>,
     pub missing: Vec<ImportedKeyReport>,

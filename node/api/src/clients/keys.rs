@@ -46,7 +46,6 @@ pub struct ApiKeyReport {
 
 /// An API key as it is after a change through the admin API.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ChangedApiKey {
     #[serde(flatten)]
     pub api_key: ApiKeyReport,
@@ -56,7 +55,6 @@ pub struct ChangedApiKey {
 
 /// An API key, a client secret or an operator's token that has just been created.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct CreatedApiKey {
     #[serde(flatten)]
     pub api_key: ApiKeyReport,
@@ -74,7 +72,6 @@ pub struct CreatedApiKey {
 
 /// The old API key that a newly created one replaces.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ReplacedApiKey {
     pub id: String,
     pub expires: Option<String>,

@@ -27,7 +27,6 @@ pub struct UserReport {
 
 /// A user after a change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ChangedUser {
     #[serde(flatten)]
     pub user: UserReport,

@@ -13,7 +13,6 @@ use std::sync::Arc;
 /// the named one, or else the first that changes. Some fields belong only to a dry run, and some
 /// only to a change that is stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 #[schemars(rename = "DocumentChange")]
 pub struct ChangeReport {
     pub document: Arc<str>,
@@ -106,7 +105,6 @@ impl ChangeReport {
 /// The outcome for one configuration document in a change of several. The fields mean what they do
 /// for a change of one document.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct DocumentOutcome {
     pub document: Arc<str>,
     pub stored: bool,
@@ -136,7 +134,6 @@ impl DocumentOutcome {
 /// A stage that a configuration change has passed in its canary trial, in which some nodes serve it
 /// before the others.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct TrialStageReport {
     /// The stage of the configuration's canary trial, as written in `trial` of `[config]`.
     pub stage: String,
@@ -177,7 +174,6 @@ fn is_true<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error>
 
 /// What Kubernetes objects would change at one node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ObjectsDiff {
     /// Whether the Kubernetes objects would change nothing.
     pub same: bool,
@@ -192,7 +188,6 @@ pub struct ObjectsDiff {
 
 /// A message for operators about a Kubernetes object.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct KubernetesNote {
     pub object: String,
     pub reason: String,
@@ -248,7 +243,6 @@ pub struct ConfigChanges {
 /// The names of the added, removed and changed definitions of one kind, such as routes, in the
 /// order of the configuration files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct ChangedNames {
     pub added: Vec<Arc<str>>,
     pub removed: Vec<Arc<str>>,

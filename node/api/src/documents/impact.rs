@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// What a draft configuration would do with recent requests.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
 pub struct DraftImpact {
     /// The report as `shoal diff --impact` prints it.
     pub text: String,

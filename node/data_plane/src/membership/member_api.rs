@@ -121,11 +121,3 @@ pub enum DrainOutcome {
     Done { changed: bool, active_requests: u32 },
     Refused { why: String },
 }
-
-/// Why a request to another member's internal API for configuration documents, [`DocumentApi`], has
-/// failed.
-pub enum DocumentApiError {
-    /// The cluster member runs a release that lacks the requested API path.
-    Unknown,
-    Unreachable(String),
-}

@@ -3,7 +3,7 @@
 //! The [`History`] is replicated together with the catalog.
 
 use super::{
-    AskFailure, Usage, UsageState,
+    Usage, UsageState,
     file_name::{FileName, HOUR, MINUTE, Resolution},
     greatest_values::GreatestValues,
     history::{Doubt, DoubtCause, HISTORY_FILE, History},
@@ -11,6 +11,7 @@ use super::{
     messages::{ChangePosition, ChangedValues, Question},
     store::UsageStore,
 };
+use api::NoAnswer;
 use cluster::World;
 use std::{
     collections::BTreeMap,
@@ -195,7 +196,7 @@ impl Usage {
         }
     }
 
-    pub(super) async fn fetch_catalog(self: &Arc<Self>, member: &str) -> Result<(), AskFailure> {
+    pub(super) async fn fetch_catalog(self: &Arc<Self>, member: &str) -> Result<(), NoAnswer> {
         for _ in 0..ANSWERS_MAX {
             let position = self.state.lock().await.catalog.files.position_at(member);
             let asked = self.now();
@@ -205,7 +206,7 @@ impl Usage {
             );
             let changes = asking
                 .await
-                .unwrap_or_else(|_| Err(AskFailure::Unreachable("request timed out".into())))?;
+                .unwrap_or_else(|_| Err("request timed out".into()))?;
 
             let member = Arc::<str>::from(member);
             let has_more = changes.has_more;
@@ -301,11 +302,7 @@ impl Usage {
                 };
 
                 let is_there = || peers.linked().get(name) == Some(&generation);
-                let is_silent = is_there()
-                    && matches!(
-                        self.fetch_catalog(name).await,
-                        Err(AskFailure::Unreachable(_))
-                    );
+                let is_silent = is_there() && self.fetch_catalog(name).await.is_err();
 
                 // An answer may have come from a node that has replaced it meanwhile, and knows
                 // nothing.

@@ -2,13 +2,14 @@
 //! others offer.
 
 use super::{
-    AskFailure, Usage,
+    Usage,
     copy_plan::{CopyPlan, CopyState, OfferRound},
     file_name::FileName,
     lock,
     messages::{Fetch, Offer, OfferReply, Piece, Question},
     store::FILE_SIZE_MAX,
 };
+use api::NoAnswer;
 use futures_util::future::join_all;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -52,7 +53,7 @@ impl Usage {
                 .collect()
         });
         let mut round = plan.begin(me, members, held.await, self.environment.world.now());
-        self.send_offers(plan, &mut round).await;
+        self.send_offers(&mut round).await;
         lock(&self.status).files_without_copies = round.files_without_copies();
 
         let spare = plan.end(&round);
@@ -75,7 +76,7 @@ impl Usage {
         round.copies()
     }
 
-    async fn send_offers(self: &Arc<Self>, plan: &mut CopyPlan, round: &mut OfferRound) {
+    async fn send_offers(self: &Arc<Self>, round: &mut OfferRound) {
         let offers = std::mem::take(&mut round.offers);
         let parts: Vec<_> = offers
             .iter()
@@ -101,15 +102,11 @@ impl Usage {
         self.ask_each(
             questions,
             OFFER_TIMEOUT,
-            |member, answer: Result<OfferReply, _>| {
-                match answer {
-                    Ok(reply) => {
-                        for (file, version) in parts[at].1.iter().zip(reply.versions) {
-                            round.hear(file.id, version);
-                        }
+            |_, answer: Result<OfferReply, _>| {
+                if let Ok(reply) = answer {
+                    for (file, version) in parts[at].1.iter().zip(reply.versions) {
+                        round.hear(file.id, version);
                     }
-                    Err(AskFailure::Unknown) => plan.mark_unable(&member),
-                    Err(AskFailure::Unreachable(_)) => {}
                 }
 
                 at += 1;
@@ -187,7 +184,7 @@ impl Usage {
 
     /// Fetches a usage file from a member. If the file changes meanwhile, or the fetched versions
     /// do not continue the local copy, nothing is stored until the member offers it again.
-    async fn fetch_file(self: &Arc<Self>, from: &str, id: u64) -> Result<(), AskFailure> {
+    async fn fetch_file(self: &Arc<Self>, from: &str, id: u64) -> Result<(), NoAnswer> {
         let after = self
             .with_state(move |_, state| {
                 state

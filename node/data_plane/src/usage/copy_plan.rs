@@ -38,9 +38,6 @@ pub(super) struct CopyPlan {
     /// Since when the cluster's members have been the same, and when all usage files were last
     /// offered to them for replication.
     since: Option<(Instant, Instant)>,
-    /// The members whose release keeps no usage statistics, and so cannot keep copies: the
-    /// generation of each, by name.
-    unable: HashMap<Arc<str>, u64>,
     /// For each usage file's id, the version that has reached all members that should keep a copy.
     settled: HashMap<u64, u64>,
 }
@@ -107,13 +104,7 @@ impl CopyPlan {
         mut held: Vec<HeldFile>,
         now: Instant,
     ) -> OfferRound {
-        self.unable.retain(|name, generation| {
-            members
-                .iter()
-                .any(|member| member.name == *name && member.generation == *generation)
-        });
-
-        members.retain(|member| !member.is_leaving && !self.unable.contains_key(&member.name));
+        members.retain(|member| !member.is_leaving);
         let (mut stable_since, checked) = self.since.unwrap_or((now, now));
         if members != self.members {
             (self.members, stable_since) = (members, now);
@@ -165,15 +156,6 @@ impl CopyPlan {
         }
 
         round
-    }
-
-    pub(super) fn mark_unable(&mut self, name: &str) {
-        self.unable.extend(
-            self.members
-                .iter()
-                .filter(|member| *member.name == *name)
-                .map(|it| (it.name.clone(), it.generation)),
-        );
     }
 
     /// Ends a round of replication, and notes the fully copied usage files. Returns the ids and

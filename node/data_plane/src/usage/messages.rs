@@ -120,9 +120,9 @@ pub(super) struct ListReply {
     /// Why the member cannot read its usage directory.
     #[prost(string, optional, tag = "3")]
     pub(super) unopened: Option<String>,
-    /// The time by the member's clock. Version 0.2.0 sends none.
-    #[prost(uint64, optional, tag = "4")]
-    pub(super) now: Option<u64>,
+    /// The time by the member's clock.
+    #[prost(uint64, tag = "4")]
+    pub(super) now: u64,
     /// The parts of the requested time span for which the member knows that usage counts may be
     /// missing, each as JSON.
     #[prost(string, repeated, tag = "5")]

@@ -2,7 +2,7 @@
 //! each file read once, and adds up the sums.
 
 use super::{
-    AskFailure, Usage, UsageState,
+    Usage, UsageState,
     file_name::Resolution,
     group_sums::{GROUPS_MAX, GroupSums},
     messages::{List, ListReply, ListedFile, Question, Scan, ScanReply},
@@ -11,6 +11,7 @@ use super::{
     rows::{self, CLIENT_NUMBERS, OTHERS, VERSIONS},
     scan::PAGE_SIZE_MAX,
 };
+use api::NoAnswer;
 use futures_util::{StreamExt as _, stream};
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -40,7 +41,7 @@ pub struct UsageReport {
     pub(crate) total: Option<(u64, [u64; CLIENT_NUMBERS])>,
     pub(crate) missing: Vec<MissingUsage>,
     /// The members that did not answer, and why.
-    pub(crate) silent: Vec<(Arc<str>, AskFailure)>,
+    pub(crate) silent: Vec<(Arc<str>, NoAnswer)>,
 }
 
 /// One row of a usage report. Its strings are empty where the report is not grouped by them, and
@@ -63,7 +64,7 @@ pub(crate) struct UsageRow {
 #[derive(Debug, Default)]
 pub struct VersionReport {
     pub callers: Vec<CallerCalls>,
-    pub silent: Vec<(Arc<str>, AskFailure)>,
+    pub silent: Vec<(Arc<str>, NoAnswer)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,7 +82,7 @@ pub struct CallerCalls {
 /// The state of a usage report that is being built, while its pages are read from the members.
 struct Reading {
     plan: ReportPlan,
-    silent: Vec<(Arc<str>, AskFailure)>,
+    silent: Vec<(Arc<str>, NoAnswer)>,
 }
 
 impl Usage {
@@ -248,7 +249,7 @@ impl Usage {
             files: files.collect(),
             dropped_before: state.store.dropped_before[resolution as usize],
             unopened: state.store.unopened.clone(),
-            now: Some(self.now()),
+            now: self.now(),
             doubts: doubts
                 .map(|doubt| serde_json::json!(doubt).to_string())
                 .collect(),
@@ -273,7 +274,7 @@ impl Usage {
                 peers
                     .gone()
                     .into_iter()
-                    .map(|(name, why)| (name, AskFailure::Unreachable(why))),
+                    .map(|(name, why)| (name, why.into())),
             );
         }
 
@@ -360,9 +361,7 @@ impl Usage {
                 };
 
                 let unreadable = match answer.and_then(|reply| {
-                    unpack(reply).ok_or(AskFailure::Unreachable(
-                        "cannot decode the usage totals in the response".into(),
-                    ))
+                    unpack(reply).ok_or("cannot decode the usage totals in the response".into())
                 }) {
                     Ok((unpacked, reply)) => {
                         if let Some(key) = &reply.ends_at {
@@ -405,7 +404,7 @@ impl Usage {
         self: &Arc<Self>,
         questions: Vec<(Arc<str>, Question)>,
         within: Duration,
-        mut take: impl FnMut(Arc<str>, Result<T, AskFailure>),
+        mut take: impl FnMut(Arc<str>, Result<T, NoAnswer>),
     ) {
         let asked: Vec<_> = questions
             .into_iter()
@@ -422,11 +421,11 @@ impl Usage {
         member: Arc<str>,
         question: Question,
         within: Duration,
-    ) -> (Arc<str>, Result<T, AskFailure>) {
+    ) -> (Arc<str>, Result<T, NoAnswer>) {
         let answer = timeout(within, self.ask(&member, question)).await;
         (
             member,
-            answer.unwrap_or_else(|_| Err(AskFailure::Unreachable("request timed out".into()))),
+            answer.unwrap_or_else(|_| Err("request timed out".into())),
         )
     }
 }

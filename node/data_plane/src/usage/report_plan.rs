@@ -93,15 +93,13 @@ pub(super) fn doubts(
                 .map(MissingUsage::Doubted),
         );
 
-        let times = list
-            .now
-            .filter(|own| own.abs_diff(now) > CLOCKS_APART_MAX)
-            .into_iter()
-            .flat_map(|own| [own, now]);
-        let days = times
-            .map(|time| Doubt::of_day(node, DoubtCause::Clock, time))
-            .filter(|day| day.overlaps(asked.from, asked.until));
-        missing.extend(days.map(MissingUsage::Doubted));
+        if list.now.abs_diff(now) > CLOCKS_APART_MAX {
+            let days = [list.now, now]
+                .into_iter()
+                .map(|time| Doubt::of_day(node, DoubtCause::Clock, time))
+                .filter(|day| day.overlaps(asked.from, asked.until));
+            missing.extend(days.map(MissingUsage::Doubted));
+        }
     }
 
     let dropped_before = lists

@@ -696,7 +696,7 @@ fn a_report_names_files_that_no_member_has_and_clocks_that_are_wrong() {
     let doubts = |known: &[_], now, until| {
         let list = ListReply {
             files: vec![held(1, 7)],
-            now: Some(now),
+            now,
             ..ListReply::default()
         };
         report_plan::doubts(

@@ -81,7 +81,7 @@ impl Overview {
             bounds_ms: bounds_ms(),
             items: items.collect(),
             count,
-            total: Some(responses("", &total)),
+            total: responses("", &total),
         }
     }
 
@@ -143,8 +143,8 @@ fn responses(id: &str, counts: &RouteCounts) -> RouteResponses {
         route: (!id.is_empty()).then(|| id.to_string()),
         responses: counts[..CLASSES].to_vec(),
         durations: counts[CLASSES..REFUSED].to_vec(),
-        refused: Some(counts[REFUSED]),
-        failed: Some(counts[FAILED]),
+        refused: counts[REFUSED],
+        failed: counts[FAILED],
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn node_traffic(node: &Node) -> NodeTraffic {
     let snapshot = node.snapshot.load();
     let mut unserved = unserved_of_rows(node);
     let mut row = |route: Option<&str>, totals: RouteTotals| {
-        let [refused, failed] = unserved(route, &totals).map(Some);
+        let [refused, failed] = unserved(route, &totals);
         RouteResponses {
             route: route.map(String::from),
             responses: totals.classes.to_vec(),

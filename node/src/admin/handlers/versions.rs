@@ -14,7 +14,7 @@ use api::usage::{ClusterVersions, VersionCaller, VersionUsage, VersionedApi};
 use config::ApiConfig;
 use data_plane::{
     membership::member_api::MemberAnswer,
-    usage::{AskFailure, CallerCalls, time_text},
+    usage::{CallerCalls, time_text},
 };
 use serde_json::json;
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
@@ -46,8 +46,7 @@ async fn own_versions(node: &Node) -> Vec<VersionedApi> {
     versioned_apis(&apis, &calls)
 }
 
-/// Returns the API versions of all members, with their calls from the usage records. Members whose
-/// release keeps no usage report their calls since they started.
+/// Returns the API versions of all members, with their calls from the usage records.
 async fn cluster_versions(node: &Node) -> ClusterVersions {
     let (snapshot, now) = (node.snapshot.load_full(), node.world.wall_time());
     let of_others = async {
@@ -72,26 +71,20 @@ async fn cluster_versions(node: &Node) -> ClusterVersions {
         },
     );
 
-    let mut without_usage = Vec::new();
     for answer in &mut answers {
-        match report
+        if let Some((_, why)) = report
             .silent
             .iter()
             .find(|(name, _)| *name == answer.member)
         {
-            Some((name, AskFailure::Unknown)) => without_usage.push(name.clone()),
-            Some((_, why)) => answer.page = Err(why.to_string().into()),
-            None => {}
+            answer.page = Err(why.clone());
         }
     }
 
-    let mut merged = merge(answers, &without_usage);
+    let mut merged = merge(answers);
     for VersionedApi { api, versions } in &mut merged.items {
         for version in versions {
-            add_callers(
-                &mut version.callers,
-                callers(&report.callers, api, &version.name),
-            );
+            version.callers = callers(&report.callers, api, &version.name);
         }
     }
 
@@ -142,26 +135,18 @@ fn versioned_apis(apis: &[Arc<ApiConfig>], calls: &[CallerCalls]) -> Vec<Version
     apis.iter().map(versioned).collect()
 }
 
-/// Merges the API versions that members report. Only the call counts of members `without_usage` are
-/// kept; those of the others are in the cluster's usage records.
-fn merge(answers: Vec<MemberAnswer>, without_usage: &[Arc<str>]) -> ClusterVersions {
+/// Lists each API version that a member reports, once.
+fn merge(answers: Vec<MemberAnswer>) -> ClusterVersions {
     let (replies, silent) = read_answers::<Vec<VersionedApi>>(answers);
     let mut apis = BTreeMap::<String, Vec<VersionUsage>>::new();
-    for (member, reply) in replies {
-        for VersionedApi { api, versions } in reply {
-            let known_versions = apis.entry(api).or_default();
-            for mut version in versions {
-                if !without_usage.contains(&member) {
-                    version.callers.clear();
-                }
-
-                match known_versions
-                    .iter_mut()
-                    .find(|known| known.name == version.name)
-                {
-                    Some(known) => add_callers(&mut known.callers, version.callers),
-                    None => known_versions.push(version),
-                }
+    for VersionedApi { api, versions } in replies.into_iter().flat_map(|(_, reply)| reply) {
+        let known_versions = apis.entry(api).or_default();
+        for version in versions {
+            if known_versions
+                .iter()
+                .all(|known| known.name != version.name)
+            {
+                known_versions.push(version);
             }
         }
     }
@@ -175,74 +160,36 @@ fn merge(answers: Vec<MemberAnswer>, without_usage: &[Arc<str>]) -> ClusterVersi
     }
 }
 
-fn add_callers(callers: &mut Vec<VersionCaller>, more: Vec<VersionCaller>) {
-    let positions: BTreeMap<String, usize> = callers
-        .iter()
-        .map(|known| known.caller.clone())
-        .zip(0..)
-        .collect();
-
-    for caller in more {
-        let Some(same) = positions.get(&caller.caller).map(|at| &mut callers[*at]) else {
-            callers.push(caller);
-            continue;
-        };
-        same.calls = same.calls.saturating_add(caller.calls);
-
-        // The times have the same form, so their order as text is their order in time.
-        if caller.first < same.first {
-            same.first = caller.first;
-        }
-        if caller.last > same.last {
-            same.last = caller.last;
-        }
-    }
-
-    callers.sort_by_key(|caller| Reverse(caller.calls));
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::time::UNIX_EPOCH;
 
-    #[test]
-    fn a_caller_is_listed_once_with_the_calls_of_all_members() {
-        let page = |caller: &str, calls: u64, first: &str, last: &str| {
-            let callers =
-                [json!({ "caller": caller, "calls": calls, "first": first, "last": last })];
-            json!([{ "api": "orders", "versions": [{ "name": "v1", "callers": callers }] }])
+    fn orders(versions: &[&str]) -> Vec<VersionedApi> {
+        let version = |name: &&str| VersionUsage {
+            name: name.to_string(),
+            ..VersionUsage::default()
         };
+        vec![VersionedApi {
+            api: "orders".into(),
+            versions: versions.iter().map(version).collect(),
+        }]
+    }
 
+    #[test]
+    fn a_version_is_listed_once_whichever_members_have_it() {
         let answer = |member: &str, page| MemberAnswer {
             member: member.into(),
             page,
             waited: UNIX_EPOCH..UNIX_EPOCH,
         };
 
-        let answers = vec![
-            answer("a", Ok(page("acme", 2, "2026-01-02", "2026-01-03"))),
-            answer("b", Ok(page("acme", 5, "2026-01-01", "2026-01-02"))),
-            answer("c", Ok(page("globex", 9, "2026-01-01", "2026-01-01"))),
+        let merged = merge(vec![
+            answer("a", Ok(json!(orders(&["v1"])))),
+            answer("b", Ok(json!(orders(&["v1", "v2"])))),
             answer("d", Err("it does not respond in time".into())),
-            answer(
-                "keeps-usage",
-                Ok(page("acme", 100, "2025-01-01", "2027-01-01")),
-            ),
-        ];
-
-        let merged = merge(answers, &["a", "b", "c"].map(Arc::from));
-        let callers = json!([
-            { "caller": "globex", "calls": 9, "first": "2026-01-01", "last": "2026-01-01" },
-            { "caller": "acme", "calls": 7, "first": "2026-01-01", "last": "2026-01-03" },
         ]);
-
-        let expected =
-            json!([{ "api": "orders", "versions": [{ "name": "v1", "callers": callers }] }]);
-        assert_eq!(
-            merged.items,
-            serde_json::from_value::<Vec<VersionedApi>>(expected).expect("APIs")
-        );
+        assert_eq!(merged.items, orders(&["v1", "v2"]));
         assert_eq!(
             json!(merged.silent),
             json!([{ "name": "d", "why": "it does not respond in time" }])

@@ -25,8 +25,7 @@ pub fn document() -> Value {
     let documented =
         paths().filter(|path| ![PathScope::Internal, PathScope::Browser].contains(&path.scope));
 
-    // The defaults are there to read the replies of earlier releases. Generators of clients refuse
-    // some of them.
+    // Generators of clients refuse some of the defaults.
     let settings =
         SchemaSettings::openapi3().with_transform(RecursiveTransform(|schema: &mut Schema| {
             _ = schema.remove("default")

@@ -2,11 +2,7 @@
 //! as one change.
 
 use super::{ApplyArgs, DOCUMENTS, DiffArgs, DraftArgs, Target, text};
-use crate::cli::{
-    CliContext, CliError, Exit, Terminal,
-    admin_client::{AdminClient, SendFailure},
-    error,
-};
+use crate::cli::{CliContext, CliError, Exit, Terminal, admin_client::AdminClient, error};
 use api::documents::{ChangeReport, Directory, DocumentOutcome, ListedDocument, NO_REVISION};
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -83,9 +79,7 @@ pub(super) fn diff(
     ));
 
     let path = format!("{PATH}/diff?impact={}", args.impact);
-    let draft = admin
-        .send_change((Method::POST, &path), None, Some(&body), context, terminal)
-        .map_err(of_earlier_release)?;
+    let draft = admin.send_change((Method::POST, &path), None, Some(&body), context, terminal)?;
     let draft = admin.received::<ChangeReport>(draft)?;
     args.node
         .show(&draft.json, || text::draft(&draft), terminal)?;
@@ -243,21 +237,6 @@ pub(super) fn expecting(directory: &Directory, dry_run: Option<&ChangeReport>) -
     Directory {
         expect,
         ..directory.clone()
-    }
-}
-
-pub(super) fn of_earlier_release(failure: SendFailure) -> CliError {
-    let SendFailure::UnknownPath(error) = failure else {
-        return failure.into();
-    };
-
-    let message = "nothing was changed: this node's release does not support applying a directory \
-                   as one change"
-        .into();
-    CliError {
-        message,
-        help: Some("use an upgraded node, or apply the documents one at a time".into()),
-        ..error
     }
 }
 

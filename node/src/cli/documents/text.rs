@@ -8,7 +8,7 @@ use api::documents::{
     ChangeReport, ConfigChanges, ConfigConflicts, DocumentConflict, DraftImpact, ListedDocument,
     ListedRevision, MemberDocuments, ObjectsDiff, TrialStageReport,
 };
-use std::{fmt::Write, sync::Arc};
+use std::fmt::Write;
 
 /// The most names in one comma-separated list of the output about configuration documents. Further
 /// ones are only counted.
@@ -99,7 +99,7 @@ pub(super) fn draft(draft: &ChangeReport) -> String {
     out += &change_lines(&draft.diff);
 
     out += &left_behind(draft);
-    out += &member_lines(members, &[]);
+    out += &member_lines(members);
     if !draft.settles.is_empty() {
         let _ = writeln!(
             out,
@@ -219,7 +219,7 @@ pub(super) fn report(report: &ChangeReport) -> String {
 
         return format!(
             "{document}: no difference\n{}",
-            member_lines(items(&report.members), &[])
+            member_lines(items(&report.members))
         );
     }
 
@@ -413,7 +413,7 @@ pub(super) fn conflicts(page: &ConfigConflicts) -> String {
         out += "no conflicts\n";
     }
 
-    out += &member_lines(&page.members, &page.older);
+    out += &member_lines(&page.members);
     for member in &page.silent {
         let _ = writeln!(
             out,
@@ -425,13 +425,8 @@ pub(super) fn conflicts(page: &ConfigConflicts) -> String {
     printable(&out)
 }
 
-pub(in crate::cli) fn member_notes(page: &ConfigConflicts) -> String {
-    member_lines(&page.members, &page.older)
-}
-
 /// Formats a line for each member that does not simply serve the cluster's configuration documents.
-/// Those in `older` run a release without support for documents.
-fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
+pub(in crate::cli) fn member_lines(members: &[MemberDocuments]) -> String {
     let mut out = String::new();
     let has_followers = members.iter().any(|member| member.source == "cluster");
     for member in members {
@@ -461,16 +456,6 @@ fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
 
         for note in held.chain(notes.into_iter().flatten()) {
             let _ = writeln!(out, "{} {note}", member.name);
-        }
-    }
-
-    if has_followers {
-        for name in older {
-            let _ = writeln!(
-                out,
-                "{name} uses its local configuration files because its release does not support \
-                 configuration stored in the cluster"
-            );
         }
     }
 

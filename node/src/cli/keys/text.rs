@@ -10,8 +10,6 @@ use std::collections::BTreeSet;
 
 pub(super) fn keys_table(keys: &[ApiKeyReport]) -> String {
     let row = |key: &ApiKeyReport| {
-        // Nodes of earlier releases know only their own uses.
-        let last_used = key.last_used.as_deref().or(key.last_used_here.as_deref());
         [
             or_dash(&key.id),
             or_dash(&key.client),
@@ -20,7 +18,7 @@ pub(super) fn keys_table(keys: &[ApiKeyReport]) -> String {
             key.scopes.join(" "),
             minute(&key.made),
             minute(key.expires.as_deref().unwrap_or_default()),
-            minute(last_used.unwrap_or_default()),
+            minute(key.last_used.as_deref().unwrap_or_default()),
             or_dash(&key.r#type),
         ]
     };

@@ -15,18 +15,13 @@ use std::time::Duration;
 /// The width of the column that has `problem` or `note`.
 const MARGIN: usize = 9;
 
-/// `well` says what is known if nothing is wrong.
-pub(super) fn of(status: &Status, well: &str) -> String {
-    // A node of an earlier release knows no incidents, and has only findings.
-    let has_incidents = !status.incidents.is_empty();
-    let mut findings: Vec<_> = status.findings.iter().collect();
-    findings.retain(|finding| finding.level == Severity::Note || !has_incidents);
+pub(super) fn of(status: &Status) -> String {
+    // The incidents cover the other findings.
+    let mut notes: Vec<_> = status.findings.iter().collect();
+    notes.retain(|finding| finding.level == Severity::Note);
 
-    let mut lines = vec![format!(
-        "{}: {}",
-        verdict(status, &findings, well),
-        status.summary
-    )];
+    let verdict = verdict(status, notes.len());
+    let mut lines = vec![format!("{verdict}: {}", status.summary)];
     for incident in &status.incidents {
         lines.extend(incident_lines(incident));
     }
@@ -42,7 +37,7 @@ pub(super) fn of(status: &Status, well: &str) -> String {
         text,
         details,
         next,
-    } in findings
+    } in notes
     {
         lines.push(indented(level.as_str(), text));
         lines.extend(details.iter().map(|detail| indented("", detail)));
@@ -55,23 +50,26 @@ pub(super) fn of(status: &Status, well: &str) -> String {
         .collect()
 }
 
-fn verdict(status: &Status, findings: &[&Finding], well: &str) -> String {
-    let notes = findings
-        .iter()
-        .filter(|it| it.level == Severity::Note)
-        .count();
+fn verdict(status: &Status, notes: usize) -> String {
     let acknowledged = status
         .incidents
         .iter()
         .filter(|it| it.acknowledged.is_some())
         .count();
-    let problems = status.incident_count.saturating_sub(acknowledged) + findings.len() - notes;
+    let problems = status.incident_count.saturating_sub(acknowledged);
 
     let mut parts = Vec::new();
     if problems > 0 {
         parts.push(count(problems, "problem"));
     } else if acknowledged == 0 {
-        parts.push(if notes == 0 { "all is well" } else { well }.to_string());
+        parts.push(
+            if notes == 0 {
+                "all is well"
+            } else {
+                "no problems"
+            }
+            .to_string(),
+        );
     }
     if acknowledged > 0 {
         parts.push(count(acknowledged, "acknowledged problem"));

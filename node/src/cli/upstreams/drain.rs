@@ -65,7 +65,7 @@ pub(super) fn drain(
         "drain",
         &DrainRequest {
             force: Some(args.force),
-            all_nodes: one.all_nodes_field(),
+            all_nodes: Some(one.all_nodes),
         },
         context,
     )?;
@@ -106,7 +106,7 @@ pub(super) fn undrain(
     let report = args.order(
         "undrain",
         &UndrainRequest {
-            all_nodes: args.all_nodes_field(),
+            all_nodes: Some(args.all_nodes),
         },
         context,
     )?;
@@ -114,12 +114,6 @@ pub(super) fn undrain(
 }
 
 impl EndpointArgs {
-    /// Returns the `all_nodes` field of a request: absent unless it is set, because a node of an
-    /// earlier release refuses the field.
-    fn all_nodes_field(&self) -> Option<bool> {
-        self.all_nodes.then_some(true)
-    }
-
     fn order(
         &self,
         verb: &str,
@@ -182,7 +176,6 @@ impl EndpointArgs {
             .fetch(&format!("/v1/upstreams/{service}"), context)?
             .content;
 
-        // A node of an earlier release does not name itself.
         let name = report.confirmed.first().map_or("the node", String::as_str);
         Ok(ByMember {
             members: [(name.to_string(), own)].into(),

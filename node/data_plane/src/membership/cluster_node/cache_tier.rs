@@ -216,7 +216,7 @@ impl ClusterNode {
             self.tier_peers.lock().remove(&name);
         }
 
-        // The peer may be of a release without a cache, or share no responses.
+        // The peer may share no responses.
         sleep(PROBE_INTERVAL).await;
     }
 

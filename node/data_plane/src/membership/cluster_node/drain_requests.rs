@@ -2,39 +2,21 @@
 
 use super::ClusterNode;
 use crate::membership::member_api::{DrainRequests, MemberAnswer, MemberDrainRequest};
-use api::NoAnswer;
 use bytes::Bytes;
 use cluster::{World, offload};
 use serde_json::json;
 use std::sync::Weak;
 
 /// The internal API path at which members receive commands to drain an endpoint. It is not below
-/// `/v1`, because operators can request any such path of another member with a read. A release
-/// without it answers 404.
+/// `/v1`, because operators can request any such path of another member with a read.
 pub(super) const PAGE_PATH: &str = "/upstreams/order";
 
 impl ClusterNode {
     /// Sends a command to begin or end an endpoint's drain to all other live members. The body of
     /// each answer is a `DrainOutcome`.
     pub async fn request_drain(&self, order: &MemberDrainRequest) -> Vec<MemberAnswer> {
-        let mut answers = self
-            .ask_all_members(
-                PAGE_PATH,
-                &config::percent::encode(&json!(order).to_string()),
-            )
-            .await;
-
-        for answer in &mut answers {
-            if answer.page == Err(NoAnswer::OlderRelease) {
-                answer.page = Err(
-                    "the member runs an older release that does not accept forwarded drain \
-                     commands; send the command directly to its admin listener"
-                        .into(),
-                );
-            }
-        }
-
-        answers
+        let query = config::percent::encode(&json!(order).to_string());
+        self.ask_all_members(PAGE_PATH, &query).await
     }
 }
 

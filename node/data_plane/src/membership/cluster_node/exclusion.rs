@@ -8,7 +8,7 @@ use cluster::{
     gossip::Membership as _,
     lock,
     log::LogLevel,
-    peers::{PROTOCOL_TWO_WAY, Reason, Refusal, Side, refusal},
+    peers::{Reason, Refusal, Side, refusal},
     replica::OldRevocation,
 };
 use std::{
@@ -52,7 +52,7 @@ impl ClusterNode {
         };
 
         // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer
-        // since has had it, or has its records from such a release.
+        // since has had it.
         let has_removed = |theirs: OldRevocation| {
             let is_later = |seen| {
                 UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN
@@ -63,14 +63,7 @@ impl ClusterNode {
                 .peers_at_upgrade()
                 .iter()
                 .any(|known| *known.name == *peer && is_later(known.seen));
-            (has_seen
-                || records.is_blank()
-                    && self
-                        .peers
-                        .links()
-                        .iter()
-                        .any(|link| link.peer.protocol < PROTOCOL_TWO_WAY))
-                && records.with_replica(|replica| replica.get(theirs.id).is_none())
+            has_seen && records.with_replica(|replica| replica.get(theirs.id).is_none())
         };
 
         // A new node names no revocation, and would pass the keys on.

@@ -177,7 +177,7 @@ impl ClusterNode {
     ) -> Result<Option<RecordRefusal>, String> {
         let asked = self.world.now();
         let page = self.age_page_of(peer).await?;
-        if page.as_ref().is_none_or(|page| page.root != records.root())
+        if page.root != records.root()
             && let Some(refusal) = self.fetch_missing(records, peer).await?.refusal
         {
             return Ok(Some(refusal));
@@ -186,10 +186,8 @@ impl ClusterNode {
         self.update_freshness();
         let answer = PeerAnswer {
             peer,
-            age: page
-                .as_ref()
-                .map_or_else(RecordAge::of_older_peer, |page| page.age),
-            live_members: page.as_ref().map_or(&[], |page| &page.live_members),
+            age: page.age,
+            live_members: &page.live_members,
         };
         let view = self.gossip.view();
         lock(&self.freshness).take_answer(&answer, &view, asked);
@@ -198,8 +196,7 @@ impl ClusterNode {
         Ok(None)
     }
 
-    /// Returns `None` for a peer of release 0.5.0 or earlier, which does not know the age.
-    async fn age_page_of(&self, peer: &Arc<str>) -> Result<Option<AgePage>, String> {
+    async fn age_page_of(&self, peer: &Arc<str>) -> Result<AgePage, String> {
         let ask = AskRequest {
             to: peer.to_string(),
             path: PAGE_PATH.into(),
@@ -214,7 +211,6 @@ impl ClusterNode {
             AskReply {
                 status: 200, body, ..
             } => serde_json::from_slice(&body).map_err(|error| error.to_string()),
-            AskReply { status: 404, .. } => Ok(None),
             AskReply { status, .. } => Err(format!("the member returned status {status}")),
         }
     }

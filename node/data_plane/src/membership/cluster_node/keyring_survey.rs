@@ -62,8 +62,6 @@ pub(super) struct Survey {
 #[derive(Debug)]
 pub enum KeyringRefusal {
     NoCertificate,
-    /// These members run an earlier release.
-    OldMembers(String),
     Unconfirmed(Vec<SilentMember>),
     Concurrent,
     TooLong,
@@ -170,18 +168,7 @@ impl ClusterNode {
             }
         }
 
-        let old: Vec<&str> = survey
-            .missing
-            .iter()
-            .filter(|member| member.why == NoAnswer::OlderRelease)
-            .map(|member| &*member.name)
-            .collect();
-
-        if old.is_empty() {
-            Ok(survey)
-        } else {
-            Err(KeyringRefusal::OldMembers(old.join(", ")))
-        }
+        Ok(survey)
     }
 
     /// Waits until the live members have stored this node's keys for a purpose. Those that have not
@@ -333,11 +320,6 @@ impl fmt::Display for KeyringRefusal {
             Self::NoCertificate => f.write_str(
                 "this node has no certificate: it has not joined a cluster yet or is running with \
                  `--insecure-dev`",
-            ),
-            Self::OldMembers(names) => write!(
-                f,
-                "this command is not supported by the older release running on {names}; upgrade \
-                 all members first"
             ),
             Self::Unconfirmed(members) => {
                 for SilentMember { name, why } in members {

@@ -11,7 +11,7 @@ use cluster::{
     gossip::Membership as _,
     keyring::Keyring,
     lock,
-    peers::{AskReply, AskRequest, PROTOCOL_TWO_WAY, PeerCallError, Reason},
+    peers::{AskReply, AskRequest, PeerCallError, Reason},
     store::NodeRole,
 };
 use futures_util::future::join_all;
@@ -71,12 +71,9 @@ impl ClusterNode {
                 told.clear();
             }
 
-            let links = self
-                .peers
-                .links()
-                .into_iter()
-                .filter(|link| link.peer.protocol >= PROTOCOL_TWO_WAY);
+            let links = self.peers.links();
             let linked: BTreeSet<_> = links
+                .iter()
                 .map(|link| (link.peer.node.clone(), link.peer.generation))
                 .collect();
             told.retain(|peer| linked.contains(peer));

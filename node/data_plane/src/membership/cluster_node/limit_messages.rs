@@ -243,8 +243,6 @@ impl ClusterNode {
             tokio::time::sleep(CONFIRM_CHECK_INTERVAL).await;
         }
 
-        // Releases up to 0.1.0 do not confirm, and reset the key again with each message. So the
-        // interval doubles.
         let mut resend_at = self.world.now();
         let mut intervals = Backoff::new(RESEND_INTERVAL, CONFIRM_WAIT_MAX);
         loop {

@@ -29,12 +29,11 @@ pub(super) fn matches_page(view: &ClusterView, page: &Value) -> bool {
         return false;
     };
 
-    // Earlier releases list no generations.
     let generation = |name: &str| page.generations.get(name).copied();
     let own_generation = view.members.get(&view.me).map(|me| me.generation);
     let mut alive = page.sees.iter().filter(|(_, seen)| *seen == "alive");
     page.sees.get(&*view.me).is_some_and(|seen| seen == "alive")
-        && generation(&view.me).is_none_or(|seen| Some(seen) == own_generation)
+        && generation(&view.me) == own_generation
         && alive.all(|(name, _)| is_alive(view, name, generation(name).unwrap_or_default()))
 }
 
@@ -88,7 +87,6 @@ mod tests {
                 }),
                 true,
             ),
-            (json!({ "sees": { "a": "alive", "b": "alive" } }), true),
             (
                 json!({
                     "sees": { "a": "alive", "b": "alive" },
@@ -103,7 +101,13 @@ mod tests {
                 }),
                 false,
             ),
-            (json!({ "sees": { "a": "alive", "d": "alive" } }), false),
+            (
+                json!({
+                    "sees": { "a": "alive", "d": "alive" },
+                    "generations": { "a": 1, "d": 1 },
+                }),
+                false,
+            ),
             (json!({ "sees": { "a": "gone", "b": "alive" } }), false),
             (json!({ "sees": { "b": "alive" } }), false),
             (json!([]), false),

@@ -13,6 +13,7 @@ use crate::{
     },
     telemetry::request_id::RequestId,
 };
+use api::NoAnswer;
 use bytes::Bytes;
 use cluster::{
     BoxFuture,
@@ -603,6 +604,16 @@ impl ClusterNode {
             why: why.to_string(),
             gone,
         }
+    }
+}
+
+/// Returns the body of a member's successful reply, or else why it has not answered.
+pub(super) fn reply_body(reply: Result<AskReply, PeerCallError>) -> Result<Bytes, NoAnswer> {
+    let reply = reply.map_err(|error| error.to_string())?;
+    match reply.status {
+        200 => Ok(reply.body),
+        404 => Err(NoAnswer::OlderRelease),
+        _ => Err(String::from_utf8_lossy(&reply.body).trim_end().into()),
     }
 }
 

@@ -171,8 +171,6 @@ impl ClusterNode {
         .await
         {
             Ok(Ok(reply)) if reply.status == 200 && reply.body.is_empty() => Ok(()),
-            // A release without this page has no cache.
-            Ok(Ok(reply)) if matches!(reply.status, 400 | 404) => Ok(()),
             Ok(Ok(reply)) => Err(String::from_utf8_lossy(&reply.body).trim_end().into()),
             Ok(Err(why)) => Err(why.to_string()),
             Err(_) => Err("the member did not respond in time".into()),

@@ -165,7 +165,7 @@ impl ClusterNode {
         }
     }
 
-    /// Fetches the usage of quotas from one peer. Returns `None` if the peer does not reply.
+    /// Fetches the usage of quotas from one peer. Returns `None` if the peer does not send it.
     async fn fetch_quotas_from(&self, peer: &Arc<str>) -> Option<PeerQuotas> {
         let mut next = 0;
         let mut result = PeerQuotas::Received;
@@ -179,9 +179,7 @@ impl ClusterNode {
             let AskReply { status, body, .. } = self.peers.ask(peer, ask).await.ok()?;
             let (Some(([then, is_starting], rows)), 200) = (body.split_first_chunk(), status)
             else {
-                // Releases up to 0.1.0 do not serve this page, and send the usage of a key when it
-                // is used.
-                return Some(PeerQuotas::Received);
+                return None;
             };
 
             if usize::from(*then) <= next {

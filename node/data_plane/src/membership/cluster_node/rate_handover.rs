@@ -98,8 +98,7 @@ impl ClusterNode {
         staying.iter().map(|member| member.name.clone()).collect()
     }
 
-    /// Returns whether the peer has accepted, or `None` if it has not answered. Releases up to
-    /// 0.5.0 never accept.
+    /// Returns whether the peer has accepted, or `None` if it has not answered.
     async fn offer_rates(&self, peer: &Arc<str>, role: &str) -> Option<bool> {
         let ask = AskRequest {
             to: peer.to_string(),

@@ -91,8 +91,6 @@ impl ClusterNode {
             AskReply {
                 status: 200, body, ..
             } => Some((name, serde_json::from_slice(&body).ok()?)),
-            // Releases up to 0.4.0 lack the page, and serve the records that they have.
-            AskReply { status: 404, .. } => Some((name, RecordState::Complete)),
             _ => None,
         }
     }

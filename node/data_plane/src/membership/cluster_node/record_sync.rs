@@ -28,7 +28,7 @@ use cluster::{
     lock,
     log::LogLevel,
     offload_in_order,
-    peers::{BATCH_MAX, Frame, PROTOCOL_TWO_WAY, PeerInfo},
+    peers::{BATCH_MAX, Frame, PeerInfo},
     replica::{Record, batches, hour_of},
 };
 use differing_peers::{DifferingPeers, UNDER_WAY};
@@ -283,23 +283,9 @@ impl ClusterNode {
         region: &str,
         batch: Bytes,
     ) -> BatchResult {
-        // A peer of an earlier release does not check whether its state is too old.
-        let is_unchecked = records.old_revocation().is_some()
-            && !self.first_sync.is_pending()
-            && self
-                .peers
-                .linked_peer(from)
-                .is_none_or(|peer| peer.protocol < PROTOCOL_TWO_WAY);
-
         let result = offload_in_order(&*self.world, WorkQueue::Records, {
             let records = records.clone();
-            move || {
-                records.merge_batch(&if is_unchecked {
-                    records.without_forgotten_keys(&batch)
-                } else {
-                    batch
-                })
-            }
+            move || records.merge_batch(&batch)
         })
         .await;
 

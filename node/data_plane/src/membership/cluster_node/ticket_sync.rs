@@ -49,9 +49,8 @@ impl ClusterNode {
                 .await;
 
                 for (peer, reply) in untold.into_iter().zip(replies) {
-                    // A peer with another keyring is asked again. An earlier release answers with
-                    // 504, and is not.
-                    if reply.is_ok_and(|reply| reply.status != 404) {
+                    // A peer with another keyring is asked again.
+                    if reply.is_ok_and(|reply| reply.status == 200) {
                         told.push(peer);
                     }
                 }

@@ -1,8 +1,12 @@
 //! Connects usage accounting to the cluster: lists the members, and sends usage queries to them,
 //! directly or through other members.
 
-use super::{ClusterNode, peer_handler::HOPS};
-use crate::usage::{AskFailure, UsageMember, UsagePeers};
+use super::{
+    ClusterNode,
+    peer_handler::{HOPS, reply_body},
+};
+use crate::usage::{UsageMember, UsagePeers};
+use api::NoAnswer;
 use bytes::Bytes;
 use cluster::{BoxFuture, gossip::Membership as _, member::MemberState, peers::AskRequest};
 use std::{collections::BTreeMap, sync::Arc};
@@ -40,29 +44,13 @@ impl UsagePeers for ClusterNode {
         &'a self,
         member: &'a str,
         question: String,
-    ) -> BoxFuture<'a, Result<Bytes, AskFailure>> {
-        Box::pin(async move {
-            match self
-                .forward_ask(
-                    None,
-                    AskRequest {
-                        to: member.into(),
-                        path: PAGE_PATH.into(),
-                        query: question,
-                        hops_left: HOPS,
-                    },
-                )
-                .await
-            {
-                Ok(reply) if reply.status == 200 => Ok(reply.body),
-                // An older release takes the question for a page of its admin API, and may refuse
-                // that before it looks at the path.
-                Ok(reply) if matches!(reply.status, 400 | 404) => Err(AskFailure::Unknown),
-                Ok(reply) => Err(AskFailure::Unreachable(
-                    String::from_utf8_lossy(&reply.body).trim_end().into(),
-                )),
-                Err(why) => Err(AskFailure::Unreachable(why.to_string())),
-            }
-        })
+    ) -> BoxFuture<'a, Result<Bytes, NoAnswer>> {
+        let ask = AskRequest {
+            to: member.into(),
+            path: PAGE_PATH.into(),
+            query: question,
+            hops_left: HOPS,
+        };
+        Box::pin(async move { reply_body(self.forward_ask(None, ask).await) })
     }
 }

@@ -5,7 +5,6 @@
 
 use crate::telemetry::problems::ProblemKind;
 use api::outcomes::{Interruption, OutcomeCounts, SubjectKind, SubjectOutcomes, WeightedReason};
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 /// This many failures are a problem if they come in a row, or are one in `FAILED_ONE_IN` of the
@@ -111,8 +110,8 @@ pub fn judge(it: &SubjectOutcomes) -> Option<(ProblemKind, String)> {
         failed,
     } = it.recent;
 
-    let failure = commonest(&it.failures, &it.failure_reasons);
-    let refusal = commonest(&it.refusals, &it.refusal_reasons);
+    let failure = commonest(&it.failures);
+    let refusal = commonest(&it.refusals);
     let mut change = it
         .change
         .as_ref()
@@ -191,12 +190,8 @@ pub fn leading_reason(it: &SubjectOutcomes) -> Option<&WeightedReason> {
     }
 }
 
-/// Nodes of earlier releases have their reasons only as `texts`.
-fn commonest(reasons: &[WeightedReason], texts: &BTreeMap<String, u64>) -> String {
-    if let Some(leading) = WeightedReason::leading(reasons) {
-        return leading.to_string();
-    }
-
-    let leading = texts.iter().max_by_key(|(_, weight)| **weight);
-    leading.map(|(text, _)| text.clone()).unwrap_or_default()
+fn commonest(reasons: &[WeightedReason]) -> String {
+    WeightedReason::leading(reasons)
+        .map(ToString::to_string)
+        .unwrap_or_default()
 }

@@ -47,12 +47,7 @@ impl<'a> Member<'a> {
         );
         let counted = if is_counted { outcomes } else { None };
 
-        // A node of an earlier release does not name the service of an endpoint.
-        let service = problem
-            .service
-            .as_deref()
-            .or_else(|| kind?.service_in(&problem.subject));
-        let key = match (service, subject_kind) {
+        let key = match (&problem.service, subject_kind) {
             (Some(service), _) => format!("service:{service}"),
             (None, Some(SubjectKind::Route)) => counted
                 .and_then(key_of_reason)

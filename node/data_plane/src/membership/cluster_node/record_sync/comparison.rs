@@ -196,7 +196,7 @@ impl Comparison<'_> {
     }
 
     async fn fetch(&mut self, page: &str, of: &[u8]) -> Result<Bytes, String> {
-        let path = format!("{PAGE_PREFIX}{}", self.pace.path(page, self.peer.protocol));
+        let path = format!("{PAGE_PREFIX}{}", self.pace.path(page));
         let ask = AskRequest {
             to: self.peer.node.to_string(),
             path,

@@ -1,14 +1,13 @@
 //! Waits until other members have stored a change of a replicated record, and learns from them
 //! which nodes will never get it.
 
-use super::{super::peer_handler::HOPS, ClusterNode, PAGE_PREFIX};
+use super::{super::peer_handler::HOPS, ClusterNode};
 use crate::records::ReplicatedRecords;
 use bytes::Bytes;
 use cluster::{
-    gossip::Membership as _,
     hybrid_clock::Hlc,
     member::MemberLiveness,
-    peers::{AskReply, AskRequest, PROTOCOL_TWO_WAY},
+    peers::{AskReply, AskRequest},
     replica::RecordId,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -98,21 +97,9 @@ impl ClusterNode {
         stamp: Hlc,
     ) -> Vec<String> {
         loop {
-            let protocol = self
-                .gossip
-                .view()
-                .members
-                .get(member)
-                .map_or(0, |member| member.info.protocol.1);
-            let path = if u32::from(protocol) >= PROTOCOL_TWO_WAY {
-                CONFIRMATION_PATH.into()
-            } else {
-                format!("{PAGE_PREFIX}keeps")
-            };
-
             let ask = AskRequest {
                 to: member.to_string(),
-                path,
+                path: CONFIRMATION_PATH.into(),
                 query: format!("{id}{:016x}", stamp.to_bits()),
                 hops_left: HOPS,
             };

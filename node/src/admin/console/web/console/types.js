@@ -47,9 +47,9 @@
  * @typedef {{ endpoint: string, verdict: string, why?: string, checked?: boolean, connections: number, active_requests: number, latency_ms: number,
  *   connect_error: LastError | null, last_error?: LastError, last_probe_error?: LastError }} Endpoint
  * @typedef {{ service: string, endpoints: Endpoint[], overload: { overloaded: boolean, text: string | null, last: { ago_ms: number } | null } }} Upstream
- * @typedef {{ route: string | null, responses: number[], durations: number[], refused?: number, failed?: number }} RouteCounts
+ * @typedef {{ route: string | null, responses: number[], durations: number[], refused: number, failed: number }} RouteCounts
  * @typedef {{ name: string, allows: string, mode: string, granted: number, refused: number, shadow_refused: number }} LimitCounts
- * @typedef {{ traffic: { for_ms: number, bounds_ms: number[], items: RouteCounts[], count: number, total?: Omit<RouteCounts, "route"> },
+ * @typedef {{ traffic: { for_ms: number, bounds_ms: number[], items: RouteCounts[], count: number, total: Omit<RouteCounts, "route"> },
  *   limits: { for_ms: number, items: LimitCounts[], count: number },
  *   services: { count: number, endpoints: number, untried: number, troubled: Upstream[], troubled_count: number } }} Overview
  */
@@ -97,7 +97,7 @@
  * @typedef {{ severity: string, code: string, message: string, help: string | null, document: string | null, file: string | null, line: number,
  *   column: number }} Problem
  * @typedef {{ name: string, source: string, revision: string, hold: string | null, trials: string[] }} Follower
- * @typedef {List<Revision> & { members: Follower[], older: string[] }} Conflicts
+ * @typedef {List<Revision> & { members: Follower[] }} Conflicts
  * @typedef {{ added: string[], changed: string[], removed: string[] }} Names
  * @typedef {{ same: boolean, exists: boolean, stored: boolean, revision: string | null, previous: string | null, summary: string, problems: Problem[], stages?: string[], text_diff?: string | null,
  *   diff: { opened: string[], weakened?: string[], routes: Names, services: Names, limits: Names, auth: Names },

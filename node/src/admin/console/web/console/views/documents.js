@@ -2,7 +2,7 @@
 
 import { address, api, go } from "../address.js";
 import { make } from "../dom.js";
-import { capitalized, sentence, whole } from "../format.js";
+import { capitalized, whole } from "../format.js";
 import { button, clock, empty, field, link, listed, loaded, note, notice, pager, status, table, toned, wide, withCode } from "../parts.js";
 import { read } from "../reading.js";
 import { may, mayChange, session } from "../session.js";
@@ -31,11 +31,9 @@ export const conflictTable = (conflicts) =>
     [revision, link(["configuration", name, revision]), link(["configuration", name]), by, withCode(why)]), "Every acknowledged change is being served or was superseded by a later one.");
 
 /** @param {Conflicts} conflicts */
-const followers = ({ members, older }) => [
+const followers = ({ members }) =>
   table("What each node serves", ["node", "source", "configuration", "~state"], members.map(({ name, source, revision, hold, trials }) =>
-    [name, name, source, revision, hold ? toned("bad", withCode(`on hold: ${hold}`)) : trials.length ? toned("warn", `running a trial of ${trials.join(", ")}`) : status("good", "Serving")])),
-  older.length > 0 && make("p", { class: "warn" }, sentence(`an older release without document support is running on ${older.join(", ")}`)),
-];
+    [name, name, source, revision, hold ? toned("bad", withCode(`on hold: ${hold}`)) : trials.length ? toned("warn", `running a trial of ${trials.join(", ")}`) : status("good", "Serving")]));
 
 function newDocument() {
   /** @param {Fields} fields */

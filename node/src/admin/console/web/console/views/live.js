@@ -51,9 +51,8 @@ function addUp(parts) {
   const rate = (count) => sum(parts.map((part) => (count(part) ?? 0) / part.seconds));
   return {
     all: rate(({ responses }) => sum(responses)),
-    // A node of an earlier release has only the classes of statuses.
-    refused: rate(({ refused, responses }) => refused ?? responses[3]),
-    failed: rate(({ failed, responses }) => failed ?? responses[4]),
+    refused: rate(({ refused }) => refused),
+    failed: rate(({ failed }) => failed),
     durations: (parts[0]?.durations ?? []).map((_, at) => rate(({ durations }) => durations[at])),
   };
 }
@@ -79,12 +78,9 @@ export function ratesOfRoute(overviews, id) {
   return addUp(routeCounts(overviews).filter(({ route }) => route === id || route?.startsWith(`${id}@`) || route?.startsWith(`${id}:`)));
 }
 
-/**
- * A node of an earlier release has no total, but only its busiest routes.
- * @param {Overviews} overviews
- */
+/** @param {Overviews} overviews */
 export function totalRates({ members }) {
-  return addUp(Object.values(members).flatMap(({ traffic }) => (traffic.total ? [traffic.total] : traffic.items).map((part) => ({ ...part, seconds: secondsOf(traffic) }))));
+  return addUp(Object.values(members).map(({ traffic }) => ({ ...traffic.total, seconds: secondsOf(traffic) })));
 }
 
 /**

@@ -159,7 +159,7 @@ async fn a_caller_sees_no_limit_of_an_operation_network_or_host_of_another_tenan
         ),
         limited(
             "/office",
-            "auth = 'a'\nallow = '10.0.0.0/8'\nlimit = '3/d per client'",
+            "auth = 'a'\nallow = ['10.0.0.0/8']\nlimit = '3/d per client'",
         ),
         limited(
             "acme.test/a",

@@ -180,11 +180,11 @@ async fn a_stream_ends_when_its_route_no_longer_admits_its_caller() {
     let file = |keys: &str| service(&origin) + &route("/**", &format!("service = 'up'\n{keys}"));
 
     for (keys, is_refused) in [
-        ("allow = '10.0.0.0/8'", true),
+        ("allow = ['10.0.0.0/8']", true),
         ("require = \"client_ip == '10.0.0.1'\"", true),
         ("auth = 'keys'\n[auth.keys]\ntype = 'api_key'", true),
         (
-            "allow = '127.0.0.0/8'\nrequire = \"method == 'GET'\"",
+            "allow = ['127.0.0.0/8']\nrequire = \"method == 'GET'\"",
             false,
         ),
     ] {

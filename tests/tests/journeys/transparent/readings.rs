@@ -159,13 +159,14 @@ fn is_below(path: &str, folder: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+const ANY_PATH: &str = "transparent = true\nabove_root = 'keep'";
 const CLOSED: &str = "allow = [\"192.0.2.0/24\"]";
 
 #[tokio::test]
 async fn no_spelling_reaches_a_protected_route_beside_a_transparent_one() {
     let origin = Origin::ok().await;
     let admin = format!("[[route]]\nmatch = \"/admin/**\"\nservice = \"up\"\n{CLOSED}\n");
-    let gateway = Gateway::start(&(in_front_of(&origin.url(), TRANSPARENT) + &admin)).await;
+    let gateway = Gateway::start(&(in_front_of(&origin.url(), ANY_PATH) + &admin)).await;
     let refused = assert_protected(&gateway, &origin, "", |read| is_below(read, "/admin")).await;
     assert!(
         refused > 300 && origin.count() > 300,
@@ -197,7 +198,7 @@ async fn no_spelling_leaves_a_transparent_route_within_a_protected_one() {
 #[tokio::test]
 async fn no_spelling_passes_a_condition_on_the_path() {
     let origin = Origin::ok().await;
-    let keys = format!("{TRANSPARENT}\nrequire = \"!url_path.startsWith('/admin')\"");
+    let keys = format!("{ANY_PATH}\nrequire = \"!url_path.startsWith('/admin')\"");
     let gateway = Gateway::start(&in_front_of(&origin.url(), &keys)).await;
     let refused = assert_protected(&gateway, &origin, "", |read| is_below(read, "/admin")).await;
     assert!(
@@ -211,7 +212,7 @@ async fn no_spelling_passes_a_condition_on_the_path() {
 async fn harmless_spellings_arrive_unchanged_beside_a_protected_route() {
     let origin = Origin::ok().await;
     let admin = format!("[[route]]\nmatch = \"/admin/**\"\nservice = \"up\"\n{CLOSED}\n");
-    let gateway = Gateway::start(&(in_front_of(&origin.url(), TRANSPARENT) + &admin)).await;
+    let gateway = Gateway::start(&(in_front_of(&origin.url(), ANY_PATH) + &admin)).await;
     let mut caller = Caller::connect(gateway.main()).await;
     let names = &[
         "a",

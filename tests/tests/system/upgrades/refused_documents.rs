@@ -17,7 +17,7 @@ const FROM_CLUSTER: &str = "[config]\nsource = 'cluster'\ntrial = ['node 1s']\n"
 const OPEN: &str = "[[route]]\nmatch = '/open'\nauth = 'none'\nrespond.body = 'open'\n";
 const DEFAULTS: &str = "[defaults]\nauth = 'staff'\n";
 
-/// A cluster of the previous release. Its document `main` has the route `/free` on its first line.
+/// A cluster of the previous release. Its document `main` begins with the route `/free`.
 struct Cluster {
     nodes: Vec<ProcessNode>,
     /// The header line of a caller of `/free`.
@@ -147,9 +147,9 @@ async fn a_cluster_with_a_refused_document_is_upgraded_by_the_steps_of_the_manua
         .await;
     let checks = ["check documents", "check documents -c a/shoal.toml"];
     for line in checks {
-        let error = "documents/main/main.toml:1:1  E2025";
+        let error = "documents/main/main.toml:2:9  E2025";
         let line = format!("{line} --without-secrets");
-        cluster.says(0, &current, &line, 1, error).await;
+        cluster.says(0, &current, &line, 3, error).await;
     }
 
     cluster.append("documents/main/main.toml", DEFAULTS);
@@ -181,8 +181,8 @@ async fn a_node_that_refuses_a_document_is_not_ready_beside_the_previous_release
         let node = &cluster.nodes[2];
         assert!(!is_ready(node.main()).await);
         node.ask(&current, &["members"]).await.0 == 0
-            && node.order("GET /readyz", "").await.text().trim()
-                == "cannot serve a document that members of an earlier release serve"
+            && node.order("GET /readyz", "").await.text()
+                == "not ready\ncannot serve a document that members of an earlier release serve\n"
     })
     .await;
 
@@ -193,7 +193,7 @@ async fn a_node_that_refuses_a_document_is_not_ready_beside_the_previous_release
         .await
         .refuses(503, "E5308");
 
-    let error = "document[main]/main.toml:1:1 E2025";
+    let error = "document[main]/main.toml:2:9 E2025";
     for (at, release) in [(2, &current), (0, &previous)] {
         eventually("the line in `status`", async || {
             let (_, said) = cluster.nodes[at].ask(release, &["status"]).await;
@@ -239,8 +239,8 @@ async fn refused_documents_are_corrected_one_at_a_time_and_none_is_opened_by_mis
     };
 
     apply("open", &OPEN.replace("'open'", "'new'"), 0, "").await;
-    apply("c", &route("c"), 1, "E2025").await;
-    apply("a", &format!("{a}# unchanged\n"), 1, "E2025").await;
+    apply("c", &route("c"), 3, "E2025").await;
+    apply("a", &format!("{a}# unchanged\n"), 3, "E2025").await;
     apply("a", &format!("{a}auth = 'none'\n"), 1, "--allow-open").await;
     assert_eq!(statuses().await, [503, 503, 503, 200]);
 

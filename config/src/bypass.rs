@@ -12,16 +12,20 @@ use crate::{
     trespass::COMPARISONS_MAX,
 };
 use entrances::Entrances;
-use reach::{Reach, ReachIndex};
-use std::{collections::HashSet, slice, sync::Arc};
+use reach::{Reach, ReachIndex, variants};
+use std::{
+    collections::{HashMap, HashSet},
+    slice,
+    sync::Arc,
+};
 
 /// An open route that leads around a protected one, and does not say that it is meant to.
 pub(crate) struct Bypass<'g> {
     pub(crate) open: &'g Route,
     /// `None` if too many routes overlap to tell, and the search has ended at `open`.
     pub(crate) protected: Option<&'g Route>,
-    /// The keys that `open` has to write if it is to stay open.
-    pub(crate) needed: WrittenKeys,
+    /// The lines that `open` needs if it is to stay open.
+    pub(crate) lines: Vec<&'static str>,
 }
 
 /// Returns one bypass for each route that has any.
@@ -31,26 +35,30 @@ pub(crate) fn find<'g>(
 ) -> Vec<Bypass<'g>> {
     let routes = || entrances.routes.iter().map(Arc::as_ref);
 
-    // Most files have no open route that lacks a key which protects another.
+    // Most files have no route that lacks a key which protects another.
     let any_needed = routes()
-        .flat_map(with_operations)
+        .flat_map(variants)
         .map(|route| route.protection().opening_keys())
         .fold(WrittenKeys::default(), WrittenKeys::union);
-    let suspects: Vec<Reach<'g>> = routes()
-        .filter(|route| {
-            !route.written.has_all(any_needed) && !route.protection().needs_credentials()
-        })
-        .flat_map(|route| Reach::with_lookups(route, &service_named))
+    let is_suspect = |route: &Route| {
+        !route
+            .written
+            .has_all(route.protection().lacking(any_needed))
+    };
+    let mut suspects: Vec<Reach<'g>> = routes()
+        .filter(|route| variants(route).any(is_suspect))
+        .flat_map(|route| Reach::caused_by(route, &service_named))
         .collect();
+    suspects.retain(|reach| is_suspect(reach.variant));
     if suspects.is_empty() {
         return Vec::new();
     }
 
-    let reaches: Vec<Reach<'g>> = routes()
-        .flat_map(with_operations)
-        .flat_map(reaches_of)
-        .collect();
-    let index = ReachIndex::new(&reaches);
+    let reaches: Vec<Reach<'g>> = routes().flat_map(Reach::served_by).collect();
+    let (all, guarded) = (
+        ReachIndex::new(&reaches),
+        ReachIndex::new(protected_samples(&reaches)),
+    );
 
     let mut found = Vec::new();
     let mut reported = HashSet::new();
@@ -60,17 +68,21 @@ pub(crate) fn find<'g>(
             continue;
         }
 
-        let near = index.near(open, &mut steps);
-        let protected = near
-            .iter()
-            .find(|protected| is_bypass(open, protected, &near, entrances, &mut steps))
-            .map(|protected| protected.route);
+        let protected = guarded
+            .near(open, &mut steps)
+            .into_iter()
+            .find(|protected| is_bypass(open, protected, &all, entrances, &mut steps));
         if protected.is_some() || steps > COMPARISONS_MAX {
+            let own = open.variant.protection();
+            let needed = protected.map_or(own.lacking(any_needed), |it| {
+                own.keys_to_open(it.variant.protection())
+            });
+
             reported.insert(&open.route.id);
             found.push(Bypass {
                 open: open.route,
-                protected,
-                needed: protected.map_or(any_needed, |it| it.protection().opening_keys()),
+                protected: protected.map(|it| it.route),
+                lines: open.variant.written.lacking_lines(needed).collect(),
             });
         }
 
@@ -82,32 +94,44 @@ pub(crate) fn find<'g>(
     found
 }
 
-/// Returns a route, and those of its OpenAPI operations that have settings of their own.
-pub(crate) fn with_operations(route: &Route) -> impl Iterator<Item = &Route> {
-    let inner = route.inner_routes().map(Arc::as_ref);
-    let operations = inner.filter(|it| it.operation.as_ref().is_some_and(|it| it.has_settings));
-    std::iter::once(route).chain(operations)
+/// Returns the protected reaches. Of those that get the same requests from different rewrites, as
+/// the `/NAME/admin/**` of many tenants do, two stand for all: any other route has another rewrite
+/// than one of the two, and is then compared by what it sends alone.
+fn protected_samples<'r, 'g>(reaches: &'r [Reach<'g>]) -> impl Iterator<Item = &'r Reach<'g>> {
+    let mut samples = HashMap::<_, Vec<&Reach<'g>>>::new();
+    reaches.iter().filter(move |reach| {
+        let guards = reach.variant.protection();
+        let is_by_conditions = guards.opening_keys().require;
+        if !guards.is_protected() || !reach.is_rewritten() || is_by_conditions {
+            return guards.is_protected();
+        }
+
+        let sent = (&reach.target, &reach.sent.path, &reach.sent.methods);
+        let kind = (sent, guards.opening_keys(), reach.route.place.document());
+        let kept = samples.entry(kind).or_default();
+        let is_needed = kept.len() < 2;
+        if is_needed && kept.iter().all(|other| !other.has_paths_of(reach)) {
+            kept.push(reach);
+        }
+        is_needed
+    })
 }
 
-fn reaches_of(route: &Route) -> Vec<Reach<'_>> {
-    let of_operation = route.operation_matcher().map(Arc::new);
-    Reach::of(route, of_operation.as_ref().unwrap_or(&route.matcher))
-}
-
-/// Whether `open` sends requests that `protected` would refuse to some of its callers. `near` has
-/// all reaches that may send such requests.
-fn is_bypass(
-    open: &Reach<'_>,
-    protected: &Reach<'_>,
-    near: &[&Reach<'_>],
+/// Whether `open` sends requests that `protected` would refuse to some of its callers.
+fn is_bypass<'g>(
+    open: &Reach<'g>,
+    protected: &Reach<'g>,
+    all: &ReachIndex<'_, 'g>,
     entrances: &Entrances<'_>,
     steps: &mut usize,
 ) -> bool {
-    let guards = protected.route.protection();
-    // A route hands the requests for its own operations to them.
-    if open.route.place == protected.route.place
-        || open.route.written.has_all(guards.opening_keys())
-        || !open.route.protection().opens(guards, false)
+    let needed_beside = |other: &Reach<'_>| {
+        open.variant
+            .protection()
+            .keys_to_open(other.variant.protection())
+    };
+    if open.route.id == protected.route.id
+        || open.variant.written.has_all(needed_beside(protected))
         || is_exception(open, protected, entrances)
     {
         return false;
@@ -137,16 +161,13 @@ fn is_bypass(
     }
 
     // An exception within the protected route, such as its `/admin/logo.png`, is open anyway.
-    *steps += near.len();
+    let near = all.near(protected, steps);
     let exceptions = near.iter().filter(|other| {
         other.route.id != open.route.id
             && is_exception(other, protected, entrances)
             && other.asked.host.includes(&protected.asked.host)
             && counts(other.route)
-            && !open
-                .route
-                .protection()
-                .opens(other.route.protection(), false)
+            && open.variant.written.has_all(needed_beside(other))
     });
     CommonRequests::of(&protected.sent, &open.sent)
         .is_some_and(|common| !common.are_matched_by(exceptions.map(|other| &*other.sent)))

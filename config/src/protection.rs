@@ -492,6 +492,29 @@ impl<'r> Protection<'r> {
         }
     }
 
+    /// Returns those of these keys whose kind of protection this route lacks. A credential makes up
+    /// for conditions, but not for networks.
+    pub(crate) fn lacking(self, keys: WrittenKeys) -> WrittenKeys {
+        let has_networks = self.stages().any(|stage| stage.networks.is_restricted());
+        WrittenKeys {
+            auth: keys.auth && !self.needs_credentials(),
+            allow: keys.allow && !has_networks,
+            require: keys.require && !self.keeps_strangers_out(),
+            ..keys
+        }
+    }
+
+    /// Returns the keys by which this route has to say that it is meant to serve what `other`
+    /// protects.
+    pub(crate) fn keys_to_open(self, other: Self) -> WrittenKeys {
+        let mut keys = self.lacking(other.opening_keys());
+        if !self.opens(other, false) {
+            (keys.auth, keys.require) = (false, false);
+            keys.allow &= !self.is_restricted();
+        }
+        keys
+    }
+
     fn own_conditions(self) -> &'r [Arc<Expression>] {
         &self.conditions[self.of_defaults..]
     }

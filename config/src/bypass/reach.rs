@@ -4,13 +4,13 @@
 //! its prefix reaches the `/admin/**` of the same service.
 
 use crate::{
-    CatchAll, HostPattern, KubernetesServicePort, PathPattern, PathRewrite, PathSegment,
-    PathTemplate, PathTemplatePart, Route, RouteMatcher, ServiceConfig,
+    CatchAll, Destination, Fallback, HostPattern, KubernetesServicePort, PathPattern, PathRewrite,
+    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher, ServiceConfig,
     gateway::{Server, common_requests::CommonRequests},
     trespass::route_index::RouteIndex,
 };
 use http::Method;
-use std::{collections::HashMap, path::Component, rc::Rc, sync::Arc};
+use std::{cell::OnceCell, collections::HashMap, path::Component, rc::Rc, sync::Arc};
 
 /// What answers a route's requests. Two routes can expose each other only if they share one.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -22,7 +22,10 @@ pub(crate) enum Target<'g> {
 /// The requests that a route sends to one target.
 #[derive(Clone)]
 pub(crate) struct Reach<'g> {
+    /// The route of the routing table.
     pub(crate) route: &'g Route,
+    /// That route, or the version or operation whose rules apply to these requests.
+    pub(crate) variant: &'g Route,
     pub(crate) target: Target<'g>,
     /// The requests as callers send them.
     pub(crate) asked: Arc<RouteMatcher>,
@@ -48,78 +51,116 @@ enum Mapping {
     Unknown,
 }
 
-impl<'g> Reach<'g> {
-    /// Returns what a route's services and files get of the requests in `asked`.
-    pub(crate) fn of(route: &'g Route, asked: &Arc<RouteMatcher>) -> Vec<Self> {
-        let rewrite = route.request.path.as_ref();
-        let method = route.request.method.as_ref();
+/// A route or one of its versions or operations, with the requests that it gets.
+struct Sender<'g> {
+    route: &'g Route,
+    variant: &'g Route,
+    asked: Arc<RouteMatcher>,
+}
 
-        let mut reaches = Vec::new();
-        for service in route.services() {
-            reaches.extend(Self::at_service(route, asked, rewrite, method, service));
+impl<'g> Sender<'g> {
+    fn all_of(route: &'g Route) -> impl Iterator<Item = Self> {
+        variants(route).map(move |variant| {
+            let of_operation = variant.operation_matcher().map(Arc::new);
+            Self {
+                route,
+                variant,
+                asked: of_operation.unwrap_or_else(|| Arc::clone(&route.matcher)),
+            }
+        })
+    }
+
+    /// Adds the reaches whose responses go back to the caller.
+    fn add_answering(&self, reaches: &mut Vec<Reach<'g>>) {
+        let request = &self.variant.request;
+        let (rewrite, method) = (request.path.as_ref(), request.method.as_ref());
+
+        let sides = self
+            .variant
+            .own_destinations()
+            .filter(|it| it.weight().is_some_and(|weight| weight > 0));
+        for service in sides.filter_map(Destination::answering) {
+            reaches.extend(self.at_service(rewrite, method, service));
         }
 
-        if let Some(files) = &route.files {
+        for Fallback {
+            service, request, ..
+        } in self.variant.fallbacks()
+        {
+            let (own_rewrite, own_method) = (request.path.as_ref(), request.method.as_ref());
+            reaches.extend(self.at_service(
+                own_rewrite.or(rewrite),
+                own_method.or(method),
+                service,
+            ));
+        }
+
+        if let Some(files) = &self.variant.files {
             let names = files.directory.components().filter_map(|part| match part {
                 Component::Normal(name) => {
                     Some(PathSegment::Literal(name.to_string_lossy().into()))
                 }
                 _ => None,
             });
-            reaches.push(Self::new(route, asked, rewrite, method, names.collect()));
+            reaches.push(self.reach(Target::Files, rewrite, method, names.collect()));
         }
-
-        reaches
     }
 
-    /// Returns all that a caller of the route can have asked for, also by way of its lookups.
-    pub(crate) fn with_lookups(
-        route: &'g Route,
+    /// Adds the reaches of lookups, and those of the writes that mirrors get.
+    fn add_side_requests(
+        &self,
         service_named: impl Fn(&str) -> Option<&'g Arc<ServiceConfig>>,
-    ) -> Vec<Self> {
-        let asked = &route.matcher;
-        let mut reaches = Self::of(route, asked);
-        for lookup in route.lookups() {
+        reaches: &mut Vec<Reach<'g>>,
+    ) {
+        for lookup in self.variant.lookups() {
             if let Some(service) = service_named(lookup.service.as_str()) {
                 let rewrite = PathRewrite::To(lookup.path.clone());
-                let method = Some(&Method::GET);
-                reaches.extend(Self::at_service(
-                    route,
-                    asked,
-                    Some(&rewrite),
-                    method,
-                    service,
-                ));
+                reaches.extend(self.at_service(Some(&rewrite), Some(&Method::GET), service));
             }
         }
 
-        reaches
+        let (rewrite, asked) = (self.variant.request.path.as_ref(), &self.asked.methods);
+        for mirror in self.variant.mirrors() {
+            let Some(service) = service_named(mirror.service.as_str()) else {
+                continue;
+            };
+
+            let methods = mirror
+                .methods
+                .iter()
+                .filter_map(|it| it.parse::<Method>().ok());
+            for method in
+                methods.filter(|it| !it.is_safe() && (asked.is_empty() || asked.contains(it)))
+            {
+                reaches.extend(self.at_service(rewrite, Some(&method), service));
+            }
+        }
     }
 
     fn at_service(
-        route: &'g Route,
-        asked: &Arc<RouteMatcher>,
+        &self,
         rewrite: Option<&PathRewrite>,
         method: Option<&Method>,
         service: &'g ServiceConfig,
-    ) -> impl Iterator<Item = Self> + use<'g> {
+    ) -> impl Iterator<Item = Reach<'g>> + use<'g> {
         let base = literal_segments(service.base_path.as_deref().unwrap_or_default());
-        let reach = Self::new(route, asked, rewrite, method, base);
-        service.servers().map(move |(server, port)| Self {
+        let target = Target::Server(Server::Service(service.name.as_str()));
+        let reach = self.reach(target, rewrite, method, base);
+        service.servers().map(move |(server, port)| Reach {
             target: Target::Server(server),
             port,
             ..reach.clone()
         })
     }
 
-    /// Returns a reach of the route's files.
-    fn new(
-        route: &'g Route,
-        asked: &Arc<RouteMatcher>,
+    fn reach(
+        &self,
+        target: Target<'g>,
         rewrite: Option<&PathRewrite>,
         method: Option<&Method>,
         base: Vec<PathSegment>,
-    ) -> Self {
+    ) -> Reach<'g> {
+        let (route, asked) = (self.route, &self.asked);
         let mut path = sent_path(rewrite, &asked.path);
         path.segments.splice(..0, base.iter().cloned());
 
@@ -156,14 +197,47 @@ impl<'g> Reach<'g> {
             ..(**asked).clone()
         };
 
-        Self {
+        Reach {
             route,
-            target: Target::Files,
+            variant: self.variant,
+            target,
             asked: Arc::clone(asked),
             sent: Rc::new(sent),
             mapping,
             port: None,
         }
+    }
+}
+
+/// Returns what handles the requests of a route: its versions or else itself, and the operations
+/// with settings of their own.
+pub(crate) fn variants(route: &Route) -> impl Iterator<Item = &Route> {
+    let inner = route.inner_routes().map(Arc::as_ref);
+    let own = route.versions.is_none().then_some(route);
+    own.into_iter()
+        .chain(inner.filter(|it| it.operation.as_ref().is_none_or(|it| it.has_settings)))
+}
+
+impl<'g> Reach<'g> {
+    /// Returns what a route serves of its services and files.
+    pub(crate) fn served_by(route: &'g Route) -> Vec<Self> {
+        let mut reaches = Vec::new();
+        for sender in Sender::all_of(route) {
+            sender.add_answering(&mut reaches);
+        }
+        reaches
+    }
+
+    /// Returns all requests that a caller of the route can have sent, also by lookups and mirrors.
+    pub(crate) fn caused_by(
+        route: &'g Route,
+        service_named: impl Fn(&str) -> Option<&'g Arc<ServiceConfig>>,
+    ) -> Vec<Self> {
+        let mut reaches = Self::served_by(route);
+        for sender in Sender::all_of(route) {
+            sender.add_side_requests(&service_named, &mut reaches);
+        }
+        reaches
     }
 
     /// Whether both send the same requests to the same place.
@@ -185,6 +259,10 @@ impl<'g> Reach<'g> {
         matches!(self.mapping, Mapping::Prefix { .. }) && self.mapping == other.mapping
     }
 
+    pub(super) fn is_rewritten(&self) -> bool {
+        self.variant.request.path.is_some()
+    }
+
     /// Returns a matcher for at least all requests of callers that are sent on as one of `sent`.
     pub(super) fn asked_for(&self, sent: &CommonRequests<'_>) -> RouteMatcher {
         let mut asked = RouteMatcher::clone(&self.asked);
@@ -198,7 +276,7 @@ impl<'g> Reach<'g> {
         let prefix = asked.path.segments.into_iter().take(kept);
         path.segments.splice(..replaced, prefix);
         asked.path = path;
-        if self.sent.methods == asked.methods && self.route.request.method.is_none() {
+        if self.sent.methods == asked.methods && self.variant.request.method.is_none() {
             asked.methods = sent.methods.iter().copied().cloned().collect();
         }
 
@@ -207,27 +285,49 @@ impl<'g> Reach<'g> {
 }
 
 /// Finds the reaches that may send a request which another sends too.
-pub(crate) struct ReachIndex<'r, 'g>(HashMap<&'r Target<'g>, RouteIndex<'r, Reach<'g>>>);
+pub(crate) struct ReachIndex<'r, 'g>(HashMap<&'r Target<'g>, OfTarget<'r, 'g>>);
+
+#[derive(Default)]
+struct OfTarget<'r, 'g> {
+    all: Vec<&'r Reach<'g>>,
+    /// Whether two of them change paths in different ways.
+    is_mixed: bool,
+    by_match: OnceCell<RouteIndex<'r, Reach<'g>>>,
+    by_sent_path: OnceCell<RouteIndex<'r, Reach<'g>>>,
+}
 
 impl<'r, 'g> ReachIndex<'r, 'g> {
-    pub(crate) fn new(reaches: &'r [Reach<'g>]) -> Self {
-        let mut by_target = HashMap::<_, Vec<_>>::new();
+    pub(crate) fn new(reaches: impl IntoIterator<Item = &'r Reach<'g>>) -> Self {
+        let mut by_target = HashMap::<_, OfTarget<'r, 'g>>::new();
         for reach in reaches {
-            by_target.entry(&reach.target).or_default().push(reach);
+            let of_target = by_target.entry(&reach.target).or_default();
+            of_target.all.push(reach);
+            of_target.is_mixed |= !reach.has_paths_of(of_target.all[0]);
         }
 
-        let indexed =
-            |(target, all): (_, Vec<_>)| (target, RouteIndex::by(&all, |it: &Reach<'g>| &it.sent));
-        Self(by_target.into_iter().map(indexed).collect())
+        Self(by_target)
     }
 
     /// Adds the work that this took to `steps`.
     pub(crate) fn near(&self, reach: &Reach<'g>, steps: &mut usize) -> Vec<&'r Reach<'g>> {
-        let Some(index) = self.0.get(&reach.target) else {
+        let Some(OfTarget {
+            all,
+            is_mixed,
+            by_match,
+            by_sent_path,
+        }) = self.0.get(&reach.target)
+        else {
             return Vec::new();
         };
 
-        let mut found = index.intersecting(&reach.sent, steps);
+        // Matches have hosts, which tell the routes of many tenants apart.
+        let mut found = if !is_mixed && reach.has_paths_of(all[0]) {
+            let index = by_match.get_or_init(|| RouteIndex::by(all, |it: &Reach<'g>| &it.asked));
+            index.intersecting(&reach.asked, steps)
+        } else {
+            let index = by_sent_path.get_or_init(|| RouteIndex::by(all, |it: &Reach<'g>| &it.sent));
+            index.intersecting(&reach.sent, steps)
+        };
         found.retain(|other| !other.has_other_port(reach));
         found
     }

@@ -2,7 +2,10 @@
 //! be checked with the related ones.
 
 use super::{Part, limit, loops};
-use crate::{ListenerConfig, Route, bypass::reach::Target};
+use crate::{
+    ListenerConfig, Route, WrittenKeys,
+    bypass::reach::{Target, variants},
+};
 use std::{
     collections::HashSet,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -22,9 +25,10 @@ pub(crate) enum Link {
     /// The configuration document has a service whose endpoints are Kubernetes pods, which needs
     /// `[kubernetes]`.
     HasPods,
-    /// The document has a protected route to the server or the files with this hash.
+    /// The document has a protected route to a server or to files. This is a hash of that target
+    /// and of the key that protects it.
     Protects(u64),
-    /// The document has a route there that needs no credential, and so may lead around another.
+    /// The document has a route there that lacks this key, and so may lead around another.
     Exposes(u64),
     /// A change of the configuration document requires checking all documents. It has something
     /// that is compared with all routes or all definitions of its kind, or that the configuration
@@ -144,23 +148,35 @@ fn target_links(route: &Route) -> Vec<Link> {
         .map(|(server, _)| Target::Server(server))
         .chain(route.files.as_ref().map(|_| Target::Files));
 
-    let protection = route.protection();
     let mut links = Vec::new();
     for target in targets {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(target);
-        links.extend(protection.is_protected().then_some(Link::Protects(hash)));
-        links.extend((!protection.needs_credentials()).then_some(Link::Exposes(hash)));
+        for variant in variants(route) {
+            let link = |line| BuildHasherDefault::<DefaultHasher>::new().hash_one((&target, line));
+            let protection = variant.protection();
+            let protecting = WrittenKeys::default().lacking_lines(protection.opening_keys());
+            let lacking = variant
+                .written
+                .lacking_lines(protection.lacking(WrittenKeys::ALL));
+
+            links.extend(protecting.map(|line| Link::Protects(link(line))));
+            links.extend(lacking.map(|line| Link::Exposes(link(line))));
+        }
     }
 
     links
 }
 
 /// Whether a route has to be checked against all others: it is a tunnel, redirects to https, has
-/// lookups or a route for the status of its queued messages, or has OpenAPI operations with
-/// settings of their own, whose requests any other route might match first.
+/// lookups, mirrors writes, has a route for the status of its queued messages, or has operations
+/// with settings of their own, whose requests any other route might match first.
 fn concerns_all(route: &Route) -> bool {
     route.is_tunnel()
         || !route.lookups().is_empty()
+        || route
+            .mirrors()
+            .iter()
+            .any(|it| it.methods.iter().any(|it| !matches!(&**it, "GET" | "HEAD")))
+        || route.body_operations().is_some()
         || route.matcher.http_only_hosts.is_some()
         || route
             .enqueue

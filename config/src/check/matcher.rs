@@ -116,7 +116,7 @@ fn listeners(
 /// Reports a route that no request can match, and a host that is a mistyped IPv4 address.
 fn check_matcher(matcher: &RouteMatcher, table: &RouteTable, at: Span, r: &mut ConfigReader<'_>) {
     if let Some(regex) = &table.path_regex {
-        check_path_regex(regex, matcher, r);
+        check_path_regex(regex, r);
     }
 
     for (name, wanted) in &table.headers.0 {
@@ -168,13 +168,27 @@ fn has_semicolon(segment: &PathSegment) -> bool {
     }
 }
 
-/// Reports a `path_regex` that matches no path of the route, or that was probably written for only
-/// the beginning of the path.
-fn check_path_regex(
-    regex: &Spanned<FullMatchRegex>,
-    matcher: &RouteMatcher,
-    r: &mut ConfigReader<'_>,
-) {
+/// Reports a `path_regex` that matches no path of a route. `tables` has one for each of its matches.
+pub(super) fn report_unmatched_regex(tables: &[&RouteTable], r: &mut ConfigReader<'_>) {
+    let Some(regex) = tables.first().and_then(|table| table.path_regex.as_ref()) else {
+        return;
+    };
+
+    let never_matches = |table: &&RouteTable| {
+        let path = table.r#match.as_ref().map(|written| &written.parsed.path);
+        path.and_then(|path| path_regex::can_match(regex.value.0.as_str(), path)) == Some(false)
+    };
+    if tables.iter().all(never_matches) {
+        let message =
+            "this route can never match: `path_regex` matches no path that `match` allows";
+        let help = "make the regex match the whole path, including the leading slash, for example \
+                    `/v[0-9]+/.*`";
+        report_unreachable(regex.at, message.into(), help, r);
+    }
+}
+
+/// Reports a `path_regex` that was probably written for only the beginning of the path.
+fn check_path_regex(regex: &Spanned<FullMatchRegex>, r: &mut ConfigReader<'_>) {
     // The pattern was wrapped in `^(?:` and `)$` when it was read.
     let whole = regex.value.0.as_str();
     let written = whole
@@ -191,15 +205,7 @@ fn check_path_regex(
     let is_open = |choice: &str| !choice.trim_end_matches(')').ends_with(['$', '*', '+']);
     let looks_like_prefix = is_anchored && written.split("|^").any(is_open);
 
-    if path_regex::can_match(whole, &matcher.path) == Some(false) {
-        let message = format!(
-            "this route can never match: `path_regex` matches no path allowed by `{}`",
-            matcher.match_text
-        );
-        let help = "make the regex match the whole path, including the leading slash, for example \
-                    `/v[0-9]+/.*`";
-        report_unreachable(regex.at, message, help, r);
-    } else if looks_like_prefix {
+    if looks_like_prefix {
         let message = "`path_regex` looks like a prefix pattern, but it must match the whole path";
         r.problems
             .error(codes::PARTIAL_REGEX, regex.at, message)

@@ -3,7 +3,7 @@
 
 use super::{ConfigDefinitions, overlap::RouteDraft};
 use crate::{
-    ClientAuth, ListenerConfig, Route, RoutingTable,
+    ClientAuth, ListenerConfig, NodeConfig, Route, RoutingTable,
     bypass::{
         self,
         entrances::{Entrances, serves_all_routes},
@@ -22,6 +22,7 @@ pub(super) fn check(
     routes: &RoutingTable,
     drafts: &[RouteDraft],
     known: &ConfigDefinitions,
+    node: &NodeConfig,
     r: &mut ConfigReader<'_>,
 ) {
     let spans = LazyCell::new(|| {
@@ -30,9 +31,9 @@ pub(super) fn check(
             .map(|draft| (&draft.id, draft.at))
             .collect::<HashMap<_, _>>()
     });
-    let span_of = |route: &Route| spans.get(route.id_without_operation()).copied();
+    let span_of = |route: &Route| spans.get(&route.id).copied();
 
-    report_unnamed_listeners(routes, known, span_of, r);
+    report_unnamed_listeners(routes, known, node, span_of, r);
 
     // A route with errors is missing, and it may be the one that closes a way. One of a closed
     // document still has its place.
@@ -45,11 +46,18 @@ pub(super) fn check(
 fn report_unnamed_listeners(
     routes: &RoutingTable,
     known: &ConfigDefinitions,
+    node: &NodeConfig,
     span_of: impl Fn(&Route) -> Option<Span>,
     r: &mut ConfigReader<'_>,
 ) {
     let all = known.listeners.values().map(Arc::as_ref);
-    let general: Vec<_> = all.filter(|it| serves_all_routes(it, routes)).collect();
+
+    // A listener that redirects serves the requests that have reached a trusted proxy by https.
+    let serves_proxies =
+        |it: &ListenerConfig| it.redirect.is_some() && !node.trusted_proxies.is_empty();
+    let general: Vec<_> = all
+        .filter(|it| serves_all_routes(it, routes) || serves_proxies(it))
+        .collect();
     let Some(strictest) = general.iter().rev().max_by_key(|it| strictness(it)) else {
         return;
     };
@@ -131,10 +139,9 @@ fn report_bypasses(
                 "too many routes overlap to tell whether {open} lets callers around a protected one"
             ),
         };
-        let lines = found.open.written.lacking_lines(found.needed);
-        let lines: Vec<_> = lines.map(|line| format!("`{line}`")).collect();
+        let lines: Vec<_> = found.lines.iter().map(|line| format!("`{line}`")).collect();
         let help = format!(
-            "protect {open} in the same way, or add {} to it if it is meant to be open",
+            "protect {open} in the same way, or close those paths by a narrower route, or add {} to it if it is meant to be open",
             lines.join(" and ")
         );
 

@@ -202,7 +202,8 @@ fn compare<'d>(
                 (other, draft)
             };
 
-        if covers(&first.matcher, &second.matcher) {
+        // A route with several matches may still get the requests of the others.
+        if second.matcher.list.is_none() && covers(&first.matcher, &second.matcher) {
             report_unreachable(second, first, r);
             return;
         }
@@ -378,6 +379,7 @@ fn covers(a: &RouteMatcher, b: &RouteMatcher) -> bool {
     covers_scheme
         && covers_regex
         && !may_lack_listener
+        && (a.ignores_case || !b.ignores_case)
         && includes_all(&a.listeners, &b.listeners)
         && includes_all(&a.methods, &b.methods)
         && are_implied(&a.headers, &b.headers)

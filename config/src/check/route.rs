@@ -24,7 +24,7 @@ use super::{
     bodies,
     closed::{self, RouteRemains},
     locks, lookup,
-    matcher::matcher,
+    matcher::{matcher, report_unmatched_regex},
     oauth, operations,
     overlap::RouteDraft,
     service, transparency, tunnel,
@@ -64,6 +64,7 @@ pub(super) fn add_routes(
     let first = all.len();
     let errors = r.problems.errors();
     let tables = matches::by_match(table, r);
+    report_unmatched_regex(&Vec::from_iter(tables.iter().map(|(it, _)| &it.value)), r);
     for (table, list) in &tables {
         all.push(route(table, list.clone(), id, defaults, known, r));
     }

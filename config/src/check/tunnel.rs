@@ -420,7 +420,8 @@ fn report_if_taken<'l>(
         table.find_tunnel(listener, name)
     };
 
-    if let Some(tunnel) = listeners.next().and_then(taker_at)
+    if route.matcher.list.is_none()
+        && let Some(tunnel) = listeners.next().and_then(taker_at)
         && listeners.all(|listener| taker_at(listener).is_some())
     {
         let message = format!(

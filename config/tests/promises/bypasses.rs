@@ -16,6 +16,7 @@ const MAIN: &str = "[listen.main]\nbind = \"127.0.0.1:8080\"\n";
 const STAFF: &str = "[auth.staff]\ntype = \"jwt\"\nissuer = \"https://staff.test\"\naudiences = [\"shop\"]\n\
                      jwks = \"https://staff.test/keys\"\n";
 const OFFICE: &str = "allow = [\"10.0.0.0/8\"]";
+const NONE: &str = "auth = \"none\"";
 const STRIP: &str = "request.strip_prefix = \"/shop\"";
 
 fn route(matched: &str, service: &str, keys: &[&str]) -> String {
@@ -66,6 +67,11 @@ fn beside_admin(more: &str) -> String {
 fn a_way_around_a_protected_route_has_to_say_that_it_is_open() {
     let second = "[listen.second]\nbind = \"127.0.0.1:8081\"\n";
     let ways = [
+        route("/img/{rest=**}", "other", &["fallback = { service = \"app\", request.path = \"/{rest}\" }"]),
+        route("/shop/**", "other", &[STRIP, "mirror = { service = \"app\", methods = [\"POST\"] }"]),
+        "[api.shop.versions.v1]\nservice = \"app\"\nrequest.path = \"/{rest}\"\n\
+         [[route]]\nmatch = \"/api/{version}/{rest=**}\"\napi = \"shop\"\n".into(),
+        STAFF.to_string() + &route("shop.test/**", "app", &[]),
         route("shop.test/**", "app", &[]),
         route("shop.test/**", "alias", &[]),
         route("/shop/**", "app", &[STRIP]),
@@ -95,6 +101,11 @@ fn routes_that_lead_around_nothing_need_no_line() {
         route("/admin/logo.png", "app", &[]),
         route("shop.test/admin/**", "app", &[]),
         route("shop.test/**", "other", &[]),
+        route(
+            "shop.test/**",
+            "other",
+            &["fallback = { service = \"app\", request.path = \"/sorry\" }"],
+        ),
         route("shop.test/news/**", "app", &[]),
         route("/shop/news/**", "app", &[STRIP]),
         route("/shop/**", "app", &[STRIP]) + &route("/shop/admin/**", "app", &[STRIP, OFFICE]),
@@ -107,6 +118,60 @@ fn routes_that_lead_around_nothing_need_no_line() {
     for routes in harmless {
         passes(&beside_admin(&routes));
     }
+}
+
+#[test]
+fn a_way_around_is_found_beside_many_tenants_that_have_none() {
+    let tenant = |n: usize| {
+        let strip = format!("request.strip_prefix = \"/t{n}\"");
+        route(&format!("/t{n}/**"), "app", &[&strip])
+            + &route(&format!("/t{n}/admin/**"), "app", &[&strip, OFFICE])
+    };
+    let tenants: String = (0..300).map(tenant).collect();
+
+    passes(&format!("{MAIN}{SERVICES}{tenants}"));
+    needs(
+        &format!(
+            "{MAIN}{SERVICES}{tenants}{}",
+            route("/shop/**", "app", &[STRIP])
+        ),
+        "E2044",
+        "allow = []",
+    );
+}
+
+#[test]
+fn a_route_for_the_same_path_takes_no_calls_from_a_stricter_tool() {
+    let tools = route(
+        "/mcp",
+        "app",
+        &[
+            "mcp = true",
+            "operations = { '*' = {}, delete.scopes = ['write'] }",
+        ],
+    );
+    let with = |other: &str| {
+        errors(&load(&format!(
+            "{MAIN}{SERVICES}{STAFF}{tools}{}",
+            route(other, "app", &[])
+        )))
+    };
+
+    assert!(with("POST /mcp")[0].starts_with("E2045"));
+    assert_eq!(with("GET /mcp"), [""; 0]);
+}
+
+#[test]
+fn a_route_is_unreachable_only_if_all_its_matches_are() {
+    let keys = "path_regex = '/admin.*'\nrespond.status = 403\n";
+    let with = |matches: &str| {
+        errors(&load(&format!(
+            "{MAIN}[[route]]\nmatch = {matches}\n{keys}"
+        )))
+    };
+
+    assert_eq!(with("['/**', '/static/**']"), [""; 0]);
+    assert!(with("['/img/**', '/static/**']")[0].starts_with("E2043"));
 }
 
 #[test]
@@ -227,6 +292,31 @@ fn a_change_opens_a_route_silently_unless_the_file_says_so() {
     assert!(is_silent(with(STAFF, &[]), with("", &[])));
     assert!(is_silent(with(STAFF, &[]), with("", &["allow = []"])));
     assert!(is_silent(with("", &[OFFICE]), with("", &[])));
-    assert!(!is_silent(with(STAFF, &[]), with("", &["auth = \"none\""])));
+    assert!(is_silent(
+        with(STAFF, &[NONE, OFFICE]),
+        with(STAFF, &[NONE])
+    ));
+    assert!(!is_silent(with("", &[OFFICE]), with("", &[NONE])));
+    assert!(!is_silent(with(STAFF, &[]), with("", &[NONE])));
     assert!(!is_silent(with("", &[OFFICE]), with("", &["allow = []"])));
+}
+
+#[test]
+fn an_open_route_does_not_inherit_the_requests_of_a_vanished_file() {
+    let main = format!(
+        "include = ['*.d']\n{MAIN}{SERVICES}{STAFF}{}",
+        route("/**", "app", &[NONE])
+    );
+    let admin = route("/admin/**", "app", &[]);
+    let with = |more: &[(&str, &str)]| {
+        let files = Files::new(&[&[("etc/shoal.toml", &*main)], more].concat());
+        files.load("etc/shoal.toml").gateway.expect("it is valid")
+    };
+
+    let before = with(&[("etc/admin.d", &admin)]);
+    assert_eq!(silently_opened_routes(&before, &with(&[])).len(), 1);
+    assert_eq!(
+        silently_opened_routes(&before, &with(&[("etc/admin.d", "[defaults]")])).len(),
+        0
+    );
 }

@@ -607,7 +607,8 @@ fn silent_opening(current: &config::GatewayConfig, new: &config::GatewayConfig) 
     };
     Some(format!(
         "the new configuration would open route {}{more} to every caller; restore the protection, \
-         or add `auth = \"none\"` to each route that is meant to be open",
+         or say on that route that it is meant to be open: `auth = \"none\"`, and `allow = []` or \
+         `require = []` if it had that key",
         opened[0]
     ))
 }

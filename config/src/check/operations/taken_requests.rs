@@ -6,12 +6,13 @@ use crate::{
     Route, RouteAction, RouteMatcher,
     check::overlap::RouteDraft,
     file::ConfigReader,
-    gateway::common_requests::CommonRequests,
+    gateway::common_requests::{CommonRequests, includes},
     problem::codes,
     routing_table::precedence_order,
     source_text::Span,
     trespass::{precedes, route_index::RouteIndex},
 };
+use http::Method;
 use std::sync::Arc;
 
 pub(in crate::check) fn report_taken_requests(
@@ -30,12 +31,28 @@ pub(in crate::check) fn report_taken_requests(
     // The index counts its steps for callers that limit their work. The count is ignored here.
     let mut steps = 0;
     for (route, operation) in stricter {
-        let Some(matcher) = operation.operation_matcher() else {
-            continue;
-        };
+        let matcher = operation
+            .operation_matcher()
+            .unwrap_or_else(|| RouteMatcher {
+                methods: if route.is_selected_by_body() {
+                    vec![Method::POST]
+                } else {
+                    route.matcher.methods.clone()
+                },
+                ..RouteMatcher::clone(&route.matcher)
+            });
 
         for other in index.intersecting(&matcher, &mut steps) {
-            if takes_requests(other, route, &matcher) && !is_as_strict(other, operation) {
+            // An operation that a body or a caller selects has no path. So a route for some of the
+            // paths, or with operations of its own, has made its own choice.
+            let is_other_choice = operation.operation.is_none()
+                && (other.body_operations().is_some()
+                    || !includes(&other.matcher.path, &matcher.path, false));
+
+            if !is_other_choice
+                && takes_requests(other, route, &matcher)
+                && !is_as_strict(other, operation)
+            {
                 report(other, route, operation, drafts, r);
             }
         }
@@ -86,10 +103,8 @@ fn report(
 }
 
 fn has_settings(route: &Route) -> bool {
-    route
-        .operation
-        .as_ref()
-        .is_some_and(|operation| operation.has_settings)
+    let of_document = route.operation.as_ref();
+    route.body_operation().is_some() || of_document.is_some_and(|it| it.has_settings)
 }
 
 /// Whether `other` forwards some requests that match `operation`, in the place of `route`. A route

@@ -50,10 +50,26 @@ impl Judge<'_> {
         let has_same_id = before.id == after.id;
         let opens = after.protection().opens(before.protection(), has_same_id);
         if self.loss == Loss::Opened {
-            opens && !(self.spares_declared && is_declared_open(after, before))
+            opens && !(self.spares_declared && self.is_declared_open(before, after))
         } else {
             !opens && !self.lost_guards(before, after).is_empty()
         }
+    }
+
+    /// Whether the new files have chosen that `after` lacks the protection of `before`.
+    fn is_declared_open(self, before: &Route, after: &Route) -> bool {
+        // What another route says of its own requests is no choice for those of a vanished file.
+        let mut files = self.new.sources.iter().map(|(path, _)| path);
+        let has_vanished = before.id != after.id && !files.any(|it| *it == *before.place.file);
+        if has_vanished && before.shares_endpoints_with(after) {
+            return false;
+        }
+
+        // An open route with a provider has one that is optional, or in shadow mode.
+        let mut written = after.written;
+        written.auth |= written.any_auth || !after.providers.is_empty();
+        let has_new_auth = written.any_auth && !before.written.any_auth;
+        has_new_auth || written.has_all(after.protection().keys_to_open(before.protection()))
     }
 
     /// Whether the loss holds for all operations of the route, so that they need not be named.
@@ -110,14 +126,6 @@ impl Judge<'_> {
             .collect();
         format!("{routes} in {}", keys.join(" and ")).into()
     }
-}
-
-/// Whether the file has chosen that `after` lacks the protection of `before`. An open route with a
-/// provider has one in shadow mode.
-fn is_declared_open(after: &Route, before: &Route) -> bool {
-    after.written.any_auth
-        || !after.providers.is_empty()
-        || after.written.has_all(before.protection().opening_keys())
 }
 
 fn names_same_providers(a: &Route, b: &Route) -> bool {

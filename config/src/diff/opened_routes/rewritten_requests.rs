@@ -7,7 +7,7 @@ use crate::{
     GatewayConfig, ListenerName, Route,
     bypass::{
         entrances::Entrances,
-        reach::{Reach, ReachIndex},
+        reach::{Reach, ReachIndex, variants},
     },
     gateway::common_requests::CommonRequests,
     trespass::COMPARISONS_MAX,
@@ -35,7 +35,7 @@ pub(super) fn rewritten_requests(judge: Judge<'_>) -> Result<Vec<Move<'_>>, TooM
 
     let old_routes = judge.old.routes.iter();
     let old_reaches: Vec<_> = old_routes
-        .flat_map(|it| Reach::of(it, &it.matcher))
+        .flat_map(|it| without_operations(Reach::served_by(it)))
         .collect();
     let index = ReachIndex::new(&old_reaches);
 
@@ -169,14 +169,23 @@ impl<'g> Search<'g> {
 }
 
 fn reaches_in<'g>(gateway: &'g GatewayConfig, route: &'g Route) -> Vec<Reach<'g>> {
-    Reach::with_lookups(route, |name| {
-        gateway.services.iter().find(|it| it.name.as_str() == name)
-    })
+    let service_named = |name: &str| gateway.services.iter().find(|it| it.name.as_str() == name);
+    without_operations(Reach::caused_by(route, service_named))
+}
+
+/// An OpenAPI operation reaches a part of what its route does, and `moved_operations.rs` has its
+/// rules.
+fn without_operations(mut reaches: Vec<Reach<'_>>) -> Vec<Reach<'_>> {
+    reaches.retain(|reach| reach.variant.operation.is_none());
+    reaches
 }
 
 /// Whether the route's target may get another path than the caller has sent.
 fn moves_paths(route: &Route) -> bool {
-    route.request.path.is_some()
+    let fallbacks = route.fallbacks().iter().map(|it| &it.request);
+    let mut requests = variants(route).map(|it| &*it.request).chain(fallbacks);
+
+    requests.any(|request| request.path.is_some())
         || route.is_tunnel()
         || route.files.is_some()
         || !route.lookups().is_empty()

@@ -1,7 +1,7 @@
 //! Records which of the keys that decide who may call a route the file has written. A route is open
 //! only where the file says so, and `allow = []` says more than no `allow` does.
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct WrittenKeys {
     /// Whether the route itself has the key.
     pub(crate) auth: bool,
@@ -13,6 +13,14 @@ pub struct WrittenKeys {
 }
 
 impl WrittenKeys {
+    pub(crate) const ALL: Self = Self {
+        auth: true,
+        allow: true,
+        require: true,
+        any_auth: true,
+        any_listen: true,
+    };
+
     /// Returns the lines that a route has to add, if it is to stay open where these `needed` keys
     /// protect another.
     pub(crate) fn lacking_lines(self, needed: Self) -> impl Iterator<Item = &'static str> {

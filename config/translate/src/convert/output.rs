@@ -302,9 +302,21 @@ impl Output {
                 continue;
             }
 
-            if *code == codes::UNREACHABLE_ROUTE && self.route_at(index).is_some() {
-                self.head.push(format!("omitted: {message}"));
-                unreachable.insert(index);
+            if *code == codes::UNREACHABLE_ROUTE
+                && let Some(route) = self.route_at(index)
+            {
+                // A route for a path with `;` does match, and would let its requests go if omitted.
+                let has_semicolon = route
+                    .get("match")
+                    .is_some_and(|it| it.to_string().contains(';'));
+                if has_semicolon && !route.has("semicolon") {
+                    route.keys.push(("semicolon", "keep".into()));
+                } else {
+                    let line = format!("route {} is omitted: {message}", route.keys[0].1);
+                    ledger.note(&line);
+                    self.head.push(line);
+                    unreachable.insert(index);
+                }
             } else if let Some(part) = self.tunnel_part_at(index) {
                 of_tunnels.push((part, message.as_str()));
             } else if let Some(Table { header, .. }) = self.tables.get(index) {
@@ -335,8 +347,8 @@ impl Output {
         self.repair_tunnels(of_tunnels, ledger)
     }
 
-    fn route_at(&self, index: usize) -> Option<&Table> {
-        self.routes.get(index.checked_sub(self.tables.len())?)
+    fn route_at(&mut self, index: usize) -> Option<&mut Table> {
+        self.routes.get_mut(index.checked_sub(self.tables.len())?)
     }
 
     /// Writes the keys that keep routes as open as their originals are, where the error with this

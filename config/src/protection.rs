@@ -8,7 +8,7 @@ use crate::{
     AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth,
     Expression, LimitMode, ListenerConfig, ListenerName, LookupConfig, NetworkRules,
     ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues,
-    Requirements, Route, RouteAction, RouteOperations, RouteRules, WrittenKeys,
+    Requirements, Route, RouteAction, RouteOperations, RouteRules, WrittenIn, WrittenKeys,
 };
 use std::{collections::HashSet, slice, sync::Arc};
 
@@ -485,7 +485,11 @@ impl<'r> Protection<'r> {
         let allow = self.stages().any(|stage| stage.networks.is_restricted());
         let auth = self.needs_credentials() || !allow && self.is_restricted();
         WrittenKeys {
-            auth,
+            auth: if auth {
+                WrittenIn::Route
+            } else {
+                WrittenIn::Neither
+            },
             allow,
             require: !auth && !allow && self.is_protected(),
             ..WrittenKeys::default()

@@ -188,13 +188,12 @@ fn a_reload_that_opens_a_route_says_so_in_the_log_and_in_the_events() {
     );
     let mut node = Node::start(Command::new(SHOAL), &folder, "a", &text);
     let file = folder.path().join("a.toml");
-    fs::write(
-        &file,
-        fs::read_to_string(&file)
-            .expect("it is there")
-            .replace(provider, ""),
-    )
-    .expect("a file");
+    let served = fs::read_to_string(&file).expect("it is there");
+    fs::write(&file, served.replace(provider, "")).expect("a file");
+    node.wait_for("reload failed: the new configuration would open route orders");
+
+    let opened = served.replace(provider, "[defaults]\nauth = \"none\"\n");
+    fs::write(&file, opened).expect("a file");
 
     let said = "previously protected routes are now open to all callers: orders";
     node.wait_for(said);

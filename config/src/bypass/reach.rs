@@ -191,7 +191,11 @@ impl<'g> Sender<'g> {
             path,
             headers: Vec::new(),
             query: Box::default(),
-            path_regex: asked.path_regex.clone().filter(|_| has_callers_path),
+            path_regex: if has_callers_path {
+                asked.path_regex.clone()
+            } else {
+                None
+            },
             listeners: Vec::new(),
             http_only_hosts: None,
             ..(**asked).clone()

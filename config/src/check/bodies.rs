@@ -1,6 +1,9 @@
 //! Checks `xml`, `json` and `body` of a request or a response.
 
-use super::{header_edits::value_template, span_of, values_of};
+use super::{
+    header_edits::{ValueKind, value_template},
+    span_of, values_of,
+};
 use crate::{
     BodyFormat, BodyStep, BodyTemplate, JsonEdits, JsonPath, JsonSetValue, JsonStep, PathPattern,
     Route, RouteAction, Secret, TemplateRole, XmlConversion, XmlList,
@@ -232,8 +235,7 @@ fn set_value(
         // TOML has no null, so this text stands for it.
         WrittenJson::Text(text) if &*text.text == "{null}" => JsonSetValue::Fixed("null".into()),
         WrittenJson::Text(text) => {
-            let is_secret = false;
-            match value_template(&text.text, written.at, is_secret, path, r) {
+            match value_template(&text.text, written.at, ValueKind::Other, path, r) {
                 Some(template) => JsonSetValue::Template(template),
                 None => JsonSetValue::Fixed(json!(text.text).to_string().into()),
             }

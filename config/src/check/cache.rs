@@ -1,6 +1,9 @@
 //! Checks `[cache]`, `cache` and `purge` of a route, and `cache` of a lookup.
 
-use super::{header_edits::value_template, header_name, span_of};
+use super::{
+    header_edits::{ValueKind, value_template},
+    header_name, span_of,
+};
 use crate::{
     AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern,
     RegionTier, RequestRewrite, ValueTemplate, ValueTemplatePart,
@@ -362,7 +365,6 @@ fn tag(
         problem.help("list each tag separately, for example [\"products\", \"product:{id}\"]");
     }
 
-    let is_secret = false;
-    value_template(text, text.at, is_secret, path, r)
+    value_template(text, text.at, ValueKind::Other, path, r)
         .unwrap_or_else(|| ValueTemplate(vec![ValueTemplatePart::Literal(text.value.clone())]))
 }

@@ -189,8 +189,13 @@ fn edit_value(
         return None;
     };
 
+    let kind = if sensitive {
+        ValueKind::Secret
+    } else {
+        ValueKind::Computable
+    };
     if !written.is_external
-        && let Some(template) = value_template(&written.text, value.at, sensitive, path, r)
+        && let Some(template) = value_template(&written.text, value.at, kind, path, r)
     {
         return Some(HeaderEditValue::Template {
             template,
@@ -243,13 +248,24 @@ pub(super) fn computed_value(
     ))])
 }
 
+/// What a value with placeholders is, which decides how its literal text can be written and shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ValueKind {
+    /// The value of a header or a parameter, which may also be `{ expr = … }`.
+    Computable,
+    /// The same, but no message may quote it.
+    Secret,
+    /// A JSON field or a cache tag.
+    Other,
+}
+
 /// Parses the value of a header or query edit, and returns its template if it has placeholders;
 /// `None` for a fixed value. Reports text that looks like a placeholder but is not one. The
 /// message does not quote a secret.
 pub(super) fn value_template(
     text: &str,
     at: Span,
-    is_secret: bool,
+    kind: ValueKind,
     path: Option<&PathPattern>,
     r: &mut ConfigReader<'_>,
 ) -> Option<ValueTemplate> {
@@ -259,11 +275,27 @@ pub(super) fn value_template(
     }
 
     let knows_lookups = r.knows_lookups;
+    let template = pattern::parse_value_template(text, path, knows_lookups);
     let is_replaced = |name: &str| pattern::value_placeholder(name, path, knows_lookups).is_some();
     for range in pattern::lookalikes(text, is_replaced) {
         let found = &text[range.clone()];
         let found_at = r.texts.subspan(at, text, range);
-        let (message, help) = lookalike_texts(found, is_secret, path, knows_lookups);
+        let (message, mut help) =
+            lookalike_texts(found, kind == ValueKind::Secret, path, knows_lookups);
+        help += &match kind {
+            ValueKind::Computable if template.is_none() => {
+                format!("; to send this very text, write `{}`", as_expression(text))
+            }
+            ValueKind::Computable => format!(
+                "; to send this very text, write the whole value as an expression, as in `{}`",
+                as_expression(found)
+            ),
+            ValueKind::Other => format!(
+                "; to keep this very text, write `{}`",
+                pattern::escape_lookalikes(found, |_| false)
+            ),
+            ValueKind::Secret => String::new(),
+        };
 
         let is_capture = pattern::is_capture_name(found.trim_matches(['{', '}']));
         let is_spare = is_capture && r.spare_values.contains(&at);
@@ -274,9 +306,19 @@ pub(super) fn value_template(
             .help(help);
     }
 
-    let template = pattern::parse_value_template(text, path, knows_lookups)?;
+    let template = template?;
     r.header_names.read_by(&template);
     Some(template)
+}
+
+/// Returns the TOML of an expression whose result is `text`.
+fn as_expression(text: &str) -> String {
+    let literal = serde_json::Value::from(text).to_string();
+    if literal.contains('\'') {
+        format!("{{ expr = {} }}", serde_json::Value::from(literal))
+    } else {
+        format!("{{ expr = '{literal}' }}")
+    }
 }
 
 /// Returns the message and the hint for a part of a value that only looks like a placeholder.
@@ -309,10 +351,6 @@ fn lookalike_texts(
     }
     if found.starts_with('$') {
         help += "; to read the whole value from an environment variable, use `{ env = \"NAME\" }`";
-    }
-    if !is_secret {
-        let escaped = pattern::escape_lookalikes(found, |_| false);
-        help += &format!("; to send this very text, write `{escaped}`");
     }
 
     (message, help)

@@ -595,7 +595,12 @@ pub(super) fn check_yielding(limits: &Definitions<Limit>, r: &mut ConfigReader<'
 }
 
 /// Reports a route whose limits all have plans, if a caller could have none of them.
-pub(super) fn check_plans(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+pub(super) fn check_plans(
+    route: &Route,
+    at: Span,
+    known: &ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) {
     let enforced = || {
         route
             .limits
@@ -630,6 +635,11 @@ pub(super) fn check_plans(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
             ),
         ),
     };
+
+    // A limit with errors is missing from the route, and may be the one for these callers.
+    if known.limits.all.iter().any(|limit| limit.value.is_none()) {
+        return;
+    }
 
     let message = format!("{callers} bypass all limits on route `{}`", route.id);
     r.problems.error(codes::NO_PLAN, at, message).help(help);

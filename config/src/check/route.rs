@@ -265,7 +265,7 @@ fn check_with_inner_routes(
     fallbacks::check(route, at, r);
     identity::check_query_in_path(route, at, r);
     if are_providers_known(table, known) {
-        identity::check_paths_and_providers(route, at, r);
+        identity::check_paths_and_providers(route, at, known, r);
     }
     oauth::check_route(route, at, known, r);
     passed_secrets::check(route, table, at, r);

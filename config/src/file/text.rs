@@ -256,18 +256,16 @@ fn capture_uses(
 /// names in braces.
 fn report_lookalikes(text: &str, at: Span, r: &mut ConfigReader<'_>) {
     for range in pattern::lookalikes(text, |_| true) {
-        let message = format!(
-            "`{}` is not a placeholder and will not be substituted",
-            &text[range.clone()]
-        );
+        let found = &text[range.clone()];
+        let message = format!("`{found}` is not a placeholder and will not be substituted");
         let help = "capture part of the path in `match` (/old/{rest=**}) or `path_regex` \
-                    ((?<rest>.*)), then use {rest} here; write a literal `$` as %24";
+                    ((?<rest>.*)), then use {rest} here";
+
+        // OData and FHIR have such segments, as in `/$metadata`, and a path has no escape for them.
+        let is_word = found[1..].bytes().all(|byte| byte.is_ascii_alphabetic());
+        let at = r.texts.subspan(at, text, range);
         r.problems
-            .error(
-                codes::UNKNOWN_NAME,
-                r.texts.subspan(at, text, range),
-                message,
-            )
+            .ineffective(!is_word, codes::UNKNOWN_NAME, at, message)
             .help(help);
     }
 }

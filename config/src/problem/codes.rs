@@ -153,7 +153,8 @@ codes! {
     /// would get the same literal text. Header and parameter values may contain captures from
     /// `match` and placeholders such as `{client}` and `{claim.NAME}`; the error lists them all.
     /// Variables of other gateways, such as `$remote_addr`, are not supported. If the text is
-    /// meant, write its `{`, `$` or `%` in braces, as in `{$}top`; in a path, percent-encode it.
+    /// meant, write `{ expr = '"$top"' }` in a header or a parameter. In `json.set`, cache tags and
+    /// `respond.body`, put its `{`, `$` or `%` in braces, as in `{$}top`.
     UNKNOWN_NAME = "E1211";
     /// `path_regex` must match the whole path. An expression that begins with `^` and does not end
     /// with `$` was probably written to match only the start. Add `.*`, or `$` if it is complete.

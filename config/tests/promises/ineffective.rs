@@ -68,6 +68,8 @@ fn a_default_may_name_a_capture_where_its_lack_does_no_harm() {
 #[test]
 fn text_that_looks_like_a_placeholder_can_be_escaped() {
     check("request.set.x-a = '{user} $top'", &["E1211", "E1211"]);
+    check("request.path = '/odata/$metadata'", &[]);
+    check("request.path = '/odata/$1'", &["E1211"]);
     check("request.set.x-a = '{{}user} {$}top {client_ip}'", &[]);
     check(r#"request.set.x-a.expr = '"{user} $top"'"#, &[]);
     check("[[route]]\nmatch = '/a'\nrespond.body = '{{}host}'", &[]);

@@ -33,6 +33,10 @@ fn what_looks_like_a_placeholder_is_refused_wherever_placeholders_work() {
             r#"request.query.set = { user = "{{ client }}" }"#,
             "did you mean `{client}`?",
         ),
+        (
+            r#"request.set.x-a = "a $top""#,
+            r#"`{ expr = '"a $top"' }`"#,
+        ),
         (r#"request.path = "/v2/$1""#, "`$1` is not a placeholder"),
         (
             "[[route]]\nmatch = \"/old\"\n\

@@ -48,10 +48,12 @@ impl Documents {
     /// Returns the live members of earlier releases, if this node refuses requests because of a
     /// document.
     pub(crate) fn members_to_yield_to(&self) -> Vec<Arc<str>> {
-        let cluster_node = self.node.cluster_node.as_ref();
-        let Some(cluster_node) = cluster_node.filter(|_| self.has_refusing_routes()) else {
+        let Some(cluster_node) = &self.node.cluster_node else {
             return Vec::new();
         };
+        if !self.has_refusing_routes() {
+            return Vec::new();
+        }
 
         let own = release_numbers(env!("CARGO_PKG_VERSION"));
         let view = cluster_node.membership().view();

@@ -270,7 +270,11 @@ impl ConfigFiles {
             running.gateway()
         };
 
-        let missing = missing_section(&served, &gateway).filter(|_| !allow_empty);
+        let missing = if allow_empty {
+            None
+        } else {
+            missing_section(&served, &gateway)
+        };
         if let Some(error) = missing.or_else(|| silent_opening(&served, &gateway)) {
             running.count_rejected_revision();
             return (

@@ -335,7 +335,7 @@ fn load(text: &str, world: &OfflineWorld) -> Option<config::GatewayConfig> {
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         // Only errors are allowed that depend on a combination of random choices.
         assert!(
-            matches!(problem.code, "E2041" | "E2024"),
+            matches!(problem.code, "E2041" | "E2024" | "E2043" | "E2044"),
             "{problem}\n{text}"
         );
     }
@@ -384,7 +384,7 @@ fn random_configuration(random: &mut SeededRandom) -> String {
         let limit = random.of(&["l0", "l1", "l2"]);
         text += &format!(
             "[[route]]\nid = \"rest\"\nmatch = \"/**\"\npriority = -1\nlimit = [\"{limit}\"]\n\
-             service = \"s1\"\nwebsocket = false\n"
+             service = \"s1\"\nwebsocket = false\nallow = []\n"
         );
     }
 
@@ -464,8 +464,8 @@ fn random_route(random: &mut SeededRandom) -> String {
 
     match random.below(6) {
         0 => add("allow = [\"192.0.2.0/24\", \"2001:db8::/32\"]".into()),
-        1 => add("deny = [\"192.0.2.2\"]".into()),
-        _ => {}
+        1 => add("allow = []\ndeny = [\"192.0.2.2\"]".into()),
+        _ => add("allow = []".into()),
     }
 
     if random.once_in(3) {

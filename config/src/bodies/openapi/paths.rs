@@ -4,7 +4,7 @@
 //! percent-decoded before they are compared.
 
 use super::ApiDocument;
-use crate::{lower_case, percent};
+use crate::percent;
 use http::Method;
 use std::{borrow::Cow, collections::HashMap, sync::Arc};
 
@@ -302,7 +302,8 @@ impl PathTree {
             .templates
             .iter()
             .filter(|(texts, _)| {
-                values(texts, &head).is_some() || values(texts, &lower_case(&head)).is_some()
+                values(texts, &head).is_some()
+                    || values(texts, &head.to_ascii_lowercase()).is_some()
             })
             .map(|(_, node)| node);
 
@@ -322,7 +323,10 @@ impl PathTree {
 /// Returns the index of the operation with this method. That for GET also takes HEAD.
 fn with_method(operations: &[(Method, usize)], method: &Method) -> Option<usize> {
     let with = |wanted: &Method| operations.iter().find(|(own, _)| own == wanted);
-    let found = with(method).or_else(|| with(&Method::GET).filter(|_| method == Method::HEAD));
+    let found = match with(method) {
+        None if method == Method::HEAD => with(&Method::GET),
+        found => found,
+    };
     found.map(|(_, index)| *index)
 }
 

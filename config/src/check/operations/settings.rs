@@ -1,7 +1,7 @@
 //! Applies the settings in `operations.NAME` to the route that was built for that operation.
 
 use crate::{
-    Limit, NetworkRules, Requirements, Route,
+    Limit, NetworkRules, Requirements, Route, WrittenIn,
     check::{
         ConfigDefinitions, auth, bodies, cache,
         conditions::RouteInputs,
@@ -42,7 +42,9 @@ pub(super) fn with_settings(
 
     // Conditions and limits may read what the auth providers know about a caller, such as claims.
     apply_auth(&mut route, &table, known, r)?;
-    route.written.auth |= settings.auth.is_some();
+    if settings.auth.is_some() {
+        route.written.auth = WrittenIn::Route;
+    }
     check_inherited_conditions(&route, settings, r);
     replace_fallbacks(&mut route, settings, known, r);
     check_keeps_service(&route, settings, r);

@@ -7,7 +7,7 @@ use super::with_inner_routes;
 use crate::{
     AuthMethod, AuthProvider, AuthRule, ClientNames, LimitMode, OTHER_OPERATIONS, PathPattern,
     PathTemplate, PathTemplatePart, RequestRewrite, Route, ValueTemplatePart,
-    check::{limit, login, oauth},
+    check::{ConfigDefinitions, limit, login, oauth},
     file::{ConfigReader, text::PathTemplateText},
     pattern,
     problem::codes,
@@ -138,7 +138,12 @@ pub(super) fn check_query_in_path(route: &Route, at: Span, r: &mut ConfigReader<
 }
 
 /// Runs the checks that need the route's providers to be known.
-pub(super) fn check_paths_and_providers(route: &Route, at: Span, r: &mut ConfigReader<'_>) {
+pub(super) fn check_paths_and_providers(
+    route: &Route,
+    at: Span,
+    known: &ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) {
     warn_of_replaced_path(route, at, r);
 
     // An operation of an OpenAPI document may have other providers than its route.
@@ -146,7 +151,7 @@ pub(super) fn check_paths_and_providers(route: &Route, at: Span, r: &mut ConfigR
         .filter(|route| route.operations.is_none() && route.versions.is_none());
     let before = r.problems.count();
     for route in innermost {
-        limit::check_plans(route, at, r);
+        limit::check_plans(route, at, known, r);
         login::check_google(route, at, r);
         for value in route.choosing_values().filter(|it| it.is_of_identity()) {
             check_providers_of(value, route, at, r);

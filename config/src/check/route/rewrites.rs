@@ -5,7 +5,7 @@ use crate::{
     PathPattern, PathRewrite, RequestRewrite, ResponseRewrite,
     check::{
         bodies,
-        header_edits::{computed_value, header_edits, kept_headers, value_template},
+        header_edits::{ValueKind, computed_value, header_edits, kept_headers, value_template},
     },
     file::{
         ConfigReader, RequestTable, ResponseTable,
@@ -109,8 +109,7 @@ pub(in crate::check) fn set_parameters(
                 request.query_templates.push((name, template));
             }
             OrExpression::Written(text) => {
-                let is_secret = false;
-                match value_template(text, value.at, is_secret, path, r) {
+                match value_template(text, value.at, ValueKind::Computable, path, r) {
                     Some(template) => request.query_templates.push((name, template)),
                     None => request.query_set.push((name, Arc::clone(text))),
                 }

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     AccessRules, AuthProvider, CachePolicy, CorsPolicy, Deadlines, Enqueue, Limit, NetworkRules,
     ReportedCost, RequestRewrite, ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild,
-    RouteId, RouteRules, ServiceConfig, ValueTemplate, WrittenKeys,
+    RouteId, RouteRules, ServiceConfig, ValueTemplate, WrittenIn, WrittenKeys,
     check::{
         ConfigDefinitions, auth, cache,
         closed::RouteRemains,
@@ -296,10 +296,13 @@ fn written_keys(table: &RouteTable, defaults: Option<&DefaultsTable>) -> Written
     let has_default_listen = defaults.is_some_and(|defaults| defaults.listen.is_some());
     let default_auth_at = defaults.and_then(|defaults| span_of(&defaults.auth));
     WrittenKeys {
-        auth: table.auth.is_some() && span_of(&table.auth) != default_auth_at,
+        auth: match span_of(&table.auth) {
+            None => WrittenIn::Neither,
+            at if at == default_auth_at => WrittenIn::Defaults,
+            _ => WrittenIn::Route,
+        },
         allow: table.meta.is_written("allow"),
         require: table.meta.is_written("require"),
-        any_auth: table.auth.is_some(),
         any_listen: table.meta.is_written("listen") || has_default_listen,
     }
 }

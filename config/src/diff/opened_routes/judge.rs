@@ -1,7 +1,7 @@
 //! Decides whether requests that a change moves from one route to another become open, or lose some
 //! of their protection.
 
-use crate::{GatewayConfig, Guard, Route};
+use crate::{GatewayConfig, Guard, Route, WrittenIn};
 use std::{iter::zip, sync::Arc};
 
 /// Compares routes of two configurations, looking for one kind of loss of protection.

@@ -5,7 +5,7 @@
 
 use super::Server;
 use crate::{
-    AuthMethod, HeaderEditValue, RequestVariable, Route, RoutingTable, ServiceConfig, ServiceName,
+    AuthMethod, HeaderEditValue, RequestVariable, Route, ServiceConfig, ServiceName,
     ValueTemplatePart,
 };
 use http::{HeaderName, header};
@@ -16,9 +16,12 @@ use std::{collections::HashMap, sync::Arc};
 pub struct IdentityHeaders(HashMap<ServiceName, Vec<HeaderName>>);
 
 impl IdentityHeaders {
-    pub fn of(routes: &RoutingTable, services: &[Arc<ServiceConfig>]) -> Self {
+    pub fn of<'r>(
+        routes: impl Iterator<Item = &'r Arc<Route>>,
+        services: &[Arc<ServiceConfig>],
+    ) -> Self {
         let mut by_name: HashMap<&str, Vec<HeaderName>> = HashMap::new();
-        for route in routes.iter() {
+        for route in routes {
             for route in [route].into_iter().chain(route.inner_routes()) {
                 let destinations = || route.own_destinations().filter(|to| to.gets_request());
                 for name in route.identity_headers() {

@@ -3,13 +3,20 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct WrittenKeys {
+    pub(crate) auth: WrittenIn,
     /// Whether the route itself has the key.
-    pub(crate) auth: bool,
     pub allow: bool,
     pub(crate) require: bool,
     /// Whether the route or `[defaults]` has the key.
-    pub(crate) any_auth: bool,
     pub(crate) any_listen: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum WrittenIn {
+    #[default]
+    Neither,
+    Defaults,
+    Route,
 }
 
 impl WrittenKeys {
@@ -25,7 +32,7 @@ impl WrittenKeys {
     /// protect another.
     pub(crate) fn lacking_lines(self, needed: Self) -> impl Iterator<Item = &'static str> {
         let lines = [
-            (needed.auth && !self.auth, "auth = \"none\""),
+            (needed.auth > self.auth, "auth = \"none\""),
             (needed.allow && !self.allow, "allow = []"),
             (needed.require && !self.require, "require = []"),
         ];
@@ -36,7 +43,7 @@ impl WrittenKeys {
 
     pub(crate) fn union(self, other: Self) -> Self {
         Self {
-            auth: self.auth || other.auth,
+            auth: self.auth.max(other.auth),
             allow: self.allow || other.allow,
             require: self.require || other.require,
             ..self

@@ -114,6 +114,25 @@ pub(super) fn text(text: &str) -> Value {
     }
 }
 
+/// Escapes what shoal would fill in and another gateway sends as it is, such as `{host}`. A text
+/// with environment variables stays, because shoal fills in no placeholders there.
+pub(super) fn without_placeholders(text: &str) -> String {
+    let mut escaped = text.to_string();
+    if text.contains("${") {
+        return escaped;
+    }
+
+    for (open, _) in text.rmatch_indices('{') {
+        if let Some((name, _)) = text[open + 1..].split_once('}')
+            && config::pattern::is_request_value(name)
+        {
+            escaped.insert_str(open + 1, "{}");
+        }
+    }
+
+    escaped
+}
+
 /// Returns the only entry of `values` by itself, and any other number of entries as an array.
 pub(crate) fn one_or_many(mut values: Vec<Value>) -> Value {
     if values.len() == 1 {

@@ -21,6 +21,7 @@ fn literal_braces_of_nginx_are_escaped() {
         location /a/ {
             proxy_pass http://127.0.0.1:3000;
             proxy_set_header X-Form "{tenant} $host";
+            proxy_set_header X-Name "{host} $scheme";
             add_header Link "</users/{id}>";
         }
         location /b { return 200 "hello {client}"; }
@@ -30,7 +31,12 @@ fn literal_braces_of_nginx_are_escaped() {
 
     check(
         &converted,
-        &["{{}tenant} {host}", "</users/{{}id}>", "hello {{}client}"],
+        &[
+            "{{}tenant} {host}",
+            "{{}host} {scheme}",
+            "</users/{{}id}>",
+            "hello {{}client}",
+        ],
     );
     gateway(&converted.text);
 }
@@ -38,7 +44,7 @@ fn literal_braces_of_nginx_are_escaped() {
 #[test]
 fn what_kong_takes_literally_or_ignores_closes_no_route() {
     let edits = json!({
-        "append": { "headers": ["x-form:{tenant}"], "querystring": ["q:$top"] },
+        "append": { "headers": ["x-form:{tenant}", "x-name:{host}"], "querystring": ["q:$top"] },
         "replace": { "uri": "/odata/$metadata" },
     });
     let login = |issuer: &str| json!({ "name": "openid-connect", "config": { "issuer": issuer, "auth_methods": ["bearer"] } });
@@ -63,6 +69,12 @@ fn what_kong_takes_literally_or_ignores_closes_no_route() {
     let converted = convert_kong("kong.yaml", &[file], &[]).expect("a conversion");
     check(
         &converted,
-        &["{{}tenant}", "{$}top", "/odata/%24metadata", "\"separate\""],
+        &[
+            "{{}tenant}",
+            "{$}top",
+            "{{}host}",
+            "/odata/$metadata",
+            "\"separate\"",
+        ],
     );
 }

@@ -480,7 +480,7 @@ impl Snapshot {
             exchanges_tokens,
             has_guarded_routes,
             identity_headers: if fills_identity_headers {
-                IdentityHeaders::of(&gateway.routes, &gateway.services)
+                IdentityHeaders::of(gateway.routes.iter(), &gateway.services)
             } else {
                 IdentityHeaders::default()
             },

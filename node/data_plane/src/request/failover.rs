@@ -546,8 +546,10 @@ fn failure(answer: &Answer, prepared: &PreparedForward<'_>, context: &RequestCon
         Ok(response) if is_write => Failed::Write(response.status().as_u16()),
         Ok(response) => Failed::Status(response.status().as_u16()),
         Err(Rejection::FirstByteTimeout) => Failed::Timeout,
-        Err(Rejection::BadGateway | Rejection::ResponseHeadTooLarge) if is_write && !is_unread => {
-            Failed::Write(StatusCode::BAD_GATEWAY.as_u16())
+        Err(rejection @ (Rejection::BadGateway | Rejection::ResponseHeadTooLarge))
+            if is_write && !is_unread =>
+        {
+            Failed::Write(rejection.status().as_u16())
         }
         Err(_) => Failed::WithoutResponse,
     }

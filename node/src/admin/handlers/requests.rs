@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_member_that_does_not_answer_is_named() {
-        let page = |ts| json!({ "items": [record(ts)], "forgotten": ["refused"], "oldest": ts });
+        let page = |ts| json!({ "items": [record(ts)], "more": false, "forgotten": ["refused"], "oldest": ts });
         let waited = UNIX_EPOCH..UNIX_EPOCH;
         let answers = vec![
             MemberAnswer {

@@ -42,6 +42,7 @@ query = "key"
 type = "jwt"
 secret = { env = "SECRET" }
 audiences = "shop"
+clients = "records"
 cookie = "token"
 query = "token"
 
@@ -313,7 +314,10 @@ async fn a_wrong_match_is_named_with_the_routes_before_and_after() {
     );
     assert_eq!(report.foretold_share(Some(""), &(404..=404)), 0.5);
 
-    let wide = ("headers = { x-session = \"beta\" }", "priority = 1");
+    let wide = (
+        "headers = { x-session = \"beta\" }",
+        "path_regex = \"/items/1.*\"",
+    );
     shop.check(
         &[wide],
         &["2 of 3 recent requests would be routed to a different service (catalog -> orders)"],

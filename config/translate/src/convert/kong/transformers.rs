@@ -1,7 +1,7 @@
 //! Converts Kong's request and response transformer plugins.
 
 use super::{Converter, entities::Entity};
-use crate::convert::toml_text::{Keys, text};
+use crate::convert::toml_text::{Keys, text, without_placeholders};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
@@ -169,7 +169,7 @@ impl Converter<'_> {
                 }
                 "append" => {
                     let value = self.ledger.value(&origin, &name, written);
-                    edits.set(target.add, &name, value);
+                    edits.set(target.add, &name, literal(value));
                 }
                 // `add` and `replace`.
                 _ => {
@@ -182,7 +182,7 @@ impl Converter<'_> {
                             &origin,
                             "the value is always set, whether or not one is already present",
                         );
-                        edits.set(target.set, &name, value);
+                        edits.set(target.set, &name, literal(value));
                     }
                 }
             }
@@ -195,6 +195,14 @@ impl Converter<'_> {
 fn header_or_default(name: &str, default: &Value) -> Value {
     let expression = format!("headers[?{}].orValue({default})", json!(name));
     json!({ "expr": expression })
+}
+
+/// Kong has no placeholders in braces.
+fn literal(value: Value) -> Value {
+    match value {
+        Value::String(text) => without_placeholders(&text).into(),
+        reference => reference,
+    }
 }
 
 /// Whether a value has one of Kong's templates, such as `$(headers.host)`.

@@ -7,7 +7,10 @@ use super::{
     Converter, auth_request::auth_response_header, forwarding::is_forwarding_header,
     requests::RequestSet, syntax::Directive, values,
 };
-use crate::convert::{paths::escape, toml_text::Keys};
+use crate::convert::{
+    paths::escape,
+    toml_text::{Keys, without_placeholders},
+};
 use serde_json::{Map, Value, json};
 
 /// The request headers that shoal sends to endpoints without being configured to, each with the
@@ -279,7 +282,8 @@ impl<'a> Converter<'a> {
             .facts
             .get("https")
             .map_or("$(https)", String::as_str);
-        let text = values::placeholders(&resolved.replace("$(https)", https))?;
+        let literal = without_placeholders(resolved);
+        let text = values::placeholders(&literal.replace("$(https)", https))?;
         Ok(self
             .ledger
             .value(&directive.origin, directive.arg(0), &text))

@@ -16,7 +16,7 @@ use crate::convert::{
     order::Rule,
     overlap::Common,
     paths::{Paths, with_slash},
-    toml_text::Keys,
+    toml_text::{Keys, without_placeholders},
 };
 use regex::Regex;
 use serde_json::{Map, Value, json};
@@ -293,7 +293,7 @@ impl<'a> Converter<'a> {
             }
 
             let decoded = config::percent::decode_strictly(value)?;
-            let template = values::placeholders(&decoded).ok()?;
+            let template = values::placeholders(&without_placeholders(&decoded)).ok()?;
             let value = self.ledger.value(&directive.origin, name, &template);
             parameters.insert(name.into(), value);
         }

@@ -48,9 +48,7 @@ pub(super) fn reword(table: &mut Table, error: &ConfigProblem) -> bool {
 /// Escapes the strings in a value of `key`. `captures` is a text with the route's patterns.
 fn escape(value: &mut Value, key: &str, captures: &str) {
     match value {
-        Value::String(text) if matches!(key, "request.path" | "redirect") => {
-            *text = text.replace('$', "%24")
-        }
+        Value::String(_) if key == "request.path" => {}
         Value::String(text) if key == "respond" => *text = escape_lookalikes(text, |_| false),
         Value::String(text) if key.starts_with("request.") || key.starts_with("response.") => {
             *text = escape_lookalikes(text, |name| {

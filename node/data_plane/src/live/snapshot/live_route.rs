@@ -39,7 +39,7 @@ pub struct LiveRoute {
     /// public route.
     pub providers: Box<[Arc<LiveProvider>]>,
     pub(crate) places: Arc<CredentialPlaces>,
-    pub limits: Vec<LiveLimit>,
+    pub limits: Box<[LiveLimit]>,
     /// The route's concurrency limits, which are not in `limits`.
     pub(crate) concurrent_limits: Box<[LiveLimit]>,
     /// The value of `RateLimit-Policy`. `None` if no limit is enforced.
@@ -555,7 +555,7 @@ impl LiveRoute {
             version: None,
             providers: own.into(),
             places: setup.places(route),
-            limits,
+            limits: limits.into(),
             concurrent_limits: concurrent_limits.into(),
             limit_policies,
             cache: None,

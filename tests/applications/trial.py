@@ -123,6 +123,7 @@ endpoints = ["http://127.0.0.1:{endpoint_port}"]
 match = "/**"
 service = "application"
 {"" if self.options.plain else "transparent = true"}
+{"" if self.options.plain else "above_root = 'keep'"}
 {further_routes}""",
         )
         return self.start("shoal", [self.options.shoal.absolute(), "run", "--config", file], port)

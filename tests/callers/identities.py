@@ -83,6 +83,9 @@ serve = ["health"]
 bind = "127.0.0.1:{secure}"
 tls = {{ cert = "{own}", key = "{own}", client_ca = "ca.pem" }}
 
+[defaults]
+listen = []
+
 [auth.jwt]
 type = "jwt"
 issuer = "{url}"

@@ -33,6 +33,12 @@ pub(super) fn check_route(
         r.problems
             .error(codes::PASSED_SECRET, at, message)
             .help(help);
+    } else if let Some(Conflict { message, help }) = with_inner_routes(route).find_map(shared_cache)
+    {
+        // By `per`, the file says that these responses are the same for the callers that share them.
+        r.problems
+            .warning(codes::INACTIVE_SETTING, at, message)
+            .help(help);
     }
 
     if let Some(open) = with_inner_routes(route).find(|route| is_open_without_token(route)) {
@@ -81,11 +87,9 @@ fn contradiction(route: &Route) -> Option<Conflict> {
         .or_else(|| unbound_account(route))
 }
 
-/// Returns the first way in which a caller's token, or a response to it, reaches another party.
+/// Returns the first way in which a caller's token reaches another party.
 fn leak(route: &Route) -> Option<Conflict> {
-    token_for_other_provider(route)
-        .or_else(|| shared_cache(route))
-        .or_else(|| token_for_fallback(route))
+    token_for_other_provider(route).or_else(|| token_for_fallback(route))
 }
 
 /// Finds two providers that each send the caller's token to a party of their own, an issuer and an

@@ -236,15 +236,26 @@ fn report_ambiguous(draft: &RouteDraft, earlier: &RouteDraft, r: &mut ConfigRead
 }
 
 fn report_unreachable(unreachable: &RouteDraft, winner: &RouteDraft, r: &mut ConfigReader<'_>) {
+    // The route's other entries may match, and the converters omit a route that has this error.
+    let is_whole_route = unreachable.matcher.list.is_none();
+    let (what, help) = if is_whole_route {
+        ("route", "remove the route, or make it more specific")
+    } else {
+        ("a `match` entry of route", "remove that entry")
+    };
+
     let message = format!(
-        "route `{}` can never match: it is shadowed by route `{}`",
+        "{what} `{}` can never match: it is shadowed by route `{}`",
         unreachable.id, winner.id
     );
-    let problem = r
-        .problems
-        .error(codes::UNREACHABLE_ROUTE, unreachable.at, message);
-    problem
-        .help("remove the route, or make it more specific")
+    r.problems
+        .ineffective(
+            is_whole_route,
+            codes::UNREACHABLE_ROUTE,
+            unreachable.at,
+            message,
+        )
+        .help(help)
         .also(winner.at);
 }
 

@@ -110,6 +110,12 @@ pub(super) fn check_key(
         _ => vec![(value, at)],
     };
 
+    // A token exchange fills in the caller's tenant.
+    let filled: &[&str] = if key == "token_url" {
+        &["claim.tid"]
+    } else {
+        &[]
+    };
     for (item, at) in items {
         if let DeValue::String(text) = item {
             let help = "placeholders are supported in `request.path`, in cache tags, and in the \
@@ -120,7 +126,7 @@ pub(super) fn check_key(
                 is_file: false,
                 path: None,
             }
-            .report_placeholders(&[], help, r);
+            .report_placeholders(filled, help, r);
         }
     }
 }

@@ -95,11 +95,6 @@ fn segment(path: &PathPattern, index: usize) -> (u8, Reverse<usize>) {
 /// Compares two routes that match the same request, except for their order in the file. Less comes
 /// first.
 pub(crate) fn precedence_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
-    host_and_path_order(a, b).then_with(|| predicate_precedence(a).cmp(&predicate_precedence(b)))
-}
-
-/// Like [`precedence_order`], without the conditions on anything but the host and the path.
-pub(super) fn host_and_path_order(a: &RouteMatcher, b: &RouteMatcher) -> Ordering {
     let length = a.path.segments.len().max(b.path.segments.len());
     let segments = |path| (0..=length).map(move |index| segment(path, index));
 
@@ -113,6 +108,7 @@ pub(super) fn host_and_path_order(a: &RouteMatcher, b: &RouteMatcher) -> Orderin
     (host(&a.host).cmp(&host(&b.host)))
         .then_with(|| b.tunnel.is_some().cmp(&a.tunnel.is_some()))
         .then_with(|| segments(&a.path).cmp(segments(&b.path)))
+        .then_with(|| predicate_precedence(a).cmp(&predicate_precedence(b)))
 }
 
 /// Returns the first difference between two routes that match the same request.

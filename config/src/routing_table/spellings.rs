@@ -8,7 +8,7 @@
 use super::{
     RouteMismatch, RoutingRequest, RoutingTable, TableIndex, condition,
     letter_case::{in_any_case, lower_case},
-    precedence::{host_and_path_order, precedence_order},
+    precedence::precedence_order,
 };
 use crate::{PathSegment, Route, RouteMatcher, path_pattern::literal};
 use regex::Regex;
@@ -88,7 +88,8 @@ impl RoutingTable {
                 Some(_) => false,
             };
 
-            let is_taken = owner.is_none_or(|owner| takes_from(&candidate.matcher, owner));
+            // Of two routes that differ only in their spelling, each keeps its own.
+            let is_taken = owner.is_none_or(|it| precedence_order(&candidate.matcher, it).is_lt());
             if is_taken && matches() && is_wanted(candidate) {
                 found = Some(route);
                 return Break(());
@@ -109,16 +110,6 @@ impl RoutingTable {
     #[inline]
     pub fn may_have_other_spelling(&self, path: &str) -> bool {
         self.index.unplain.is_some() || has_capital(path) || without_final_slash(path) != path
-    }
-}
-
-/// Whether `other` would win over `owner` if both matched. Of two routes whose paths differ only in
-/// their spelling, each keeps its own.
-fn takes_from(other: &RouteMatcher, owner: &RouteMatcher) -> bool {
-    if other.path_regex.is_some() {
-        precedence_order(other, owner).is_lt()
-    } else {
-        host_and_path_order(other, owner).is_lt()
     }
 }
 

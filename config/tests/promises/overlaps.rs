@@ -150,6 +150,10 @@ fn a_route_that_can_never_match_is_reported() {
         &["E2043"],
     );
     check(
+        &["match = \"/a\"\npriority = 1", "match = [\"/a\", \"/b\"]"],
+        &["W4006"],
+    );
+    check(
         &["match = \"GET /a\"", "match = \"GET,PUT /a\"\npriority = 1"],
         &["E2043"],
     );

@@ -87,7 +87,11 @@ fn the_check_names_what_an_order_needs() {
         ("accept_terms = true", "", "accept_terms = true"),
         ("directory =", "#", "directory"),
         ("https://ca", "http://ca", "must use HTTPS"),
-        ("state_dir =", "#", "`acme` requires `state_dir`"),
+        (
+            "state_dir =",
+            "# state_dir =",
+            "`acme` requires `state_dir`",
+        ),
         (
             "redirect = \"https\"",
             "http = [\"h2\"]",

@@ -36,7 +36,8 @@ impl Site {
         }
 
         let provider = "[auth.users]\ntype = 'jwt'\nsecret.file = '$DIR/secret'\n\
-                        require_exp = false\nplan_claim = 'tier'\nplan = 'free'\n";
+                        require_exp = false\nplan_claim = 'tier'\nplan = 'free'\n\
+                        clients = 'records'\n";
         let text = (provider.to_string() + &text(&origin.url()))
             .replace("$DIR", &directory.path().to_string_lossy());
         Self {

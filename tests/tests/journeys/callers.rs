@@ -12,6 +12,8 @@ use shoal_tests::{
 };
 
 const KEYS: &str = "[auth.keys]\ntype = 'api_key'\n";
+const SEPARATE: &str = "clients = 'separate'";
+const OWN_HEADER: &str = "clients = 'separate'\nheader = 'x-token'";
 const OWN_PAGES: &str = "[listen.main]\nbind = '127.0.0.1:0'\nserve = ['ratelimit']\n";
 
 fn text(value: &Value) -> &str {
@@ -27,7 +29,7 @@ async fn with_key(node: &Node, line: &str, key: &Value) -> u16 {
 async fn an_account_has_a_reference_only_if_an_operator_has_set_or_allowed_it() {
     let (issuer, origin) = (Issuer::start().await, Origin::ok().await);
     let file = [
-        issuer.provider("a", "") + KEYS + &service(&origin),
+        issuer.provider("a", SEPARATE) + KEYS + &service(&origin),
         route("/plain/**", "auth = 'a'\naccount.expires = '1d'"),
         route(
             "/trusted/**",
@@ -112,7 +114,9 @@ async fn a_caller_sees_only_its_own_limits_and_a_user_not_the_usage_of_its_appli
             )
     };
     let file = [
-        OWN_PAGES.to_string() + &issuer.provider("a", "") + &other.provider("b", ""),
+        OWN_PAGES.to_string()
+            + &issuer.provider("a", "clients = 'records'")
+            + &other.provider("b", SEPARATE),
         limited("own", "auth = 'a'\nclaims = { tenant = 'acme' }"),
         limited("by_claim", "auth = 'a'\nclaims = { tenant = 'bolt' }"),
         limited(
@@ -263,7 +267,7 @@ async fn a_template_and_an_issuer_see_no_credential_that_is_meant_for_another_ro
     write(folder.path(), "echo.txt", "{{ headers }}");
     let template = folder.path().join("echo.txt");
     let file = [
-        issuer.provider("a", "") + &issuer.provider("b", "header = 'x-token'") + KEYS,
+        issuer.provider("a", SEPARATE) + &issuer.provider("b", OWN_HEADER) + KEYS,
         route("/", "auth = 'a'\nrespond.body = ''"),
         route(
             "/echo",
@@ -360,7 +364,7 @@ async fn an_expired_opaque_token_bans_no_address_and_a_valid_one_outlasts_a_ban(
 async fn an_expired_token_does_not_hide_guesses_in_another_header() {
     let issuer = Issuer::start().await;
     let file = [
-        issuer.provider("a", "header = 'x-token'") + KEYS + "header = 'authorization'\n",
+        issuer.provider("a", OWN_HEADER) + KEYS + "header = 'authorization'\n",
         "[ban.guessing]\ncount = ['E4011']\nafter = '5/min'\nfor = '10m'\n".into(),
         route("/", "auth = ['a', 'keys']\nrespond.body = ''"),
     ];

@@ -298,7 +298,7 @@ async fn a_certificate_counts_beside_other_credentials_as_the_route_says() {
         ),
     ] {
         let partners = Partners::new(
-            "[auth.key]\ntype = \"api_key\"",
+            "clients = \"records\"\n[auth.key]\ntype = \"api_key\"",
             &format!("auth = {auth}\nrequest.set = {{ x-cn = \"{{cert.cn}}\" }}"),
         )
         .await;

@@ -88,7 +88,8 @@ async fn each_kind_of_token_is_accepted_or_refused_with_its_own_code() {
     let origin = Origin::ok().await;
     let provider = |name: &str, rest: &str| {
         format!(
-            "[auth.{name}]\ntype = \"entra\"\naudiences = [\"{APP}\"]\njwks = {file:?}\n{rest}\n"
+            "[auth.{name}]\ntype = \"entra\"\naudiences = [\"{APP}\"]\njwks = {file:?}\n\
+             clients = \"separate\"\n{rest}\n"
         )
     };
 

@@ -94,10 +94,9 @@ async fn a_trusted_proxy_may_ask_for_its_own_name_in_the_handshake() {
 
 #[tokio::test]
 async fn a_caller_without_a_host_cannot_be_sent_to_https() {
-    let gateway = Gateway::start(
-        &(listener("redirect = \"https\"") + "[[route]]\nmatch = \"/\"\nrespond = {}\n"),
-    )
-    .await;
+    let rest =
+        "[node]\ntrusted_proxies = [\"192.0.2.1\"]\n[[route]]\nmatch = \"/\"\nrespond = {}\n";
+    let gateway = Gateway::start(&(listener("redirect = \"https\"") + rest)).await;
     ask(gateway.main(), "GET / HTTP/1.0\r\n\r\n")
         .await
         .refuses(400, "E4000");

@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Origin,
     cluster::{Cluster, Node},
-    setups::together::{node, route, send},
+    gateway::{read, whole},
+    setups::together::{node, route},
     tokens::now,
 };
 use std::{
@@ -172,31 +173,23 @@ async fn a_short_deadline_fails_only_its_own_request() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_caller_without_a_token_is_asked_for_one_and_explain_knows() {
-    let origin = Origin::ok().await;
-    let routes = route("/optional", "auth.optional = 'a'\nservice = 'up'")
-        + &route(
-            "/inner",
-            "auth = { any = 'a', except = ['127.0.0.0/8'] }\nservice = 'up'",
-        );
-    let rig = Exchanging::start(&origin, "/token", &routes).await;
-    rig.issuer.grant("ann", json!({}));
-
-    for line in ["GET /optional", "GET /inner"] {
-        let anonymous = send(&rig.node, line, &[], "").await;
-        assert!(
-            anonymous.status == 401 && anonymous.fields.has("www-authenticate"),
-            "{line}"
-        );
-        assert_eq!(with_token(&rig.node, line, "ann").await.status, 200);
-    }
-
-    let question = json!({ "method": "GET", "url": "http://shop.test/optional" });
-    let explained = rig.node.post("/v1/explain", question).await.text();
-    assert!(
-        explained.contains("exchange") && explained.contains("401"),
-        "{explained}"
+async fn a_route_cannot_admit_callers_without_a_token_to_exchange() {
+    let issuer = Issuer::start().await;
+    let file = format!(
+        "{}[service.up]\nendpoints = ['http://127.0.0.1:1']\n[service.up.credentials]\n\
+         type = 'exchange'\nfrom = 'a'\ntoken_url = 'http://127.0.0.1:2/token'\n{}",
+        issuer.provider("a", ""),
+        issuer.client()
     );
+
+    for auth in [
+        "{ optional = 'a' }",
+        "{ any = 'a', except = ['127.0.0.0/8'] }",
+    ] {
+        let open = route("/", &format!("auth = {auth}\nservice = 'up'"));
+        let problems = read(&whole(&(file.clone() + &open))).expect_err(auth);
+        assert!(problems.contains("E2071"), "{problems}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -37,6 +37,8 @@ async fn another_letter_case_or_a_final_slash_does_not_lead_past_a_stricter_rout
         route("/blocked/**", "auth = 'none'\nrespond.status = 403"),
         route("/elsewhere/**", "service = 'other'\nauth = 'keys'"),
         route("POST /orders", KEYED),
+        route("GET /carts", KEYED),
+        route("/carts/", OPEN),
         route("/staff/**", KEYED),
         route("/staff/login", OPEN),
     ];
@@ -50,6 +52,7 @@ async fn another_letter_case_or_a_final_slash_does_not_lead_past_a_stricter_rout
         ("/a.SQL", 400),
         ("/a.sql/", 400),
         ("/Blocked/a", 400),
+        ("/carts/", 400),
         ("/Admin/users", 200),
         ("/Products/", 200),
         ("/export/1", 200),
@@ -120,6 +123,10 @@ async fn no_route_passes_on_a_callers_header_that_another_fills_from_an_identity
             "/me",
             &format!("{KEYED}\nrequest.set.x-user = '{{client}}'"),
         ),
+        route(
+            "/cart",
+            &format!("{KEYED}\nrequest.add.cookie = 'u={{client}}'"),
+        ),
         route("/open", OPEN),
         route("/twin", "service = 'twin'\nauth = 'none'"),
         route(
@@ -138,8 +145,15 @@ async fn no_route_passes_on_a_callers_header_that_another_fills_from_an_identity
         ("/meant", &origin, Some("root")),
         ("/other", &other, Some("root")),
     ] {
-        let answer = send(&node, &format!("GET {path}"), &[&key, "x-user: root"], "").await;
+        let answer = send(
+            &node,
+            &format!("GET {path}"),
+            &[&key, "x-user: root", "cookie: a=1"],
+            "",
+        )
+        .await;
         assert_eq!(answer.status, 200, "{path}");
         assert_eq!(endpoint.last().fields.get("x-user"), expected, "{path}");
+        assert_eq!(endpoint.last().fields.get("cookie"), Some("a=1"), "{path}");
     }
 }

@@ -141,6 +141,7 @@ async fn a_route_that_inherits_adds_to_the_default_headers() {
         [[route]]
         match = "/replaces"
         respond = {}
+        inherit = false
         response.set = { x-d = "own" }
     "#;
 
@@ -166,6 +167,7 @@ async fn another_spelling_of_a_path_is_no_way_around_a_stricter_route() {
         path_case = "ignore"
         service = "up"
         request.strip_prefix = "/api"
+        allow = []
         [[route]]
         match = "/api/admin/**"
         service = "up"

@@ -260,7 +260,12 @@ async fn a_session_counts_as_a_token_does_and_no_route_gets_its_cookie() {
         format!("request.set = {{ x-name = '{{cookie.{SESSION}}}', x-all = '{{header.cookie}}' }}");
     let mut text = [
         shop,
-        provider("staff", &issuer, &authority, "forward = true"),
+        provider(
+            "staff",
+            &issuer,
+            &authority,
+            "forward = true\nclients = 'records'",
+        ),
         "[auth.keys]\ntype = 'api_key'\n".into(),
         greeting("/**", "auth = ['keys', 'staff']\nroles = 'staff'"),
         greeting("/cached", "auth = 'staff'\ncache.per = 'caller'"),

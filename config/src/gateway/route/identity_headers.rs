@@ -82,7 +82,7 @@ impl Route {
             })
             .map(|(name, _)| name);
 
-        // In these two, the service hands on a credential, which the endpoint checks itself.
+        // In this one, the service hands on a credential, which the endpoint checks itself.
         let of_services = self
             .providers
             .iter()
@@ -90,9 +90,12 @@ impl Route {
                 AuthMethod::External(policy) => &policy.endpoint_headers[..],
                 _ => &[],
             })
-            .filter(|name| ![header::AUTHORIZATION, header::COOKIE].contains(name));
+            .filter(|name| **name != header::AUTHORIZATION);
 
-        edited.chain(of_services)
+        // That header has all of the caller's cookies, among them its sessions at the endpoint.
+        edited
+            .chain(of_services)
+            .filter(|name| **name != header::COOKIE)
     }
 }
 

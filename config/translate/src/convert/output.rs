@@ -1,6 +1,7 @@
 //! Assembles the TOML tables of a converted configuration: names them, makes the routes that
 //! `shoal check` would refuse answer 503, and moves what all routes share into `[defaults]`.
 
+mod passed_headers;
 mod rewording;
 mod tunnels;
 
@@ -183,7 +184,11 @@ impl Output {
             .extend(ledger.take_comments().iter().map(ToString::to_string));
         self.tables.sort_by_key(rank_in_file);
 
-        let mut text = match self.repaired(&mut ledger) {
+        let converted = self.repaired(&mut ledger).and_then(|text| {
+            passed_headers::write(&mut self.routes, &text);
+            self.repaired(&mut ledger)
+        });
+        let mut text = match converted {
             Ok(text) => text,
             Err(error) => return self.all_closed(&error.message, ledger),
         };

@@ -106,8 +106,9 @@ async fn a_request_passes_only_as_its_operation_describes_it() {
         ("GET /v1/pets?near=%7B%7D", &[], "query /near/lat"),
         ("GET /v1/pets", &["X-COUNT: yes"], "header /x-count"),
         ("GET /v1/pets", &["cookie: a=b; page=c"], "cookie /page"),
-        ("DELETE /v1/pets/7?why=xy", &[], "200"),
-        ("DELETE /v1/pets/7?why=x", &[], "query /why"),
+        ("DELETE /v1/pets/7?why=ab", &[], "200"),
+        ("DELETE /v1/pets/7?why=xy", &[], "query /why"),
+        ("DELETE /v1/pets/7?why=a", &[], "query /why"),
         ("DELETE /v1/pets/7", &[], "query /why"),
         ("DELETE /v1/pets/2147483648?why=ab", &[], "path /id"),
         ("GET /pets", &[], "404"),
@@ -283,7 +284,9 @@ async fn a_document_becomes_a_configuration_that_is_closed_where_the_document_is
         "{routes}"
     );
 
-    std::fs::write(&file, text.replace("thorough = true", "thorough = false")).expect("a file");
+    let lax = format!("{{ file = {document:?}, thorough = false }}");
+    let lax = text.replace(&format!("= {document:?}"), &format!("= {lax}"));
+    std::fs::write(&file, lax).expect("a file");
     assert!(said(&["routes", &file]).await.contains(
         "unchecked: cannot use pattern `^(?!x)`: lookaround and backreferences require `thorough"
     ));

@@ -199,7 +199,7 @@ async fn with_several_credentials_each_of_them_is_in_the_key() {
     let tokens = Tokens::new().await;
     let (gateway, _origin) = cached(&format!(
         "cache = true\nauth = {{ all = [\"keys\", \"staff\"] }}\n{KEYS}{}",
-        tokens.provider("")
+        tokens.provider("clients = 'records'")
     ))
     .await;
     let [(_, app), (_, other)] = [

@@ -59,6 +59,10 @@ pub(super) fn provider(
     let errors = r.problems.errors();
     check_keys(&table, kind, r);
     check_query_and_cookie(&table, r);
+    if let Some(issuer) = &table.issuer {
+        // It is shown to viewers, also where nothing is fetched from it.
+        let _ = check_has_no_user(issuer, r);
+    }
     check_permission_for_clients(&table, r);
 
     let written_method = method(&table, kind, r);
@@ -881,20 +885,33 @@ fn login(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<st
     None
 }
 
+/// Reports a URL with a name or a password before its host, and returns `None` then.
+fn check_has_no_user(url: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<()> {
+    // A password may have a slash that is not escaped, so a colon before the first one counts if
+    // no port follows it.
+    let (_, rest) = url.split_once("://").unwrap_or_default();
+    let authority = rest.split('/').next().unwrap_or_default();
+    let has_password = rest.contains('@')
+        && authority
+            .rsplit_once(':')
+            .is_some_and(|(_, port)| !port.ends_with(']') && port.parse::<u16>().is_err());
+    if !authority.contains('@') && !has_password {
+        return Some(());
+    }
+
+    let message = "a URL must not contain a username or password";
+    r.problems
+        .error(codes::BAD_URL, url.at, message)
+        .help("remove them, because they are never sent; to authenticate to OPA, set `token`");
+    None
+}
+
 /// Checks an http or https URL. Returns it, and whether it is on another machine and without TLS.
 pub(super) fn address(
     written: &Spanned<Arc<str>>,
     r: &mut ConfigReader<'_>,
 ) -> Option<(Arc<str>, bool)> {
-    // The text between `//` and the next slash.
-    let authority = written.value.split('/').nth(2).unwrap_or_default();
-    if authority.contains('@') {
-        let message = "a URL must not contain a username or password";
-        r.problems
-            .error(codes::BAD_URL, written.at, message)
-            .help("remove them, because they are never sent; to authenticate to OPA, set `token`");
-        return None;
-    }
+    check_has_no_user(written, r)?;
 
     let parsed = written.value.parse::<Uri>().ok();
     let scheme = parsed.as_ref().and_then(Uri::scheme_str);

@@ -180,7 +180,7 @@ section! {
         /// path of the write is always purged.
         purge: OneOrMany<SharedStr> = [],
         /// Whether POST requests on this route only read, as a search does, and so purge nothing
-        /// from the cache.
+        /// from the cache and fail over as a GET does.
         read_only_post: bool = false,
         /// Whether the route [passes on what an application and its clients send](applications.md):
         /// bodies of any size, long URLs and pauses, header names with underscores, any `Upgrade`,

@@ -191,6 +191,7 @@ fn a_url_with_a_password_is_refused_and_not_quoted() {
         "[listen.other]\nbind = URL".to_string(),
         "[service.other]\nendpoints = [URL]".to_string(),
         format!("{jwt}\nissuer = URL"),
+        format!("{jwt}\nissuer = URL\njwks = 'https://a.test/keys'"),
         format!("{jwt}\nissuer = 'https://a.test'\njwks = URL"),
     ] {
         for url in [

@@ -63,6 +63,8 @@ async fn only_a_listed_status_goes_on_with_its_whole_body_and_takes_its_limit_on
 #[tokio::test(start_paused = true)]
 async fn a_write_that_may_have_been_carried_out_goes_on_only_where_the_fallback_says_so() {
     let listed = "{ service = 'second', statuses = [500, 502] }";
+    let past_dead = "[{ service = 'dead', statuses = [500] }, 'second']\n\
+                     [service.dead]\nendpoints = ['http://127.0.0.1:1']";
     for (failure, method, fallback, goes_on) in [
         ("500 Failed", "POST", "'second'", false),
         ("503 Busy", "PATCH", "'second'", false),
@@ -75,6 +77,9 @@ async fn a_write_that_may_have_been_carried_out_goes_on_only_where_the_fallback_
         ("404 Missing", "GET", "'second'", false),
         ("500 Failed", "POST", listed, true),
         ("broken", "POST", listed, true),
+        ("503 Busy", "POST", "'second'\nread_only_post = true", true),
+        ("500 Failed", "POST", past_dead, false),
+        ("500 Failed", "PUT", past_dead, true),
     ] {
         let first = match failure {
             "broken" => {

@@ -522,7 +522,8 @@ async fn a_key_is_shown_to_no_endpoint_and_a_way_in_that_is_tried_out_opens_no_o
     let origin = Origin::ok().await;
     let rest = "[auth.tried]\ntype = \"api_key\"\nheader = \"authorization\"\nmode = \"shadow\"\n";
     let open = "[[route]]\nmatch = \"/open\"\nservice = \"up\"\nauth = \"none\"\n";
-    let text = format!("{KEYS}{rest}{}{open}", in_front_of(&origin.url(), ""));
+    let route = in_front_of(&origin.url(), "auth = ['partner', 'tried']");
+    let text = format!("{KEYS}{rest}{route}{open}");
     let lone = Lone(Gateway::start(&text).await, origin);
     get(lone.0.main(), "/").await.refuses(401, "E4010");
 
@@ -568,7 +569,11 @@ async fn limits_count_by_client_and_apply_by_plan() {
     }
 
     get(lone.0.main(), "/").await.refuses(429, "E4290");
-    let lone = Lone::new("limit = [\"free\", \"gold\"]", limits).await;
+
+    let origin = Origin::ok().await;
+    let keys = KEYS.replace("[admin]", "plan = 'free'\n[admin]");
+    let route = in_front_of(&origin.url(), "limit = ['free', 'gold']");
+    let lone = Lone(Gateway::start(&(keys + limits + &route)).await, origin);
     let (_, free) = lone
         .make(json!({ "client": "small", "plan": "free" }))
         .await;
@@ -781,7 +786,7 @@ async fn the_client_can_be_sent_in_a_chosen_header() {
 #[tokio::test]
 async fn a_key_may_come_in_a_header_that_callers_have_no_other_use_for() {
     let lone = Lone::new(
-        "",
+        "auth = ['partner', 'other']",
         "[auth.other]\ntype = \"api_key\"\nheader = \"x-jwt-key\"\n",
     )
     .await;

@@ -189,7 +189,7 @@ async fn an_unreadable_cookie_is_removed_without_a_strike_and_a_session_works_at
     let authority = Authority::new();
     let cluster = Cluster::new();
     let issuer = ScriptedIssuer::start(json!({})).await;
-    let text = issuer.provider("")
+    let text = issuer.provider("clients = 'records'")
         + "[auth.keys]\ntype = 'api_key'\n[defaults]\nauth = ['staff', 'keys']\n[ban.guessing]\n\
            count = 'E4011'\nafter = '3/min'\n";
     let node = cluster
@@ -256,7 +256,9 @@ async fn a_logout_ends_the_sessions_that_later_logins_have_replaced_and_visits_e
     let gateway = Gateway::start(
         &[
             staff.provider(""),
-            guests.provider("").replace("staff", "guests"),
+            guests
+                .provider("clients = 'separate'")
+                .replace("staff", "guests"),
             routes,
         ]
         .concat(),

@@ -575,7 +575,10 @@ async fn long_ids_keep_their_digits() {
             "/same",
             "lookup = 'ids'\nrequire = 'lookup.ids.a == lookup.ids.b'",
         ),
-        forwarding("/to", "lookup = 'ids'\nrequest.path = '/{lookup.ids.b}'"),
+        forwarding(
+            "/to",
+            "lookup = 'ids'\nrequest.path = '/{lookup.ids.b}'\nrequire = []",
+        ),
     ];
     let rig = Rig::start(&text.concat(), "").await;
 
@@ -619,8 +622,8 @@ async fn no_check_relies_on_a_header_that_the_caller_keeps_from_the_service() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_without_lookups_sends_their_placeholder_as_text() {
-    let rig = Rig::start(&forwarding("/", "request.set.x-a = '{lookup.a.b}'"), "").await;
+async fn an_escaped_placeholder_of_a_lookup_is_sent_as_text() {
+    let rig = Rig::start(&forwarding("/", "request.set.x-a = '{{}lookup.a.b}'"), "").await;
 
     rig.get("/").await;
     assert_eq!(rig.shop.last().fields.get("x-a"), Some("{lookup.a.b}"));

@@ -9,10 +9,12 @@ async fn a_request_that_comes_back_to_its_route_is_refused() {
         "request = { path = \"/deeper/x\" }",
         "retry = { max = 3 }",
     ] {
+        // A loop within one file is an error, so this one leads through a second node.
         let here = unused_address();
+        let hop = Gateway::start(&in_front_of(&format!("http://{here}"), "")).await;
         let text = format!(
             "[listen.main]\nbind = \"{here}\"\n{}",
-            in_front_of(&format!("http://{here}"), more)
+            in_front_of(&format!("http://{}", hop.main()), more)
         );
         let _gateway = Gateway::start(&text).await;
         let answer = get(here, "/a").await;

@@ -164,7 +164,7 @@ async fn one_answer_serves_all_routes_of_its_provider_and_each_checks_its_own_ru
     let (node, _cluster) = node(
         &[
             issuer.provider("a", ""),
-            other.provider("b", "secret_in = 'body'"),
+            other.provider("b", "secret_in = 'body'\nclients = 'separate'"),
             service(&origin),
             routes,
         ]
@@ -321,7 +321,7 @@ async fn each_destination_gets_only_what_was_exchanged_for_it_and_for_this_token
     let (issuer, stranger) = (Issuer::start().await, Issuer::start().await);
     let (own, next, plain) = (Origin::ok().await, Origin::ok().await, Origin::ok().await);
     let text = [
-        issuer.provider("a", "") + &stranger.provider("b", ""),
+        issuer.provider("a", "") + &stranger.provider("b", "clients = 'separate'"),
         issuer.service("own", "exchange", &own)
             + &issuer.service("next", "entra_on_behalf_of", &next)
             + &service(&plain),
@@ -333,8 +333,12 @@ async fn each_destination_gets_only_what_was_exchanged_for_it_and_for_this_token
             "/cached",
             "auth = 'a'\nservice = 'own'\ncache = { ttl = '1s', stale_if_error = '1h' }",
         ),
-        route("/stranger", "auth = 'b'\nservice = 'up'\nmirror = 'next'"),
+        route("/stranger", "auth = 'b'\nservice = 'up'"),
     ];
+
+    let mirrored = text.concat() + "mirror = 'next'";
+    let refusal = read(&mirrored).expect_err("the mirror cannot exchange a stranger's token");
+    assert!(refusal.contains("E2071"), "{refusal}");
 
     let (node, _cluster) = node(&text.concat()).await;
     stranger.grant("foreign", json!({}));

@@ -29,11 +29,10 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
         Origin::ok().await,
     );
     let text = [
-        "[listen.main]\nbind = '127.0.0.1:0'\n".into(),
+        "[listen.main]\nbind = '127.0.0.1:0'\n[defaults]\nlisten = []\n".into(),
         asking_listener(&authority, "") + &service(&origin),
         issuer.provider("tokens", "clients = 'records'")
-            + &issuer.provider("apart", "clients = 'separate'")
-            + &issuer.provider("loose", ""),
+            + &issuer.provider("apart", "clients = 'separate'"),
         "[auth.keys]\ntype = 'api_key'\n[auth.certificates]\ntype = 'mtls'\nclient_name = 'dns'\n\
          clients = 'records'\n"
             .into(),
@@ -42,8 +41,7 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
             "auth = ['keys', 'tokens', 'certificates']\nservice = 'up'\n\
              request.set.x-tier = '{client.tier}'",
         ),
-        route("/apart", "auth = 'apart'\nservice = 'up'")
-            + &route("/loose", "auth = 'loose'\nservice = 'up'"),
+        route("/apart", "auth = 'apart'\nservice = 'up'"),
     ];
 
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&text.concat()))).await;
@@ -92,7 +90,7 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
             .call(&format!("{method} /v1/clients/acme?wait=cluster"), change)
             .await;
         assert!(
-            changed.text().contains("providers loose still accept"),
+            !changed.text().contains("still accept"),
             "{}",
             changed.text()
         );
@@ -108,10 +106,29 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
             .all(|got| got.fields.get("x-tier") == Some("gold"))
     );
 
-    for (line, client) in [("GET /apart", "apart:acme"), ("GET /loose", "acme")] {
-        assert_eq!(with_token(&nodes[0], line, "token").await.status, 200);
-        assert_eq!(origin.last().fields.get("x-shoal-client"), Some(client));
-    }
+    assert_eq!(
+        with_token(&nodes[0], "GET /apart", "token").await.status,
+        200
+    );
+    assert_eq!(
+        origin.last().fields.get("x-shoal-client"),
+        Some("apart:acme")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_provider_needs_no_record_and_a_revocation_says_that_it_still_accepts_the_name() {
+    let (issuer, origin) = (Issuer::start().await, Origin::ok().await);
+    let text = issuer.provider("loose", "") + &service(&origin) + &route("/", "service = 'up'");
+    let (node, _cluster) = node(&text).await;
+    issuer.grant("token", json!({}));
+
+    node.post("/v1/apikeys", json!({ "client": "acme" })).await;
+    let said = node.call("DELETE /v1/clients/acme", "").await.text();
+    assert!(said.contains("providers loose still accept"), "{said}");
+
+    assert_eq!(with_token(&node, "GET /", "token").await.status, 200);
+    assert_eq!(origin.last().fields.get("x-shoal-client"), Some("acme"));
 }
 
 #[tokio::test(start_paused = true)]

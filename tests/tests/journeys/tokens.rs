@@ -180,7 +180,7 @@ async fn each_provider_says_what_it_expects_and_any_of_them_suffices() {
     let gateway = Gateway::start(
         &[
             keys.to_string(),
-            provider(&issuer, ""),
+            provider(&issuer, "clients = 'records'"),
             route(&origin, "auth = [\"partner\", \"staff\"]"),
             open.to_string(),
         ]

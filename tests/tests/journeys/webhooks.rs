@@ -483,7 +483,7 @@ fn what_cannot_work_is_an_error_that_does_not_show_the_secret() {
             TOKEN,
             "does not apply to",
         ),
-        ("github", &second, "", TOKEN, "which providers"),
+        ("github", &second, "", TOKEN, "which of them it accepts"),
         ("github", "", "", "\t \n", "only whitespace"),
         (
             "standard",

@@ -43,7 +43,7 @@ use actors::service::choice::Obstacle;
 use api::outcomes::Reason;
 use bytes::Bytes;
 use config::KEY_HEADERS;
-use http::{HeaderMap, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, Method, Response, StatusCode, header, request::Parts};
 use std::{sync::Arc, time::Duration};
 
 /// The longest time for which a service is skipped in favour of its fallback after a 429 with
@@ -206,7 +206,7 @@ async fn send(
     let answer = stream_usage::forward(prepared, &admitted.checked, context).await;
 
     if !is_last {
-        let failed = failure(&answer, prepared, context);
+        let failed = failure(&answer, progress.failed, prepared, context);
         let reason = reason_to_leave(&answer, failed, prepared.to.route)
             .or_else(|| progress.turn_to_last_resort(&answer, failed, admitted.primary_route));
         if let Some(reason) = reason {
@@ -536,13 +536,21 @@ fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
     has_key
 }
 
-/// Describes an answer as a failure, for the choice of a fallback.
-fn failure(answer: &Answer, prepared: &PreparedForward<'_>, context: &RequestContext) -> Failed {
-    let is_write = !prepared.request.tolerates_repeats();
+/// Describes an answer as a failure, for the choice of a fallback. `earlier` has led to this
+/// service.
+fn failure(
+    answer: &Answer,
+    earlier: Failed,
+    prepared: &PreparedForward<'_>,
+    context: &RequestContext,
+) -> Failed {
+    let request = &prepared.request;
+    let only_reads = prepared.to.route.route.read_only_post && request.method == Method::POST;
+    let is_write = !request.tolerates_repeats() && !only_reads;
     let last = context.attempts.last.as_ref();
     let is_unread = last.is_some_and(|attempt| attempt.outcome == Some(AttemptOutcome::Closed));
 
-    match answer {
+    let failed = match answer {
         Ok(response) if is_write => Failed::Write(response.status().as_u16()),
         Ok(response) => Failed::Status(response.status().as_u16()),
         Err(Rejection::FirstByteTimeout) => Failed::Timeout,
@@ -552,6 +560,14 @@ fn failure(answer: &Answer, prepared: &PreparedForward<'_>, context: &RequestCon
             Failed::Write(rejection.status().as_u16())
         }
         Err(_) => Failed::WithoutResponse,
+    };
+
+    // A service that does not take a write cannot undo what an earlier one may have done with it.
+    let is_untouched = |failed| matches!(failed, Failed::WithoutResponse | Failed::Write(429));
+    if is_write && is_untouched(failed) && !is_untouched(earlier) {
+        earlier
+    } else {
+        failed
     }
 }
 

@@ -362,6 +362,11 @@ mod tests {
         ),
         (
             "route",
+            "inherit",
+            "the promises take `[defaults]` for every route; the journeys have it",
+        ),
+        (
+            "route",
             "read_only_post",
             "every POST changes the data of the endpoints; a journey has one that does not",
         ),

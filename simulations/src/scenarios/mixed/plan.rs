@@ -116,12 +116,14 @@ impl Plan {
         // `shoal check` refuses a tunnel if a condition in `[defaults]` reads the path.
         plan.tunnels = (!plan.defaults().has_rule).then(|| TunnelPlan::draw(seed, STEPS));
         trace.planned(plan.leave_out(Elements { without, count: 0 }));
+        for document in &mut plan.documents {
+            texts::drop_refused_routes(document);
+        }
 
         plan
     }
 
-    /// Returns the run's `[defaults]`. Locks are used only with documents: in a plain file, a
-    /// route's `deny` would replace the locked one.
+    /// Returns the run's `[defaults]`. Locks are used only with documents, which they bind.
     pub(super) fn defaults(&self) -> Defaults {
         Defaults {
             has_rule: self.habits.contains(HIDDEN_PATHS),
@@ -330,10 +332,7 @@ pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &N
         (Some(route), _) => route.features = with_feature(&route.features, feature),
     }
 
-    if changed.routes[slot]
-        .as_ref()
-        .is_some_and(|route| texts::check(slot, &route.features).is_err())
-    {
+    if texts::check_document(&changed).is_err() {
         document.clone()
     } else {
         changed

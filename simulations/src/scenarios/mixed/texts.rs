@@ -143,8 +143,8 @@ pub(super) fn main_document(defaults: Defaults) -> String {
     );
 
     format!(
-        "[defaults]\n{rule}{locks}\n[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n\
-         [auth.people]\n{people}\n\n\
+        "[defaults]\nlisten = []\n{rule}{locks}\n[auth.keys]\ntype = 'api_key'\n\n\
+         [auth.staff]\n{staff}\n\n[auth.people]\n{people}\n\n\
          [ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n\n[[route]]\nmatch = '/account'\n\
          auth = 'people'\nrespond.body = 'yours'\n"
     ) + &partner_sections()
@@ -506,6 +506,29 @@ pub(super) fn check(slot: usize, features: &Names) -> Result<(), String> {
         routes: Default::default(),
     };
     document.routes[slot] = Some(Route::new(0, slot, features.clone()));
+
+    check_document(&document)
+}
+
+/// Removes each narrower route that `shoal check` refuses beside the wider ones, as when it would
+/// take the requests of a stricter operation.
+pub(super) fn drop_refused_routes(document: &mut Document) {
+    let routes = std::mem::take(&mut document.routes);
+    for (slot, route) in routes.into_iter().enumerate() {
+        document.routes[slot] = route;
+        if slot > 0 && check_document(document).is_err() {
+            document.routes[slot] = None;
+        }
+    }
+}
+
+/// Checks that the routes of a document fit each other.
+pub(super) fn check_document(document: &Document) -> Result<(), String> {
+    // `AnyNode` has only the first team's files.
+    let document = Document {
+        team: 0,
+        ..document.clone()
+    };
 
     let own = "[node]\nstate_dir = '/var/lib/shoal'\n[listen.plain]\nbind = '127.0.0.1:8080'\n";
     let text = format!(

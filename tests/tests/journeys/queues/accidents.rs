@@ -158,7 +158,7 @@ async fn a_key_stands_for_the_request_as_it_came_and_for_its_client_with_any_cre
     let issuer = Issuer::start(&[&key]).await;
     let providers = format!(
         "[auth.keys]\ntype = 'api_key'\n[auth.staff]\ntype = 'jwt'\nissuer = '{}'\n\
-         audiences = 'shop'",
+         audiences = 'shop'\nclients = 'records'",
         issuer.url()
     );
 

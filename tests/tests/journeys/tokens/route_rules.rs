@@ -214,7 +214,7 @@ async fn only_the_provider_that_accepts_a_caller_decides_whether_its_credential_
     let (origin, service) = (Origin::ok().await, policy_service().await);
 
     let providers = [
-        provider(&partner, "").replace("staff", "partner"),
+        provider(&partner, "clients = 'separate'").replace("staff", "partner"),
         provider(&staff, "forward = true"),
         provider(&staff, "forward = true\nheader = \"x-token\"").replace("staff", "other"),
     ]
@@ -291,16 +291,17 @@ async fn a_refusal_is_that_of_the_provider_that_the_token_is_meant_for() {
         Origin::ok().await,
     );
 
-    let secret = "[auth.secret]\ntype = \"jwt\"\nsecret = { env = \"TOKEN\" }\n".to_string();
+    let secret = "[auth.secret]\ntype = \"jwt\"\nsecret = { env = \"TOKEN\" }\n\
+                  clients = 'separate'\n";
     let providers = [
-        secret,
-        provider(&partner, "").replace("staff", "partner"),
+        secret.to_string(),
+        provider(&partner, "clients = 'separate'").replace("staff", "partner"),
         provider(&staff, ""),
     ]
     .concat();
 
-    let gateway =
-        Gateway::start(&(providers + &route(&origin, "scopes = [\"read\", \"write\"]"))).await;
+    let rules = "auth = ['secret', 'partner', 'staff']\nscopes = ['read', 'write']";
+    let gateway = Gateway::start(&(providers + &route(&origin, rules))).await;
     let said = async |token: String| {
         bearer(&gateway, &token).await.json()["detail"]
             .as_str()

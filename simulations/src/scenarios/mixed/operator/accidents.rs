@@ -314,6 +314,7 @@ impl Operator {
                 route.features = features;
             }
         }
+        texts::drop_refused_routes(&mut closed);
 
         for other in self.running() {
             self.machines.write_secret(other, team, closed.secret);

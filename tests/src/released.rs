@@ -30,6 +30,8 @@ pub struct ReleasedData {
     folder: TempDir,
     /// Addresses that the node knows, and the servers of the test that answer there.
     stand_ins: Vec<(SocketAddr, SocketAddr)>,
+    /// The provider of the stored `main` that has to get `clients` before a node can serve it.
+    without_clients: Option<&'static str>,
     /// The clocks of all its nodes run from this moment, so that they agree.
     begun: Instant,
 }
@@ -42,6 +44,7 @@ impl ReleasedData {
             source,
             folder: tempfile::tempdir().expect("a folder"),
             stand_ins: Vec::new(),
+            without_clients: matches!(format, 4 | 5).then_some("staff"),
             begun: Instant::now(),
         }
     }
@@ -81,7 +84,16 @@ impl ReleasedData {
     }
 
     fn configuration(&self) -> String {
-        let routes = self.text("routes.toml");
+        let mut routes = self.text("routes.toml");
+
+        // Formats 1 and 2 have a route whose only limit is for this plan.
+        if routes.contains("[limit.gold]") {
+            routes = routes.replace("[auth.partner]\n", "[auth.partner]\nplan = 'gold'\n");
+        }
+        if self.without_clients.is_some() {
+            routes += "[[config.allow]]\ndocuments = ['main']\nidentities = 'clients'\n";
+        }
+
         format!(
             "[node]\nname = \"eu-1\"\nregion = \"eu\"\nstate_dir = {:?}\n[cluster]\n\
              name = \"released\"\nbind = \"127.0.0.1:0\"\n\
@@ -187,20 +199,19 @@ impl ReleasedData {
         String::from_utf8(output.stdout).expect("text")
     }
 
-    /// Takes the steps of an upgrade for stored documents that are refused today: exports them,
-    /// makes each correction, and applies the result. A correction has a file of the export, a text
-    /// in it, and what replaces that text.
-    pub async fn correct_documents(&self, node: &Gateway, corrections: &[[&str; 3]]) {
+    /// Takes the step of an upgrade that the stored `main` of formats 4 to 7 needs: exports the
+    /// documents, gives this provider the `clients` that it lacks, and applies them.
+    pub async fn add_clients(node: &Gateway, provider: &str) {
         let folder = tempfile::tempdir().expect("a folder");
         let export = folder.path().display();
         Self::command(node, &format!("config export {export}"), &[0]).await;
 
-        for [file, old, new] in corrections {
-            let file = folder.path().join(file);
-            let text = fs::read_to_string(&file).expect("it was exported");
-            assert!(text.contains(old), "no {old} in {text}");
-            fs::write(file, text.replace(old, new)).expect("a file");
-        }
+        let file = folder.path().join("main/main.toml");
+        let text = fs::read_to_string(&file).expect("it was exported");
+        let header = format!("[auth.{provider}]\n");
+        assert!(text.contains(&header), "{text}");
+        let corrected = text.replace(&header, &format!("{header}clients = 'records'\n"));
+        fs::write(file, corrected).expect("a file");
 
         // Members that are absent do not confirm the change.
         Self::command(node, &format!("apply {export} --now"), &[0, 7]).await;
@@ -217,6 +228,13 @@ impl ReleasedData {
         }
 
         let node = self.launch(text, seconds, StartOptions::default()).await;
+
+        // A pod has no documents.
+        if let Some(provider) = self.without_clients
+            && text.contains("[cluster]")
+        {
+            Self::add_clients(&node, provider).await;
+        }
 
         // It waits some seconds for the peers that it remembers.
         eventually("the node to be ready", async || is_ready(node.main()).await).await;

@@ -212,8 +212,10 @@ impl Stored {
 
     pub async fn check_documents(&self, node: &Gateway) {
         let history = admin(node, "/v1/revisions").await;
+        let (correction, stored) = list(&history["items"]).split_first().expect("a history");
+        assert_eq!(correction["document"], "main");
         assert!(
-            has_all_of(&history["items"], &self.expected["history"]),
+            has_all_of(&stored.into(), &self.expected["history"]),
             "{history}"
         );
 

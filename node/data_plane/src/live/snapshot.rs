@@ -459,7 +459,11 @@ impl Snapshot {
                 uses_cache,
                 shared.previous.map(|it| &it.purge_scopes),
             ),
-            closed: ClosedRoutes::prepare(&gateway, shared.previous.map(|it| &it.closed)),
+            closed: ClosedRoutes::prepare(
+                &gateway,
+                shared.previous.map(|it| &it.closed),
+                shared.limiter,
+            ),
             reporting: Arc::new(ReportSettings {
                 log,
                 otlp,
@@ -631,6 +635,7 @@ impl Snapshot {
             .chain(self.queues.iter().map(|queue| &queue.route));
         let of_routes = routes
             .flat_map(LiveRoute::all_limits)
+            .chain(&self.closed.quotas)
             .filter(move |limited| seen.insert(limited.limit.name.clone()));
         of_routes.chain(self.envoy.limits.iter().map(|limit| &limit.live))
     }

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use shoal_tests::{
     Gateway,
     peers::printed,
+    released::ReleasedData,
     setups::{
         released_format_3::has_all_of,
         released_format_4::{admin, command_json, list, text},
@@ -68,6 +69,7 @@ async fn an_exported_keyring_of_format_6_has_the_same_keys() {
 /// Starts eu-1, and checks what both its state directory and its backup have.
 async fn check_all(region: &Region) {
     let node = region.launch("eu-1", "", None).await;
+    ReleasedData::add_clients(&node, "people").await;
     region::until_ready(&node).await;
 
     // Before any request, which would count, and would move its key to the new pepper.

@@ -1,8 +1,12 @@
 //! Decides whether a request is refused because the node cannot serve a configuration document as
 //! it is currently written.
 
+use super::live_route::LiveLimit;
+use actors::limiter::Limiter;
 use arc_swap::ArcSwapOption;
-use config::{GatewayConfig, ListenerConfig, NewerProtection, Route, RoutingRequest, RoutingTable};
+use config::{
+    GatewayConfig, HeldState, ListenerConfig, NewerProtection, Route, RoutingRequest, RoutingTable,
+};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering::Relaxed},
@@ -20,11 +24,27 @@ struct Newer {
 pub struct ClosedRoutes {
     has_held_documents: bool,
     newer: Arc<Newer>,
+    /// All quotas, while a document is closed. The limiter forgets the counts of one that nothing
+    /// uses, and a closed document lacks the operations, versions and queues that may use it.
+    pub(super) quotas: Vec<LiveLimit>,
 }
 
 impl ClosedRoutes {
-    pub(super) fn prepare(gateway: &GatewayConfig, previous: Option<&Self>) -> Self {
+    pub(super) fn prepare(
+        gateway: &GatewayConfig,
+        previous: Option<&Self>,
+        limiter: &Limiter,
+    ) -> Self {
+        let mut held = gateway.held.documents.values();
+        let has_closed_document = held.any(|held| held.state == HeldState::Closed);
+        let quotas = gateway
+            .limits
+            .iter()
+            .filter(|limit| has_closed_document && limit.quota.is_some() && limit.envoy.is_none())
+            .map(|limit| LiveLimit::prepare(limit, limiter));
+
         Self {
+            quotas: quotas.collect(),
             has_held_documents: !gateway.held.is_empty(),
             newer: previous
                 .map(|previous| previous.newer.clone())

@@ -11,7 +11,7 @@ use crate::{
     protocol::field_values::{quoted_string, seconds_rounded_up},
     telemetry::metrics::{RouteCostMetrics, RouteMetrics},
 };
-use actors::limiter::LimitPolicy;
+use actors::limiter::{LimitPolicy, Limiter};
 use config::{
     AuthRule, BalancePolicy, CostSource, DirectResponse, Fallback, KeyPart, LimitMode, LinkRewrite,
     RedirectAction, ReportedCost, Route, RouteAction, RouteId,
@@ -104,6 +104,16 @@ pub struct LiveLimit {
     pub policy: Arc<LimitPolicy>,
     /// The limit's name, quoted as a string of an HTTP structured field.
     pub(crate) quoted_name: String,
+}
+
+impl LiveLimit {
+    pub(super) fn prepare(limit: &Arc<config::Limit>, limiter: &Limiter) -> Self {
+        Self {
+            limit: limit.clone(),
+            policy: limiter.prepare_policy(limit),
+            quoted_name: quoted_string(limit.name.as_str()),
+        }
+    }
 }
 
 /// The cost settings and metrics of a route whose responses report their cost.
@@ -485,11 +495,7 @@ impl LiveRoute {
         let (concurrent_limits, limits): (Vec<_>, Vec<_>) = route
             .limits
             .iter()
-            .map(|limit| LiveLimit {
-                limit: limit.clone(),
-                policy: shared.limiter.prepare_policy(limit),
-                quoted_name: quoted_string(limit.name.as_str()),
-            })
+            .map(|limit| LiveLimit::prepare(limit, shared.limiter))
             .partition(|live| live.limit.concurrent.is_some());
         let limit_policies = limit_policies(limits.iter()).map(Box::new);
 

@@ -141,12 +141,7 @@ impl Store {
             .await;
         }
 
-        let clients = [
-            "main/main.toml",
-            "[auth.people]\n",
-            "[auth.people]\nclients = 'records'\n",
-        ];
-        self.data.correct_documents(&eu, &[clients]).await;
+        ReleasedData::add_clients(&eu, "people").await;
         for node in [&eu, &us] {
             until_ready(node).await;
         }

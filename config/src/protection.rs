@@ -501,7 +501,11 @@ impl<'r> Protection<'r> {
     pub(crate) fn lacking(self, keys: WrittenKeys) -> WrittenKeys {
         let has_networks = self.stages().any(|stage| stage.networks.is_restricted());
         WrittenKeys {
-            auth: keys.auth && !self.needs_credentials(),
+            auth: if self.needs_credentials() {
+                WrittenIn::Neither
+            } else {
+                keys.auth
+            },
             allow: keys.allow && !has_networks,
             require: keys.require && !self.keeps_strangers_out(),
             ..keys
@@ -513,7 +517,7 @@ impl<'r> Protection<'r> {
     pub(crate) fn keys_to_open(self, other: Self) -> WrittenKeys {
         let mut keys = self.lacking(other.opening_keys());
         if !self.opens(other, false) {
-            (keys.auth, keys.require) = (false, false);
+            (keys.auth, keys.require) = (WrittenIn::Neither, false);
             keys.allow &= !self.is_restricted();
         }
         keys

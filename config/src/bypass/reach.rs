@@ -5,7 +5,7 @@
 
 use crate::{
     CatchAll, Destination, Fallback, HostPattern, KubernetesServicePort, PathPattern, PathRewrite,
-    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher, ServiceConfig,
+    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher, ServiceConfig, VersionSource,
     gateway::{Server, common_requests::CommonRequests},
     trespass::route_index::RouteIndex,
 };
@@ -137,6 +137,17 @@ impl<'g> Sender<'g> {
         }
     }
 
+    /// Returns the only value that `{version}` has in the paths of this version.
+    fn version_in_path(&self) -> Option<&'g Arc<str>> {
+        let versions = self.route.versions.as_ref()?;
+        let position = versions
+            .routes
+            .iter()
+            .position(|it| it.id == *self.variant.id_without_operation())?;
+        (versions.sources.first() == Some(&VersionSource::Path))
+            .then(|| &versions.api.versions[position].name)
+    }
+
     fn at_service(
         &self,
         rewrite: Option<&PathRewrite>,
@@ -163,6 +174,12 @@ impl<'g> Sender<'g> {
         let (route, asked) = (self.route, &self.asked);
         let mut path = sent_path(rewrite, &asked.path);
         path.segments.splice(..0, base.iter().cloned());
+        if let Some(name) = self.version_in_path() {
+            let is_version = |it: &&mut PathSegment| matches!(it, PathSegment::Capture(name) if &**name == "version");
+            if let Some(segment) = path.segments.iter_mut().find(is_version) {
+                *segment = PathSegment::Literal(Arc::clone(name));
+            }
+        }
 
         let has_callers_path = rewrite.is_none() && base.is_empty() && !route.is_tunnel();
         let mapping = match rewrite {

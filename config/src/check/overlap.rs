@@ -202,8 +202,7 @@ fn compare<'d>(
                 (other, draft)
             };
 
-        // A route with several matches may still get the requests of the others.
-        if second.matcher.list.is_none() && covers(&first.matcher, &second.matcher) {
+        if covers(&first.matcher, &second.matcher) {
             report_unreachable(second, first, r);
             return;
         }

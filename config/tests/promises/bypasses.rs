@@ -162,6 +162,20 @@ fn a_route_for_the_same_path_takes_no_calls_from_a_stricter_tool() {
 }
 
 #[test]
+fn the_version_in_a_path_stands_for_no_other_segment() {
+    let api = "[api.shop.versions.v1]\nservice = \"app\"\n[[route]]\nmatch = \"/{version}/stock\"\napi = \"shop\"\n";
+    let with = |other: &str| {
+        format!(
+            "{MAIN}{SERVICES}{api}{OFFICE}\n{}",
+            route(other, "app", &[])
+        )
+    };
+
+    passes(&with("/docs/**"));
+    needs(&with("/v1/**"), "E2044", "allow = []");
+}
+
+#[test]
 fn a_route_is_unreachable_only_if_all_its_matches_are() {
     let keys = "path_regex = '/admin.*'\nrespond.status = 403\n";
     let with = |matches: &str| {

@@ -67,8 +67,12 @@ impl Judge<'_> {
 
         // An open route with a provider has one that is optional, or in shadow mode.
         let mut written = after.written;
-        written.auth |= written.any_auth || !after.providers.is_empty();
-        let has_new_auth = written.any_auth && !before.written.any_auth;
+        let has_auth = written.auth != WrittenIn::Neither;
+        if has_auth || !after.providers.is_empty() {
+            written.auth = WrittenIn::Route;
+        }
+
+        let has_new_auth = has_auth && before.written.auth == WrittenIn::Neither;
         has_new_auth || written.has_all(after.protection().keys_to_open(before.protection()))
     }
 

@@ -11,7 +11,7 @@ pub struct WrittenKeys {
     pub(crate) any_listen: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub(crate) enum WrittenIn {
     #[default]
     Neither,
@@ -21,10 +21,9 @@ pub(crate) enum WrittenIn {
 
 impl WrittenKeys {
     pub(crate) const ALL: Self = Self {
-        auth: true,
+        auth: WrittenIn::Route,
         allow: true,
         require: true,
-        any_auth: true,
         any_listen: true,
     };
 

@@ -56,6 +56,7 @@ SIGNED = """
 [auth.signed]
 type       = "jwt"
 issuer     = "training"
+clients    = "records"
 audiences  = "shop"
 public_key = "issuer.pem"
 

@@ -252,7 +252,11 @@ impl SampleRequest {
     /// cannot be predicted from the configuration, as when the route rewrites the path or edits
     /// headers.
     fn forwarded(mut self, route: &Route, service: &ServiceConfig) -> Option<Self> {
-        if rewrites_requests(route) || route.inner_routes().any(|inner| rewrites_requests(inner)) {
+        // A JSON call to a gRPC service gets the path of its method.
+        if service.grpc.is_some()
+            || rewrites_requests(route)
+            || route.inner_routes().any(|inner| rewrites_requests(inner))
+        {
             return None;
         }
 

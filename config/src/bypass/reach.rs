@@ -70,7 +70,7 @@ impl<'g> Sender<'g> {
         })
     }
 
-    /// Adds the reaches whose responses go back to the caller.
+    /// Adds the reaches of what the route serves.
     fn add_answering(&self, reaches: &mut Vec<Reach<'g>>) {
         let request = &self.variant.request;
         let (rewrite, method) = (request.path.as_ref(), request.method.as_ref());
@@ -83,16 +83,13 @@ impl<'g> Sender<'g> {
             reaches.extend(self.at_service(rewrite, method, service));
         }
 
-        for Fallback {
-            service, request, ..
-        } in self.variant.fallbacks()
+        for fallback in self
+            .variant
+            .fallbacks()
+            .iter()
+            .filter(|it| !has_fixed_path(it))
         {
-            let (own_rewrite, own_method) = (request.path.as_ref(), request.method.as_ref());
-            reaches.extend(self.at_service(
-                own_rewrite.or(rewrite),
-                own_method.or(method),
-                service,
-            ));
+            reaches.extend(self.at_fallback(fallback));
         }
 
         if let Some(files) = &self.variant.files {
@@ -106,12 +103,22 @@ impl<'g> Sender<'g> {
         }
     }
 
-    /// Adds the reaches of lookups, and those of the writes that mirrors get.
+    /// Adds the reaches of what the route asks for and does not protect: the fixed page of a
+    /// fallback, lookups, and the writes that mirrors get.
     fn add_side_requests(
         &self,
         service_named: impl Fn(&str) -> Option<&'g Arc<ServiceConfig>>,
         reaches: &mut Vec<Reach<'g>>,
     ) {
+        for fallback in self
+            .variant
+            .fallbacks()
+            .iter()
+            .filter(|it| has_fixed_path(it))
+        {
+            reaches.extend(self.at_fallback(fallback));
+        }
+
         for lookup in self.variant.lookups() {
             if let Some(service) = service_named(lookup.service.as_str()) {
                 let rewrite = PathRewrite::To(lookup.path.clone());
@@ -146,6 +153,13 @@ impl<'g> Sender<'g> {
             .position(|it| it.id == *self.variant.id_without_operation())?;
         (versions.sources.first() == Some(&VersionSource::Path))
             .then(|| &versions.api.versions[position].name)
+    }
+
+    fn at_fallback(&self, fallback: &'g Fallback) -> impl Iterator<Item = Reach<'g>> + use<'g> {
+        let (own, of_route) = (&fallback.request, &self.variant.request);
+        let rewrite = own.path.as_ref().or(of_route.path.as_ref());
+        let method = own.method.as_ref().or(of_route.method.as_ref());
+        self.at_service(rewrite, method, &fallback.service)
     }
 
     fn at_service(
@@ -228,6 +242,13 @@ impl<'g> Sender<'g> {
             port: None,
         }
     }
+}
+
+fn has_fixed_path(fallback: &Fallback) -> bool {
+    let Some(PathRewrite::To(template)) = &fallback.request.path else {
+        return false;
+    };
+    matches!(template.0[..], [PathTemplatePart::Literal(_)])
 }
 
 /// Returns what handles the requests of a route: its versions or else itself, and the operations

@@ -143,7 +143,7 @@ fn a_way_around_is_found_beside_many_tenants_that_have_none() {
 #[test]
 fn a_route_for_the_same_path_takes_no_calls_from_a_stricter_tool() {
     let tools = route(
-        "/mcp",
+        "/mcp/**",
         "app",
         &[
             "mcp = true",
@@ -329,8 +329,22 @@ fn an_open_route_does_not_inherit_the_requests_of_a_vanished_file() {
 
     let before = with(&[("etc/admin.d", &admin)]);
     assert_eq!(silently_opened_routes(&before, &with(&[])).len(), 1);
-    assert_eq!(
-        silently_opened_routes(&before, &with(&[("etc/admin.d", "[defaults]")])).len(),
-        0
-    );
+    for (rest, count) in [
+        ("[defaults]".to_string(), 1),
+        (route("/news", "app", &[]), 0),
+    ] {
+        let after = with(&[("etc/admin.d", &rest)]);
+        assert_eq!(
+            silently_opened_routes(&before, &after).len(),
+            count,
+            "{rest}"
+        );
+    }
+}
+
+#[test]
+fn the_fixed_page_of_a_fallback_is_not_what_its_route_protects() {
+    let sorry = "fallback = { service = \"other\", request.path = \"/sorry\" }";
+    let routes = route("/admin/**", "app", &[OFFICE, sorry]) + &route("/**", "app", &[sorry]);
+    passes(&format!("{MAIN}{SERVICES}{routes}"));
 }

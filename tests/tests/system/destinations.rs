@@ -485,7 +485,7 @@ async fn differences() -> BTreeMap<&'static str, String> {
 
     let cases = Case::all();
     text += "[auth.tokens]\ntype = 'introspection'\nissuer = '$ISSUER'\nurl = '$ISSUER'\n\
-                 audiences = 'api'\nclient_id = 'gateway'\ncache = '1h'\n";
+                 audiences = 'api'\nclient_id = 'gateway'\ncache = '1h'\nclients = 'records'\n";
     text += "[[route]]\nmatch = 'known.test/'\nauth = 'tokens'\nrespond.body = ''\n";
 
     text.extend(

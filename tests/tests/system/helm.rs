@@ -811,7 +811,7 @@ async fn kubernetes_takes_what_the_chart_makes_of_every_setting() {
         ("region=eu,service.type=Loadbalancer", "'LoadBalancer'"),
         ("region=eu,tls.redirect=true", "tls.secretName"),
         (
-            "region=eu,documents.enabled=true",
+            "region=eu,documents.enabled=true,persistence.enabled=false",
             "persistence.enabled=true",
         ),
         (

@@ -3,7 +3,7 @@
 //! requests of an operation `/shop/admin/users` that belongs to a route for `/shop/**`.
 
 use crate::{
-    Route, RouteAction, RouteMatcher,
+    OperationSelector, Route, RouteAction, RouteMatcher,
     check::overlap::RouteDraft,
     file::ConfigReader,
     gateway::common_requests::{CommonRequests, includes},
@@ -43,11 +43,13 @@ pub(in crate::check) fn report_taken_requests(
             });
 
         for other in index.intersecting(&matcher, &mut steps) {
-            // An operation that a body or a caller selects has no path. So a route for some of the
-            // paths, or with operations of its own, has made its own choice.
+            // An operation that a body or a caller selects has no path. So a route with operations
+            // of its own has made its own choice, and so has one for some of the paths, unless
+            // these are of an MCP server, which takes each call at any of them.
+            let has_all_calls = route.operation_selector() == Some(&OperationSelector::Tool)
+                || includes(&other.matcher.path, &matcher.path, false);
             let is_other_choice = operation.operation.is_none()
-                && (other.body_operations().is_some()
-                    || !includes(&other.matcher.path, &matcher.path, false));
+                && (other.body_operations().is_some() || !has_all_calls);
 
             if !is_other_choice
                 && takes_requests(other, route, &matcher)
@@ -114,6 +116,7 @@ fn takes_requests(other: &Route, route: &Route, operation: &RouteMatcher) -> boo
     let is_same_site = own == host || host.includes(own) && route.shares_endpoints_with(other);
 
     other.id != route.id
+        && !other.is_tunnel()
         && is_same_site
         && precedes(other, route)
         && matches!(other.action, RouteAction::Forward(_))

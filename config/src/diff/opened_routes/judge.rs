@@ -58,10 +58,17 @@ impl Judge<'_> {
 
     /// Whether the new files have chosen that `after` lacks the protection of `before`.
     fn is_declared_open(self, before: &Route, after: &Route) -> bool {
-        // What another route says of its own requests is no choice for those of a vanished file.
-        let mut files = self.new.sources.iter().map(|(path, _)| path);
-        let has_vanished = before.id != after.id && !files.any(|it| *it == *before.place.file);
-        if has_vanished && before.shares_endpoints_with(after) {
+        // What another route has said of its own requests is no choice for those of a file that
+        // has vanished, or has been emptied.
+        let is_same_route = before.id == after.id;
+        let is_file_gone = || {
+            self.new
+                .routes
+                .iter()
+                .all(|it| it.place.file != before.place.file)
+        };
+        let was_there = self.old.routes.get(after.id.as_str()).is_some();
+        if !is_same_route && was_there && before.shares_endpoints_with(after) && is_file_gone() {
             return false;
         }
 
@@ -72,7 +79,7 @@ impl Judge<'_> {
             written.auth = WrittenIn::Route;
         }
 
-        let has_new_auth = has_auth && before.written.auth == WrittenIn::Neither;
+        let has_new_auth = is_same_route && has_auth && before.written.auth == WrittenIn::Neither;
         has_new_auth || written.has_all(after.protection().keys_to_open(before.protection()))
     }
 

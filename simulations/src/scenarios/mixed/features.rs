@@ -365,6 +365,7 @@ mod tests {
             "inherit",
             "the promises take `[defaults]` for every route; the journeys have it",
         ),
+        ("tunnel", "inherit", "as for a route"),
         (
             "route",
             "read_only_post",

@@ -369,7 +369,7 @@ def running(command, ports, output=subprocess.DEVNULL):
 
 def weakened(output):
     """The output without one of its protections, for each of them."""
-    for found in re.finditer(r'(?m)^(allow|deny) .*\n|^auth +=(?! "none").*\n|^\[\[route\]\]\n(?:.+\n)*?respond .*status = 40[35].*\n(?:.+\n)*', output):
+    for found in re.finditer(r'(?m)^(allow|deny) +=(?! \[\]).*\n|^auth +=(?! "none").*\n|^\[\[route\]\]\n(?:.+\n)*?respond .*status = 40[35].*\n(?:.+\n)*', output):
         instead = {"auth": 'auth = "none"\n', "allow": "allow = []\n"}.get(found[0].split()[0], "")
         # `check` refuses an open route that leads around another one's `allow`, unless it has that key too.
         table = output[: found.start()].rpartition("\n\n")[2] + output[found.start() :].partition("\n\n")[0]

@@ -178,6 +178,8 @@ async fn a_caller_sees_no_limit_of_an_operation_network_or_host_of_another_tenan
     let (node, _cluster) = node(&file.concat()).await;
     issuer.grant("ann", json!({ "tenant": "acme" }));
 
+    // The page asks no issuer, so a route has to see the token first.
+    assert_eq!(with_token(&node, "GET /reports", "ann").await.status, 200);
     let page = with_token(&node, "GET /ratelimit/status", "ann")
         .await
         .json();

@@ -336,10 +336,41 @@ impl Reader<'_> {
             class @ ('d' | 'D' | 'w' | 'W' | 's' | 'S') => self.class(&format!("\\{class}"))?,
             'b' => self.syntax("\\b"),
             'z' | 'Z' => self.syntax("$"),
-            unknown if unknown.is_ascii_alphanumeric() => self.anything(),
+            // What follows is quoted, and must not be read as syntax.
+            'Q' => return None,
+            unknown if unknown.is_ascii_alphanumeric() => {
+                self.skip_argument(unknown)?;
+                self.anything();
+            }
             literal => self.literal(literal),
         }
 
+        Some(())
+    }
+
+    /// Skips the argument of an escape, such as `2e` after `\x`. Read as literal text, it would
+    /// make the translation miss the paths that the original matches.
+    fn skip_argument(&mut self, escape: char) -> Option<()> {
+        let rest = self.rest;
+        let length = match (escape, rest.chars().next()) {
+            ('x' | 'o' | 'p' | 'P' | 'g' | 'k' | 'N', Some('{')) => rest.find('}')? + 1,
+            ('g' | 'k', Some('<')) => rest.find('>')? + 1,
+            ('g' | 'k', Some('\'')) => rest[1..].find('\'')? + 2,
+            ('c' | 'p' | 'P', Some(argument)) => argument.len_utf8(),
+            ('x', _) => rest
+                .bytes()
+                .take(2)
+                .take_while(u8::is_ascii_hexdigit)
+                .count(),
+            ('g' | '0'..='9', _) => {
+                let number = rest.strip_prefix(['-', '+']).unwrap_or(rest);
+                let after = number.trim_start_matches(|c: char| c.is_ascii_digit());
+                rest.len() - after.len()
+            }
+            _ => 0,
+        };
+
+        self.rest = &rest[length..];
         Some(())
     }
 
@@ -547,6 +578,10 @@ mod tests {
             (r"^/my file.txt\$", r"/my%20file /my%20file(?:%..|.)txt\$.*"),
             (r"/\.(?!well-known)", r"wider / .*/\..*"),
             (r"^/(a)\1$", "wider / /(?<g1>a)(?:.*)"),
+            (r"/\x2egit", "wider / .*/(?:.*)git.*"),
+            (r"/\x{2e}git", "wider / .*/(?:.*)git.*"),
+            (r"/\056git", "wider / .*/(?:.*)git.*"),
+            (r"/\pPgit", "wider / .*/(?:.*)git.*"),
             (r"^/x/[a\s]$", r"/x/ /x/(?:%20|[[a\s]&&[^%]])"),
             (r"^/a/(?>b)", "wider / /(?<rest>.*)"),
         ] {

@@ -107,7 +107,8 @@ async fn two_people_manage_their_own_keys_in_chromium_also_during_a_partition() 
     let (authority, cluster, link) = (Authority::new(), Cluster::new(), RegionLink::new());
     let mut issuer = Issuer::start(&authority).await;
     let text = [
-        provider("staff", &issuer, &authority, "") + "[auth.keys]\ntype = 'api_key'\n",
+        provider("staff", &issuer, &authority, "clients = 'records'")
+            + "[auth.keys]\ntype = 'api_key'\n",
         route("/account/**", "auth = 'staff'\naccount.expires = '90d'")
             + &route("/", "auth = 'keys'\nrespond.body = ''"),
     ]

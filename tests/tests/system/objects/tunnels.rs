@@ -384,7 +384,7 @@ async fn a_tcp_port_of_the_chart_leads_to_its_service_with_both_proxy_headers() 
 
     let get = async |path: &str| api.send("GET", path, &Value::Null).await;
     let service = get("/api/v1/namespaces/shoal/services/shoal").await;
-    let pods = get("/apis/apps/v1/namespaces/shoal/deployments/shoal").await;
+    let pods = get("/apis/apps/v1/namespaces/shoal/statefulsets/shoal").await;
     let of_pods = &pods["spec"]["template"]["spec"]["containers"][0]["ports"][2];
     assert_eq!(service["spec"]["ports"][2]["port"], 543);
     assert_eq!(service["spec"]["ports"][2]["targetPort"], of_pods["name"]);

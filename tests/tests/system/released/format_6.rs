@@ -52,7 +52,7 @@ async fn a_node_without_a_state_has_the_lock_outs_of_a_regions_secret_of_format_
     let pod = region
         .launch("pod", "authority = { file = 'region.secret' }", None)
         .await;
-    check_lock_outs(&region, &pod, "pod").await;
+    check_lock_outs(&region, &pod, "pod", Some("people")).await;
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn check_all(region: &Region) {
     check_counts(region, &node).await;
 
     // eu-2 still has the twenty requests that were counted under the old hash key.
-    let [returned, _joined] = check_lock_outs(region, &node, "eu-1").await;
+    let [returned, _joined] = check_lock_outs(region, &node, "eu-1", None).await;
     for member in [&returned, &node] {
         until_quota(member, "acme", &region.expected["quotas"]["acme"]).await;
     }
@@ -146,7 +146,12 @@ async fn check_counts(region: &Region, node: &Gateway) {
 ///
 /// eu-2, eu-3 and eu-4 stopped together, with certificates of the replaced CA. Only the stored
 /// lock-outs tell them apart.
-async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gateway; 2] {
+async fn check_lock_outs(
+    region: &Region,
+    first: &Gateway,
+    name: &str,
+    without_clients: Option<&str>,
+) -> [Gateway; 2] {
     for absent in ["eu-2", "eu-3", "eu-4"] {
         region.data.copy(absent, absent);
     }
@@ -170,6 +175,11 @@ async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gatew
     }
 
     region::until_problem(&with_ended_token, "actor_down", "rejected the join request").await;
+
+    // Unless `first` has brought the corrected document, eu-2 has only its stored one.
+    if let Some(provider) = without_clients {
+        ReleasedData::add_clients(&returned, provider).await;
+    }
     region::until_ready(&returned).await;
     region::until_ready(&joined).await;
 

@@ -106,7 +106,9 @@ fn protected_samples<'r, 'g>(reaches: &'r [Reach<'g>]) -> impl Iterator<Item = &
             return guards.is_protected();
         }
 
-        let sent = (&reach.target, &reach.sent.path, &reach.sent.methods);
+        let path = &reach.sent.path;
+        let shape = (&path.segments, &path.rest_begins, path.catch_all.is_some());
+        let sent = (&reach.target, shape, &reach.sent.methods);
         let kind = (sent, guards.opening_keys(), reach.route.place.document());
         let kept = samples.entry(kind).or_default();
         let is_needed = kept.len() < 2;

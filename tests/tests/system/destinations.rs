@@ -305,9 +305,20 @@ impl Case {
             String::new()
         };
 
+        // All cases share their endpoints, so the open ones have to say that they are.
+        let keys = format!("{mode}\n{route}\n{undone}\n{keys}\n");
+        let open: String = ["auth = 'none'\n", "allow = []\n", "require = []\n"]
+            .into_iter()
+            .filter(|line| {
+                !keys
+                    .lines()
+                    .any(|own| own.split(' ').next() == line.split(' ').next())
+            })
+            .collect();
+
         format!(
             "[service.{id}]\nendpoints = {endpoints:?}\n{service}\n{ban}\n[[route]]\nid = '{id}'\n\
-             match = '{id}.test/{{rest=**}}'\n{mode}\n{route}\n{undone}\n{keys}\n"
+             match = '{id}.test/{{rest=**}}'\n{open}{keys}"
         )
     }
 

@@ -286,6 +286,14 @@ fn try_document_text(document: &Document) -> Result<String, String> {
     Ok(whole.to_string())
 }
 
+/// Says for each restriction that a route or tunnel lacks that it is meant to. A reload that drops
+/// one is refused otherwise.
+pub(super) fn declare_open(keys: &mut Table) {
+    for (key, open) in table("auth = 'none'\nallow = []\nrequire = []") {
+        keys.entry(key).or_insert(open);
+    }
+}
+
 /// A route with its services, its API and its queue.
 fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table, String> {
     let team = TEAMS[document.team];
@@ -331,7 +339,7 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
         )?;
     }
 
-    keys.entry("auth").or_insert("none".into());
+    declare_open(&mut keys);
     let mut tables = Table::new();
     if route.has_service() {
         if !["split", "api", "enqueue"]

@@ -173,7 +173,16 @@ impl Tunnels {
 
     /// Whether the rules on addresses and names admit a caller.
     pub(super) fn admits(&self, server_name: &str, from: Place) -> bool {
-        let (_, features) = self.tunnel_for(server_name);
+        let (tunnel, _) = self.tunnel_for(server_name);
+        self.admits_at(tunnel, server_name, from)
+    }
+
+    /// Whether one of the tunnels admits a caller. One that was removed refuses no connection.
+    pub(super) fn admits_at(&self, tunnel: usize, server_name: &str, from: Place) -> bool {
+        let Some(features) = &self.0[tunnel] else {
+            return true;
+        };
+
         let is_for_office = OFFICE_ONLY.iter().any(|name| features.contains(name));
         let is_retired = server_name == RETIRED_NAME && features.contains("require.host");
         !is_retired && (from == Place::Office || !is_for_office)
@@ -201,7 +210,7 @@ fn fill(tunnel: usize, text: &str) -> Table {
 
 /// Returns the keys of one `[[tunnel]]`.
 pub(super) fn keys(tunnel: usize, features: &Names) -> Table {
-    let mut keys = fill(tunnel, &format!("{}\nauth = 'none'", TUNNELS[tunnel].1));
+    let mut keys = fill(tunnel, TUNNELS[tunnel].1);
     for (name, text) in TUNNEL_FEATURES {
         if features.contains(name) {
             merge(&mut keys, fill(tunnel, text)).expect("all features of a tunnel fit each other");
@@ -211,6 +220,8 @@ pub(super) fn keys(tunnel: usize, features: &Names) -> Table {
     if !features.contains("split") {
         keys.extend(fill(tunnel, "service = 'tunnel-$NAME-0'"));
     }
+
+    super::texts::declare_open(&mut keys);
     keys
 }
 

@@ -129,6 +129,21 @@ impl<'l> Seen<'l> {
             || self.connection.from == Place::Street && self.ledger.had(from, until, is_ban)
     }
 
+    /// Whether its tunnel began to refuse such a caller while it was open.
+    fn has_lost_access(self) -> bool {
+        let Connection {
+            caller,
+            endpoint,
+            from,
+            server_name,
+            ..
+        } = *self.connection;
+        let mut versions = self.ledger.tunnels_during(caller.from, self.ends().1);
+        endpoint.is_some_and(|(target, _)| {
+            versions.any(|it| !it.admits_at(target.tunnel, server_name, from))
+        })
+    }
+
     /// Returns the connections that reached the same tunnel up to this one, while the tunnel has
     /// had this feature without a break.
     fn sharing(self, feature: &'static str) -> impl Iterator<Item = Self> {
@@ -239,8 +254,8 @@ fn stickiness(seen: Seen<'_>) -> Option<Breach> {
     Some((Promise::Relay, "not sticky", evidence))
 }
 
-/// Checks that both ends read all that the other wrote, in order, and then its half-close. Changes
-/// of the configuration and partitions excuse nothing.
+/// Checks that both ends read all that the other wrote, in order, and then its half-close. No
+/// partition excuses a cut, and no change of the configuration unless it refuses the caller.
 fn bytes(seen: Seen<'_>) -> Option<Breach> {
     let Connection { caller, script, .. } = *seen.connection;
     let at_endpoint = seen.connection.endpoint.map(|(_, leg)| leg.outcome);
@@ -250,7 +265,11 @@ fn bytes(seen: Seen<'_>) -> Option<Breach> {
     let is_timed_out = seen.may_have("deadlines.total") && seen.ends().1 - caller.from >= AGE_MAX
         || seen.may_have("deadlines.idle") && script.is_quiet && age >= IDLE_MAX;
     let is_abandoned = script.ending == Ending::Abandoned && age >= script.lasts();
-    let may_be_cut = at_endpoint.is_none() || is_abandoned || is_timed_out || seen.is_disturbed();
+    let may_be_cut = at_endpoint.is_none()
+        || is_abandoned
+        || is_timed_out
+        || seen.is_disturbed()
+        || seen.has_lost_access();
 
     let symptom = if had(Outcome::Garbled) {
         "wrong bytes"

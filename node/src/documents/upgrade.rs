@@ -14,7 +14,38 @@ use std::{sync::Arc, time::Duration};
 /// How often a node that cannot serve a document looks at the members of earlier releases.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long such a node waits at its start for gossip to report a member as alive. Links bring the
+/// documents seconds before that.
+const DISCOVERY_WAIT: Duration = Duration::from_secs(10);
+const DISCOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 impl Documents {
+    /// Whether a starting node has to know the other members before it can be ready.
+    pub(crate) fn may_have_to_yield(&self) -> bool {
+        let cluster_node = self.node.cluster_node.as_ref();
+        cluster_node.is_some_and(|it| it.expects_peers()) && self.has_refusing_routes()
+    }
+
+    /// Decides whether a starting node leaves callers to older members, once it knows the members.
+    pub(crate) async fn yield_at_start(self: &Arc<Self>) {
+        let discovery = async {
+            while self.may_have_to_yield() && !self.sees_other_member() {
+                tokio::time::sleep(DISCOVERY_CHECK_INTERVAL).await;
+            }
+        };
+
+        // If none appears, no member serves callers better.
+        let _ = tokio::time::timeout(DISCOVERY_WAIT, discovery).await;
+        self.yield_to_older_members().await;
+    }
+
+    fn sees_other_member(&self) -> bool {
+        self.node.cluster_node.as_ref().is_some_and(|cluster_node| {
+            let view = cluster_node.membership().view();
+            view.alive().any(|member| member.name != view.me)
+        })
+    }
+
     /// Keeps the node's readiness up to date with its documents and the members. Never returns.
     pub(super) async fn keep_yielding(self: &Arc<Self>) {
         let mut attempts = self.serving.attempts.subscribe();
@@ -31,7 +62,7 @@ impl Documents {
     }
 
     /// Marks the node as not ready if an older member serves what it refuses, and else as ready.
-    pub(crate) async fn yield_to_older_members(self: &Arc<Self>) {
+    async fn yield_to_older_members(self: &Arc<Self>) {
         // Otherwise a look that began before the members were known could end after a later one.
         let _turn = self.yield_turn.lock().await;
         let members = self.members_to_yield_to();
@@ -47,7 +78,7 @@ impl Documents {
 
     /// Returns the live members of earlier releases, if this node refuses requests because of a
     /// document.
-    pub(crate) fn members_to_yield_to(&self) -> Vec<Arc<str>> {
+    fn members_to_yield_to(&self) -> Vec<Arc<str>> {
         let Some(cluster_node) = &self.node.cluster_node else {
             return Vec::new();
         };

@@ -32,7 +32,7 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
             .is_some_and(|cluster| cluster.expects_peers());
     let is_behind = lacks_records
         || node.documents.is_source() && (is_new || node.records.catching_up().is_some())
-        || !node.documents.members_to_yield_to().is_empty();
+        || node.documents.may_have_to_yield();
     node.status.set_behind(is_behind);
 
     let first = node.snapshot.load().gateway.revision.clone();
@@ -56,7 +56,7 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
             node.quotas.ask_peers_again().await;
         }
 
-        node.documents.yield_to_older_members().await;
+        node.documents.yield_at_start().await;
         node.status.set_behind(false);
     }
 }

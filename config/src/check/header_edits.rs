@@ -7,6 +7,7 @@ use crate::{
         AccessLogTable, ConfigReader, RouteTable,
         defaults::DefaultsTable,
         expression::{HeaderText, OrExpression, WrittenExpression},
+        reference::refuse_default,
         value::{SpannedList, SpannedMap},
     },
     header_names::covers_header,
@@ -161,9 +162,17 @@ fn edit_value(
     r: &mut ConfigReader<'_>,
 ) -> Option<HeaderEditValue> {
     let is_credential = AccessLogTable::ALWAYS_REDACTED.contains(&header.as_str());
+    let is_key = crate::KEY_HEADERS.contains(&header.as_str());
     let written = match &value.value {
         OrExpression::Written(written) => written,
         OrExpression::Computed(expression) => {
+            let is_constant = expression.expression.reads().is_empty()
+                && !expression.expression.has_keys()
+                && !r.texts.is_external(expression.at);
+            if is_key && is_constant {
+                refuse_literal_key(header, expression.at, r);
+            }
+
             let sensitive = is_credential
                 || r.texts.is_external(expression.at)
                 || expression.expression.has_keys();
@@ -203,19 +212,27 @@ fn edit_value(
         });
     }
 
-    let is_key = crate::KEY_HEADERS.contains(&header.as_str()) && !fixed.is_empty();
-    if is_key && !written.is_external && r.is_in_document(value.at) {
-        r.texts.mark_secret(value.at);
-        let message = format!("`{header}` is a secret that any viewer of the document could read");
-        let help =
-            format!("use `{header} = {{ env = \"NAME\" }}`, or `credentials` of the service");
-        r.problems
-            .error(codes::SECRET_IN_FILE, value.at, message)
-            .help(help);
+    if is_key {
+        refuse_default(written.default_at, r)?;
+    }
+    if is_key && !written.is_external && !fixed.is_empty() {
+        refuse_literal_key(header, value.at, r);
     }
 
     fixed.set_sensitive(sensitive);
     Some(HeaderEditValue::Fixed(fixed))
+}
+
+fn refuse_literal_key(header: &HeaderName, at: Span, r: &mut ConfigReader<'_>) {
+    if r.is_in_document(at) {
+        r.texts.mark_secret(at);
+        let message = format!("`{header}` is a secret that any viewer of the document could read");
+        let help =
+            format!("use `{header} = {{ env = \"NAME\" }}`, or `credentials` of the service");
+        r.problems
+            .error(codes::SECRET_IN_FILE, at, message)
+            .help(help);
+    }
 }
 
 /// Returns the template for a value that an expression computes. Reports an expression that reads a

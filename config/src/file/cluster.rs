@@ -113,7 +113,9 @@ impl ConfigValue for AdvertisedAddress {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let ExternalText { text, is_external } = ExternalText::read(node, r)?;
+        let ExternalText {
+            text, is_external, ..
+        } = ExternalText::read(node, r)?;
         if is_external && !r.has_external_values() {
             return Some(Self {
                 ip: IpAddr::V4(PLACEHOLDER_ADDRESS),

@@ -159,7 +159,9 @@ impl ConfigValue for HttpUrl {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let ExternalText { text, is_external } = ExternalText::read(node, r)?;
+        let ExternalText {
+            text, is_external, ..
+        } = ExternalText::read(node, r)?;
         if is_external && !r.has_external_values() {
             return Some(Self(format!("https://{text}").into()));
         }

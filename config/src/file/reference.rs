@@ -36,9 +36,14 @@ section! {
 }
 
 impl Reference {
-    /// Returns the value that the reference points to. A secret is refused where all viewers could
-    /// read its default.
-    fn resolve(self, at: Span, is_secret: bool, r: &mut ConfigReader<'_>) -> Option<String> {
+    /// Returns the value that the reference points to, and where its default is. A secret is refused
+    /// where all viewers could read that default.
+    fn resolve(
+        self,
+        at: Span,
+        is_secret: bool,
+        r: &mut ConfigReader<'_>,
+    ) -> Option<(String, Option<Span>)> {
         let (expanded, default_at) = match (self.env, self.expand, self.file, self.key_vault) {
             (Some(name), None, None, None) => {
                 let default = self.default.as_ref();
@@ -56,20 +61,19 @@ impl Reference {
                 (Some(expanded), default_at)
             }
             (None, None, Some(file), None) => {
+                let default_at = self.default.map(|default| default.at);
                 if is_secret {
-                    refuse_default(self.default.map(|default| default.at), r)?;
+                    refuse_default(default_at, r)?;
                 }
-                return text_of_file(&r.node_path(&file, file.at)?, &file, r);
+                let text = text_of_file(&r.node_path(&file, file.at)?, &file, r)?;
+                return Some((text, default_at));
             }
             (None, None, None, Some(secret)) if self.default.is_none() => {
-                return text_of_file(
-                    &secret.path(),
-                    &Spanned {
-                        value: secret.as_str().into(),
-                        at: secret.at,
-                    },
-                    r,
-                );
+                let written = Spanned {
+                    value: secret.as_str().into(),
+                    at: secret.at,
+                };
+                return Some((text_of_file(&secret.path(), &written, r)?, None));
             }
             _ if self.meta.is_valid() => {
                 if is_secret && let Some(default) = &self.default {
@@ -101,12 +105,12 @@ impl Reference {
             refuse_default(default_at, r)?;
         }
 
-        Some(expanded?.text())
+        Some((expanded?.text(), default_at))
     }
 }
 
 /// Masks the default of a secret, and refuses it in a document.
-fn refuse_default(at: Option<Span>, r: &mut ConfigReader<'_>) -> Option<()> {
+pub(crate) fn refuse_default(at: Option<Span>, r: &mut ConfigReader<'_>) -> Option<()> {
     let Some(at) = at else { return Some(()) };
     r.texts.mark_secret(at);
     if r.is_in_document(at) {
@@ -155,6 +159,8 @@ pub(crate) struct ExternalText {
     pub(crate) text: Arc<str>,
     /// Whether the text comes from the environment or another file. It may then be secret.
     pub(crate) is_external: bool,
+    /// Where the configuration has a default for such a text.
+    pub(crate) default_at: Option<Span>,
 }
 
 impl ConfigValue for ExternalText {
@@ -172,11 +178,12 @@ impl ConfigValue for ExternalText {
                 text.map(|text| Self {
                     text: text.into(),
                     is_external: true,
+                    default_at: None,
                 })
                 .or_else(|| r.wrong_type(node, &Self::schema()))
             }
             DeValue::Table(_) => {
-                let text = Reference::read(node, r)?.resolve(node.at, false, r)?;
+                let (text, default_at) = Reference::read(node, r)?.resolve(node.at, false, r)?;
                 if r.has_external_values() {
                     r.texts.mark_external(node.at);
                 }
@@ -184,11 +191,13 @@ impl ConfigValue for ExternalText {
                 Some(Self {
                     text: text.into(),
                     is_external: true,
+                    default_at,
                 })
             }
             DeValue::String(text) => Some(Self {
                 text: Arc::from(&**text),
                 is_external: false,
+                default_at: None,
             }),
             _ => r.wrong_type(node, &Self::schema()),
         }
@@ -218,7 +227,7 @@ impl ConfigValue for Secret {
             return None;
         }
 
-        let secret = Reference::read(node, r)?.resolve(node.at, true, r)?;
+        let (secret, _) = Reference::read(node, r)?.resolve(node.at, true, r)?;
         if secret.is_empty() {
             let key = r.current_key();
             r.problems

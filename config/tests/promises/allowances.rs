@@ -492,7 +492,17 @@ fn a_document_cannot_set_a_literal_credential() {
     for (edit, expected) in [
         ("authorization = 'Bearer hunter2'", "E3004"),
         ("X-Goog-Api-Key = 'hunter2'", "E3004"),
+        (
+            "authorization = { env = 'SHOP_KEY', default = 'hunter2' }",
+            "E3004",
+        ),
+        (
+            "authorization.expand = 'Bearer ${SHOP_KEY:-hunter2}'",
+            "E3004",
+        ),
+        ("authorization.expr = \"'Bearer ' + 'hunter2'\"", "E3004"),
         ("authorization = 'Bearer {header.x-token}'", ""),
+        ("authorization.expr = \"'Bearer ' + query.token\"", ""),
         ("authorization.env = 'SHOP_KEY'", ""),
         ("x-stage = 'test'", ""),
     ] {

@@ -18,6 +18,7 @@ use config::{AccessRules, CertificateField, ClientNames, ProviderName, Secret};
 use http::{HeaderName, HeaderValue};
 use std::{
     fmt,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
     sync::{
         Arc, Mutex,
         atomic::{
@@ -53,6 +54,8 @@ pub struct Identity {
     pub certificate: Option<Arc<CertificateTexts>>,
     /// The session of a browser that has signed in.
     pub session: Option<Arc<SessionHandle>>,
+    /// The [`fingerprint`] of the signing key or the password hash that has verified the credential.
+    pub verified_by: Option<u64>,
     /// For a session: hashes of the claim lookups that `claims` can answer. The session's cookie
     /// omits other claims.
     pub(super) known_claims: Option<Box<[u32]>>,
@@ -150,6 +153,11 @@ pub enum AccessDenial {
 /// The name of the client of a token that names none.
 pub const UNNAMED_CLIENT: &str = "-";
 
+/// Recognises a signing key or a password hash after its file has been read again.
+pub fn fingerprint(secret: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(secret)
+}
+
 impl Identity {
     pub fn new(
         client: Arc<Client>,
@@ -172,6 +180,7 @@ impl Identity {
             claims: Claims::default(),
             certificate: None,
             session: None,
+            verified_by: None,
             known_claims: None,
             plan,
             linked: Mutex::default(),
@@ -205,6 +214,13 @@ impl Identity {
         }
     }
 
+    pub fn verified_by(self, fingerprint: u64) -> Self {
+        Self {
+            verified_by: Some(fingerprint),
+            ..self
+        }
+    }
+
     pub(super) fn of_session(self, session: Arc<SessionHandle>, known: Vec<u32>) -> Self {
         Self {
             session: Some(session),
@@ -219,6 +235,7 @@ impl Identity {
             claims: self.claims.clone(),
             certificate: self.certificate.clone(),
             session: self.session.clone(),
+            verified_by: self.verified_by,
             known_claims: self.known_claims.clone(),
             ..Self::new(client, credential, self.scopes.clone(), self.plan.clone())
         }

@@ -192,12 +192,23 @@ impl TokenVerifier {
             .as_ref()
             .map(|records| records.owner_of_token(&parsed.claims))
             .transpose()?;
-        let identity = Arc::new(identity_of(parsed.claims, &self.policy.claims, client));
+        let identity = identity_of(parsed.claims, &self.policy.claims, client);
+        let identity = Arc::new(identity.verified_by(key.fingerprint()));
         if !self.policy.is_of_login {
             keys.verified.insert(token, lifetime, identity.clone(), now);
         }
 
         Ok(identity)
+    }
+
+    /// Whether the token of an identity would be accepted again, if it had not expired.
+    pub fn still_accepts(&self, identity: &Identity, wall: SystemTime) -> bool {
+        self.follow_records(wall);
+        self.with_keys(|keys| {
+            keys.iter()
+                .filter(|key| Some(key.fingerprint()) == identity.verified_by)
+                .any(|key| check_claims(&self.policy, key, &identity.claims).is_ok())
+        })
     }
 
     /// Verifies a token's signature. Returns the current key set and the key in it that has signed

@@ -7,7 +7,8 @@ use shoal_tests::{
     certificates::Authority,
     cluster::Node,
     request,
-    setups::together::{node, route, send, service},
+    setups::together::{node, route, send, service, write},
+    tokens::{SigningKey, now},
     wait::until,
     websocket::{KEY, welcome},
 };
@@ -192,6 +193,78 @@ async fn a_stream_ends_when_its_route_no_longer_admits_its_caller() {
         let mut caller = open(Caller::connect(gateway.main()).await, "/events", "x-a: b").await;
         gateway.reload(&file(keys)).await.expect("it is valid");
         assert_eq!(ends(&mut caller).await, is_refused, "{keys}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_ends_with_the_key_or_the_audience_of_its_token() {
+    let (origin, folder) = (streaming().await, tempfile::tempdir().expect("a folder"));
+    let (old, new) = (SigningKey::new("one"), SigningKey::new("one"));
+    let file = |keys: &[&SigningKey], audience: &str| {
+        let keys: Vec<_> = keys.iter().map(|key| key.published(json!({}))).collect();
+        write(
+            folder.path(),
+            "keys.json",
+            json!({ "keys": keys }).to_string(),
+        );
+        format!(
+            "[auth.staff]\ntype = 'jwt'\nissuer = 'https://staff.test'\naudiences = ['{audience}']\n\
+             jwks = {:?}\n{}{}",
+            folder.path().join("keys.json"),
+            service(&origin),
+            route("/**", "service = 'up'")
+        )
+    };
+    let claims =
+        json!({ "iss": "https://staff.test", "aud": "shop", "sub": "ann", "exp": now() + 300 });
+    let token = format!("authorization: Bearer {}", old.sign(&claims));
+
+    for (keys, audience, is_refused) in [
+        (&[&new, &old][..], "shop", false),
+        (&[&new], "shop", true),
+        (&[&old], "payroll", true),
+    ] {
+        let gateway = Gateway::start(&file(&[&old], "shop")).await;
+        let mut caller = open(Caller::connect(gateway.main()).await, "/events", &token).await;
+        gateway
+            .reload(&file(keys, audience))
+            .await
+            .expect("it is valid");
+        assert_eq!(
+            ends(&mut caller).await,
+            is_refused,
+            "{} keys, {audience}",
+            keys.len()
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_ends_when_its_password_is_changed_or_removed() {
+    const ANN: &str = "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=\n";
+    const BOB: &str = "bob:{SHA}qUqP5cyxm6YcTAhz05Hph5gvu9M=\n";
+
+    let (origin, folder) = (streaming().await, tempfile::tempdir().expect("a folder"));
+    let text = format!(
+        "[auth.staff]\ntype = 'basic'\nfile = {:?}\n{}{}",
+        folder.path().join("users"),
+        service(&origin),
+        route("/**", "service = 'up'")
+    );
+
+    for (users, is_refused) in [
+        (format!("{BOB}{ANN}"), false),
+        (BOB.into(), true),
+        (BOB.replace("bob", "ann"), true),
+    ] {
+        write(folder.path(), "users", ANN);
+        let gateway = Gateway::start(&text).await;
+        let login = "authorization: Basic YW5uOnNlY3JldA==";
+        let mut caller = open(Caller::connect(gateway.main()).await, "/socket", login).await;
+
+        write(folder.path(), "users", &users);
+        gateway.reload(&text).await.expect("it is valid");
+        assert_eq!(ends(&mut caller).await, is_refused, "{users}");
     }
 }
 

@@ -1,7 +1,9 @@
 //! The keys that verify an issuer's tokens.
 
 use super::{compact_token::algorithm, key_material, strict_json::parse_object};
+use crate::credentials::identity::fingerprint;
 use config::{Secret, TokenAlgorithm};
+use jsonwebtoken::DecodingKeyKind;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
 use key_material::KeyFault;
 use serde_json::Value;
@@ -271,6 +273,13 @@ impl VerifyingKey {
                 signature_algorithm(wanted),
             )
             .is_ok_and(|valid| valid)
+    }
+
+    pub fn fingerprint(&self) -> u64 {
+        match self.key.kind() {
+            DecodingKeyKind::SecretOrDer(bytes) => fingerprint(bytes),
+            DecodingKeyKind::RsaModulusExponent { n, e } => fingerprint((n, e)),
+        }
     }
 
     /// The type of the key, as operators are shown it.

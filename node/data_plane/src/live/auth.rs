@@ -34,7 +34,7 @@ use crate::{
     outbound::client_proof::ClientProof,
     protocol::tls::{ReadFile, TlsError, UpstreamTls},
 };
-use actors::credentials::webhook::WebhookVerifier;
+use actors::credentials::{identity::Identity, webhook::WebhookVerifier};
 use config::{
     AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls, TokenPolicy,
 };
@@ -79,6 +79,18 @@ pub enum AuthSetupError {
 }
 
 impl LiveAuthMethod {
+    /// Whether the keys or the passwords that this provider has now would prove an identity again.
+    pub(crate) fn still_accepts(&self, identity: &Identity, wall: SystemTime) -> bool {
+        match self {
+            Self::Token(issuer) => issuer.still_accepts(identity, wall),
+            Self::Basic(passwords) => passwords.still_accepts(identity),
+            // The cluster's records and the listener decide these.
+            Self::ApiKey | Self::Certificate(_) | Self::Login(_) => true,
+            // These would need the request again.
+            Self::Introspection(_) | Self::External(_) | Self::Webhook(_) => true,
+        }
+    }
+
     pub fn issuer(&self) -> Option<&Arc<Issuer>> {
         match self {
             Self::Token(issuer) => Some(issuer),

@@ -288,6 +288,10 @@ impl Issuer {
         self.verifier.verify(token, wall)
     }
 
+    pub(super) fn still_accepts(&self, identity: &Identity, wall: SystemTime) -> bool {
+        self.verifier.still_accepts(identity, wall)
+    }
+
     /// Whether a token that is refused for this reason may be accepted once the issuer's signing
     /// keys have been fetched again.
     pub fn may_have_new_keys(&self, refusal: &TokenRefusal) -> bool {

@@ -16,7 +16,7 @@ mod tests;
 pub use error::{PasswordFileError, PasswordLineError};
 
 use actors::credentials::{
-    identity::{Client, Credential, Identity},
+    identity::{Client, Credential, Identity, fingerprint},
     login_throttle::LoginThrottle,
 };
 use arc_swap::ArcSwapOption;
@@ -124,18 +124,17 @@ impl PasswordFile {
                 continue;
             }
 
-            let (name, hash) = parse_line(line).map_err(|source| PasswordFileError {
+            let user = parse_line(line).map_err(|source| PasswordFileError {
                 line: number,
                 source,
             })?;
 
-            match users.entry(name) {
+            match users.entry(user.identity.client.name.clone()) {
                 Entry::Vacant(place) => {
-                    if hash.is_weak() {
+                    if user.hash.is_weak() {
                         weak.push(number);
                     }
-                    let name: Arc<str> = place.key().as_str().into();
-                    place.insert(User::new(name, hash));
+                    place.insert(user);
                 }
                 Entry::Occupied(_) => warnings.push(PasswordFileWarning {
                     line: number,
@@ -214,6 +213,12 @@ impl PasswordFile {
             .get(&fingerprint)
             .is_some_and(|checked| is_remembered(*checked, now))
             .then_some(Err(PasswordRefusal::Wrong))
+    }
+
+    /// Whether the file still has the user of an identity, with the same password.
+    pub(super) fn still_accepts(&self, identity: &Identity) -> bool {
+        self.user(identity.credential.id().as_bytes())
+            .is_some_and(|user| user.identity.verified_by == identity.verified_by)
     }
 
     /// Checks a password by hashing it on another thread.
@@ -330,23 +335,23 @@ impl PasswordFile {
 }
 
 impl User {
-    fn new(name: Arc<str>, hash: PasswordHash) -> Self {
+    fn new(name: Arc<str>, hash: &str) -> Result<Self, PasswordLineError> {
         let identity = Identity::new(
             Arc::new(Client::external(name.clone())),
             Credential::Password(name),
             Vec::new(),
             None,
         );
-        Self {
-            identity: Arc::new(identity),
-            hash,
+        Ok(Self {
+            identity: Arc::new(identity.verified_by(fingerprint(hash))),
+            hash: PasswordHash::parse(hash)?,
             verified: ArcSwapOption::empty(),
-        }
+        })
     }
 }
 
 /// Parses a `NAME:HASH` line of an `htpasswd` file. As in Apache, the hash ends at the next colon.
-fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), PasswordLineError> {
+fn parse_line(line: &[u8]) -> Result<User, PasswordLineError> {
     let line = str::from_utf8(line).map_err(PasswordLineError::NotUtf8)?;
     let (name, rest) = line.split_once(':').ok_or(PasswordLineError::NoColon)?;
     if name.is_empty() {
@@ -354,7 +359,7 @@ fn parse_line(line: &[u8]) -> Result<(String, PasswordHash), PasswordLineError> 
     }
 
     let hash = rest.split(':').next().unwrap_or_default();
-    Ok((name.to_string(), PasswordHash::parse(hash.trim_ascii())?))
+    User::new(name.into(), hash.trim_ascii())
 }
 
 /// The user name and password that a caller has sent. The password may contain colons. It need not

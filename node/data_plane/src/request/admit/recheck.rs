@@ -1,13 +1,13 @@
 //! Judges the caller of an open stream as that of a new request to its route: by the route's current
 //! rules, and the cluster's current records and bans.
 //!
-//! The request itself is gone by then. So what it has proven stands, although a token or a session
-//! may have expired, no service is asked again, and a condition that reads the request or the time
-//! counts as met. Limits have counted it already.
+//! The request itself is gone by then. So a token or a session may have expired, no service is asked
+//! again, and a condition that reads the request or the time counts as met. Limits have counted it
+//! already.
 
 use super::{bans, limits::check_network};
 use crate::{
-    live::snapshot::{LiveRoute, Snapshot},
+    live::snapshot::{LiveProvider, LiveRoute, Snapshot},
     request::{
         features::conditions::KnownCaller,
         rejection::{CredentialRefusal, Rejection},
@@ -42,7 +42,7 @@ impl OpenAccess {
         check_network(&outer.route.networks, self.client_ip)?;
         check_network(&route.networks, self.client_ip)?;
 
-        let identity = self.identify(route)?;
+        let identity = self.identify(live, &snapshot)?;
         let identity = identity.as_deref();
         bans::check_open_connection(route, self.client_ip, identity, environment)?;
 
@@ -68,16 +68,23 @@ impl OpenAccess {
 
     /// Returns the caller's current identity, as far as the route still has the providers that have
     /// accepted it.
-    fn identify(&self, route: &Route) -> Result<Option<Arc<Identity>>, Rejection> {
+    fn identify(
+        &self,
+        live: &LiveRoute,
+        snapshot: &Snapshot,
+    ) -> Result<Option<Arc<Identity>>, Rejection> {
         let mut joined: Option<Arc<Identity>> = None;
         for (name, proven) in &self.proofs {
-            let Some(provider) = route.providers.iter().find(|it| it.name == *name) else {
+            let is_named = |it: &&Arc<LiveProvider>| it.provider.name == *name;
+            let Some(of_route) = live.providers.iter().find(is_named) else {
                 continue;
             };
 
-            let identity = match self.current(proven, provider, route) {
+            // A route that was removed still has the keys and passwords of that time.
+            let provider = snapshot.providers.iter().find(is_named).unwrap_or(of_route);
+            let identity = match self.current(proven, provider, &live.route) {
                 Ok(identity) => identity,
-                Err(_) if provider.mode == LimitMode::Shadow => proven.clone(),
+                Err(_) if provider.provider.mode == LimitMode::Shadow => proven.clone(),
                 Err(why) => return Err(why),
             };
             joined = Some(match joined {
@@ -89,13 +96,14 @@ impl OpenAccess {
         Ok(joined)
     }
 
-    /// Returns what the cluster's records now make of an identity that a provider has accepted.
+    /// Returns what a provider and the cluster's records now make of an identity that it has accepted.
     fn current(
         &self,
         proven: &Arc<Identity>,
-        provider: &AuthProvider,
+        live: &LiveProvider,
         route: &Route,
     ) -> Result<Arc<Identity>, Rejection> {
+        let provider = &live.provider;
         let environment = &self.connection.environment;
         let records = &*environment.keys;
         let refused = |why| Rejection::of_open_connection(CredentialRefusal::Key(why));
@@ -105,6 +113,13 @@ impl OpenAccess {
             .is_some_and(|stale_ok| environment.region_silence() > stale_ok);
         if is_cut_off || records.lacks_records() && provider.uses_records() {
             return Err(Rejection::Stale);
+        }
+
+        if !live
+            .method
+            .still_accepts(proven, environment.world.wall_time())
+        {
+            return Err(refused(KeyRefusal::Unknown));
         }
 
         let policy = provider.token_policy();

@@ -57,8 +57,11 @@ impl AdminRequest<'_> {
     /// Refuses a change that would not be stored. Call it before the lock is taken, because the
     /// thread that holds the lock may be waiting for the disk.
     pub(super) fn check_storage(&self) -> Result<(), AdminError> {
-        // In a cluster, the other nodes keep the records.
-        if self.node.state_dir.is_none() && self.node.cluster_node.is_none() {
+        let has_other_member = self.node.cluster_node.as_ref().is_some_and(|cluster_node| {
+            let view = cluster_node.membership().view();
+            view.members.keys().any(|name| *name != view.me)
+        });
+        if self.node.state_dir.is_none() && !has_other_member {
             let why = "the change would be lost when the node stops; add `state_dir = \
                        \"/var/lib/shoal\"` to [node], and restart the node";
             return Err(AdminError::NotWritten { why: why.into() });

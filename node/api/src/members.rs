@@ -20,7 +20,7 @@ pub enum ReadinessObstacle {
     AwaitsRecords,
     #[strum(serialize = "waiting for configuration from the cluster")]
     AwaitsConfiguration,
-    #[strum(serialize = "cannot serve a document that members of an earlier release serve")]
+    #[strum(serialize = "cannot serve routes that members of an earlier release serve")]
     ServesLess,
     #[strum(serialize = "waiting for objects from Kubernetes")]
     AwaitsObjects,

@@ -1,15 +1,18 @@
-//! Stops a rolling upgrade at its first node, if the new release cannot serve a stored document.
+//! Stops a rolling upgrade at its first node, if the new release cannot serve a stored document or a
+//! Kubernetes object.
 //!
-//! Such a node answers 503 for the document's routes. It is not ready while a ready member of an
-//! earlier release serves the document, so load balancers keep callers there, and a rollout waits.
-//! Without such a member, the node's other routes are better served than none.
+//! Such a node refuses the requests of those routes. It is not ready while a ready member of an
+//! earlier release serves them, so load balancers keep callers there, and a rollout waits. Without
+//! such a member, the node's other routes are better served than none.
 
 use super::{
     Documents,
     member_side::{Call, MemberStatus},
 };
+use api::{Page, configuration::RouteDescription};
+use config::{RouteRefusal, object_key::ObjectKey};
 use futures_util::future::join_all;
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// How often a node that cannot serve a document looks at the members of earlier releases.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,7 +55,8 @@ impl Documents {
         loop {
             self.yield_to_older_members().await;
 
-            if self.has_refusing_routes() {
+            // Objects change without an attempt at the documents.
+            if self.has_refusing_routes() || self.gateway().objects.is_some() {
                 let _ = tokio::time::timeout(LOOK_INTERVAL, attempts.changed()).await;
             } else {
                 // The sender lives as long as this task.
@@ -66,49 +70,106 @@ impl Documents {
         // Otherwise a look that began before the members were known could end after a later one.
         let _turn = self.yield_turn.lock().await;
         let members = self.members_to_yield_to();
-        let calls = members.iter().map(|name| self.call(name, Call::Status));
-        let replies = join_all(calls).await;
-
-        // A member that is alive and silent may well be serving callers.
-        let is_served_elsewhere = replies
-            .iter()
-            .any(|reply| reply.as_ref().map_or(true, |it| self.serves_more(it)));
-        self.node.status.set_yields(is_served_elsewhere);
+        let answers = join_all(members.iter().map(|name| self.serves_more(name))).await;
+        self.node.status.set_yields(answers.contains(&true));
     }
 
-    /// Returns the live members of earlier releases, if this node refuses requests because of a
-    /// document.
+    /// Returns the live members of earlier releases, if this node has routes that refuse requests.
     fn members_to_yield_to(&self) -> Vec<Arc<str>> {
         let Some(cluster_node) = &self.node.cluster_node else {
             return Vec::new();
         };
-        if !self.has_refusing_routes() {
-            return Vec::new();
-        }
 
         let own = release_numbers(env!("CARGO_PKG_VERSION"));
         let view = cluster_node.membership().view();
-        view.members
+        let older: Vec<_> = view
+            .members
             .values()
             .filter(|member| member.is_alive() && release_numbers(&member.info.build) < own)
             .map(|member| member.name.clone())
-            .collect()
+            .collect();
+
+        // Few clusters have an older member, and the routes may be many.
+        if older.is_empty() || !self.has_refusing_routes() {
+            return Vec::new();
+        }
+        older
+    }
+
+    fn has_refusing_routes(&self) -> bool {
+        self.has_refusing_document() || !self.refused_objects().is_empty()
     }
 
     /// Whether a document is closed, or is served in an older version, which refuses the requests
     /// that the current one may protect.
-    fn has_refusing_routes(&self) -> bool {
+    fn has_refusing_document(&self) -> bool {
         let snapshot = self.node.snapshot.load();
         let mut held = snapshot.gateway.held.documents.values();
         held.any(|held| held.state == config::HeldState::Closed) || snapshot.closed.has_newer()
     }
 
-    /// Whether a member is ready, and serves a document that this node holds back. A secret that
-    /// all members lack stops no upgrade.
-    fn serves_more(&self, member: &MemberStatus) -> bool {
-        let serves = |name: &Arc<str>| member.held.iter().all(|held| held.document != *name);
-        member.is_ready
-            && (member.hold.is_none() || self.gateway().held.documents.keys().any(serves))
+    /// Returns the Kubernetes objects that have a closed route.
+    fn refused_objects(&self) -> BTreeSet<ObjectKey> {
+        let gateway = self.gateway();
+        let refused = gateway.routes.iter().filter(|route| {
+            let refusal = route
+                .object_rules()
+                .and_then(|rules| rules.refusal.as_ref());
+            refusal.is_some_and(|it| *it != RouteRefusal::NoRoute)
+        });
+        refused
+            .filter_map(|route| route.place.object_key())
+            .collect()
+    }
+
+    /// Whether a member is ready, and serves something that this node refuses. What all members
+    /// refuse, as for want of a secret, stops no upgrade.
+    async fn serves_more(self: &Arc<Self>, member: &Arc<str>) -> bool {
+        // A member that is alive and silent may well be serving callers.
+        let Ok(status) = self.call::<MemberStatus>(member, Call::Status).await else {
+            return true;
+        };
+        if !status.is_ready {
+            return false;
+        }
+
+        let serves = |name: &Arc<str>| status.held.iter().all(|held| held.document != *name);
+        if self.has_refusing_document()
+            && (status.hold.is_none() || self.gateway().held.documents.keys().any(serves))
+        {
+            return true;
+        }
+
+        for object in self.refused_objects() {
+            if self.serves_object(member, &object).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Whether a member has routes of a Kubernetes object, and none of them is closed.
+    async fn serves_object(&self, member: &Arc<str>, object: &ObjectKey) -> bool {
+        let Some(cluster_node) = &self.node.cluster_node else {
+            return false;
+        };
+
+        // The ids of its routes begin alike, unless they are long and end with a hash.
+        let start: String = object.part_name("").chars().take(100).collect();
+        let query = format!("search={}&limit=500", config::percent::encode(&start));
+        let answer = cluster_node
+            .ask_member(member.clone(), "/v1/routes", &query)
+            .await;
+        let page = answer
+            .page
+            .ok()
+            .map(serde_json::from_value::<Page<RouteDescription>>);
+        let Some(Ok(Page { mut items, .. })) = page else {
+            return true;
+        };
+
+        items.retain(|route| route.object == Some(object.to_string()));
+        !items.is_empty() && items.iter().all(|route| route.closed.is_none())
     }
 }
 

@@ -2,6 +2,7 @@
 //! no defaults. Pods are origins on loopback.
 
 mod tunnels;
+mod upgrade;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use node::lifecycle::reload::{ConfigFiles, ReloadOutcome};

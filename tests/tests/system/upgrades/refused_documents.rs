@@ -182,7 +182,7 @@ async fn a_node_that_refuses_a_document_is_not_ready_beside_the_previous_release
         assert!(!is_ready(node.main()).await);
         node.ask(&current, &["members"]).await.0 == 0
             && node.order("GET /readyz", "").await.text()
-                == "not ready\ncannot serve a document that members of an earlier release serve\n"
+                == "not ready\ncannot serve routes that members of an earlier release serve\n"
     })
     .await;
 

@@ -272,12 +272,7 @@ impl ClusterNode {
         .await
     }
 
-    pub(super) async fn ask_member(
-        &self,
-        member: Arc<str>,
-        path: &str,
-        query: &str,
-    ) -> MemberAnswer {
+    pub async fn ask_member(&self, member: Arc<str>, path: &str, query: &str) -> MemberAnswer {
         let ask = AskRequest {
             to: member.to_string(),
             path: path.into(),

@@ -1,5 +1,6 @@
-//! Finds open routes and tunnels that reach what a protected route of the same configuration
-//! serves: by a host of their own, under another path, by a lookup, or from another listener.
+//! Finds routes and tunnels that admit callers to what another route of the same configuration
+//! keeps them from: by a host of their own, under another path, by a lookup, or from another
+//! listener. A route may do that only if it writes the key in which the two differ.
 //!
 //! `diff` makes the same search between two configurations, with the parts in this directory.
 
@@ -7,7 +8,7 @@ pub(crate) mod entrances;
 pub(crate) mod reach;
 
 use crate::{
-    ListenerName, Route, ServiceConfig, WrittenKeys,
+    AccessKey, AccessKeys, ListenerConfig, ListenerName, Route, RouteAction, ServiceConfig,
     gateway::common_requests::{CommonRequests, includes},
     trespass::COMPARISONS_MAX,
 };
@@ -19,13 +20,62 @@ use std::{
     sync::Arc,
 };
 
-/// An open route that leads around a protected one, and does not say that it is meant to.
+/// A route that leads around the protection of another, and does not say that it is meant to.
 pub(crate) struct Bypass<'g> {
     pub(crate) open: &'g Route,
     /// `None` if too many routes overlap to tell, and the search has ended at `open`.
     pub(crate) protected: Option<&'g Route>,
-    /// The lines that `open` needs if it is to stay open.
-    pub(crate) lines: Vec<&'static str>,
+    /// The keys that `open` has to write if it is to stay as it is.
+    pub(crate) keys: AccessKeys,
+}
+
+/// A way in which two routes can differ. One can lead around another only if a mark that it
+/// [lacks](Mark::lacked_by) is among [those of the other](Mark::of).
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Mark {
+    /// The key keeps callers out.
+    Guard(AccessKey),
+    /// It does so with a value that is not the default.
+    OwnGuard(AccessKey),
+}
+
+impl Mark {
+    /// The mark of what a route with a fixed refusal keeps callers from.
+    pub(crate) const REFUSAL: Self = Self::OwnGuard(AccessKey::Allow);
+
+    pub(crate) fn of(
+        route: &Route,
+        listeners: &[Arc<ListenerConfig>],
+    ) -> impl Iterator<Item = Self> + use<> {
+        let guards = route.protection().with_listeners(listeners).keys();
+        let written = route.written;
+
+        // A lookup protects a route as its own conditions do, without the key.
+        let has_lookups = !route.lookups().is_empty();
+        let is_own = move |key: &AccessKey| {
+            written.own.has(*key) || has_lookups && *key == AccessKey::Require
+        };
+        let own = guards.iter().filter(is_own).map(Self::OwnGuard);
+        guards.iter().map(Self::Guard).chain(own)
+    }
+
+    pub(crate) fn lacked_by(
+        route: &Route,
+        listeners: &[Arc<ListenerConfig>],
+    ) -> impl Iterator<Item = Self> + use<> {
+        let guards = route.protection().with_listeners(listeners).keys();
+        let unwritten = AccessKeys::matching(|key| !route.written.own.has(key));
+        let absent = unwritten.iter().filter(move |key| !guards.has(*key));
+        absent
+            .map(Self::Guard)
+            .chain(unwritten.iter().map(Self::OwnGuard))
+    }
+}
+
+/// Whether a route tells every caller that it may not have what it asks for. Other fixed errors,
+/// such as a 404 for unknown paths, need not protect anything.
+pub(crate) fn is_refusal(route: &Route) -> bool {
+    matches!(&route.action, RouteAction::Respond(response) if matches!(response.status, 401 | 403))
 }
 
 /// Returns one bypass for each route that has any.
@@ -34,17 +84,24 @@ pub(crate) fn find<'g>(
     service_named: impl Fn(&str) -> Option<&'g Arc<ServiceConfig>>,
 ) -> Vec<Bypass<'g>> {
     let routes = || entrances.routes.iter().map(Arc::as_ref);
+    let listeners = &entrances.listeners;
+    let mut steps = 0;
 
-    // Most files have no route that lacks a key which protects another.
-    let any_needed = routes()
+    let refused: Vec<Reach<'g>> = routes()
+        .filter(|route| is_refusal(route))
+        .flat_map(|route| entrances.behind(route, &mut steps))
+        .collect();
+
+    // Most files have no route that lacks a mark of another.
+    let marks: HashSet<Mark> = routes()
+        .filter(|route| route.has_content())
         .flat_map(variants)
-        .map(|route| route.protection().opening_keys())
-        .fold(WrittenKeys::default(), WrittenKeys::union);
-    let is_suspect = |route: &Route| {
-        !route
-            .written
-            .has_all(route.protection().lacking(any_needed))
-    };
+        .flat_map(|route| Mark::of(route, listeners))
+        .chain(refused.first().and(Some(Mark::REFUSAL)))
+        .collect();
+    let lacked_marks = |route| Mark::lacked_by(route, listeners).filter(|it| marks.contains(it));
+    let is_suspect = |route| !marks.is_empty() && lacked_marks(route).next().is_some();
+
     let mut suspects: Vec<Reach<'g>> = routes()
         .filter(|route| variants(route).any(is_suspect))
         .flat_map(|route| Reach::caused_by(route, &service_named))
@@ -54,35 +111,37 @@ pub(crate) fn find<'g>(
         return Vec::new();
     }
 
-    let reaches: Vec<Reach<'g>> = routes().flat_map(Reach::served_by).collect();
+    let reaches: Vec<Reach<'g>> = routes().flat_map(Reach::served_by).chain(refused).collect();
     let (all, guarded) = (
         ReachIndex::new(&reaches),
-        ReachIndex::new(protected_samples(&reaches)),
+        ReachIndex::new(protected_samples(&reaches, &suspects, entrances)),
     );
 
     let mut found = Vec::new();
     let mut reported = HashSet::new();
-    let mut steps = 0;
     for open in &suspects {
         if reported.contains(&open.route.id) {
             continue;
         }
 
-        let protected = guarded
-            .near(open, &mut steps)
-            .into_iter()
-            .find(|protected| is_bypass(open, protected, &all, entrances, &mut steps));
-        if protected.is_some() || steps > COMPARISONS_MAX {
-            let own = open.variant.protection();
-            let needed = protected.map_or(own.lacking(any_needed), |it| {
-                own.keys_to_open(it.variant.protection())
-            });
+        let mut near = guarded.near(open, &mut steps);
+        near.retain(|protected| is_bypass(open, protected, &all, entrances, &mut steps));
+        if !near.is_empty() || steps > COMPARISONS_MAX {
+            let keys = if near.is_empty() {
+                let marks = lacked_marks(open.variant);
+                marks
+                    .map(|(Mark::Guard(key) | Mark::OwnGuard(key))| key)
+                    .collect()
+            } else {
+                let of_each = near.iter().map(|it| unwritten_keys(open, it, entrances));
+                of_each.fold(AccessKeys::default(), AccessKeys::union)
+            };
 
             reported.insert(&open.route.id);
             found.push(Bypass {
                 open: open.route,
-                protected: protected.map(|it| it.route),
-                lines: open.variant.written.lacking_lines(needed).collect(),
+                protected: near.first().map(|it| it.route),
+                keys,
             });
         }
 
@@ -94,29 +153,76 @@ pub(crate) fn find<'g>(
     found
 }
 
+/// Returns the keys by which `protected` refuses callers of `open`, and which `open` does not write.
+fn unwritten_keys(
+    open: &Reach<'_>,
+    protected: &Reach<'_>,
+    entrances: &Entrances<'_>,
+) -> AccessKeys {
+    let [own, other] =
+        [open, protected].map(|it| it.protection().with_listeners(&entrances.listeners));
+
+    // A tunnel has neither of the two keys.
+    let as_written = |key| match key {
+        AccessKey::Roles | AccessKey::Claims if open.route.is_tunnel() => AccessKey::Auth,
+        key => key,
+    };
+    let lacking = own.lacking_keys(other).iter().map(as_written);
+    lacking
+        .filter(|key| !open.variant.written.own.has(*key))
+        .collect()
+}
+
 /// Returns the protected reaches. Of those that get the same requests from different rewrites, as
-/// the `/NAME/admin/**` of many tenants do, two stand for all: any other route has another rewrite
-/// than one of the two, and is then compared by what it sends alone.
-fn protected_samples<'r, 'g>(reaches: &'r [Reach<'g>]) -> impl Iterator<Item = &'r Reach<'g>> {
+/// the `/NAME/admin/**` of many tenants do, two stand for all that are protected alike: any other
+/// route has another rewrite than one of the two, and is then compared by what it sends alone.
+fn protected_samples<'r, 'g>(
+    reaches: &'r [Reach<'g>],
+    suspects: &[Reach<'g>],
+    entrances: &Entrances<'g>,
+) -> Vec<&'r Reach<'g>> {
+    // Routes that write the same keys have the same defaults for the others.
+    let mut kinds_of_suspects = HashSet::new();
+    let representatives: Vec<_> = suspects
+        .iter()
+        .filter(|it| {
+            let guards = it.protection().with_listeners(&entrances.listeners).keys();
+            kinds_of_suspects.insert((it.variant.written.own, guards))
+        })
+        .collect();
+
     let mut samples = HashMap::<_, Vec<&Reach<'g>>>::new();
-    reaches.iter().filter(move |reach| {
-        let guards = reach.variant.protection();
-        let is_by_conditions = guards.opening_keys().require;
-        if !guards.is_protected() || !reach.is_rewritten() || is_by_conditions {
-            return guards.is_protected();
+    let is_sample = |reach: &&'r Reach<'g>| {
+        if reach
+            .protection()
+            .with_listeners(&entrances.listeners)
+            .keys()
+            .is_empty()
+        {
+            return false;
+        }
+        if !reach.is_rewritten() {
+            return true;
         }
 
         let path = &reach.sent.path;
         let shape = (&path.segments, &path.rest_begins, path.catch_all.is_some());
         let sent = (&reach.target, shape, &reach.sent.methods);
-        let kind = (sent, guards.opening_keys(), reach.route.place.document());
-        let kept = samples.entry(kind).or_default();
+        let lacking: Vec<_> = representatives
+            .iter()
+            .map(|open| unwritten_keys(open, reach, entrances))
+            .collect();
+
+        let kept = samples
+            .entry((sent, lacking, reach.route.place.document()))
+            .or_default();
         let is_needed = kept.len() < 2;
         if is_needed && kept.iter().all(|other| !other.has_paths_of(reach)) {
             kept.push(reach);
         }
         is_needed
-    })
+    };
+    reaches.iter().filter(is_sample).collect()
 }
 
 /// Whether `open` sends requests that `protected` would refuse to some of its callers.
@@ -127,14 +233,11 @@ fn is_bypass<'g>(
     entrances: &Entrances<'_>,
     steps: &mut usize,
 ) -> bool {
-    let needed_beside = |other: &Reach<'_>| {
-        open.variant
-            .protection()
-            .keys_to_open(other.variant.protection())
-    };
+    let is_as_protected_as = |other: &Reach<'_>| unwritten_keys(open, other, entrances).is_empty();
     if open.route.id == protected.route.id
-        || open.variant.written.has_all(needed_beside(protected))
+        || is_as_protected_as(protected)
         || is_exception(open, protected, entrances)
+        || !open.may_get_operation_of(protected)
     {
         return false;
     }
@@ -162,14 +265,18 @@ fn is_bypass<'g>(
         return false;
     }
 
-    // An exception within the protected route, such as its `/admin/logo.png`, is open anyway.
+    // An exception within the protected route, such as its `/admin/logo.png`, is open anyway, and
+    // the operations of the open route are judged on their own.
     let near = all.near(protected, steps);
     let exceptions = near.iter().filter(|other| {
-        other.route.id != open.route.id
-            && is_exception(other, protected, entrances)
+        if other.route.id == open.route.id {
+            return other.is_operation_within(open);
+        }
+
+        is_exception(other, protected, entrances)
             && other.asked.host.includes(&protected.asked.host)
             && counts(other.route)
-            && open.variant.written.has_all(needed_beside(other))
+            && is_as_protected_as(other)
     });
     CommonRequests::of(&protected.sent, &open.sent)
         .is_some_and(|common| !common.are_matched_by(exceptions.map(|other| &*other.sent)))

@@ -5,10 +5,10 @@
 //! name, and configuration documents that a node cannot serve.
 
 use crate::{
-    AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth,
-    Expression, LimitMode, ListenerConfig, ListenerName, LookupConfig, NetworkRules,
-    ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues,
-    Requirements, Route, RouteAction, RouteOperations, RouteRules, WrittenIn, WrittenKeys,
+    AccessKey, AccessKeys, AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation,
+    BodyOperations, ClientAuth, Expression, Limit, LimitMode, ListenerConfig, ListenerName,
+    LookupConfig, NetworkRules, ProcessorConfig, ProcessorFailure, ProcessorWithRoute,
+    RequestRewrite, RequiredValues, Requirements, Route, RouteAction, RouteOperations, RouteRules,
 };
 use std::{collections::HashSet, slice, sync::Arc};
 
@@ -205,6 +205,21 @@ impl Route {
     }
 }
 
+impl Route {
+    /// Whether a caller would gain by having this route's requests served by `other`: it would pass
+    /// fewer checks, or evade a limit.
+    pub fn is_stricter_than(&self, other: &Self) -> bool {
+        let is_evaded = |limit: &Arc<Limit>| {
+            limit.mode == LimitMode::Enforce && !other.limits.iter().any(|it| it.is_within(limit))
+        };
+
+        !other
+            .protection()
+            .is_at_least_as_strict_as(self.protection())
+            || self.limits.iter().any(is_evaded)
+    }
+}
+
 impl<'r> Protection<'r> {
     /// Adds the definitions of external processors, so that comparing the access restrictions of
     /// two routes also compares processor settings, such as `mode`.
@@ -215,18 +230,30 @@ impl<'r> Protection<'r> {
         }
     }
 
-    /// Adds the node's listeners, so that comparisons include their revocation lists.
+    /// Adds the node's listeners, so that comparisons include what they ask of certificates.
     pub(crate) fn with_listeners(self, listeners: &'r [Arc<ListenerConfig>]) -> Self {
         Self { listeners, ..self }
+    }
+
+    fn own_listeners(self) -> impl Iterator<Item = &'r Arc<ListenerConfig>> {
+        self.listeners.iter().filter(move |listener| {
+            self.listens_on.is_empty() || self.listens_on.contains(&listener.name)
+        })
+    }
+
+    /// Whether all of the route's listeners require a client certificate.
+    fn needs_certificate(self) -> bool {
+        let requires_one = |listener: &Arc<ListenerConfig>| {
+            let tls = listener.tls.as_ref();
+            tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
+        };
+        self.own_listeners().next().is_some() && self.own_listeners().all(requires_one)
     }
 
     /// Returns the route's listeners that take client certificates, each with whether it has a
     /// revocation list.
     fn revocation_checks(self) -> impl Iterator<Item = (&'r ListenerName, bool)> {
-        let own = self.listeners.iter().filter(move |listener| {
-            self.listens_on.is_empty() || self.listens_on.contains(&listener.name)
-        });
-        own.filter_map(|listener| {
+        self.own_listeners().filter_map(|listener| {
             let tls = listener.tls.as_ref()?;
             (tls.client_auth != ClientAuth::None)
                 .then_some((&listener.name, tls.client_crl.is_some()))
@@ -479,48 +506,65 @@ impl<'r> Protection<'r> {
             .filter(|it| !it.pass_statuses.is_empty())
     }
 
-    /// Returns the keys by which another route says that it is meant to be open where this one is
-    /// protected.
-    pub(crate) fn opening_keys(self) -> WrittenKeys {
-        let allow = self.stages().any(|stage| stage.networks.is_restricted());
-        let auth = self.needs_credentials() || !allow && self.is_restricted();
-        WrittenKeys {
-            auth: if auth {
-                WrittenIn::Route
-            } else {
-                WrittenIn::Neither
-            },
-            allow,
-            require: !auth && !allow && self.is_protected(),
-            ..WrittenKeys::default()
+    /// Counts the conditions of `[defaults]` as the route's own.
+    pub(crate) fn with_default_conditions(self) -> Self {
+        Self {
+            of_defaults: 0,
+            ..self
         }
     }
 
-    /// Returns those of these keys whose kind of protection this route lacks. A credential makes up
-    /// for conditions, but not for networks.
-    pub(crate) fn lacking(self, keys: WrittenKeys) -> WrittenKeys {
-        let has_networks = self.stages().any(|stage| stage.networks.is_restricted());
-        WrittenKeys {
-            auth: if self.needs_credentials() {
-                WrittenIn::Neither
-            } else {
-                keys.auth
-            },
-            allow: keys.allow && !has_networks,
-            require: keys.require && !self.keeps_strangers_out(),
-            ..keys
-        }
+    /// Returns the keys by which the route keeps callers out.
+    pub(crate) fn keys(self) -> AccessKeys {
+        let (access, networks) = (AccessRules::default(), NetworkRules::default());
+        let open = Protection::of_defaults(&access, &networks);
+        open.lacks_of(self)
+            .filter_map(|guard| self.key_of(guard))
+            .chain(self.needs_certificate().then_some(AccessKey::Auth))
+            .collect()
     }
 
-    /// Returns the keys by which this route has to say that it is meant to serve what `other`
-    /// protects.
-    pub(crate) fn keys_to_open(self, other: Self) -> WrittenKeys {
-        let mut keys = self.lacking(other.opening_keys());
-        if !self.opens(other, false) {
-            (keys.auth, keys.require) = (WrittenIn::Neither, false);
-            keys.allow &= !self.is_restricted();
+    /// Returns the keys by which `other` refuses callers that this route admits.
+    pub(crate) fn lacking_keys(self, other: Self) -> AccessKeys {
+        use AccessKey::{Allow, Auth, Deny};
+
+        let is_anonymous = !self.needs_credentials() && !self.needs_certificate();
+        let lacking = self.lacks_of(other).filter_map(|guard| other.key_of(guard));
+        let lacking = lacking.chain((is_anonymous && other.needs_certificate()).then_some(Auth));
+
+        // Where no credential is asked for, `auth` says all about who the caller may be.
+        let is_about_caller = |key: &AccessKey| !matches!(key, Auth | Allow | Deny);
+        let asks_nobody = !self.asks_credentials && other.asks_credentials;
+        lacking
+            .filter(|key| !(asks_nobody && is_about_caller(key)))
+            .collect()
+    }
+
+    /// Returns the key by which another route says that it is meant to lack this guard. `None` if
+    /// the guard is not there to keep certain callers out.
+    fn key_of(self, guard: Guard) -> Option<AccessKey> {
+        match guard {
+            Guard::Credentials | Guard::Providers => Some(AccessKey::Auth),
+            Guard::Scopes => Some(AccessKey::Scopes),
+            Guard::Roles => Some(AccessKey::Roles),
+            Guard::Claims => Some(AccessKey::Claims),
+            Guard::Conditions => Some(AccessKey::Require),
+            Guard::Lookups => self
+                .authorising_lookups()
+                .next()
+                .and(Some(AccessKey::Require)),
+            Guard::Refusal => Some(AccessKey::Allow),
+            Guard::Allow => self
+                .stages()
+                .any(|stage| stage.networks.is_restricted())
+                .then_some(AccessKey::Allow),
+            Guard::Deny => Some(AccessKey::Deny),
+            Guard::Processors
+            | Guard::Operations
+            | Guard::Account
+            | Guard::Revocations
+            | Guard::OwnPath => None,
         }
-        keys
     }
 
     fn own_conditions(self) -> &'r [Arc<Expression>] {

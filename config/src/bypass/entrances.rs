@@ -4,13 +4,15 @@
 use super::reach::Reach;
 use crate::{
     HostPattern, ListenerConfig, ListenerName, Route, RouteMatcher, RoutingTable,
-    gateway::common_requests::CommonRequests, trespass::route_index::RouteIndex,
+    gateway::common_requests::{CommonRequests, includes},
+    trespass::route_index::RouteIndex,
 };
 use std::{cell::OnceCell, sync::Arc};
 
 /// The routes of a configuration, with the listeners by which callers get to them.
 pub(crate) struct Entrances<'g> {
     pub(crate) routes: &'g RoutingTable,
+    pub(crate) listeners: Vec<Arc<ListenerConfig>>,
     /// The listeners for routes without `listen`.
     pub(crate) general: Vec<ListenerName>,
     index: OnceCell<RouteIndex<'g>>,
@@ -21,12 +23,12 @@ impl<'g> Entrances<'g> {
         routes: &'g RoutingTable,
         listeners: impl IntoIterator<Item = &'l Arc<ListenerConfig>>,
     ) -> Self {
-        let general = listeners
-            .into_iter()
-            .filter(|it| serves_all_routes(it, routes));
+        let listeners: Vec<_> = listeners.into_iter().cloned().collect();
+        let general = listeners.iter().filter(|it| serves_all_routes(it, routes));
         Self {
             routes,
             general: general.map(|listener| listener.name.clone()).collect(),
+            listeners,
             index: OnceCell::new(),
         }
     }
@@ -84,6 +86,33 @@ impl<'g> Entrances<'g> {
                 && counts(route)
         });
         !common.are_matched_by(winners.iter().map(|route| &*route.matcher))
+    }
+
+    /// Returns what a route with a fixed refusal keeps callers from: the requests that it takes from
+    /// a wider route of its document. That is nothing if some callers still get them there.
+    pub(super) fn behind(&self, refusal: &'g Route, steps: &mut usize) -> Vec<Reach<'g>> {
+        let own = &refusal.matcher;
+        if !own.headers.is_empty() || !own.query.is_empty() || own.path_regex.is_some() {
+            return Vec::new();
+        }
+
+        let candidates = self.index().overlapping(&own.host, &own.path, steps);
+        let wider = candidates.into_iter().filter(|route| {
+            self.routes.precedes(refusal, route)
+                && includes(&route.matcher.path, &own.path, route.matcher.ignores_case)
+        });
+        let next = wider.reduce(|a, b| if self.routes.precedes(a, b) { a } else { b });
+
+        let is_covered = |route: &&Route| {
+            route.matcher.host == own.host
+                && route.place.document() == refusal.place.document()
+                && self
+                    .serving(route)
+                    .iter()
+                    .all(|it| self.serving(refusal).contains(it))
+        };
+        next.filter(is_covered)
+            .map_or_default(|route| Reach::refused_by(refusal, route))
     }
 
     fn index(&self) -> &RouteIndex<'g> {

@@ -5,8 +5,12 @@
 
 use crate::{
     CatchAll, Destination, Fallback, HostPattern, KubernetesServicePort, PathPattern, PathRewrite,
-    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher, ServiceConfig, VersionSource,
-    gateway::{Server, common_requests::CommonRequests},
+    PathSegment, PathTemplate, PathTemplatePart, Protection, Route, RouteMatcher, ServiceConfig,
+    VersionSource,
+    gateway::{
+        Server,
+        common_requests::{CommonRequests, includes},
+    },
     trespass::route_index::RouteIndex,
 };
 use http::Method;
@@ -24,7 +28,8 @@ pub(crate) enum Target<'g> {
 pub(crate) struct Reach<'g> {
     /// The route of the routing table.
     pub(crate) route: &'g Route,
-    /// That route, or the version or operation whose rules apply to these requests.
+    /// That route, or the version or operation whose rules apply to these requests. If the route
+    /// refuses them, the one that would serve them.
     pub(crate) variant: &'g Route,
     pub(crate) target: Target<'g>,
     /// The requests as callers send them.
@@ -280,6 +285,56 @@ impl<'g> Reach<'g> {
             sender.add_side_requests(&service_named, &mut reaches);
         }
         reaches
+    }
+
+    /// Returns what `wider` would serve of the requests that `refusal` takes from it.
+    pub(super) fn refused_by(refusal: &'g Route, wider: &'g Route) -> Vec<Self> {
+        let mut reaches = Vec::new();
+        for variant in variants(wider).filter(|it| it.operation.is_none()) {
+            let sender = Sender {
+                route: refusal,
+                variant,
+                asked: Arc::clone(&refusal.matcher),
+            };
+            sender.add_answering(&mut reaches);
+        }
+
+        // A template has the captures of the wider route, which say nothing of these paths.
+        reaches.retain(|reach| matches!(reach.mapping, Mapping::Prefix { .. }));
+        reaches
+    }
+
+    pub(super) fn protection(&self) -> Protection<'g> {
+        if super::is_refusal(self.route) {
+            self.route.protection()
+        } else {
+            self.variant.protection()
+        }
+    }
+
+    /// Whether this is an OpenAPI operation that takes some requests from `outer`, a reach of the
+    /// same route.
+    pub(super) fn is_operation_within(&self, outer: &Self) -> bool {
+        self.variant.operation.is_some()
+            && self.variant.id != outer.variant.id
+            && (outer.variant.operation.is_none()
+                || includes(&outer.asked.path, &self.asked.path, false)
+                    && !includes(&self.asked.path, &outer.asked.path, false))
+    }
+
+    /// Whether this may get the bodies of `other`. It does not if both routes choose operations by
+    /// the same value, and its own route has another one for them.
+    pub(super) fn may_get_operation_of(&self, other: &Self) -> bool {
+        let (Some(own), Some(wanted)) =
+            (self.route.body_operations(), other.variant.body_operation())
+        else {
+            return true;
+        };
+
+        let chosen = own
+            .position(Some(&wanted.name))
+            .map(|at| &own.routes[at].id);
+        own.by != wanted.by || chosen == Some(&self.variant.id)
     }
 
     /// Whether both send the same requests to the same place.

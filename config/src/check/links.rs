@@ -3,8 +3,11 @@
 
 use super::{Part, limit, loops};
 use crate::{
-    ListenerConfig, Route, WrittenKeys,
-    bypass::reach::{Target, variants},
+    ListenerConfig, Route,
+    bypass::{
+        Mark, is_refusal,
+        reach::{Target, variants},
+    },
 };
 use std::{
     collections::HashSet,
@@ -26,9 +29,9 @@ pub(crate) enum Link {
     /// `[kubernetes]`.
     HasPods,
     /// The document has a protected route to a server or to files. This is a hash of that target
-    /// and of the key that protects it.
+    /// and of a [`Mark`] of its protection.
     Protects(u64),
-    /// The document has a route there that lacks this key, and so may lead around another.
+    /// The document has a route there that lacks this mark, and so may lead around another.
     Exposes(u64),
     /// A change of the configuration document requires checking all documents. It has something
     /// that is compared with all routes or all definitions of its kind, or that the configuration
@@ -70,10 +73,11 @@ impl Part {
             links.push(Link::Numbers(base.into()));
         }
 
+        let has_refusal = routes.iter().any(|route| is_refusal(route));
         links.extend(
             routes
                 .iter()
-                .flat_map(|route| target_links(route))
+                .flat_map(|route| target_links(route, has_refusal, listeners))
                 .collect::<HashSet<_>>(),
         );
 
@@ -141,7 +145,8 @@ impl Part {
     }
 }
 
-fn target_links(route: &Route) -> Vec<Link> {
+/// With `has_refusal`, another route of the document may keep callers from some paths of this one.
+fn target_links(route: &Route, has_refusal: bool, listeners: &[Arc<ListenerConfig>]) -> Vec<Link> {
     let services = route.services();
     let servers = services.iter().flat_map(|service| service.servers());
     let targets = servers
@@ -151,15 +156,11 @@ fn target_links(route: &Route) -> Vec<Link> {
     let mut links = Vec::new();
     for target in targets {
         for variant in variants(route) {
-            let link = |line| BuildHasherDefault::<DefaultHasher>::new().hash_one((&target, line));
-            let protection = variant.protection();
-            let protecting = WrittenKeys::default().lacking_lines(protection.opening_keys());
-            let lacking = variant
-                .written
-                .lacking_lines(protection.lacking(WrittenKeys::ALL));
+            let link = |mark| BuildHasherDefault::<DefaultHasher>::new().hash_one((&target, mark));
+            let marks = Mark::of(variant, listeners).chain(has_refusal.then_some(Mark::REFUSAL));
 
-            links.extend(protecting.map(|line| Link::Protects(link(line))));
-            links.extend(lacking.map(|line| Link::Exposes(link(line))));
+            links.extend(marks.map(|mark| Link::Protects(link(mark))));
+            links.extend(Mark::lacked_by(variant, listeners).map(|mark| Link::Exposes(link(mark))));
         }
     }
 

@@ -3,7 +3,7 @@
 
 use super::{ConfigDefinitions, overlap::RouteDraft};
 use crate::{
-    ClientAuth, ListenerConfig, NodeConfig, Route, RoutingTable,
+    AccessKey, AuthRule, ClientAuth, ListenerConfig, NodeConfig, Route, RoutingTable,
     bypass::{
         self,
         entrances::{Entrances, serves_all_routes},
@@ -139,9 +139,13 @@ fn report_bypasses(
                 "too many routes overlap to tell whether {open} lets callers around a protected one"
             ),
         };
-        let lines: Vec<_> = found.lines.iter().map(|line| format!("`{line}`")).collect();
+        let lines: Vec<_> = found
+            .keys
+            .iter()
+            .map(|key| present_value(found.open, key))
+            .collect();
         let help = format!(
-            "protect {open} in the same way, or close those paths by a narrower route, or add {} to it if it is meant to be open",
+            "protect {open} in the same way, or close those paths by a narrower route, or add {} to it if that is meant",
             lines.join(" and ")
         );
 
@@ -150,6 +154,25 @@ fn report_bypasses(
         if let Some(protected_at) = found.protected.and_then(&span_of) {
             problem.also(protected_at);
         }
+    }
+}
+
+/// Returns the line that writes a key with the value that the route has without it.
+fn present_value(route: &Route, key: AccessKey) -> String {
+    let name: &str = key.into();
+    match (key, &route.providers[..]) {
+        (AccessKey::Auth, []) => "`auth = \"none\"`".into(),
+        (AccessKey::Auth, [only])
+            if route.auth_rule != AuthRule::Optional && route.access.exempt.is_empty() =>
+        {
+            format!("`auth = \"{}\"`", only.name)
+        }
+        // An empty list would drop any other default.
+        _ if key != AccessKey::Require && route.written.in_defaults.has(key) => {
+            format!("the `{name}` of [defaults]")
+        }
+        (AccessKey::Claims, _) => "`claims = {}`".into(),
+        _ => format!("`{name} = []`"),
     }
 }
 

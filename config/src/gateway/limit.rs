@@ -54,6 +54,15 @@ pub struct Limit {
 }
 
 impl Limit {
+    /// Whether this limit counts the same callers as `other`, and admits no more of their requests.
+    pub(crate) fn is_within(&self, other: &Self) -> bool {
+        (&self.key, &self.plan, &self.when) == (&other.key, &other.plan, &other.when)
+            && (self.mode, self.quota, self.concurrent)
+                == (other.mode, other.quota, other.concurrent)
+            && self.rate.per_second() <= other.rate.per_second()
+            && self.burst <= other.burst
+    }
+
     /// Whether the limit `other` replaces this one for requests that meet its `when` condition.
     /// Both must be defined in the same file, so that the author of another file cannot override
     /// this limit.

@@ -30,8 +30,7 @@ pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRule
 pub(crate) use servers::Server;
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
 pub use tunnel::{TUNNEL_IDLE, TunnelKind};
-pub(crate) use written_keys::WrittenIn;
-pub use written_keys::WrittenKeys;
+pub use written_keys::{AccessKey, AccessKeys, WrittenKeys};
 
 use crate::{
     AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize,

@@ -222,9 +222,9 @@ codes! {
     /// A route can never match: more specific or higher-priority routes receive all of its
     /// requests, or its own conditions are mutually exclusive.
     UNREACHABLE_ROUTE = "E2043";
-    /// An open route or tunnel reaches what a protected route serves: by its host, by a rewritten
-    /// path, by a lookup, or from another listener. Protect it in the same way. If it is meant to
-    /// be open, say so on that route itself, with `auth = "none"`, `allow = []` or `require = []`.
+    /// A route or tunnel admits callers to what another route keeps them from: by its host, by a
+    /// rewritten path, by a lookup, or from another listener. Protect it in the same way. If that is
+    /// meant, write the key on that route itself, as in `auth = "none"` or `allow = []`.
     BYPASSED_ROUTE = "E2044";
     /// A more specific route receives an operation's requests but does not have that operation's
     /// `auth`, scopes, networks or limit, so these would not be enforced. An operation can set

@@ -220,6 +220,119 @@ fn the_open_side_writes_the_key_that_protects_the_other() {
 }
 
 #[test]
+fn a_caller_with_a_credential_gets_around_no_further_rule() {
+    let rules = [
+        ("scopes = [\"admin\"]", "scopes = []"),
+        ("roles = [\"admin\"]", "roles = []"),
+        ("claims.team = \"admins\"", "claims = {}"),
+        ("require = \"claim.team == 'admins'\"", "require = []"),
+        ("deny = [\"10.9.0.0/16\"]", "deny = []"),
+    ];
+
+    for (rule, line) in rules {
+        let admin = format!(
+            "{MAIN}{SERVICES}{STAFF}{}",
+            route("/admin/**", "app", &[rule])
+        );
+        for way in [
+            route("shop.test/**", "app", &[]),
+            route("/shop/**", "app", &[STRIP]),
+        ] {
+            needs(&format!("{admin}{way}"), "E2044", line);
+            passes(&format!("{admin}{way}{rule}\n"));
+        }
+        passes(&format!("{admin}{}", route("/**", "app", &[])));
+    }
+}
+
+#[test]
+fn a_default_that_admits_other_callers_is_a_way_around() {
+    let providers = format!(
+        "{STAFF}clients = \"separate\"\n{}clients = \"separate\"\n",
+        STAFF.replace("staff", "customers")
+    );
+    let with = |defaults: &str, admin: &str| {
+        let routes = route("/admin/**", "app", &[admin]) + &route("/shop/**", "app", &[STRIP]);
+        format!("{MAIN}{SERVICES}{providers}[defaults]\nauth = \"customers\"\n{defaults}\n{routes}")
+    };
+
+    needs(
+        &with("", "auth = \"staff\""),
+        "E2044",
+        "auth = \"customers\"",
+    );
+    passes(&with("", "auth = \"customers\""));
+
+    // `allow = []` would drop the default, and so open more.
+    let narrower = with(OFFICE, "allow = [\"10.1.0.0/16\"]");
+    let found = errors(&load(&narrower));
+    assert!(
+        found.len() == 1 && found[0].contains("the `allow` of [defaults]"),
+        "{found:?}"
+    );
+    passes(&format!("{narrower}{OFFICE}\n"));
+}
+
+#[test]
+fn a_fixed_refusal_protects_what_it_takes_from_a_wider_route() {
+    let with = |keys: &str, way: &str| {
+        let all = route("/**", "app", &[]);
+        format!("{MAIN}{SERVICES}{all}[[route]]\nmatch = \"/admin/**\"\n{keys}\n{way}")
+    };
+    let (forbidden, shop) = ("respond.status = 403", route("/shop/**", "app", &[STRIP]));
+
+    needs(&with(forbidden, &shop), "E2044", "allow = []");
+    needs(
+        &with(forbidden, &route("shop.test/**", "app", &[])),
+        "E2044",
+        "allow = []",
+    );
+
+    let closed = format!("[[route]]\nmatch = \"/shop/admin/**\"\n{forbidden}\n");
+    passes(&with(forbidden, ""));
+    passes(&with(forbidden, &format!("{shop}{closed}")));
+    passes(&with(forbidden, &route("/shop/**", "other", &[STRIP])));
+    passes(&with("respond.status = 404", &shop));
+    passes(&with(&format!("{forbidden}\nheaders.x-bot = \"1\""), &shop));
+}
+
+#[test]
+fn a_listener_that_requires_certificates_protects_its_routes() {
+    let inner = "[listen.inner]\nbind = \"127.0.0.1:8443\"\n\
+                 tls = { cert = \"c.pem\", key = \"k.pem\", client_ca = \"a.pem\" }\n";
+    let with = |provider: &str, matched: &str| {
+        let admin = route("/admin/**", "app", &[NONE, "listen = [\"inner\"]"]);
+        let public = route(matched, "app", &["listen = [\"main\"]"]);
+        format!("{MAIN}{inner}{SERVICES}{provider}{admin}{public}")
+    };
+
+    needs(&with("", "/**").replace(NONE, ""), "E2044", NONE);
+    passes(&with("", "/news/**"));
+    passes(&with(STAFF, "/**"));
+}
+
+#[test]
+fn two_routes_with_the_same_tools_lead_around_nothing() {
+    let with = |second: &str| {
+        let tools = |prefix: &str, operations: &str| {
+            let keys = format!("request.strip_prefix = \"{prefix}\"\nmcp = true\n{operations}");
+            route(&format!("{prefix}/mcp"), "app", &[&keys])
+        };
+        let first = "operations = { '*' = {}, delete.scopes = ['write'] }";
+        let second = if second.is_empty() { first } else { second };
+        format!(
+            "{MAIN}{SERVICES}{STAFF}{}{}",
+            tools("/a", first),
+            tools("/b", second)
+        )
+    };
+
+    passes(&with(""));
+    passes(&with("operations = { read = {} }"));
+    needs(&with("operations = { '*' = {} }"), "E2044", "scopes = []");
+}
+
+#[test]
 fn a_bypass_is_found_among_many_documents_that_have_not_changed() {
     let mut documents: Vec<_> = (0..20)
         .map(|n| {
@@ -313,6 +426,15 @@ fn a_change_opens_a_route_silently_unless_the_file_says_so() {
     assert!(!is_silent(with("", &[OFFICE]), with("", &[NONE])));
     assert!(!is_silent(with(STAFF, &[]), with("", &[NONE])));
     assert!(!is_silent(with("", &[OFFICE]), with("", &["allow = []"])));
+
+    let defaults = |keys: &str| with(&format!("[defaults]\n{keys}\n"), &[]);
+    for (key, dropped) in [
+        ("require = 'has(query.x)'", "require = []"),
+        (OFFICE, "allow = []"),
+    ] {
+        assert!(is_silent(defaults(key), defaults("")));
+        assert!(!is_silent(defaults(key), defaults(dropped)));
+    }
 }
 
 #[test]

@@ -611,7 +611,7 @@ fn silent_opening(current: &config::GatewayConfig, new: &config::GatewayConfig) 
     };
     Some(format!(
         "the new configuration would open route {}{more} to every caller; restore the protection, \
-         or say on that route that it is meant to be open: `auth = \"none\"`, and `allow = []` or \
+         or say on that route or in [defaults] that it is meant to be open: `auth = \"none\"`, and `allow = []` or \
          `require = []` if it had that key. Before you remove all routes of a file, open them in that way",
         opened[0]
     ))

@@ -65,6 +65,26 @@ async fn another_letter_case_or_a_final_slash_does_not_lead_past_a_stricter_rout
 }
 
 #[tokio::test(start_paused = true)]
+async fn another_spelling_does_not_evade_a_limit() {
+    let limited =
+        |matched, limit: &str| route(matched, &format!("{OPEN}\nlimit = '{limit} per client_ip'"));
+    let routes = [
+        limited("/**", "100/s"),
+        limited("/login", "5/min"),
+        limited("/search", "100/s"),
+        limited("/health", "1000/s"),
+    ];
+    let cases = [
+        ("/login", 200),
+        ("/Login", 400),
+        ("/login/", 400),
+        ("/Search", 200),
+        ("/health/", 200),
+    ];
+    check(&routes, &cases).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn each_reading_of_a_path_is_compared_in_any_spelling() {
     for keys in [
         "transparent = true",

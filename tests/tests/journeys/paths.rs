@@ -138,7 +138,7 @@ async fn a_route_may_have_slashes_and_escapes_doubled() {
         + "[[route]]\nmatch = \"/old/{rest=**}\"\nservice = \"up\"\n\
            request = { path = \"/new/{rest}\" }\ndouble_slash = \"keep\"\n"
         + "[[route]]\nmatch = \"/cut/**\"\nservice = \"up\"\n\
-           request = { strip_prefix = \"/cut\" }\ndouble_slash = \"keep\"\n";
+           request = { strip_prefix = \"/cut\" }\ndouble_slash = \"keep\"\nallow = []\n";
     let gateway = Gateway::start(&text).await;
 
     for (sent, expected) in [

@@ -1,7 +1,7 @@
 //! Applies the settings in `operations.NAME` to the route that was built for that operation.
 
 use crate::{
-    Limit, NetworkRules, Requirements, Route, WrittenIn,
+    AccessKey, AccessKeys, Limit, NetworkRules, Requirements, Route,
     check::{
         ConfigDefinitions, auth, bodies, cache,
         conditions::RouteInputs,
@@ -42,9 +42,7 @@ pub(super) fn with_settings(
 
     // Conditions and limits may read what the auth providers know about a caller, such as claims.
     apply_auth(&mut route, &table, known, r)?;
-    if settings.auth.is_some() {
-        route.written.auth = WrittenIn::Route;
-    }
+    route.written.own = route.written.own.union(written_keys(settings));
     check_inherited_conditions(&route, settings, r);
     replace_fallbacks(&mut route, settings, known, r);
     check_keeps_service(&route, settings, r);
@@ -63,6 +61,18 @@ pub(super) fn with_settings(
 
     route.named_headers = r.header_names.since(names_mark);
     Some(route)
+}
+
+fn written_keys(settings: &OperationTable) -> AccessKeys {
+    AccessKeys::matching(|key| match key {
+        AccessKey::Auth => settings.auth.is_some(),
+        AccessKey::Scopes => settings.scopes.is_some(),
+        AccessKey::Roles => settings.roles.is_some(),
+        AccessKey::Claims => settings.claims.is_some(),
+        AccessKey::Require => settings.meta.is_written("require"),
+        AccessKey::Allow => settings.allow.is_some(),
+        AccessKey::Deny => settings.deny.is_some(),
+    })
 }
 
 /// Returns the route's table with the operation's `auth`, access rules, `cache` and `purge`, so

@@ -7,9 +7,9 @@ use super::{
     unset::{UNSET, shared_if_equal},
 };
 use crate::{
-    AccessRules, AuthProvider, CachePolicy, CorsPolicy, Deadlines, Enqueue, Limit, NetworkRules,
-    ReportedCost, RequestRewrite, ResponseRewrite, RetryPolicy, Route, RouteAction, RouteBuild,
-    RouteId, RouteRules, ServiceConfig, ValueTemplate, WrittenIn, WrittenKeys,
+    AccessKey, AccessKeys, AccessRules, AuthProvider, CachePolicy, CorsPolicy, Deadlines, Enqueue,
+    Limit, NetworkRules, ReportedCost, RequestRewrite, ResponseRewrite, RetryPolicy, Route,
+    RouteAction, RouteBuild, RouteId, RouteRules, ServiceConfig, ValueTemplate, WrittenKeys,
     check::{
         ConfigDefinitions, auth, cache,
         closed::RouteRemains,
@@ -293,16 +293,31 @@ fn services_of(action: Option<&RouteAction>) -> Vec<&Arc<ServiceConfig>> {
 }
 
 fn written_keys(table: &RouteTable, defaults: Option<&DefaultsTable>) -> WrittenKeys {
-    let has_default_listen = defaults.is_some_and(|defaults| defaults.listen.is_some());
     let default_auth_at = defaults.and_then(|defaults| span_of(&defaults.auth));
+    let has_auth = table.auth.is_some() && span_of(&table.auth) != default_auth_at;
+
+    let own = AccessKeys::matching(|key| match key {
+        AccessKey::Auth => has_auth,
+        // A tunnel has neither of the two keys.
+        AccessKey::Roles | AccessKey::Claims if table.is_tunnel() => has_auth,
+        _ => table.meta.is_written(key.into()),
+    });
+    let in_defaults = defaults.map_or_default(|defaults| {
+        AccessKeys::matching(|key| match key {
+            AccessKey::Auth => defaults.auth.is_some(),
+            AccessKey::Scopes => defaults.scopes.is_some(),
+            AccessKey::Roles => defaults.roles.is_some(),
+            AccessKey::Claims => defaults.claims.is_some(),
+            AccessKey::Require => defaults.meta.is_written("require"),
+            AccessKey::Allow => defaults.allow.is_some(),
+            AccessKey::Deny => defaults.deny.is_some(),
+        })
+    });
+
+    let has_default_listen = defaults.is_some_and(|defaults| defaults.listen.is_some());
     WrittenKeys {
-        auth: match span_of(&table.auth) {
-            None => WrittenIn::Neither,
-            at if at == default_auth_at => WrittenIn::Defaults,
-            _ => WrittenIn::Route,
-        },
-        allow: table.meta.is_written("allow"),
-        require: table.meta.is_written("require"),
+        own,
+        in_defaults,
         any_listen: table.meta.is_written("listen") || has_default_listen,
     }
 }

@@ -1,7 +1,7 @@
 //! Decides whether requests that a change moves from one route to another become open, or lose some
 //! of their protection.
 
-use crate::{GatewayConfig, Guard, Route, WrittenIn};
+use crate::{AccessKey, GatewayConfig, Guard, Protection, Route};
 use std::{iter::zip, sync::Arc};
 
 /// Compares routes of two configurations, looking for one kind of loss of protection.
@@ -27,7 +27,7 @@ impl Judge<'_> {
     /// by being opened to all, or by being weakened.
     pub(super) fn can_lose(self, before: &Route) -> bool {
         if self.loss == Loss::Opened {
-            before.protection().is_protected()
+            self.protection(before).is_protected()
         } else {
             let protection = before.protection().with_listeners(&self.old.listeners);
             protection.has_guards()
@@ -48,7 +48,9 @@ impl Judge<'_> {
     /// protection in the way being checked for. Opened requests do not count as weakened, too.
     pub(super) fn is_loss(self, before: &Route, after: &Route) -> bool {
         let has_same_id = before.id == after.id;
-        let opens = after.protection().opens(before.protection(), has_same_id);
+        let opens = self
+            .protection(after)
+            .opens(self.protection(before), has_same_id);
         if self.loss == Loss::Opened {
             opens && !(self.spares_declared && self.is_declared_open(before, after))
         } else {
@@ -72,15 +74,32 @@ impl Judge<'_> {
             return false;
         }
 
-        // An open route with a provider has one that is optional, or in shadow mode.
-        let mut written = after.written;
-        let has_auth = written.auth != WrittenIn::Neither;
-        if has_auth || !after.providers.is_empty() {
-            written.auth = WrittenIn::Route;
+        let is_written =
+            |route: &Route, key| route.written.own.union(route.written.in_defaults).has(key);
+        if is_same_route
+            && is_written(after, AccessKey::Auth)
+            && !is_written(before, AccessKey::Auth)
+        {
+            return true;
         }
 
-        let has_new_auth = is_same_route && has_auth && before.written.auth == WrittenIn::Neither;
-        has_new_auth || written.has_all(after.protection().keys_to_open(before.protection()))
+        let lacking = self.protection(after).lacking_keys(self.protection(before));
+        lacking.iter().all(|key| match key {
+            // An open route with a provider has one that is optional, or in shadow mode.
+            AccessKey::Auth => is_written(after, key) || !after.providers.is_empty(),
+            AccessKey::Allow | AccessKey::Require => is_written(after, key),
+            // These alone protect no route.
+            AccessKey::Scopes | AccessKey::Roles | AccessKey::Claims | AccessKey::Deny => true,
+        })
+    }
+
+    /// Nobody is shown what a reload changes, whereas `apply` warns of a lost default condition.
+    fn protection(self, route: &Route) -> Protection<'_> {
+        if self.spares_declared {
+            route.protection().with_default_conditions()
+        } else {
+            route.protection()
+        }
     }
 
     /// Whether the loss holds for all operations of the route, so that they need not be named.

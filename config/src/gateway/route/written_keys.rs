@@ -1,55 +1,60 @@
 //! Records which of the keys that decide who may call a route the file has written. A route is open
 //! only where the file says so, and `allow = []` says more than no `allow` does.
 
+use strum::{IntoStaticStr, VariantArray};
+
+/// A key of a route that decides who may call it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, IntoStaticStr, VariantArray)]
+#[strum(serialize_all = "snake_case")]
+pub enum AccessKey {
+    Auth,
+    Scopes,
+    Roles,
+    Claims,
+    Require,
+    Allow,
+    Deny,
+}
+
+/// A set of [`AccessKey`]s.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct AccessKeys(u8);
+
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct WrittenKeys {
-    pub(crate) auth: WrittenIn,
-    /// Whether the route itself has the key.
-    pub allow: bool,
-    pub(crate) require: bool,
-    /// Whether the route or `[defaults]` has the key.
+    /// The keys of the route itself, and of its operation.
+    pub own: AccessKeys,
+    pub(crate) in_defaults: AccessKeys,
+    /// Whether the route or `[defaults]` has `listen`.
     pub(crate) any_listen: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub(crate) enum WrittenIn {
-    #[default]
-    Neither,
-    Defaults,
-    Route,
-}
+impl AccessKeys {
+    pub(crate) fn matching(is_wanted: impl Fn(AccessKey) -> bool) -> Self {
+        let all = AccessKey::VARIANTS.iter().copied();
+        all.filter(|key| is_wanted(*key)).collect()
+    }
 
-impl WrittenKeys {
-    pub(crate) const ALL: Self = Self {
-        auth: WrittenIn::Route,
-        allow: true,
-        require: true,
-        any_listen: true,
-    };
+    pub fn has(self, key: AccessKey) -> bool {
+        self.0 & 1 << key as u8 != 0
+    }
 
-    /// Returns the lines that a route has to add, if it is to stay open where these `needed` keys
-    /// protect another.
-    pub(crate) fn lacking_lines(self, needed: Self) -> impl Iterator<Item = &'static str> {
-        let lines = [
-            (needed.auth > self.auth, "auth = \"none\""),
-            (needed.allow && !self.allow, "allow = []"),
-            (needed.require && !self.require, "require = []"),
-        ];
-        lines
-            .into_iter()
-            .filter_map(|(is_lacking, line)| is_lacking.then_some(line))
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == 0
     }
 
     pub(crate) fn union(self, other: Self) -> Self {
-        Self {
-            auth: self.auth.max(other.auth),
-            allow: self.allow || other.allow,
-            require: self.require || other.require,
-            ..self
-        }
+        Self(self.0 | other.0)
     }
 
-    pub(crate) fn has_all(self, needed: Self) -> bool {
-        self.lacking_lines(needed).next().is_none()
+    pub(crate) fn iter(self) -> impl Iterator<Item = AccessKey> {
+        let all = AccessKey::VARIANTS.iter().copied();
+        all.filter(move |key| self.has(*key))
+    }
+}
+
+impl FromIterator<AccessKey> for AccessKeys {
+    fn from_iter<I: IntoIterator<Item = AccessKey>>(keys: I) -> Self {
+        Self(keys.into_iter().fold(0, |bits, key| bits | 1 << key as u8))
     }
 }

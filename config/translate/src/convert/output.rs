@@ -299,11 +299,12 @@ impl Output {
             place,
             message,
             code,
+            help,
             ..
         } in errors
         {
             let index = rendered.index_at(place.line as usize);
-            if self.declare_open(code, index) {
+            if self.declare_open(code, help.as_deref().unwrap_or_default(), index) {
                 continue;
             }
 
@@ -357,32 +358,33 @@ impl Output {
     }
 
     /// Writes the keys that keep routes as open as their originals are, where the error with this
-    /// `code` asks for them. Returns whether it is such an error.
-    fn declare_open(&mut self, code: &str, index: usize) -> bool {
-        let mut all: Vec<&mut Table> = self
-            .routes
-            .iter_mut()
-            .chain(&mut self.tunnels.tables)
-            .collect();
-        let (keys, open) = match code {
-            codes::UNNAMED_LISTENERS => (vec!["listen"], &mut all[..]),
+    /// `code` and `help` asks for them. Returns whether it is such an error.
+    fn declare_open(&mut self, code: &str, help: &str, index: usize) -> bool {
+        let mut all = self.routes.iter_mut().chain(&mut self.tunnels.tables);
+        match code {
+            codes::UNNAMED_LISTENERS => {
+                for table in all.filter(|table| !table.has("listen")) {
+                    table.keys.push(("listen", json!([])));
+                }
+            }
             codes::BYPASSED_ROUTE => {
-                let in_use = |key: &&str| all.iter().any(|table| table.has(key));
-                let keys = ["allow", "require"].into_iter().filter(in_use).collect();
-                let at = index - self.tables.len();
-                (keys, &mut all[at..=at])
+                let table = all
+                    .nth(index - self.tables.len())
+                    .expect("the error is at a route");
+                table.comments.push(Comment::Heading(BYPASS_NOTE.into()));
+
+                let lists =
+                    ["scopes", "roles", "require", "allow", "deny"].map(|key| (key, json!([])));
+                for (key, value) in [("auth", json!("none")), ("claims", json!({}))]
+                    .into_iter()
+                    .chain(lists)
+                {
+                    if help.contains(&format!("`{key} = ")) && !table.has(key) {
+                        table.keys.push((key, value));
+                    }
+                }
             }
             _ => return false,
-        };
-
-        for table in open {
-            let lacking: Vec<_> = keys.iter().filter(|key| !table.has(key)).collect();
-            if code == codes::BYPASSED_ROUTE && !lacking.is_empty() {
-                table.comments.push(Comment::Heading(BYPASS_NOTE.into()));
-            }
-            table
-                .keys
-                .extend(lacking.into_iter().map(|key| (*key, json!([]))));
         }
 
         true

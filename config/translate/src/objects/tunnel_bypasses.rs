@@ -7,7 +7,7 @@ use super::{
     problem::{Problem, Reason},
     translator::Translated,
 };
-use config::{DirectResponse, ObjectRules, Route, RouteAction, RouteRefusal};
+use config::{AccessKey, DirectResponse, ObjectRules, Route, RouteAction, RouteRefusal};
 use std::{collections::HashMap, sync::Arc};
 
 type ServicePort = (ObjectKey, u16);
@@ -47,10 +47,9 @@ impl ProtectedPorts {
         }
 
         let (port, other) = parts.iter().find_map(|part| {
-            let open = part
-                .routes
-                .iter()
-                .filter(|it| !it.written.allow && !it.protection().is_protected());
+            let open = part.routes.iter().filter(|it| {
+                !it.written.own.has(AccessKey::Allow) && !it.protection().is_protected()
+            });
             open.flat_map(|tunnel| ports_of(tunnel, part))
                 .find_map(|port| self.0.get_key_value(&port))
         })?;

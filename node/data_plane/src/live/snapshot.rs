@@ -105,7 +105,7 @@ pub struct Snapshot {
     pub(crate) has_tunnels: bool,
     /// Whether a service exchanges callers' tokens, so that requests have to keep them.
     pub(crate) exchanges_tokens: bool,
-    /// Whether any route restricts access, so that another spelling of its path could bypass it.
+    /// Whether any route has a restriction or a limit, which another spelling of its path could evade.
     pub(crate) has_guarded_routes: bool,
     pub identity_headers: IdentityHeaders,
     /// Whether any route of the configuration has a limit, such as a rate limit.
@@ -409,7 +409,7 @@ impl Snapshot {
         let uses_mcp = any(|it| it.uses_mcp, |live| live.is_mcp);
         let has_guarded_routes = any(
             |it| it.has_guarded_routes,
-            |live| live.route.protection().has_guards(),
+            |live| live.route.protection().has_guards() || live.all_limits().next().is_some(),
         );
         let fills_identity_headers = any(
             |it| !it.identity_headers.is_empty(),

@@ -67,7 +67,7 @@ pub struct LiveRoute {
     pub(crate) has_values_in_path: bool,
     /// Whether the route has `operations_by` or `mcp`.
     pub(crate) has_body_operations: bool,
-    /// Whether an operation is protected otherwise than the route itself.
+    /// Whether an operation is protected or limited otherwise than the route itself.
     pub(crate) has_operations_with_own_protection: bool,
     pub(crate) is_mcp: bool,
     /// Whether the caller chooses the path or the operation, the response is written for it, or the
@@ -573,8 +573,7 @@ impl LiveRoute {
             may_list_operations: route.is_selected_by_body(),
             has_body_operations: route.body_operations().is_some(),
             has_operations_with_own_protection: route.operation_routes().iter().any(|operation| {
-                let (own, of_route) = (operation.protection(), route.protection());
-                !own.is_at_least_as_strict_as(of_route) || !of_route.is_at_least_as_strict_as(own)
+                operation.is_stricter_than(route) || route.is_stricter_than(operation)
             }),
             is_mcp: route.is_mcp(),
             metrics: setup.metrics(route),

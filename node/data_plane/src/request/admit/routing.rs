@@ -350,10 +350,7 @@ fn stricter_operation(
     let position = operations.position(index)?;
 
     let (own, other) = (own.unwrap_or(route), &operations.routes[position]);
-    let is_stricter = own.id != other.id
-        && !own
-            .protection()
-            .is_at_least_as_strict_as(other.protection());
+    let is_stricter = own.id != other.id && other.is_stricter_than(own);
     is_stricter.then_some(position)
 }
 

@@ -55,7 +55,7 @@ pub(in crate::request) fn check(
 }
 
 /// Refuses a path with a spelling that its route keeps, such as `%2F`, if an endpoint may read it as
-/// the path of a route with a stricter protection.
+/// the path of a stricter route.
 #[cold]
 fn check_stricter_routes(
     live: &LiveRoute,
@@ -87,7 +87,7 @@ fn check_stricter_routes(
         if let Some(other) = owner
             && Some(&other.id) != matched
             && guards_paths_of(other, &live.route, checked)
-            && is_stricter(other, &live.route)
+            && other.is_stricter_than(&live.route)
         {
             let rule = format!("which matches route `{}`", other.id);
             return Err(other_reading(reading, &rule));
@@ -128,7 +128,8 @@ fn check_other_spellings(
 
     let is_bypassed = |other: &Route| {
         other.id.as_str() != live.id_in_table()
-            && (is_stricter(other, route) || other.inner_routes().any(|it| is_stricter(it, route)))
+            && (other.is_stricter_than(route)
+                || other.inner_routes().any(|it| it.is_stricter_than(route)))
             && (other.shares_endpoints_with(route) || refuses_all(other))
     };
 
@@ -149,13 +150,6 @@ fn check_other_spellings(
 /// Whether a route blocks its paths, wherever they would lead.
 fn refuses_all(route: &Route) -> bool {
     matches!(&route.action, RouteAction::Respond(response) if response.status >= 400)
-}
-
-/// Whether `other` has a protection that `route` lacks.
-fn is_stricter(other: &Route, route: &Route) -> bool {
-    !route
-        .protection()
-        .is_at_least_as_strict_as(other.protection())
 }
 
 /// Whether `other` is there to keep callers from paths of the endpoints that `route` leads to.

@@ -26,11 +26,16 @@ impl Documents {
     /// Whether a starting node has to know the other members before it can be ready.
     pub(crate) fn may_have_to_yield(&self) -> bool {
         let cluster_node = self.node.cluster_node.as_ref();
-        cluster_node.is_some_and(|it| it.expects_peers()) && self.has_refusing_routes()
+        cluster_node.is_some_and(|it| it.expects_peers())
+            && (self.node.status.awaits_objects() || self.has_refusing_routes())
     }
 
     /// Decides whether a starting node leaves callers to older members, once it knows the members.
     pub(crate) async fn yield_at_start(self: &Arc<Self>) {
+        while self.node.status.awaits_objects() {
+            tokio::time::sleep(DISCOVERY_CHECK_INTERVAL).await;
+        }
+
         let discovery = async {
             while self.may_have_to_yield() && !self.sees_other_member() {
                 tokio::time::sleep(DISCOVERY_CHECK_INTERVAL).await;
@@ -56,7 +61,7 @@ impl Documents {
             self.yield_to_older_members().await;
 
             // Objects change without an attempt at the documents.
-            if self.has_refusing_routes() || self.gateway().objects.is_some() {
+            if self.has_refusing_routes() || self.node.snapshot.load().gateway.objects.is_some() {
                 let _ = tokio::time::timeout(LOOK_INTERVAL, attempts.changed()).await;
             } else {
                 // The sender lives as long as this task.
@@ -110,8 +115,8 @@ impl Documents {
 
     /// Returns the Kubernetes objects that have a closed route.
     fn refused_objects(&self) -> BTreeSet<ObjectKey> {
-        let gateway = self.gateway();
-        let refused = gateway.routes.iter().filter(|route| {
+        let snapshot = self.node.snapshot.load();
+        let refused = snapshot.gateway.routes.iter().filter(|route| {
             let refusal = route
                 .object_rules()
                 .and_then(|rules| rules.refusal.as_ref());

@@ -60,6 +60,10 @@ impl NodeStatus {
         self.awaits_objects.store(awaits, SeqCst);
     }
 
+    pub fn awaits_objects(&self) -> bool {
+        self.awaits_objects.load(SeqCst)
+    }
+
     pub fn set_behind(&self, is_behind: bool) {
         self.is_behind.store(is_behind, SeqCst);
     }
@@ -101,10 +105,7 @@ impl NodeStatus {
             ),
             (awaits_configuration, ReadinessObstacle::AwaitsConfiguration),
             (self.yields.load(SeqCst), ReadinessObstacle::ServesLess),
-            (
-                self.awaits_objects.load(SeqCst),
-                ReadinessObstacle::AwaitsObjects,
-            ),
+            (self.awaits_objects(), ReadinessObstacle::AwaitsObjects),
             (
                 self.limiter.is_awaiting_peer_quotas(),
                 ReadinessObstacle::AwaitsQuotas,

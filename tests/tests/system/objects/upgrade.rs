@@ -1,6 +1,7 @@
 //! A rolling upgrade beside objects that the previous release serves and this one refuses.
 
-use super::{INGRESSES, add_service, shop};
+use super::{INGRESSES, SECRETS, add_service, shop};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use shoal_tests::{
     Origin,
@@ -23,8 +24,8 @@ fn ingress(name: &str) -> Value {
     })
 }
 
-fn settings(text: &str) -> Value {
-    json!({ "metadata": { "name": "orders" }, "data": { "shoal.toml": text } })
+fn secret(key: &str) -> Value {
+    json!({ "metadata": { "name": "jwt" }, "data": { "key": STANDARD.encode(key) } })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,8 +36,11 @@ async fn a_pod_that_refuses_an_object_is_not_ready_beside_the_previous_release()
     let [origin] = Origin::siblings::<1>().await;
     add_service(&api, "web", &[&origin]).await;
 
-    // Only this release refuses scopes without a provider. Both refuse the settings that are missing.
-    api.send("POST", MAPS, &settings("scopes = ['read']")).await;
+    // Only this release refuses a short secret. Both refuse the settings that are missing.
+    let provider = "[auth.staff]\ntype = 'jwt'\nsecret.file = 'secret:jwt/key'\n";
+    let settings = json!({ "metadata": { "name": "orders" }, "data": { "shoal.toml": provider } });
+    api.send("POST", MAPS, &settings).await;
+    api.send("POST", SECRETS, &secret("short")).await;
     api.send("POST", INGRESSES, &ingress("orders")).await;
     api.send("POST", INGRESSES, &ingress("lost")).await;
 
@@ -63,11 +67,7 @@ async fn a_pod_that_refuses_an_object_is_not_ready_beside_the_previous_release()
     let (_, said) = new.ask(&current, &["status"]).await;
     assert!(said.contains("shop/orders"), "{said}");
 
-    api.send(
-        "PATCH",
-        &format!("{MAPS}/orders"),
-        &settings("limit = '100/s'"),
-    )
-    .await;
+    let longer = secret(&"long".repeat(8));
+    api.send("PATCH", &format!("{SECRETS}/jwt"), &longer).await;
     new.until_ready().await;
 }

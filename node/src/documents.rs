@@ -114,8 +114,8 @@ pub(crate) struct Documents {
     /// A lock held while a change is stored: changes through this node are tried concurrently, but
     /// stored one after the other.
     commit_turn: tokio::sync::Mutex<()>,
-    /// A lock held while the members of earlier releases are asked whether they are ready.
-    yield_turn: tokio::sync::Mutex<()>,
+    /// Whether the node leaves callers to members of earlier releases. Locked while they are asked.
+    yield_turn: tokio::sync::Mutex<bool>,
     /// Prepares and serves configurations. Weak, because it holds the node. Unset until the node
     /// has started.
     host: OnceLock<Weak<dyn ConfigurationHost>>,

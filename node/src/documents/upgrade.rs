@@ -10,9 +10,9 @@ use super::{
     member_side::{Call, MemberStatus},
 };
 use api::{Page, configuration::RouteDescription};
-use config::{RouteRefusal, object_key::ObjectKey};
+use config::{RouteId, RouteRefusal, object_key::ObjectKey};
 use futures_util::future::join_all;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// How often a node that cannot serve a document looks at the members of earlier releases.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,10 +73,15 @@ impl Documents {
     /// Marks the node as not ready if an older member serves what it refuses, and else as ready.
     async fn yield_to_older_members(self: &Arc<Self>) {
         // Otherwise a look that began before the members were known could end after a later one.
-        let _turn = self.yield_turn.lock().await;
+        let mut yields = self.yield_turn.lock().await;
         let members = self.members_to_yield_to();
         let answers = join_all(members.iter().map(|name| self.serves_more(name))).await;
-        self.node.status.set_yields(answers.contains(&true));
+
+        // A member that is alive and silent may well be serving callers. But it takes no node that
+        // is ready out of service, because it may as well have crashed.
+        let if_silent = *yields || self.node.status.is_behind();
+        *yields = answers.iter().any(|answer| answer.unwrap_or(if_silent));
+        self.node.status.set_yields(*yields);
     }
 
     /// Returns the live members of earlier releases, if this node has routes that refuse requests.
@@ -113,68 +118,72 @@ impl Documents {
         held.any(|held| held.state == config::HeldState::Closed) || snapshot.closed.has_newer()
     }
 
-    /// Returns the Kubernetes objects that have a closed route.
-    fn refused_objects(&self) -> BTreeSet<ObjectKey> {
-        let snapshot = self.node.snapshot.load();
-        let refused = snapshot.gateway.routes.iter().filter(|route| {
+    /// Returns the ids of the closed routes of each Kubernetes object that has any.
+    fn refused_objects(&self) -> BTreeMap<ObjectKey, Vec<RouteId>> {
+        let mut refused = BTreeMap::<_, Vec<_>>::new();
+        for route in self.node.snapshot.load().gateway.routes.iter() {
             let refusal = route
                 .object_rules()
                 .and_then(|rules| rules.refusal.as_ref());
-            refusal.is_some_and(|it| *it != RouteRefusal::NoRoute)
-        });
+            if refusal.is_some_and(|it| *it != RouteRefusal::NoRoute)
+                && let Some(object) = route.place.object_key()
+            {
+                refused.entry(object).or_default().push(route.id.clone());
+            }
+        }
         refused
-            .filter_map(|route| route.place.object_key())
-            .collect()
     }
 
     /// Whether a member is ready, and serves something that this node refuses. What all members
-    /// refuse, as for want of a secret, stops no upgrade.
-    async fn serves_more(self: &Arc<Self>, member: &Arc<str>) -> bool {
-        // A member that is alive and silent may well be serving callers.
-        let Ok(status) = self.call::<MemberStatus>(member, Call::Status).await else {
-            return true;
-        };
+    /// refuse, as for want of a secret, stops no upgrade. `None` if the member does not answer.
+    async fn serves_more(self: &Arc<Self>, member: &Arc<str>) -> Option<bool> {
+        let status: MemberStatus = self.call(member, Call::Status).await.ok()?;
         if !status.is_ready {
-            return false;
+            return Some(false);
         }
 
         let serves = |name: &Arc<str>| status.held.iter().all(|held| held.document != *name);
         if self.has_refusing_document()
             && (status.hold.is_none() || self.gateway().held.documents.keys().any(serves))
         {
-            return true;
+            return Some(true);
         }
 
-        for object in self.refused_objects() {
-            if self.serves_object(member, &object).await {
-                return true;
+        for (object, closed) in self.refused_objects() {
+            let routes = self.routes_at(member, &object).await?;
+            let is_served = |id: &RouteId| {
+                routes
+                    .iter()
+                    .any(|it| it.id == id.as_str() && it.closed.is_none())
+            };
+
+            // An object that is refused as a whole may have other routes than one that is served.
+            let is_whole = !routes.is_empty() && routes.iter().all(|it| it.closed.is_none());
+            if is_whole || closed.iter().any(is_served) {
+                return Some(true);
             }
         }
-        false
+        Some(false)
     }
 
-    /// Whether a member has routes of a Kubernetes object, and none of them is closed.
-    async fn serves_object(&self, member: &Arc<str>, object: &ObjectKey) -> bool {
-        let Some(cluster_node) = &self.node.cluster_node else {
-            return false;
-        };
-
-        // The ids of its routes begin alike, unless they are long and end with a hash.
+    /// Asks a member for its routes of a Kubernetes object.
+    async fn routes_at(
+        &self,
+        member: &Arc<str>,
+        object: &ObjectKey,
+    ) -> Option<Vec<RouteDescription>> {
+        // Their ids begin alike, unless they are long and end with a hash.
         let start: String = object.part_name("").chars().take(100).collect();
         let query = format!("search={}&limit=500", config::percent::encode(&start));
+
+        let cluster_node = self.node.cluster_node.as_ref()?;
         let answer = cluster_node
             .ask_member(member.clone(), "/v1/routes", &query)
             .await;
-        let page = answer
-            .page
-            .ok()
-            .map(serde_json::from_value::<Page<RouteDescription>>);
-        let Some(Ok(Page { mut items, .. })) = page else {
-            return true;
-        };
-
-        items.retain(|route| route.object == Some(object.to_string()));
-        !items.is_empty() && items.iter().all(|route| route.closed.is_none())
+        let mut page: Page<RouteDescription> = serde_json::from_value(answer.page.ok()?).ok()?;
+        page.items
+            .retain(|route| route.object == Some(object.to_string()));
+        Some(page.items)
     }
 }
 

@@ -37,6 +37,8 @@ pub(crate) enum Mark {
     Guard(AccessKey),
     /// It does so with a value that is not the default.
     OwnGuard(AccessKey),
+    /// The route's listeners require a client certificate.
+    Certificate,
 }
 
 impl Mark {
@@ -47,8 +49,8 @@ impl Mark {
         route: &Route,
         listeners: &[Arc<ListenerConfig>],
     ) -> impl Iterator<Item = Self> + use<> {
-        let guards = route.protection().with_listeners(listeners).keys();
-        let written = route.written;
+        let protection = route.protection().with_listeners(listeners);
+        let (guards, written) = (protection.keys(), route.written);
 
         // A lookup protects a route as its own conditions do, without the key.
         let has_lookups = !route.lookups().is_empty();
@@ -56,19 +58,31 @@ impl Mark {
             written.own.has(*key) || has_lookups && *key == AccessKey::Require
         };
         let own = guards.iter().filter(is_own).map(Self::OwnGuard);
-        guards.iter().map(Self::Guard).chain(own)
+        let certificate = protection.needs_certificate().then_some(Self::Certificate);
+        guards.iter().map(Self::Guard).chain(own).chain(certificate)
     }
 
     pub(crate) fn lacked_by(
         route: &Route,
         listeners: &[Arc<ListenerConfig>],
     ) -> impl Iterator<Item = Self> + use<> {
-        let guards = route.protection().with_listeners(listeners).keys();
+        let protection = route.protection().with_listeners(listeners);
+        let guards = protection.keys();
         let unwritten = AccessKeys::matching(|key| !route.written.own.has(key));
+
         let absent = unwritten.iter().filter(move |key| !guards.has(*key));
+        let lacks_certificate = unwritten.has(AccessKey::Auth) && protection.is_anonymous();
         absent
             .map(Self::Guard)
             .chain(unwritten.iter().map(Self::OwnGuard))
+            .chain(lacks_certificate.then_some(Self::Certificate))
+    }
+
+    fn key(self) -> AccessKey {
+        match self {
+            Self::Guard(key) | Self::OwnGuard(key) => key,
+            Self::Certificate => AccessKey::Auth,
+        }
     }
 }
 
@@ -112,9 +126,16 @@ pub(crate) fn find<'g>(
     }
 
     let reaches: Vec<Reach<'g>> = routes().flat_map(Reach::served_by).chain(refused).collect();
+    let lacked: HashSet<Mark> = suspects
+        .iter()
+        .flat_map(|it| lacked_marks(it.variant))
+        .collect();
+    let protected = reaches.iter().filter(|reach| {
+        is_refusal(reach.route) || Mark::of(reach.variant, listeners).any(|it| lacked.contains(&it))
+    });
     let (all, guarded) = (
         ReachIndex::new(&reaches),
-        ReachIndex::new(protected_samples(&reaches, &suspects, entrances)),
+        ReachIndex::new(samples(protected, &suspects, entrances)),
     );
 
     let mut found = Vec::new();
@@ -128,10 +149,7 @@ pub(crate) fn find<'g>(
         near.retain(|protected| is_bypass(open, protected, &all, entrances, &mut steps));
         if !near.is_empty() || steps > COMPARISONS_MAX {
             let keys = if near.is_empty() {
-                let marks = lacked_marks(open.variant);
-                marks
-                    .map(|(Mark::Guard(key) | Mark::OwnGuard(key))| key)
-                    .collect()
+                lacked_marks(open.variant).map(Mark::key).collect()
             } else {
                 let of_each = near.iter().map(|it| unwritten_keys(open, it, entrances));
                 of_each.fold(AccessKeys::default(), AccessKeys::union)
@@ -160,24 +178,32 @@ fn unwritten_keys(
     entrances: &Entrances<'_>,
 ) -> AccessKeys {
     let [own, other] =
-        [open, protected].map(|it| it.protection().with_listeners(&entrances.listeners));
+        [open, protected].map(|it| it.variant.protection().with_listeners(&entrances.listeners));
+
+    // A refusal keeps out the callers of the wider route, and not those who pass further checks.
+    let lacking = if is_refusal(protected.route) {
+        let is_stricter = !other.lacking_keys(own).is_empty();
+        AccessKeys::matching(|key| key == AccessKey::Allow && !is_stricter)
+    } else {
+        own.lacking_keys(other)
+    };
 
     // A tunnel has neither of the two keys.
     let as_written = |key| match key {
         AccessKey::Roles | AccessKey::Claims if open.route.is_tunnel() => AccessKey::Auth,
         key => key,
     };
-    let lacking = own.lacking_keys(other).iter().map(as_written);
+    let lacking = lacking.iter().map(as_written);
     lacking
         .filter(|key| !open.variant.written.own.has(*key))
         .collect()
 }
 
-/// Returns the protected reaches. Of those that get the same requests from different rewrites, as
+/// Thins out the protected reaches. Of those that get the same requests from different rewrites, as
 /// the `/NAME/admin/**` of many tenants do, two stand for all that are protected alike: any other
 /// route has another rewrite than one of the two, and is then compared by what it sends alone.
-fn protected_samples<'r, 'g>(
-    reaches: &'r [Reach<'g>],
+fn samples<'r, 'g>(
+    protected: impl Iterator<Item = &'r Reach<'g>>,
     suspects: &[Reach<'g>],
     entrances: &Entrances<'g>,
 ) -> Vec<&'r Reach<'g>> {
@@ -186,22 +212,18 @@ fn protected_samples<'r, 'g>(
     let representatives: Vec<_> = suspects
         .iter()
         .filter(|it| {
-            let guards = it.protection().with_listeners(&entrances.listeners).keys();
+            let guards = it
+                .variant
+                .protection()
+                .with_listeners(&entrances.listeners)
+                .keys();
             kinds_of_suspects.insert((it.variant.written.own, guards))
         })
         .collect();
 
     let mut samples = HashMap::<_, Vec<&Reach<'g>>>::new();
     let is_sample = |reach: &&'r Reach<'g>| {
-        if reach
-            .protection()
-            .with_listeners(&entrances.listeners)
-            .keys()
-            .is_empty()
-        {
-            return false;
-        }
-        if !reach.is_rewritten() {
+        if !reach.is_rewritten() || reach.variant.body_operation().is_some() {
             return true;
         }
 
@@ -216,13 +238,13 @@ fn protected_samples<'r, 'g>(
         let kept = samples
             .entry((sent, lacking, reach.route.place.document()))
             .or_default();
-        let is_needed = kept.len() < 2;
+        let is_needed = kept.iter().filter(|it| !it.has_other_port(reach)).count() < 2;
         if is_needed && kept.iter().all(|other| !other.has_paths_of(reach)) {
             kept.push(reach);
         }
         is_needed
     };
-    reaches.iter().filter(is_sample).collect()
+    protected.filter(is_sample).collect()
 }
 
 /// Whether `open` sends requests that `protected` would refuse to some of its callers.

@@ -192,7 +192,7 @@ pub(crate) fn build_gateway(
     if routes.has_tunnels() {
         tunnel::check_listeners(&drafts, &routes, &known, &node, r);
     }
-    open_routes::check(&routes, &drafts, &known, &node, r);
+    open_routes::check(&routes, &drafts, defaults.as_deref(), &known, &node, r);
     loops::report(&routes, &known.listeners, &known.services, r);
     if let Some(bind) = known.admin {
         console_route::check(&routes, bind, &known, r);

@@ -203,9 +203,7 @@ impl Route {
             account: self.account().map(|account| &**account),
         }
     }
-}
 
-impl Route {
     /// Whether a caller would gain by having this route's requests served by `other`: it would pass
     /// fewer checks, or evade a limit.
     pub fn is_stricter_than(&self, other: &Self) -> bool {
@@ -242,7 +240,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Whether all of the route's listeners require a client certificate.
-    fn needs_certificate(self) -> bool {
+    pub(crate) fn needs_certificate(self) -> bool {
         let requires_one = |listener: &Arc<ListenerConfig>| {
             let tls = listener.tls.as_ref();
             tls.is_some_and(|tls| tls.client_auth == ClientAuth::Required)
@@ -475,6 +473,11 @@ impl<'r> Protection<'r> {
         self.asks_credentials && self.access.exempt.is_empty()
     }
 
+    /// Whether some callers need neither a credential nor a client certificate.
+    pub(crate) fn is_anonymous(self) -> bool {
+        !self.needs_credentials() && !self.needs_certificate()
+    }
+
     /// Whether at least some callers need a credential.
     pub fn asks_credentials(self) -> bool {
         self.asks_credentials
@@ -520,7 +523,6 @@ impl<'r> Protection<'r> {
         let open = Protection::of_defaults(&access, &networks);
         open.lacks_of(self)
             .filter_map(|guard| self.key_of(guard))
-            .chain(self.needs_certificate().then_some(AccessKey::Auth))
             .collect()
     }
 
@@ -528,9 +530,9 @@ impl<'r> Protection<'r> {
     pub(crate) fn lacking_keys(self, other: Self) -> AccessKeys {
         use AccessKey::{Allow, Auth, Deny};
 
-        let is_anonymous = !self.needs_credentials() && !self.needs_certificate();
         let lacking = self.lacks_of(other).filter_map(|guard| other.key_of(guard));
-        let lacking = lacking.chain((is_anonymous && other.needs_certificate()).then_some(Auth));
+        let lacking =
+            lacking.chain((self.is_anonymous() && other.needs_certificate()).then_some(Auth));
 
         // Where no credential is asked for, `auth` says all about who the caller may be.
         let is_about_caller = |key: &AccessKey| !matches!(key, Auth | Allow | Deny);
@@ -553,13 +555,13 @@ impl<'r> Protection<'r> {
                 .authorising_lookups()
                 .next()
                 .and(Some(AccessKey::Require)),
-            Guard::Refusal => Some(AccessKey::Allow),
             Guard::Allow => self
                 .stages()
                 .any(|stage| stage.networks.is_restricted())
                 .then_some(AccessKey::Allow),
             Guard::Deny => Some(AccessKey::Deny),
-            Guard::Processors
+            Guard::Refusal
+            | Guard::Processors
             | Guard::Operations
             | Guard::Account
             | Guard::Revocations

@@ -89,30 +89,42 @@ impl<'g> Entrances<'g> {
     }
 
     /// Returns what a route with a fixed refusal keeps callers from: the requests that it takes from
-    /// a wider route of its document. That is nothing if some callers still get them there.
+    /// wider routes of its document, unless some callers still get them there.
     pub(super) fn behind(&self, refusal: &'g Route, steps: &mut usize) -> Vec<Reach<'g>> {
         let own = &refusal.matcher;
         if !own.headers.is_empty() || !own.query.is_empty() || own.path_regex.is_some() {
             return Vec::new();
         }
 
-        let candidates = self.index().overlapping(&own.host, &own.path, steps);
-        let wider = candidates.into_iter().filter(|route| {
-            self.routes.precedes(refusal, route)
-                && includes(&route.matcher.path, &own.path, route.matcher.ignores_case)
-        });
-        let next = wider.reduce(|a, b| if self.routes.precedes(a, b) { a } else { b });
-
-        let is_covered = |route: &&Route| {
+        let mut wider = self.index().overlapping(&own.host, &own.path, steps);
+        wider.retain(|route| {
             route.matcher.host == own.host
                 && route.place.document() == refusal.place.document()
+                && self.routes.precedes(refusal, route)
+                && includes(&route.matcher.path, &own.path, route.matcher.ignores_case)
                 && self
                     .serving(route)
                     .iter()
                     .all(|it| self.serving(refusal).contains(it))
+                && CommonRequests::of(own, &route.matcher).is_some()
+        });
+
+        // Without the refusal, no request would get past a route that matches them all.
+        let all = CommonRequests::of(own, own);
+        let takes_all = |route: &Route| {
+            all.as_ref()
+                .is_some_and(|it| it.are_matched_by([&*route.matcher].into_iter()))
         };
-        next.filter(is_covered)
-            .map_or_default(|route| Reach::refused_by(refusal, route))
+        let is_hidden = |route: &Route| {
+            wider
+                .iter()
+                .any(|it| self.routes.precedes(it, route) && takes_all(it))
+        };
+        wider
+            .iter()
+            .filter(|route| !is_hidden(route))
+            .flat_map(|route| Reach::refused_by(refusal, route))
+            .collect()
     }
 
     fn index(&self) -> &RouteIndex<'g> {

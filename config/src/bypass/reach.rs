@@ -5,8 +5,7 @@
 
 use crate::{
     CatchAll, Destination, Fallback, HostPattern, KubernetesServicePort, PathPattern, PathRewrite,
-    PathSegment, PathTemplate, PathTemplatePart, Protection, Route, RouteMatcher, ServiceConfig,
-    VersionSource,
+    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher, ServiceConfig, VersionSource,
     gateway::{
         Server,
         common_requests::{CommonRequests, includes},
@@ -289,27 +288,24 @@ impl<'g> Reach<'g> {
 
     /// Returns what `wider` would serve of the requests that `refusal` takes from it.
     pub(super) fn refused_by(refusal: &'g Route, wider: &'g Route) -> Vec<Self> {
-        let mut reaches = Vec::new();
-        for variant in variants(wider).filter(|it| it.operation.is_none()) {
-            let sender = Sender {
-                route: refusal,
-                variant,
-                asked: Arc::clone(&refusal.matcher),
-            };
-            sender.add_answering(&mut reaches);
+        let (own, outer) = (&refusal.matcher, &wider.matcher);
+        let mut reaches = Self::served_by(wider);
+        reaches.retain(|it| it.variant.operation.is_none() && it.mapping != Mapping::Unknown);
+
+        for reach in &mut reaches {
+            let mut sent = RouteMatcher::clone(&reach.sent);
+            let start = std::mem::replace(&mut sent.path, own.path.clone()).segments;
+            sent.path
+                .segments
+                .splice(..outer.path.segments.len(), start);
+            if !own.methods.is_empty() && reach.variant.request.method.is_none() {
+                sent.methods.clone_from(&own.methods);
+            }
+
+            (reach.route, reach.asked, reach.sent) = (refusal, Arc::clone(own), Rc::new(sent));
         }
 
-        // A template has the captures of the wider route, which say nothing of these paths.
-        reaches.retain(|reach| matches!(reach.mapping, Mapping::Prefix { .. }));
         reaches
-    }
-
-    pub(super) fn protection(&self) -> Protection<'g> {
-        if super::is_refusal(self.route) {
-            self.route.protection()
-        } else {
-            self.variant.protection()
-        }
     }
 
     /// Whether this is an OpenAPI operation that takes some requests from `outer`, a reach of the
@@ -334,7 +330,7 @@ impl<'g> Reach<'g> {
         let chosen = own
             .position(Some(&wanted.name))
             .map(|at| &own.routes[at].id);
-        own.by != wanted.by || chosen == Some(&self.variant.id)
+        own.routes.is_empty() || own.by != wanted.by || chosen == Some(&self.variant.id)
     }
 
     /// Whether both send the same requests to the same place.
@@ -350,10 +346,12 @@ impl<'g> Reach<'g> {
         ports.is_some_and(|(own, other)| own.differs_from(other))
     }
 
-    /// Whether both change a caller's path in the same way, so that they can be compared by their
+    /// Whether both change a caller's path and method in the same way, so that they can be compared by their
     /// matches.
     pub(crate) fn has_paths_of(&self, other: &Self) -> bool {
-        matches!(self.mapping, Mapping::Prefix { .. }) && self.mapping == other.mapping
+        matches!(self.mapping, Mapping::Prefix { .. })
+            && self.mapping == other.mapping
+            && self.variant.request.method == other.variant.request.method
     }
 
     pub(super) fn is_rewritten(&self) -> bool {

@@ -1,14 +1,14 @@
 //! Reports routes that would be open to more callers than the file says: at a listener that they do
 //! not name, or as a way around another route.
 
-use super::{ConfigDefinitions, overlap::RouteDraft};
+use super::{ConfigDefinitions, overlap::RouteDraft, span_of};
 use crate::{
-    AccessKey, AuthRule, ClientAuth, ListenerConfig, NodeConfig, Route, RoutingTable,
+    AccessKey, ClientAuth, ListenerConfig, NodeConfig, Route, RoutingTable,
     bypass::{
         self,
         entrances::{Entrances, serves_all_routes},
     },
-    file::ConfigReader,
+    file::{ConfigReader, defaults::DefaultsTable},
     problem::codes,
     source_text::Span,
 };
@@ -21,6 +21,7 @@ use std::{
 pub(super) fn check(
     routes: &RoutingTable,
     drafts: &[RouteDraft],
+    defaults: Option<&DefaultsTable>,
     known: &ConfigDefinitions,
     node: &NodeConfig,
     r: &mut ConfigReader<'_>,
@@ -39,7 +40,7 @@ pub(super) fn check(
     // document still has its place.
     r.drop_closed_problems();
     if r.problems.errors() == 0 {
-        report_bypasses(routes, known, span_of, r);
+        report_bypasses(routes, defaults, known, span_of, r);
     }
 }
 
@@ -117,6 +118,7 @@ fn admits_others(listener: &ListenerConfig, strictest: &ListenerConfig) -> bool 
 
 fn report_bypasses(
     routes: &RoutingTable,
+    defaults: Option<&DefaultsTable>,
     known: &ConfigDefinitions,
     span_of: impl Fn(&Route) -> Option<Span>,
     r: &mut ConfigReader<'_>,
@@ -142,10 +144,15 @@ fn report_bypasses(
         let lines: Vec<_> = found
             .keys
             .iter()
-            .map(|key| present_value(found.open, key))
+            .map(|key| format!("`{}`", present_line(found.open, key, defaults, r)))
             .collect();
+        let narrower = if found.open.is_tunnel() {
+            ""
+        } else {
+            ", or close those paths by a narrower route"
+        };
         let help = format!(
-            "protect {open} in the same way, or close those paths by a narrower route, or add {} to it if that is meant",
+            "protect {open} in the same way{narrower}, or add {} to it if that is meant",
             lines.join(" and ")
         );
 
@@ -158,22 +165,42 @@ fn report_bypasses(
 }
 
 /// Returns the line that writes a key with the value that the route has without it.
-fn present_value(route: &Route, key: AccessKey) -> String {
+fn present_line(
+    route: &Route,
+    key: AccessKey,
+    defaults: Option<&DefaultsTable>,
+    r: &ConfigReader<'_>,
+) -> String {
     let name: &str = key.into();
-    match (key, &route.providers[..]) {
-        (AccessKey::Auth, []) => "`auth = \"none\"`".into(),
-        (AccessKey::Auth, [only])
-            if route.auth_rule != AuthRule::Optional && route.access.exempt.is_empty() =>
-        {
-            format!("`auth = \"{}\"`", only.name)
+    let text = |at: Span| r.texts.text(at).trim();
+
+    // An empty list would drop the default, except for conditions.
+    let inherited = defaults.and_then(|defaults| match key {
+        AccessKey::Auth => span_of(&defaults.auth),
+        AccessKey::Scopes => span_of(&defaults.scopes),
+        AccessKey::Roles => span_of(&defaults.roles),
+        AccessKey::Allow => span_of(&defaults.allow),
+        AccessKey::Deny => span_of(&defaults.deny),
+        AccessKey::Claims | AccessKey::Require => None,
+    });
+
+    let value = match (key, &route.providers[..], inherited) {
+        (AccessKey::Auth, [], _) => "\"none\"".into(),
+        (AccessKey::Auth, [only], None) => format!("\"{}\"", only.name),
+        (AccessKey::Claims, ..) => {
+            let claims = defaults
+                .iter()
+                .flat_map(|it| &it.claims)
+                .flat_map(|it| &it.0);
+            let entries: Vec<_> = claims
+                .map(|(claim, value)| format!("{:?} = {}", claim.value, text(value.at)))
+                .collect();
+            format!("{{{}}}", entries.join(", "))
         }
-        // An empty list would drop any other default.
-        _ if key != AccessKey::Require && route.written.in_defaults.has(key) => {
-            format!("the `{name}` of [defaults]")
-        }
-        (AccessKey::Claims, _) => "`claims = {}`".into(),
-        _ => format!("`{name} = []`"),
-    }
+        (.., Some(at)) => text(at).into(),
+        (.., None) => "[]".into(),
+    };
+    format!("{name} = {value}")
 }
 
 fn title(route: &Route) -> String {

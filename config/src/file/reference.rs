@@ -49,7 +49,7 @@ impl Reference {
                 let default = self.default.as_ref();
                 (
                     Expanded::of_variable(&name, default.map(|default| &*default.value), r),
-                    default.map(|default| default.at),
+                    default.filter(|it| !it.is_empty()).map(|it| it.at),
                 )
             }
             (None, Some(_), None, None) if self.default.is_some() => {

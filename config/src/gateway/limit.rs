@@ -56,11 +56,20 @@ pub struct Limit {
 impl Limit {
     /// Whether this limit counts the same callers as `other`, and admits no more of their requests.
     pub(crate) fn is_within(&self, other: &Self) -> bool {
-        (&self.key, &self.plan, &self.when) == (&other.key, &other.plan, &other.when)
-            && (self.mode, self.quota, self.concurrent)
-                == (other.mode, other.quota, other.concurrent)
-            && self.rate.per_second() <= other.rate.per_second()
-            && self.burst <= other.burst
+        let admits_no_more = match (self.quota, other.quota) {
+            (Some(own), Some(other)) => own.window == other.window && own.count <= other.count,
+            (None, None) if self.is_rate() && other.is_rate() => {
+                self.rate.per_second() <= other.rate.per_second() && self.burst <= other.burst
+            }
+            _ => self
+                .concurrent
+                .zip(other.concurrent)
+                .is_some_and(|(own, other)| own <= other),
+        };
+
+        admits_no_more
+            && (&self.key, &self.plan, &self.when, self.mode)
+                == (&other.key, &other.plan, &other.when, other.mode)
     }
 
     /// Whether the limit `other` replaces this one for requests that meet its `when` condition.

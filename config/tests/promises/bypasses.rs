@@ -264,13 +264,17 @@ fn a_default_that_admits_other_callers_is_a_way_around() {
     passes(&with("", "auth = \"customers\""));
 
     // `allow = []` would drop the default, and so open more.
-    let narrower = with(OFFICE, "allow = [\"10.1.0.0/16\"]");
-    let found = errors(&load(&narrower));
-    assert!(
-        found.len() == 1 && found[0].contains("the `allow` of [defaults]"),
-        "{found:?}"
+    needs(&with(OFFICE, "allow = [\"10.1.0.0/16\"]"), "E2044", OFFICE);
+    needs(
+        &with("scopes = ['read']", "scopes = ['write']"),
+        "E2044",
+        "scopes = ['read']",
     );
-    passes(&format!("{narrower}{OFFICE}\n"));
+    needs(
+        &with("claims.hd = 'a.test'", "claims.team = 'it'"),
+        "E2044",
+        "claims = {\"hd\" = 'a.test'}",
+    );
 }
 
 #[test]
@@ -293,6 +297,24 @@ fn a_fixed_refusal_protects_what_it_takes_from_a_wider_route() {
     passes(&with(forbidden, &format!("{shop}{closed}")));
     passes(&with(forbidden, &route("/shop/**", "other", &[STRIP])));
     passes(&with("respond.status = 404", &shop));
+    let stricter = ["request.path = '/admin/{rest}'", "require = 'has(query.x)'"];
+    passes(&with(forbidden, &route("/ops/{rest=**}", "app", &stricter)));
+
+    // Another route takes some of the refused requests, or the wider route has a template.
+    let posts = route("POST /**", "other", &[]);
+    needs(&with(forbidden, &(posts + &shop)), "E2044", "allow = []");
+    let app = route("/app/{rest=**}", "app", &["request.path = \"/{rest}\""]);
+    let refusal = format!("[[route]]\nmatch = \"/app/admin/**\"\n{forbidden}\n");
+    passes(&format!("{MAIN}{SERVICES}{app}{refusal}"));
+    needs(
+        &format!("{MAIN}{SERVICES}{app}{refusal}{shop}"),
+        "E2044",
+        "allow = []",
+    );
+
+    // The refusal closes a way to a protected route, which is no way around the refusal.
+    let admin = route("/admin/**", "app", &["scopes = ['admin']"]);
+    passes(&format!("{MAIN}{SERVICES}{STAFF}{admin}{shop}{closed}"));
     passes(&with(&format!("{forbidden}\nheaders.x-bot = \"1\""), &shop));
 }
 
@@ -309,6 +331,17 @@ fn a_listener_that_requires_certificates_protects_its_routes() {
     needs(&with("", "/**").replace(NONE, ""), "E2044", NONE);
     passes(&with("", "/news/**"));
     passes(&with(STAFF, "/**"));
+
+    let auth = "auth = { any = ['staff'], except = ['10.0.0.0/8'] }";
+    let exempting = with(&format!("{STAFF}[defaults]\n{auth}\n"), "/**");
+    needs(&exempting.replace(NONE, ""), "E2044", auth);
+}
+
+#[test]
+fn another_method_is_a_way_around() {
+    let routes = route("DELETE /orders/**", "app", &[OFFICE])
+        + &route("POST /orders/**", "app", &["request.method = \"DELETE\""]);
+    needs(&format!("{MAIN}{SERVICES}{routes}"), "E2044", "allow = []");
 }
 
 #[test]
@@ -329,6 +362,10 @@ fn two_routes_with_the_same_tools_lead_around_nothing() {
 
     passes(&with(""));
     passes(&with("operations = { read = {} }"));
+    needs(&with("# no operations"), "E2044", "scopes = []");
+
+    let more = "operations = { '*' = {}, delete.scopes = ['write'], drop.scopes = ['admin'] }";
+    assert!(errors(&load(&with(more))).concat().starts_with("E2044"));
     needs(&with("operations = { '*' = {} }"), "E2044", "scopes = []");
 }
 

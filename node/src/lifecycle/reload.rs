@@ -610,7 +610,7 @@ fn silent_opening(current: &config::GatewayConfig, new: &config::GatewayConfig) 
         more => format!(" and {more} more"),
     };
     Some(format!(
-        "the new configuration would open route {}{more} to every caller; restore the protection, \
+        "the new configuration would open route {}{more} to callers that it refuses now; restore the protection, \
          or say on that route or in [defaults] that it is meant to be open: `auth = \"none\"`, and `allow = []` or \
          `require = []` if it had that key. Before you remove all routes of a file, open them in that way",
         opened[0]

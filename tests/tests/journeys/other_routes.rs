@@ -73,6 +73,7 @@ async fn another_spelling_does_not_evade_a_limit() {
         limited("/login", "5/min"),
         limited("/search", "100/s"),
         limited("/health", "1000/s"),
+        route("/projects/{id}", &format!("{OPEN}\nencoded_slash = 'keep'")),
     ];
     let cases = [
         ("/login", 200),
@@ -80,6 +81,7 @@ async fn another_spelling_does_not_evade_a_limit() {
         ("/login/", 400),
         ("/Search", 200),
         ("/health/", 200),
+        ("/projects/a%2Fb", 200),
     ];
     check(&routes, &cases).await;
 }

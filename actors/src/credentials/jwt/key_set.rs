@@ -3,8 +3,7 @@
 use super::{compact_token::algorithm, key_material, strict_json::parse_object};
 use crate::credentials::identity::fingerprint;
 use config::{Secret, TokenAlgorithm};
-use jsonwebtoken::DecodingKeyKind;
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use key_material::KeyFault;
 use serde_json::Value;
 

@@ -55,7 +55,7 @@ pub(in crate::request) fn check(
 }
 
 /// Refuses a path with a spelling that its route keeps, such as `%2F`, if an endpoint may read it as
-/// the path of a stricter route.
+/// the path of a route with a stricter protection.
 #[cold]
 fn check_stricter_routes(
     live: &LiveRoute,
@@ -87,7 +87,10 @@ fn check_stricter_routes(
         if let Some(other) = owner
             && Some(&other.id) != matched
             && guards_paths_of(other, &live.route, checked)
-            && other.is_stricter_than(&live.route)
+            && !live
+                .route
+                .protection()
+                .is_at_least_as_strict_as(other.protection())
         {
             let rule = format!("which matches route `{}`", other.id);
             return Err(other_reading(reading, &rule));

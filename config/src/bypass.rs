@@ -9,7 +9,7 @@ pub(crate) mod reach;
 
 use crate::{
     AccessKey, AccessKeys, ListenerConfig, ListenerName, Route, RouteAction, ServiceConfig,
-    gateway::common_requests::{CommonRequests, includes},
+    gateway::common_requests::{CommonRequests, common, includes},
     trespass::COMPARISONS_MAX,
 };
 use entrances::Entrances;
@@ -180,10 +180,8 @@ fn unwritten_keys(
     let [own, other] =
         [open, protected].map(|it| it.variant.protection().with_listeners(&entrances.listeners));
 
-    // A refusal keeps out the callers of the wider route, and not those who pass further checks.
     let lacking = if is_refusal(protected.route) {
-        let is_stricter = !other.lacking_keys(own).is_empty();
-        AccessKeys::matching(|key| key == AccessKey::Allow && !is_stricter)
+        AccessKeys::from_iter([AccessKey::Allow])
     } else {
         own.lacking_keys(other)
     };
@@ -301,7 +299,7 @@ fn is_bypass<'g>(
             && is_as_protected_as(other)
     });
     CommonRequests::of(&protected.sent, &open.sent)
-        .is_some_and(|common| !common.are_matched_by(exceptions.map(|other| &*other.sent)))
+        .is_some_and(|both| !both.are_matched_by(exceptions.map(|other| &*other.sent)))
 }
 
 /// Whether a route picks some of the requests of a protected one by its own `match` or `listen`, as
@@ -316,6 +314,7 @@ fn is_exception(inner: &Reach<'_>, protected: &Reach<'_>, entrances: &Entrances<
     inner.route.id != protected.route.id
         && inner.has_paths_of(protected)
         && includes(&outer.path, &own.path, outer.ignores_case)
+        && common(&outer.methods, &own.methods).is_some()
         && (!own.listeners.is_empty()
             || has_no_other_listener && entrances.routes.precedes(inner.route, protected.route))
 }

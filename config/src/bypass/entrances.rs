@@ -62,11 +62,12 @@ impl<'g> Entrances<'g> {
             listeners: vec![listener.clone()],
             ..open.asked_for(&sent)
         };
-        let other = if open.has_paths_of(protected) {
-            &protected.asked
-        } else {
-            &there
-        };
+        let other =
+            if open.has_paths_of(protected) && open.keeps_method() && protected.keeps_method() {
+                &protected.asked
+            } else {
+                &there
+            };
         let anywhere = RouteMatcher {
             listeners: Vec::new(),
             ..other.clone()

@@ -286,26 +286,29 @@ impl<'g> Reach<'g> {
         reaches
     }
 
-    /// Returns what `wider` would serve of the requests that `refusal` takes from it.
+    /// Returns what `wider` would serve of the requests that `refusal` takes from it. A refusal
+    /// within a rewritten route closes one way to the endpoint's paths, and not those paths.
     pub(super) fn refused_by(refusal: &'g Route, wider: &'g Route) -> Vec<Self> {
-        let (own, outer) = (&refusal.matcher, &wider.matcher);
-        let mut reaches = Self::served_by(wider);
-        reaches.retain(|it| it.variant.operation.is_none() && it.mapping != Mapping::Unknown);
-
-        for reach in &mut reaches {
-            let mut sent = RouteMatcher::clone(&reach.sent);
-            let start = std::mem::replace(&mut sent.path, own.path.clone()).segments;
-            sent.path
-                .segments
-                .splice(..outer.path.segments.len(), start);
-            if !own.methods.is_empty() && reach.variant.request.method.is_none() {
-                sent.methods.clone_from(&own.methods);
-            }
-
-            (reach.route, reach.asked, reach.sent) = (refusal, Arc::clone(own), Rc::new(sent));
+        let mut reaches = Vec::new();
+        for variant in variants(wider).filter(|it| it.operation.is_none()) {
+            let sender = Sender {
+                route: refusal,
+                variant,
+                asked: Arc::clone(&refusal.matcher),
+            };
+            sender.add_answering(&mut reaches);
         }
 
+        reaches.retain(|reach| !reach.is_rewritten());
         reaches
+    }
+
+    /// Whether the target gets the method that the caller has sent.
+    pub(super) fn keeps_method(&self) -> bool {
+        match &self.asked.methods[..] {
+            [] => self.variant.request.method.is_none(),
+            asked => self.sent.methods.iter().all(|it| asked.contains(it)),
+        }
     }
 
     /// Whether this is an OpenAPI operation that takes some requests from `outer`, a reach of the
@@ -346,12 +349,10 @@ impl<'g> Reach<'g> {
         ports.is_some_and(|(own, other)| own.differs_from(other))
     }
 
-    /// Whether both change a caller's path and method in the same way, so that they can be compared by their
+    /// Whether both change a caller's path in the same way, so that they can be compared by their
     /// matches.
     pub(crate) fn has_paths_of(&self, other: &Self) -> bool {
-        matches!(self.mapping, Mapping::Prefix { .. })
-            && self.mapping == other.mapping
-            && self.variant.request.method == other.variant.request.method
+        matches!(self.mapping, Mapping::Prefix { .. }) && self.mapping == other.mapping
     }
 
     pub(super) fn is_rewritten(&self) -> bool {

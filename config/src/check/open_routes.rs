@@ -17,6 +17,7 @@ use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
 };
+use toml::de::DeTable;
 
 pub(super) fn check(
     routes: &RoutingTable,
@@ -144,7 +145,7 @@ fn report_bypasses(
         let lines: Vec<_> = found
             .keys
             .iter()
-            .map(|key| format!("`{}`", present_line(found.open, key, defaults, r)))
+            .map(|key| present_line(found.open, key, defaults, r))
             .collect();
         let narrower = if found.open.is_tunnel() {
             ""
@@ -200,7 +201,14 @@ fn present_line(
         (.., Some(at)) => text(at).into(),
         (.., None) => "[]".into(),
     };
-    format!("{name} = {value}")
+
+    // A default that is written with dotted keys or as a table has no text to repeat.
+    let line = format!("{name} = {value}");
+    if DeTable::parse(&line).is_ok() {
+        format!("`{line}`")
+    } else {
+        format!("the `{name}` of [defaults]")
+    }
 }
 
 fn title(route: &Route) -> String {

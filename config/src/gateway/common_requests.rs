@@ -127,7 +127,7 @@ impl<'a> CommonRequests<'a> {
 
 /// Returns the intersection of two lists, where an empty list means everything. `None` if they have
 /// nothing in common.
-fn common<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> Option<Vec<&'a T>> {
+pub(crate) fn common<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> Option<Vec<&'a T>> {
     if a.is_empty() || b.is_empty() {
         return Some(a.iter().chain(b).collect());
     }

@@ -297,20 +297,10 @@ fn a_fixed_refusal_protects_what_it_takes_from_a_wider_route() {
     passes(&with(forbidden, &format!("{shop}{closed}")));
     passes(&with(forbidden, &route("/shop/**", "other", &[STRIP])));
     passes(&with("respond.status = 404", &shop));
-    let stricter = ["request.path = '/admin/{rest}'", "require = 'has(query.x)'"];
-    passes(&with(forbidden, &route("/ops/{rest=**}", "app", &stricter)));
 
-    // Another route takes some of the refused requests, or the wider route has a template.
+    // Another route takes some of the refused requests.
     let posts = route("POST /**", "other", &[]);
     needs(&with(forbidden, &(posts + &shop)), "E2044", "allow = []");
-    let app = route("/app/{rest=**}", "app", &["request.path = \"/{rest}\""]);
-    let refusal = format!("[[route]]\nmatch = \"/app/admin/**\"\n{forbidden}\n");
-    passes(&format!("{MAIN}{SERVICES}{app}{refusal}"));
-    needs(
-        &format!("{MAIN}{SERVICES}{app}{refusal}{shop}"),
-        "E2044",
-        "allow = []",
-    );
 
     // The refusal closes a way to a protected route, which is no way around the refusal.
     let admin = route("/admin/**", "app", &["scopes = ['admin']"]);
@@ -342,6 +332,17 @@ fn another_method_is_a_way_around() {
     let routes = route("DELETE /orders/**", "app", &[OFFICE])
         + &route("POST /orders/**", "app", &["request.method = \"DELETE\""]);
     needs(&format!("{MAIN}{SERVICES}{routes}"), "E2044", "allow = []");
+
+    let fallback = "fallback = { service = 'app', request.method = 'DELETE' }";
+    let routes = route("DELETE /orders/**", "app", &[OFFICE])
+        + &route("POST /orders/**", "other", &[fallback]);
+    needs(&format!("{MAIN}{SERVICES}{routes}"), "E2044", "allow = []");
+
+    passes(&beside_admin(&route(
+        "GET /admin/ping",
+        "app",
+        &["request.method = 'POST'"],
+    )));
 }
 
 #[test]

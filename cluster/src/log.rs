@@ -42,8 +42,11 @@ pub trait LogOutput: Send + Sync {
     /// The clock by which overrides expire.
     fn now(&self) -> Instant;
 
-    /// Writes a line. Never blocks for a debug line, and returns `false` if it dropped the line.
+    /// Writes a line. Never blocks, and returns `false` if it dropped the line.
     fn write(&self, level: LogLevel, line: String) -> bool;
+
+    /// Writes a text that has no level. Never blocks.
+    fn print(&self, _text: &str) {}
 
     /// Waits briefly for lines that are still queued.
     fn flush(&self) {}
@@ -141,6 +144,13 @@ impl NodeLog {
     fn emit(&self, output: &dyn LogOutput, level: LogLevel, line: String) {
         if !output.write(level, line) {
             self.0.dropped.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Writes a text whatever the levels are, such as the summary of a start.
+    pub fn print(&self, text: &str) {
+        if let Some(output) = &self.0.output {
+            output.print(text);
         }
     }
 

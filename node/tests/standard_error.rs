@@ -12,6 +12,8 @@ mod backups;
 mod log_levels;
 #[path = "support/process.rs"]
 mod process;
+#[path = "standard_error/stopping.rs"]
+mod stopping;
 
 use self::process::{Node, SHOAL, TOKEN, is_stamped};
 use std::{

@@ -120,12 +120,6 @@ pub(crate) fn run_apart<T: Send>(future: impl Future<Output = T> + Send) -> io::
     })
 }
 
-/// The time for log lines, which are also written where no [`World`] is at hand. It must not
-/// influence decisions.
-pub(crate) fn wall() -> SystemTime {
-    SystemTime::now()
-}
-
 impl World for RealWorld {
     fn now(&self) -> Instant {
         Instant::now()

@@ -58,7 +58,6 @@ pub(super) fn proxy(
         None,
         crate::lifecycle::startup::StartOptions::default(),
         context,
-        terminal,
     )
 }
 

@@ -106,7 +106,7 @@ fn start(
         key_vault: Some(context.key_vault.clone()),
         ..StartOptions::default()
     };
-    serve(gateway, Some(files), startup, given, context, terminal)
+    serve(gateway, Some(files), startup, given, context)
 }
 
 /// Returns the warning to print if the node is started with `--insecure-dev`, which turns off

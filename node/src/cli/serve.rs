@@ -6,7 +6,7 @@
 //! second signal ends the process at once.
 
 use super::{
-    CliContext, CliError, Exit, Terminal,
+    CliContext, CliError, Exit,
     banner::StartupBanner,
     count, error,
     local_node::{TokenFile, has_token_directory_of_unit, remove_old_tokens},
@@ -23,11 +23,8 @@ use cluster::{
     log::{LogArea, LogLevel, NodeLog},
 };
 use config::{GatewayConfig, Severity};
+use data_plane::live::{drain::ShutdownMode, reload_request::ReloadRequest};
 use data_plane::world::threads::Threads;
-use data_plane::{
-    live::{drain::ShutdownMode, reload_request::ReloadRequest},
-    telemetry::log::TimestampWriter,
-};
 use std::{fmt, pin::pin, time::Duration};
 use tokio::sync::mpsc;
 
@@ -42,7 +39,6 @@ pub(super) fn serve(
     startup: Option<StartupLoad>,
     given: StartOptions,
     context: &CliContext,
-    terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     check_sockets(&gateway, context)?;
     let runtime = Threads::start(gateway.node.workers).map_err(|error| CliError {
@@ -57,10 +53,6 @@ pub(super) fn serve(
     let given = StartOptions {
         workers: runtime.workers(),
         ..given
-    };
-    let terminal = &mut Terminal {
-        out: terminal.out,
-        err: &mut TimestampWriter(terminal.err),
     };
 
     let served = runtime.block_on(async {
@@ -90,8 +82,8 @@ pub(super) fn serve(
             ),
         });
 
-        write!(terminal.err, "{banner}")?;
         let log = context.world.log();
+        log.print(&banner.to_string());
         for address in context.sockets.addresses() {
             log!(log, Info, Node, "using inherited socket {address}");
         }

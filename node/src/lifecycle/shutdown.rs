@@ -5,7 +5,7 @@ use crate::lifecycle::{
     backlog, problem_counts::count, rollout::serve_late_callers, running_node::RunningNode,
 };
 use actors::runtime::inspect::Drill;
-use cluster::offload;
+use cluster::{log, offload};
 use config::format_duration;
 use data_plane::{
     live::drain::DrainStage,
@@ -27,6 +27,9 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for the last step of a shutdown: writing the remaining log lines, and recording that
 /// this run of the node has ended.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How much of that time the access log gets. The node's own log gets the rest afterwards.
+const ACCESS_LOG_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How long a node that ends may take to export its last spans and log records.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,6 +108,7 @@ impl RunningNode {
         if let Some(cluster_node) = &node.cluster_node {
             let _ = timeout(left(), cluster_node.leave()).await;
         }
+        node.telemetry.access_log.keep_all_lines();
         node.advance_drain(DrainStage::Aborted);
 
         // Connections that are cut off write their lines of the access log as they end.
@@ -138,7 +142,18 @@ impl RunningNode {
         )
         .await;
         let last_lines = async {
-            let _ = node.telemetry.access_log.flush(&*node.world).await;
+            let access_log = &node.telemetry.access_log;
+            let _ = timeout(ACCESS_LOG_TIMEOUT, access_log.flush(&*node.world)).await;
+            let lost = access_log.unwritten();
+            if lost > 0 {
+                log!(
+                    node.world.log(),
+                    Warn,
+                    Node,
+                    "access log: up to {} lost since the start",
+                    count(lost as usize, "line")
+                );
+            }
         };
 
         let end_of_run = async {
@@ -154,7 +169,7 @@ impl RunningNode {
             }
         };
 
-        // Standard output or the disk may be blocked for ever.
+        // The disk may be blocked for ever.
         let _ = timeout(STORE_TIMEOUT, async {
             tokio::join!(biased; last_lines, end_of_run)
         })

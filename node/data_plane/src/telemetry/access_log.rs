@@ -32,7 +32,7 @@ use std::{
     io::{self, Write},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
 };
@@ -64,6 +64,9 @@ pub struct AccessLog {
     enough: Notify,
     target: Mutex<LogDestination>,
     dropped: Counter,
+    /// The lines that have left the buffers, and that the target has not taken yet.
+    in_transit: Arc<AtomicU64>,
+    buffer_max: AtomicUsize,
     pub(crate) exported: Arc<ExportQueue>,
     is_exported: AtomicBool,
 }
@@ -105,6 +108,8 @@ impl AccessLog {
             enough: Notify::new(),
             target: Mutex::new(LogDestination::Nowhere),
             dropped,
+            in_transit: Arc::default(),
+            buffer_max: AtomicUsize::new(BUFFER_MAX),
             exported,
             is_exported: AtomicBool::new(false),
         }
@@ -125,6 +130,18 @@ impl AccessLog {
             AccessLogTarget::File(path) => LogDestination::File(path.clone()),
         };
         *lock(&self.target) = target;
+    }
+
+    /// Lifts the size limit of the buffers, for a node that is about to cut off its connections.
+    /// These all end before a buffer is written, and each line is smaller than its connection.
+    pub fn keep_all_lines(&self) {
+        self.buffer_max.store(usize::MAX, Relaxed);
+    }
+
+    /// The number of lines that were dropped, or would be lost if the node ended now.
+    pub fn unwritten(&self) -> u64 {
+        let buffered = self.buffers.iter().map(|it| count_lines(&lock(&it.0)));
+        self.dropped.get() + self.in_transit.load(Relaxed) + buffered.sum::<u64>()
     }
 
     /// Buffers a request's access log line. The calling code must have checked that the policy
@@ -212,7 +229,7 @@ impl AccessLog {
     fn buffer_line(&self, home: usize, text: &[u8]) -> bool {
         let mut buffer = lock(&self.buffers[home % self.buffers.len()].0);
         let before = buffer.len();
-        if before + text.len() > BUFFER_MAX {
+        if before + text.len() > self.buffer_max.load(Relaxed) {
             return false;
         }
 
@@ -261,8 +278,8 @@ impl AccessLog {
         lock(&self.failure).clone()
     }
 
-    /// Writes all buffered lines now. A node does so at its end, and the caller limits the time.
-    /// Lines that cannot be written are dropped and counted.
+    /// Writes all buffered lines now, after those that are being written. A node does so at its
+    /// end, and the caller limits the time. Lines that cannot be written are dropped and counted.
     pub async fn flush(&self, world: &dyn World) -> io::Result<()> {
         let taken: Vec<Vec<u8>> = self
             .buffers
@@ -270,7 +287,9 @@ impl AccessLog {
             .map(LineBuffer::take)
             .filter(|lines| !lines.is_empty())
             .collect();
-        if taken.is_empty() {
+        let in_transit = self.in_transit.clone();
+        let count = taken.iter().map(|lines| count_lines(lines)).sum();
+        if in_transit.fetch_add(count, Relaxed) == 0 && taken.is_empty() {
             return Ok(());
         }
 
@@ -283,16 +302,22 @@ impl AccessLog {
         offload_in_order(world, WorkQueue::AccessLog, move || {
             let mut outcome = Ok(());
             for lines in taken {
+                let count = count_lines(&lines);
                 if let Err(error) = target.append(&*disk, &lines) {
-                    dropped.add(lines.iter().filter(|byte| **byte == b'\n').count() as u64);
+                    dropped.add(count);
                     outcome = Err(error);
                 }
+                in_transit.fetch_sub(count, Relaxed);
             }
 
             outcome
         })
         .await
     }
+}
+
+fn count_lines(lines: &[u8]) -> u64 {
+    memchr::memchr_iter(b'\n', lines).count() as u64
 }
 
 impl LineBuffer {

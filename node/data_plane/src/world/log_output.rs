@@ -1,17 +1,16 @@
 //! Writes the lines of a node's own log to standard error, with the time and the level.
 //!
-//! Lines are written directly, so that none is lost in a crash. Debug lines are many enough to fill
-//! a pipe, so from the first of them on all lines go through a queue and a thread, and no request
-//! blocks on a slow standard error.
+//! Only one thread writes, and others queue their lines for it. A pipe that nothing reads therefore
+//! holds up neither requests nor signals.
 
 use cluster::log::{LogLevel, LogOutput};
 use std::{
     fs::File,
     io::{self, Write as _},
     sync::{
-        Arc, OnceLock,
+        LazyLock, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
-        mpsc::{self, Receiver, Sender},
+        mpsc::{self, Sender},
     },
     thread,
     time::{Duration, Instant, SystemTime},
@@ -20,9 +19,26 @@ use std::{
 /// The most lines that may wait. Debug lines may fill only half of the queue.
 const QUEUED_MAX: usize = 4_096;
 
-const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// With the wait for the access log, a node that stops waits two seconds for its logs.
+const FLUSH_WAIT_MAX: Duration = Duration::from_millis(500);
 
 static REDIRECTED: OnceLock<File> = OnceLock::new();
+
+/// The nodes of a process share the queue, as they share standard error. `None` if the thread could
+/// not be started.
+static QUEUE: LazyLock<Option<Sender<Queued>>> = LazyLock::new(|| {
+    let (sender, receiver) = mpsc::channel();
+    let write = move || {
+        for queued in receiver {
+            Queued::write(queued);
+        }
+    };
+    let thread = thread::Builder::new().name("log".into()).spawn(write);
+    thread.ok().map(|_| sender)
+});
+
+/// The lines in the queue, with the one that is being written.
+static WAITING: AtomicUsize = AtomicUsize::new(0);
 
 /// Sends the log of all nodes of this process to a file, for a command whose output it would bury.
 /// Only the first call has an effect.
@@ -32,16 +48,11 @@ pub fn redirect(file: File) {
 
 pub struct StandardError {
     timestamp: WriteTimestamp,
-    /// Set by the first debug line; `None` if the thread could not be started.
-    queue: OnceLock<Option<LineQueue>>,
+    /// The lines that found the queue full, and that the log has not mentioned yet.
+    lost: AtomicUsize,
 }
 
 type WriteTimestamp = fn(&mut Vec<u8>, SystemTime);
-
-struct LineQueue {
-    sender: Sender<Queued>,
-    length: Arc<AtomicUsize>,
-}
 
 enum Queued {
     Line(Vec<u8>),
@@ -53,15 +64,20 @@ impl StandardError {
     pub fn new(timestamp: WriteTimestamp) -> Self {
         Self {
             timestamp,
-            queue: OnceLock::new(),
+            lost: AtomicUsize::new(0),
         }
     }
 
-    fn stamped(&self, level: LogLevel, line: &str) -> Vec<u8> {
-        let mut stamped = Vec::with_capacity(line.len() + 32);
-        (self.timestamp)(&mut stamped, SystemTime::now());
-        let _ = writeln!(stamped, " {:5} {line}", level.name().to_uppercase());
-        stamped
+    fn queue(&self, level: LogLevel, line: &str) {
+        self.print(&format!("{:5} {line}\n", level.name().to_uppercase()));
+    }
+
+    fn report_lost(&self) {
+        let lost = self.lost.swap(0, Relaxed);
+        if lost > 0 {
+            let line = format!("node: standard error was too slow; lines lost: {lost}");
+            self.queue(LogLevel::Warn, &line);
+        }
     }
 }
 
@@ -72,64 +88,52 @@ impl LogOutput for StandardError {
     }
 
     fn write(&self, level: LogLevel, line: String) -> bool {
-        let stamped = self.stamped(level, &line);
-        if level == LogLevel::Debug {
-            let queue = self.queue.get_or_init(LineQueue::start).as_ref();
-            return queue.is_some_and(|queue| queue.push(stamped, QUEUED_MAX / 2));
+        let waiting = WAITING.load(Relaxed);
+        if waiting < QUEUED_MAX / 2 {
+            self.report_lost();
+        } else if level == LogLevel::Debug || waiting >= QUEUED_MAX {
+            self.lost.fetch_add(1, Relaxed);
+            return false;
         }
 
-        match self.queue.get() {
-            Some(Some(queue)) => queue.push(stamped, QUEUED_MAX),
-            _ => write_now(&stamped),
-        }
+        self.queue(level, &line);
+        true
+    }
+
+    fn print(&self, text: &str) {
+        let mut stamped = Vec::with_capacity(text.len() + 32);
+        (self.timestamp)(&mut stamped, SystemTime::now());
+        let _ = write!(stamped, " {text}");
+
+        WAITING.fetch_add(1, Relaxed);
+        Queued::Line(stamped).send();
     }
 
     fn flush(&self) {
-        if let Some(Some(queue)) = self.queue.get() {
+        self.report_lost();
+        if WAITING.load(Relaxed) > 0 {
             let (marker, passed) = mpsc::channel();
-            let _ = queue.sender.send(Queued::Marker(marker));
+            Queued::Marker(marker).send();
             let _ = passed.recv_timeout(FLUSH_WAIT_MAX);
         }
     }
 }
 
-impl LineQueue {
-    fn start() -> Option<Self> {
-        let (sender, receiver) = mpsc::channel();
-        let length = Arc::<AtomicUsize>::default();
-        let counted = length.clone();
-        thread::Builder::new()
-            .name("log".into())
-            .spawn(move || write_queued(&receiver, &counted))
-            .ok()?;
-
-        Some(Self { sender, length })
-    }
-
-    fn push(&self, line: Vec<u8>, length_max: usize) -> bool {
-        if self.length.load(Relaxed) >= length_max {
-            return false;
-        }
-
-        self.length.fetch_add(1, Relaxed);
-        self.sender.send(Queued::Line(line)).is_ok()
-    }
-}
-
-fn write_queued(receiver: &Receiver<Queued>, length: &AtomicUsize) {
-    for queued in receiver {
-        if let Queued::Line(line) = queued {
-            write_now(&line);
-            length.fetch_sub(1, Relaxed);
+impl Queued {
+    fn send(self) {
+        match &*QUEUE {
+            Some(queue) => _ = queue.send(self),
+            None => self.write(),
         }
     }
-}
 
-/// Writes a line in one piece, so that lines of two threads do not mix.
-fn write_now(line: &[u8]) -> bool {
-    let written = match REDIRECTED.get() {
-        Some(mut file) => file.write_all(line),
-        None => io::stderr().write_all(line),
-    };
-    written.is_ok()
+    /// Writes a line in one piece, so that it does not mix with the access log in a shared pipe.
+    fn write(self) {
+        let Self::Line(line) = self else { return };
+        let _ = match REDIRECTED.get() {
+            Some(mut file) => file.write_all(&line),
+            None => io::stderr().write_all(&line),
+        };
+        WAITING.fetch_sub(1, Relaxed);
+    }
 }

@@ -13,6 +13,7 @@ pub mod frames;
 mod guarded_stream;
 mod h1;
 mod h2;
+mod linger;
 pub mod proxy_protocol;
 mod request_line;
 

@@ -435,6 +435,32 @@ async fn a_caller_that_is_still_sending_can_read_why_it_was_refused() {
     }
 }
 
+/// Returns for how many seconds the rest of a refused upload is taken, if 8 MiB are sent after
+/// each pause.
+async fn seconds_heard_out(pause: u64) -> u64 {
+    let origin = Origin::ok().await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "max_body = \"1KiB\"")).await;
+    let mut caller = Caller::connect(gateway.main()).await;
+    caller
+        .send(request("POST /", &["content-length: 1000000000"], ""))
+        .await;
+    caller.answer().await.refuses(413, "E4130");
+
+    for round in 0..20 {
+        tokio::time::sleep(Duration::from_secs(pause)).await;
+        if caller.try_send(vec![b'x'; 8 * MIB]).await.is_err() {
+            return round * pause;
+        }
+    }
+    panic!("the connection stays open");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_upload_may_go_on_for_thirty_seconds_with_pauses_of_five() {
+    assert_eq!(seconds_heard_out(4).await, 28);
+    assert_eq!(seconds_heard_out(6).await, 0);
+}
+
 #[tokio::test]
 async fn a_refused_caller_is_heard_out_for_a_moment() {
     let origin = Origin::ok().await;

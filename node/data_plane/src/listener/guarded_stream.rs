@@ -5,7 +5,10 @@
 mod http1;
 
 use self::http1::Http1Guard;
-use super::frames::{self, FrameVerdict, InboundFrames, OutboundFrames};
+use super::{
+    frames::{self, FrameVerdict, InboundFrames, OutboundFrames},
+    linger::{self, Linger},
+};
 use crate::{
     live::pressure::NodePressure,
     protocol::http2::GatheredWrites,
@@ -13,25 +16,20 @@ use crate::{
 };
 use cluster::BoxStream;
 use std::{
-    future::Future,
     io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::Sleep,
-};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The size of the buffer for bytes that are discarded.
-const DISCARD_BUFFER: usize = 2048;
+const DISCARD_BUFFER: usize = 16 * 1024;
 
-/// How long a connection that we have closed still reads and discards the caller's bytes.
-const LINGER: Duration = Duration::from_secs(1);
-/// The most bytes that a connection that we have closed still reads and discards.
-const LINGER_MAX: usize = 4 * 1024 * 1024;
+/// How long a connection that we have closed between two requests waits for a further one that is
+/// on its way.
+const NEXT_REQUEST_WAIT: Duration = Duration::from_secs(1);
 
 /// While the node is out of memory, a connection is cut off after reading so many bytes without
 /// completing a request. Smaller requests are answered.
@@ -47,7 +45,7 @@ pub(super) struct GuardedStream {
     frames: Option<Box<FrameGuard>>,
     /// The state of a lingering close, which reads and discards the caller's remaining bytes. Set
     /// once our sending side is closed while the caller may still be sending.
-    linger: Option<Linger>,
+    linger: Option<Box<Linger>>,
     memory: Option<MemoryGuard>,
     /// Whether the socket takes large parts of a file. That lasts until a response is no file.
     takes_large_parts: bool,
@@ -59,11 +57,6 @@ struct MemoryGuard {
     /// `completed` is the connection's number of completed requests at that check.
     read: usize,
     completed: u64,
-}
-
-struct Linger {
-    until: Pin<Box<Sleep>>,
-    left: usize,
 }
 
 struct FrameGuard {
@@ -224,25 +217,18 @@ impl GuardedStream {
     ///
     /// Closing a socket with unread bytes resets the connection, and the reset may arrive before
     /// the response that is still on its way (RFC 9112, section 9.6).
+    #[inline(never)]
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(linger) = &mut self.linger else {
             return Poll::Ready(());
         };
 
         let mut discarded = [0; DISCARD_BUFFER];
-        loop {
-            if linger.until.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(());
-            }
-
+        linger.poll(cx, |cx| {
             let mut buf = ReadBuf::new(&mut discarded);
             let read = ready!(Pin::new(&mut self.io).poll_read(cx, &mut buf));
-            let count = buf.filled().len();
-            if read.is_err() || count == 0 || count > linger.left {
-                return Poll::Ready(());
-            }
-            linger.left -= count;
-        }
+            Poll::Ready(read.is_ok() && !buf.filled().is_empty())
+        })
     }
 
     fn note_write(&mut self, written: &Poll<io::Result<usize>>) {
@@ -376,10 +362,12 @@ impl AsyncWrite for GuardedStream {
             // HTTP/2 resets each stream that need not go on.
             if this.frames.is_none() && this.timer.may_still_receive() {
                 this.timer.set_ending();
-                this.linger = Some(Linger {
-                    until: Box::pin(tokio::time::sleep(LINGER)),
-                    left: LINGER_MAX,
-                });
+                let pause_max = if this.is_between_requests() {
+                    NEXT_REQUEST_WAIT
+                } else {
+                    linger::PAUSE_MAX
+                };
+                this.linger = Some(Box::new(Linger::new(pause_max)));
             }
         }
 

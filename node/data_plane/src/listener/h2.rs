@@ -3,6 +3,7 @@
 use super::{
     connection_driver::{DrivenConnection, drive},
     guarded_stream::GuardedStream,
+    linger::{self, Linger},
 };
 use crate::{
     protocol::{
@@ -47,12 +48,6 @@ const FRAMES_BUDGET: usize = 16 * 1024 * 1024;
 /// When HTTP/2 flow-control windows grow for an upload, the connection's window is made large
 /// enough for this many full stream windows.
 const UPLOADS: u32 = 2;
-
-/// How long a caller may go on sending a body after its response, before the stream is reset. Some
-/// clients take a reset that arrives with the response for a broken connection.
-const LINGER: Duration = Duration::from_secs(1);
-/// How many bytes of a body a caller may still send after its response, before the stream is reset.
-const LINGER_MAX: usize = 4 * 1024 * 1024;
 
 /// The log entry for a request that the HTTP/2 codec refuses: its head is malformed, or too many
 /// streams are open.
@@ -331,17 +326,13 @@ async fn answer(
 
 /// Reads and discards the rest of a body, within the limits.
 async fn discard_rest(mut rest: ReceivedBody) {
-    let reading = async {
-        let mut read = 0;
-        while let Some(Ok(frame)) = poll_fn(|cx| Pin::new(&mut rest).poll_frame(cx)).await {
-            read += frame.data_ref().map_or(0, Bytes::len);
-            if read > LINGER_MAX {
-                return;
-            }
-        }
+    let mut linger = Linger::new(linger::PAUSE_MAX);
+    let mut discard = |cx: &mut Context<'_>| {
+        let frame = ready!(Pin::new(&mut rest).poll_frame(cx));
+        Poll::Ready(matches!(frame, Some(Ok(_))))
     };
 
-    let _ = tokio::time::timeout(LINGER, reading).await;
+    poll_fn(|cx| linger.poll(cx, &mut discard)).await;
 }
 
 /// The `Date` field, formatted once a second on each thread.

@@ -12,7 +12,7 @@ pub use codes::explain_code;
 
 use crate::{
     SourceLocation,
-    source_text::{SourceTexts, Span},
+    source_text::{SHOWN_LINE_MAX, SourceTexts, Span},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub struct ConfigProblem {
     /// Other source locations involved in the configuration problem, such as the first of two
     /// definitions.
     pub also: Vec<SourceLocation>,
-    /// The source line at `place`, with secrets masked. Empty if there is none.
+    /// The source line at `place`, with secrets masked. Empty if there is none, or it is too long.
     pub line: String,
 }
 
@@ -412,13 +412,10 @@ impl ProblemList {
         text: &str,
         mistake: FileMistake,
     ) {
-        // A line of JSON may be the whole file.
-        const LINE_MAX: usize = 400;
-
         let line = crate::strip_bom(text)
             .lines()
             .nth(mistake.line - 1)
-            .filter(|line| line.len() <= LINE_MAX)
+            .filter(|line| line.len() <= SHOWN_LINE_MAX)
             .unwrap_or_default();
         let place = SourceLocation {
             file: Arc::new(path.to_path_buf()),
@@ -563,7 +560,7 @@ impl ProblemList {
                 |found| *found,
             );
             let invisible = invisible_characters::describe(&line, place.column);
-            let message = url_passwords::mask(&problem.message);
+            let message = shown(&problem.message);
             ConfigProblem {
                 severity: problem.severity,
                 code: problem.code,
@@ -573,7 +570,7 @@ impl ProblemList {
                     Some(found) => format!("{message} ({found})"),
                     None => message,
                 },
-                help: problem.help.as_deref().map(url_passwords::mask),
+                help: problem.help.as_deref().map(shown),
                 also: problem.also.into_iter().map(|at| texts.place(at)).collect(),
                 line: url_passwords::mask(&line),
             }
@@ -581,6 +578,20 @@ impl ProblemList {
 
         self.all.into_iter().map(convert).collect()
     }
+}
+
+/// Returns a message without passwords, and without its middle if it quotes a long value.
+fn shown(message: &str) -> String {
+    const END_MAX: usize = 1_000;
+
+    let masked = url_passwords::mask(message);
+    if masked.len() <= 2 * END_MAX {
+        return masked;
+    }
+
+    let start = &masked[..masked.floor_char_boundary(END_MAX)];
+    let end = &masked[masked.ceil_char_boundary(masked.len() - END_MAX)..];
+    format!("{start}…{end}")
 }
 
 /// A mistake in a file that is not TOML. Lines and columns count from 1.

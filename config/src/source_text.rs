@@ -18,6 +18,9 @@ use std::{
     sync::Arc,
 };
 
+/// The longest line that an error or a warning shows, in bytes. A generated file may be one line.
+pub(crate) const SHOWN_LINE_MAX: usize = 1_000;
+
 /// A byte range in a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Span {
@@ -335,10 +338,8 @@ impl SourceTexts {
     pub(crate) fn place(&self, at: Span) -> SourceLocation {
         let source = self.get(at.file);
         let (line, begin) = source.line_of(at.start as usize);
-        let column = source.text[begin..]
-            .char_indices()
-            .take_while(|(offset, _)| begin + offset < at.start as usize)
-            .count();
+        let end = source.text.ceil_char_boundary(at.start as usize);
+        let column = source.text[begin..end].chars().count();
 
         SourceLocation {
             file: Arc::clone(&source.path),
@@ -358,11 +359,16 @@ impl SourceTexts {
             .map_or(1, |text| text.chars().count().max(1) as u32)
     }
 
-    /// Returns the line on which a span begins. Each character of a secret is masked.
+    /// Returns the line on which a span begins, or nothing if it is too long to show. Each character
+    /// of a secret is masked.
     pub(crate) fn masked_line(&self, at: Span) -> String {
         let source = self.get(at.file);
         let (line, begin) = source.line_of(at.start as usize);
         let text = &source.text[begin..source.line_end(line)];
+        if text.len() > SHOWN_LINE_MAX {
+            return String::new();
+        }
+
         let written = self.secrets.iter().filter_map(|secret| {
             if let SecretPlace::Written(at) = secret {
                 Some(at)

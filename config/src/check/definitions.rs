@@ -224,8 +224,15 @@ impl<T> Definitions<T> {
         code: &'static str,
         r: &mut ConfigReader<'_>,
     ) {
+        // A suggestion compares the name with all others, and all names of a file may be wrong.
+        const SUGGESTIONS_MAX: usize = 50;
+
         let names = self.all.iter().map(|definition| &*definition.name);
-        let suggestion = did_you_mean(name, names);
+        let suggestion = if r.problems.errors() < SUGGESTIONS_MAX {
+            did_you_mean(name, names)
+        } else {
+            String::new()
+        };
         let message = format!("unknown {} `{}`{suggestion}", self.kind, name.value);
 
         let header = self.header.replace("NAME", name);

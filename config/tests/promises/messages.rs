@@ -78,3 +78,30 @@ fn the_help_for_a_misplaced_wildcard_or_a_boolean_cors_can_be_followed() {
         );
     }
 }
+
+#[test]
+fn an_error_repeats_neither_a_long_line_nor_a_long_value() {
+    let text = format!(
+        "[[route]]\nmatch = '/'\nservice = '{}'",
+        "ä".repeat(100_000)
+    );
+    let problems = load_text("x.toml".as_ref(), &text, &OsSource::new([])).problems;
+    let shown: String = problems.iter().map(ToString::to_string).collect();
+    assert!(shown.contains("x.toml:3:11") && shown.contains("unknown service `ää"));
+    assert!(shown.len() < 5_000, "{} bytes", shown.len());
+}
+
+#[test]
+fn only_the_first_unknown_names_are_compared_with_all_others() {
+    let mut text = "[listen.main]\nbind = '127.0.0.1:80'\n".to_string();
+    for n in 0..80 {
+        text += &format!(
+            "[service.orders{n}]\nendpoints = ['http://a']\n\
+             [[route]]\nmatch = '/{n}'\nservice = 'ordres{n}'\n"
+        );
+    }
+
+    let messages = messages(&text);
+    let suggesting = messages.iter().filter(|it| it.contains("did you mean"));
+    assert_eq!((messages.len(), suggesting.count()), (80, 50));
+}

@@ -19,6 +19,10 @@ use strum::IntoStaticStr;
 const QUIET: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(5);
 
+/// How long a member of another region may be missing from the view before it counts as removed.
+/// While a region forms, its representatives change, and a new one may not have listed it yet.
+const UNLISTED_FOR: Duration = Duration::from_secs(30);
+
 /// The limit on member names in one log line. Further members are only counted.
 const NAMES_MAX: usize = 20;
 
@@ -45,6 +49,8 @@ pub(super) struct MemberReport {
 #[derive(Default)]
 pub(super) struct MemberLog {
     members: LoggedMembers,
+    /// The members of other regions, each with the time since which the view has lacked it.
+    remote: BTreeMap<Arc<str>, Option<Instant>>,
     /// The members' state in the last log lines. Changes that were undone since then are not
     /// logged.
     reported: LoggedMembers,
@@ -77,12 +83,32 @@ impl MemberLog {
             .map(|member| (member.name.clone(), (member.liveness, member.generation)))
             .collect();
         let before = std::mem::replace(&mut self.members, state);
+        self.keep_unlisted(view, &before, now);
 
         if self.unreported_events(now).next().is_none() {
             self.pending = None;
         } else if self.pending.is_none() || before != self.members {
             self.pending = Some((self.pending.map_or(now, |(first, _)| first), now));
         }
+    }
+
+    /// Keeps the last state of the members of other regions that the view has only just lost.
+    fn keep_unlisted(&mut self, view: &ClusterView, before: &LoggedMembers, now: Instant) {
+        self.remote.retain(|name, since| {
+            !view.members.contains_key(name) && now < *since.get_or_insert(now) + UNLISTED_FOR
+        });
+        let unlisted = before
+            .iter()
+            .filter(|(name, _)| self.remote.contains_key(*name));
+        self.members
+            .extend(unlisted.map(|(name, state)| (name.clone(), *state)));
+
+        let listed = view
+            .members
+            .values()
+            .filter(|it| it.info.region != view.region);
+        self.remote
+            .extend(listed.map(|member| (member.name.clone(), None)));
     }
 
     /// How long until membership changes are due to be logged; `None` if there are none.
@@ -265,7 +291,8 @@ mod tests {
     use super::*;
 
     /// Checks the log lines of the node `me`. Each of `seconds` has a time and the members that it
-    /// sees from then on: `b` is alive, `b!` is gone, `b.` has left, and `b2` has restarted.
+    /// sees from then on: `b` is alive, `b!` is gone, `b.` has left, and `b2` has restarted. Only
+    /// `far` is of another region.
     fn check(seconds: &[(u64, &str)], expected: &[&str]) {
         let start = Instant::now();
         let (mut log, mut lines) = (MemberLog::default(), Vec::new());
@@ -281,7 +308,7 @@ mod tests {
                 let all: Vec<(&str, &str)> = names
                     .iter()
                     .chain([&"me"])
-                    .map(|name| ("eu", *name))
+                    .map(|name| (if *name == "far" { "us" } else { "eu" }, *name))
                     .collect();
                 let before = std::mem::replace(&mut view, ClusterView::of("me", &all));
 
@@ -343,6 +370,18 @@ mod tests {
                 "1: discovered 1 other member: b",
                 "11: member b is gone: stopped responding without leaving the cluster",
                 "21: member b was removed (by `shoal force-leave`, by a lock-out, or after being \
+                 unreachable for `forget_after`, which defaults to 24h)",
+            ],
+        );
+    }
+
+    #[test]
+    fn a_member_that_its_region_briefly_does_not_list_was_not_removed() {
+        check(
+            &[(0, "far"), (5, ""), (15, "far"), (20, "")],
+            &[
+                "1: discovered 1 other member: far",
+                "51: member far was removed (by `shoal force-leave`, by a lock-out, or after being \
                  unreachable for `forget_after`, which defaults to 24h)",
             ],
         );

@@ -475,10 +475,11 @@ error_codes! {
              requires something that is missing on this node, such as a secret. Run `shoal \
              members` to see the cause.",
         NoMemoryForBody = "E5302":
-            "The body does not fit in the free space of the node's 256 MiB buffer for validating \
-             and transforming bodies. If the access log shows an endpoint, the request was already \
-             processed by that endpoint. Lower `max_body` and `response.max_body`, limit \
-             concurrent requests, or add nodes.",
+            "The body does not fit in the free space of the node's buffer for validating and \
+             transforming bodies, which has 256 MiB or, under a low memory limit, less. If the \
+             access log shows an endpoint, the request was already processed by that endpoint. \
+             Lower `max_body` and `response.max_body`, limit concurrent requests, raise `[node] \
+             memory`, or add nodes.",
         QueueFull = "E5303":
             "The request was not stored, because the route's queue reached its `length` or its \
              `size` on this node, or the broker reported that it is full. Run `shoal queues` to \

@@ -205,6 +205,9 @@ impl NodeTasks {
                 telemetry: node.telemetry.clone(),
                 pressure: node.requests.pressure.clone(),
                 cache: node.cache.clone(),
+                body_memory: node.requests.bodies.memory.clone(),
+                compression_memory: node.requests.compression_memory.clone(),
+                copy_memory: node.requests.copies.memory.clone(),
             };
             watch.run()
         })?;

@@ -282,6 +282,22 @@ async fn a_stalled_caller_makes_room_and_a_request_that_waits_for_its_endpoint_g
     assert_eq!(waiting.answer().await.status, 200);
 }
 
+#[tokio::test]
+async fn buffered_bodies_get_a_share_of_the_memory_bound() {
+    let origin = Origin::start(|exchange| {
+        let body = format!("\"{}\"", "x".repeat(13 << 20));
+        Box::pin(exchange.answer("200 OK", "content-type: application/json\r\n", body))
+    })
+    .await;
+    let edits = "response.max_body = '16MiB'\nresponse.json.remove = 'a'\n";
+
+    for (bound, status) in [(BOUND, 200), ("memory = '64MiB'", 503)] {
+        let (machine, gateway) = Machine::start(&file(bound, &(route_to(&origin) + edits))).await;
+        machine.uses(10);
+        assert_eq!(get(gateway.main(), "/up").await.status, status);
+    }
+}
+
 /// An endpoint that answers with so many bytes when it is told to.
 async fn answering_at(go: Arc<Notify>, length: usize) -> Origin {
     Origin::start(move |exchange| {

@@ -7,18 +7,27 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
+/// The size of a budget on a node that has no memory limit, or a high one.
 pub(crate) const TOTAL_MAX: usize = 256 << 20;
+
+/// The part of a node's memory limit that is left for the program itself, in bytes.
+const BASE: u64 = 32 << 20;
 
 /// The largest body that counts as small, in bytes. Larger bodies may not use the last quarter of
 /// the memory budget, which is kept for small ones.
 const SMALL_MAX: usize = 64 << 10;
+const LARGE_QUARTERS: usize = 3;
 
 /// A limit on the total memory for bodies that a node buffers or compresses, with the number of
 /// bytes in use.
 #[derive(Clone, Debug)]
-pub struct MemoryBudget {
-    used: Arc<AtomicUsize>,
-    total: usize,
+pub struct MemoryBudget(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    used: AtomicUsize,
+    total: AtomicUsize,
+    total_max: usize,
 }
 
 impl Default for MemoryBudget {
@@ -42,11 +51,20 @@ struct HeldBody {
 }
 
 impl MemoryBudget {
-    pub(crate) fn of(total: usize) -> Self {
-        Self {
-            used: Arc::default(),
-            total,
-        }
+    pub(crate) fn of(total_max: usize) -> Self {
+        Self(Arc::new(Shared {
+            used: AtomicUsize::new(0),
+            total: AtomicUsize::new(total_max),
+            total_max,
+        }))
+    }
+
+    /// Limits the budget to one of so many `parts` of what the node's memory limit leaves for
+    /// requests. Reservations beyond that stay valid.
+    pub(crate) fn fit_to(&self, node_bound: Option<u64>, parts: u64) {
+        let share = node_bound.map_or(u64::MAX, |bound| (bound - BASE.min(bound / 2)) / parts);
+        let total = share.min(self.0.total_max as u64);
+        self.0.total.store(total as usize, Relaxed);
     }
 
     pub(crate) fn reserve(&self, size: usize) -> Option<ReservedMemory> {
@@ -63,8 +81,17 @@ impl MemoryBudget {
         memory.grow_to(size, length).then_some(memory)
     }
 
+    /// Returns how many bytes can be reserved for work on a large body.
+    pub(crate) fn free_for_large(&self) -> usize {
+        self.quarters(LARGE_QUARTERS).saturating_sub(self.used())
+    }
+
+    fn quarters(&self, count: usize) -> usize {
+        self.0.total.load(Relaxed) / 4 * count
+    }
+
     pub fn used(&self) -> usize {
-        self.used.load(Relaxed)
+        self.0.used.load(Relaxed)
     }
 }
 
@@ -72,17 +99,30 @@ impl ReservedMemory {
     /// Grows the reservation to `size` bytes, for a body of `length` bytes. Returns whether there
     /// was enough memory.
     pub(crate) fn grow_to(&mut self, size: usize, length: usize) -> bool {
-        let total = self.budget.total;
+        self.grow_within(
+            size,
+            if length > SMALL_MAX {
+                LARGE_QUARTERS
+            } else {
+                4
+            },
+        )
+    }
+
+    /// Like [`Self::grow_to`], for a body that is being read. Large ones leave room for the work on
+    /// them, or in a flood all would be read and none finished.
+    pub(crate) fn grow_for_reading(&mut self, size: usize, length: usize) -> bool {
+        self.grow_within(size, if length > SMALL_MAX { 2 } else { 4 })
+    }
+
+    fn grow_within(&mut self, size: usize, quarters: usize) -> bool {
+        let max = self.budget.quarters(quarters);
         let more = size.saturating_sub(self.size);
-        let max = if length > SMALL_MAX {
-            total / 4 * 3
-        } else {
-            total
-        };
 
         let is_free = more == 0
             || self
                 .budget
+                .0
                 .used
                 .try_update(Relaxed, Relaxed, |used| {
                     Some(used + more).filter(|used| *used <= max)
@@ -109,7 +149,7 @@ impl AsRef<[u8]> for HeldBody {
 
 impl Drop for ReservedMemory {
     fn drop(&mut self) {
-        self.budget.used.fetch_sub(self.size, Relaxed);
+        self.budget.0.used.fetch_sub(self.size, Relaxed);
     }
 }
 
@@ -124,6 +164,30 @@ mod tests {
         assert!(held.iter().all(Option::is_some) && memory.reserve(1).is_none());
         held.pop();
         assert!(memory.reserve(TOTAL_MAX / 4).is_some());
+    }
+
+    #[test]
+    fn the_budget_follows_the_memory_limit_of_the_node() {
+        let memory = MemoryBudget::default();
+        for (bound, total) in [
+            (Some(128), 48),
+            (Some(4096), 256),
+            (Some(40), 10),
+            (None, 256),
+        ] {
+            memory.fit_to(bound.map(|mebibytes| mebibytes << 20), 2);
+            let all = memory.reserve(total << 20);
+            assert!(all.is_some() && memory.reserve(1).is_none(), "{bound:?}");
+        }
+    }
+
+    #[test]
+    fn bodies_that_are_being_read_leave_room_for_the_work_on_them() {
+        let memory = MemoryBudget::default();
+        let mut read = memory.reserve(0).expect("it takes nothing");
+        assert!(read.grow_for_reading(TOTAL_MAX / 2, 1 << 20));
+        assert!(!read.grow_for_reading(TOTAL_MAX / 2 + 1, 1 << 20));
+        assert_eq!(memory.free_for_large(), TOTAL_MAX / 4);
     }
 
     #[test]

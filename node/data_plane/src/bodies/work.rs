@@ -38,8 +38,10 @@ const ALL_VIOLATIONS_UP_TO: usize = 2000;
 /// takes less than a millisecond.
 const QUICK_SIZE_MAX: usize = 32 << 10;
 
-/// The execution budget (fuel) of a body template on the request's worker thread. A unit may take
-/// 64 bytes of memory.
+/// The most bytes of memory that a template takes for a unit of its execution budget (fuel).
+const FUEL_SIZE: usize = 64;
+
+/// The execution budget (fuel) of a body template on the request's worker thread.
 const QUICK_FUEL: u64 = 20_000;
 /// The execution budgets (fuel) of a body template on another thread. They are tried in order, with
 /// more memory reserved each time.
@@ -705,15 +707,20 @@ fn render_within(
     fuel: &[u64],
     memory: &MemoryBudget,
 ) -> Result<RenderedBody, BodyFault> {
-    for fuel in fuel {
+    for &wanted in fuel {
+        // Few templates use all of a budget, so a node that is short of memory tries with less.
+        let (fuel, length) = if wanted > QUICK_FUEL {
+            let affordable = memory.free_for_large() / FUEL_SIZE;
+            (wanted.min(affordable as u64), usize::MAX)
+        } else {
+            (wanted, 0)
+        };
         let _room = memory
-            .reserve_for_body(
-                *fuel as usize * 64,
-                if *fuel > QUICK_FUEL { usize::MAX } else { 0 },
-            )
+            .reserve_for_body(fuel as usize * FUEL_SIZE, length)
             .ok_or(BodyFault::NoMemory)?;
 
-        match render_checked(template, variables.clone(), *fuel) {
+        match render_checked(template, variables.clone(), fuel) {
+            Err(TemplateFailure::OutOfFuel) if fuel < wanted => return Err(BodyFault::NoMemory),
             Err(TemplateFailure::OutOfFuel) => {}
             rendered => return rendered.map_err(BodyFault::Template),
         }

@@ -55,8 +55,8 @@ impl<'a> BoundedXml<'a> {
         let mut open: Vec<usize> = Vec::new();
 
         let mut rest = &*text;
-        while let Some((_, markup)) = rest.split_once('<') {
-            nodes += 2;
+        while let Some((before, markup)) = rest.split_once('<') {
+            nodes += usize::from(!before.is_empty()) + usize::from(!markup.starts_with('/'));
             let after = if let Some(comment) = markup.strip_prefix("!--") {
                 skip_past(comment, "-->")
             } else if markup.starts_with("![CDATA[") {
@@ -67,7 +67,9 @@ impl<'a> BoundedXml<'a> {
                 skip_past(instruction, "?>")
             } else if markup.starts_with('/') {
                 open.pop();
-                markup
+                let is_in_name = |c| !matches!(c, '<' | '>');
+                let end = markup.trim_start_matches(is_in_name);
+                end.strip_prefix('>').unwrap_or(end)
             } else {
                 let tag = StartTag::read(markup)?;
                 let attributes = open.last().unwrap_or(&0) + tag.attributes;

@@ -12,6 +12,7 @@ use super::{
     worker_delay::{self, WorkerDelay},
 };
 use crate::{
+    bodies::memory::MemoryBudget,
     cache::ResponseCache,
     live::{current_snapshot::CurrentSnapshot, listeners::Listeners},
     protocol::http2::WindowBudget,
@@ -58,6 +59,9 @@ pub struct PressureWatch {
     pub telemetry: Arc<Telemetry>,
     pub pressure: Arc<NodePressure>,
     pub cache: Arc<ResponseCache>,
+    pub body_memory: MemoryBudget,
+    pub compression_memory: MemoryBudget,
+    pub copy_memory: MemoryBudget,
 }
 
 impl PressureWatch {
@@ -294,11 +298,16 @@ impl MemoryWatch {
         // The task is woken once the step is published, and finds the cause whenever it finds the
         // step.
         self.cause.send_if_modified(|_| step != before);
-        parts.cache.store.set_node_memory(
-            reading.map(|reading| reading.bound),
-            step > PressureStep::NONE,
-            now,
-        );
+
+        // Shedding load stops only new requests, so those in progress need bounds of their own.
+        let bound = reading.map(|reading| reading.bound);
+        parts.body_memory.fit_to(bound, 2);
+        parts.compression_memory.fit_to(bound, 4);
+        parts.copy_memory.fit_to(bound, 8);
+        parts
+            .cache
+            .store
+            .set_node_memory(bound, step > PressureStep::NONE, now);
 
         parts.windows.set_frozen(step > PressureStep::NONE);
         parts

@@ -450,7 +450,7 @@ families! {
     /// was dropped.
     BODY_PROBLEMS: Counter, Count,
         "shoal_body_problems_total" { route: Named(Route), result: Fixed };
-    /// Memory used for bodies on routes that validate or transform them. The maximum is 256 MiB.
+    /// Memory used for bodies on routes that validate or transform them, and for lookups.
     BODY_MEMORY_USED: Gauge, Bytes, "shoal_body_memory_used_bytes" {};
     /// Request bodies on routes with `buffer_uploads`, by result: buffered in `memory` or a `file`,
     /// `streamed` because no directory is available, or `refused`.

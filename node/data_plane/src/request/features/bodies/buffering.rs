@@ -143,7 +143,7 @@ pub(super) async fn read_whole<B: Body<Data = Bytes> + Unpin>(
         if length > whole.capacity() {
             // Doubles the buffer, but not beyond the size that the body is expected to have.
             let capacity = (2 * length).min(expected).max(length);
-            if !memory.grow_to(capacity, length) {
+            if !memory.grow_for_reading(capacity, length) {
                 return Err(ReadError::NoMemory);
             }
             whole.reserve_exact(capacity - whole.len());

@@ -60,6 +60,16 @@ pub(in crate::request) async fn own_response(
     };
     let mut response = transform::fixed_response(&filled, &parts.method);
 
+    // A slow caller holds the body, which may be as large as the lookups.
+    if template.reads_lookups()
+        && let Some(body) = response.body().as_whole()
+    {
+        let memory = &context.environment().bodies.memory;
+        let room = memory.reserve_for_body(body.len(), body.len());
+        *response.body_mut() =
+            ResponseBody::whole(room.ok_or(BodyFault::NoMemory)?.hold(body.to_vec()));
+    }
+
     // The template escapes values for the declared content type only, so a browser must not guess
     // another type.
     response.headers_mut().insert(

@@ -12,7 +12,7 @@ mod library;
 mod value_type;
 
 pub(crate) use digests::{HmacKey, KeyReference};
-pub use input::{Input, InputForm, InputRead, InputValue, RequestInputs};
+pub use input::{Input, InputForm, InputRead, InputValue, JsonParts, RequestInputs};
 
 use crate::SourceLocation;
 use cel::IdedExpr;

@@ -24,6 +24,15 @@ struct NameLists {
     sent: Option<Arc<[SentValue]>>,
     claims: Box<[ClaimRead]>,
     lookups: Box<[Arc<str>]>,
+    lookup_reads: Box<[LookupRead]>,
+}
+
+/// A part of the lookups' results that is read, with all that is within it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct LookupRead {
+    /// The name of the lookup, and then those of fields, from the outside in. Empty for all lookups.
+    pub path: Arc<[Box<str>]>,
+    pub is_of_template: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,6 +48,7 @@ enum Named {
     Sent(SentValue),
     Claim(ClaimRead),
     Lookup(Arc<str>),
+    LookupRead(LookupRead),
 }
 
 /// Whether `pattern`, which is a header name or a prefix followed by `*`, includes the header
@@ -71,6 +81,10 @@ impl NamedHeaders {
     /// Returns the names of the lookups whose results are read.
     pub(crate) fn lookups(&self) -> &[Arc<str>] {
         self.0.as_ref().map_or(&[], |lists| &lists.lookups)
+    }
+
+    pub fn lookup_reads(&self) -> &[LookupRead] {
+        self.0.as_ref().map_or(&[], |lists| &lists.lookup_reads)
     }
 
     /// Returns the distinct headers, cookies and query parameters that placeholders read, or `None`
@@ -141,13 +155,34 @@ impl HeaderNameLog {
         match part {
             ValueTemplatePart::Sent(sent) => self.read_of_request(sent),
             ValueTemplatePart::Claim(name) => self.read_claim(ClaimRead::Named(name.clone())),
-            ValueTemplatePart::Lookup(field) => self.read_lookup(&field.lookup),
+            ValueTemplatePart::Lookup(field) => self.read_lookup(&field.lookup, &field.steps),
             _ => {}
         }
     }
 
-    pub(crate) fn read_lookup(&mut self, name: &Arc<str>) {
+    /// Records that a placeholder or an expression reads a lookup's value at `steps`.
+    pub(crate) fn read_lookup(&mut self, name: &Arc<str>, steps: &[Box<str>]) {
+        let path = std::iter::once(Box::from(&**name)).chain(steps.iter().cloned());
         self.named.push(Named::Lookup(name.clone()));
+        self.named.push(Named::LookupRead(LookupRead {
+            path: path.collect(),
+            is_of_template: false,
+        }));
+    }
+
+    /// Records the lookups that a body template names, and the paths of [`LookupRead`] that it reads.
+    pub(crate) fn read_lookups_of_template(
+        &mut self,
+        names: impl Iterator<Item = Arc<str>>,
+        paths: impl Iterator<Item = Arc<[Box<str>]>>,
+    ) {
+        self.named.extend(names.map(Named::Lookup));
+        self.named.extend(paths.map(|path| {
+            Named::LookupRead(LookupRead {
+                path,
+                is_of_template: true,
+            })
+        }));
     }
 
     pub(crate) fn read_claim(&mut self, claim: ClaimRead) {
@@ -179,6 +214,8 @@ impl HeaderNameLog {
             .extend(lists.claims.iter().cloned().map(Named::Claim));
         self.named
             .extend(lists.lookups.iter().cloned().map(Named::Lookup));
+        self.named
+            .extend(lists.lookup_reads.iter().cloned().map(Named::LookupRead));
     }
 
     pub(crate) fn mark(&self) -> HeaderNameMark {
@@ -190,12 +227,14 @@ impl HeaderNameLog {
         let mut sent = Vec::new();
         let mut claims = std::collections::BTreeSet::new();
         let mut lookups = std::collections::BTreeSet::new();
+        let mut lookup_reads = std::collections::BTreeSet::new();
         for named in &self.named[mark.0..] {
             match named {
                 Named::Header(name) => names.push(name.clone()),
                 Named::Sent(value) => sent.push(value.clone()),
                 Named::Claim(claim) => claims.extend([claim.clone()]),
                 Named::Lookup(name) => lookups.extend([name.clone()]),
+                Named::LookupRead(read) => lookup_reads.extend([read.clone()]),
             }
         }
 
@@ -206,14 +245,18 @@ impl HeaderNameLog {
         let sent = (!sent.is_empty()).then(|| sent.into());
 
         // Most tables name none.
-        let has_any =
-            !names.is_empty() || sent.is_some() || !claims.is_empty() || !lookups.is_empty();
+        let has_any = !names.is_empty()
+            || sent.is_some()
+            || !claims.is_empty()
+            || !lookups.is_empty()
+            || !lookup_reads.is_empty();
         NamedHeaders(has_any.then(|| {
             Arc::new(NameLists {
                 headers: names,
                 sent,
                 claims: claims.into_iter().collect(),
                 lookups: lookups.into_iter().collect(),
+                lookup_reads: lookup_reads.into_iter().collect(),
             })
         }))
     }

@@ -85,13 +85,15 @@ pub use documents::{
     is_among, is_within_confinement, matches_document, with_plain_line_ends,
 };
 pub use error_code::{ErrorClass, ErrorCode};
-pub use expression::{Expression, Input, InputForm, InputRead, InputValue, RequestInputs};
+pub use expression::{
+    Expression, Input, InputForm, InputRead, InputValue, JsonParts, RequestInputs,
+};
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;
 pub use gateway_config::{
     DocumentInputs, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig,
 };
-pub use header_names::{NamedHeaders, covers_header};
+pub use header_names::{LookupRead, NamedHeaders, covers_header};
 pub use header_text::header_text;
 pub use json_path::{JsonPath, JsonStep};
 pub use log_levels::{LOG_VARIABLE, LogArea, LogFilter, LogFilterError, LogLevel};

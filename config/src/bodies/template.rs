@@ -185,6 +185,25 @@ impl BodyTemplate {
             .collect()
     }
 
+    /// Returns the names that follow each `lookup` in the template, as in `lookup.account.name`.
+    /// The library's list of variables will not do: it lacks those in a slice.
+    pub(crate) fn lookup_paths(&self) -> impl Iterator<Item = Arc<[Box<str>]>> {
+        let source = if self.reads_lookups() {
+            &*self.source
+        } else {
+            ""
+        };
+        source.match_indices("lookup").map(move |(at, _)| {
+            let is_in_path = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.');
+            let path = source[at..].split(|c| !is_in_path(c)).next();
+            let names = path.unwrap_or_default().split('.').skip(1);
+            names
+                .take_while(|name| !name.is_empty())
+                .map(Box::from)
+                .collect()
+        })
+    }
+
     pub fn reads_lookups(&self) -> bool {
         self.variables.contains("lookup")
     }

@@ -354,9 +354,8 @@ fn compile(
     if template.variables().any(|name| name == "claim") {
         r.header_names.read_claim(ClaimRead::All);
     }
-    for name in &template.lookups {
-        r.header_names.read_lookup(name);
-    }
+    r.header_names
+        .read_lookups_of_template(template.lookups.iter().cloned(), template.lookup_paths());
 
     warn_of_single_braces(file, path, r);
     Some(template)

@@ -129,6 +129,35 @@ impl Expression {
     }
 }
 
+/// If the syntax node reads a member by its name, returns what it is a member of, the name, and the
+/// form of the read.
+fn member_access(expr: &Expr) -> Option<(&IdedExpr, &str, InputForm)> {
+    Some(match expr {
+        Expr::Select(select) => (
+            &*select.operand,
+            &*select.field,
+            if select.test {
+                InputForm::Presence
+            } else {
+                InputForm::Value
+            },
+        ),
+        Expr::Call(CallExpr {
+            func_name,
+            target: None,
+            args,
+        }) => match (&**func_name, &args[..]) {
+            (operators::INDEX, [group, name]) => (group, literal_text(name)?, InputForm::Value),
+            (operators::OPT_INDEX | operators::OPT_SELECT, [group, name]) => {
+                (group, literal_text(name)?, InputForm::Optional)
+            }
+            (operators::IN, [name, group]) => (group, literal_text(name)?, InputForm::Presence),
+            _ => return None,
+        },
+        _ => return None,
+    })
+}
+
 fn syntax_error(text: &str, errors: &ParseErrors, is_masked: bool) -> PatternError {
     let (detail, (line, column)) = errors
         .errors
@@ -234,8 +263,30 @@ impl Compiler<'_> {
         self.depth += 1;
         let found = self.check_node(node);
         self.depth -= 1;
+        self.note_step(&node.expr);
 
         found
+    }
+
+    /// If a checked node selects a field of a lookup, adds that to the steps of its read.
+    fn note_step(&mut self, expr: &Expr) -> Option<()> {
+        let (mut of, name, form) = member_access(expr)?;
+        while let Some((outer, ..)) = member_access(&of.expr) {
+            of = outer;
+        }
+        let Expr::Ident(input) = &of.expr else {
+            return None;
+        };
+
+        let number: usize = input.strip_prefix(library::INPUT)?.parse().ok()?;
+        let read = self.reads.get_mut(number)?;
+        if matches!(read.input, Input::Lookup(_)) {
+            read.steps.push(name.into());
+            // A test for presence needs nothing of the field, so any one member of it will do.
+            read.steps
+                .extend((form == InputForm::Presence).then(Box::default));
+        }
+        Some(())
     }
 
     fn check_node(&mut self, node: &mut IdedExpr) -> Checked {
@@ -313,31 +364,7 @@ impl Compiler<'_> {
     /// If the syntax node reads a member of the request, as in `query.a`, returns the group
     /// (`query`), the member's name, and the form of the read: value, optional or presence test.
     fn member_read<'e>(&self, expr: &'e Expr) -> Option<(&'e IdedExpr, &'e str, InputForm)> {
-        let (group, name, form) = match expr {
-            Expr::Select(select) => (
-                &*select.operand,
-                &*select.field,
-                if select.test {
-                    InputForm::Presence
-                } else {
-                    InputForm::Value
-                },
-            ),
-            Expr::Call(CallExpr {
-                func_name,
-                target: None,
-                args,
-            }) => match (&**func_name, &args[..]) {
-                (operators::INDEX, [group, name]) => (group, literal_text(name)?, InputForm::Value),
-                (operators::OPT_INDEX | operators::OPT_SELECT, [group, name]) => {
-                    (group, literal_text(name)?, InputForm::Optional)
-                }
-                (operators::IN, [name, group]) => (group, literal_text(name)?, InputForm::Presence),
-                _ => return None,
-            },
-            _ => return None,
-        };
-
+        let (group, name, form) = member_access(expr)?;
         matches!(
             &group.expr,
             Expr::Ident(it) if GROUPS.contains(&&**it) && self.local(it).is_none()
@@ -357,6 +384,8 @@ impl Compiler<'_> {
         self.reads.push(InputRead {
             input,
             form,
+            // As in `note_step`.
+            steps: Vec::from_iter((form == InputForm::Presence).then(Box::default)),
             range: self.range(at),
         });
 

@@ -2,7 +2,7 @@
 //! the caller.
 
 use super::{
-    Expression, InputForm, InputRead, InputValue, RequestInputs, TURNS_MAX, WORK_MAX,
+    Expression, Input, InputForm, InputRead, InputValue, RequestInputs, TURNS_MAX, WORK_MAX,
     library::{self, ROOT, Work},
 };
 use cel::{
@@ -107,7 +107,8 @@ impl VariableResolver for Names<'_> {
     fn resolve<'b>(&'b self, name: &str) -> Option<CowVal<'b, 'b>> {
         if let Some(read) = self.read_named(name) {
             let value = (!self.work.is_exceeded()).then(|| self.value(read))??;
-            return self.work.add(&*value).then_some(CowVal::Owned(value));
+            let is_counted = matches!(read.input, Input::Lookup(_));
+            return (is_counted || self.work.add(&*value)).then_some(CowVal::Owned(value));
         }
 
         if name == library::WORK {
@@ -153,7 +154,13 @@ impl Names<'_> {
                     .map(|text| Box::new(CelString::from(&**text)) as _),
             ),
             (InputValue::Number(number), _) => Box::new(CelInt::from(number)),
-            (InputValue::Json(json), _) => of_json(json),
+            (InputValue::Json(json), _) => of_json(json, CelString::from),
+            (InputValue::Parts(parts), _) => {
+                let part = parts.along(&read.steps, WORK_MAX);
+                let length = part.as_ref().map_or(WORK_MAX + 1, |(_, length)| *length);
+                let (json, _) = self.work.add_bytes(length).then_some(part)??;
+                of_json(&json, |text| CelString::from(text.to_string()))
+            }
         };
 
         Some(if read.form == InputForm::Optional {
@@ -214,7 +221,7 @@ fn list<'v>(entries: impl Iterator<Item = Box<dyn Val + 'v>>) -> Box<dyn Val + '
     Box::new(CelList::from(entries.collect::<Vec<_>>()))
 }
 
-fn of_json(json: &Json) -> Box<dyn Val + '_> {
+fn of_json<'j, 'v>(json: &'j Json, string: fn(&'j str) -> CelString<'v>) -> Box<dyn Val + 'v> {
     match json {
         Json::Null => Box::new(CelNull),
         Json::Bool(flag) => Box::new(CelBool::from(*flag)),
@@ -223,12 +230,12 @@ fn of_json(json: &Json) -> Box<dyn Val + '_> {
             (_, Some(large)) => Box::new(CelUInt::from(large)),
             _ => Box::new(CelDouble::from(number.as_f64().unwrap_or(f64::NAN))),
         },
-        Json::String(text) => Box::new(CelString::from(&**text)),
-        Json::Array(entries) => list(entries.iter().map(of_json)),
+        Json::String(text) => Box::new(string(text)),
+        Json::Array(entries) => list(entries.iter().map(|entry| of_json(entry, string))),
         Json::Object(members) => {
             let members = members
                 .iter()
-                .map(|(name, value)| (CelMapKey::String(CelString::from(&**name)), of_json(value)));
+                .map(|(name, value)| (CelMapKey::String(string(name)), of_json(value, string)));
             Box::new(CelMap::from(members.collect::<HashMap<_, _>>()))
         }
     }

@@ -29,6 +29,8 @@ pub enum Input {
 pub struct InputRead {
     pub input: Input,
     pub form: InputForm,
+    /// The fields of a lookup that are selected right there, as in `lookup.account.owner.name`.
+    pub(crate) steps: Vec<Box<str>>,
     /// The byte range in the CEL expression's source text at which the request value is read.
     pub(crate) range: Range<usize>,
 }
@@ -50,12 +52,20 @@ pub enum InputValue<'a> {
     Texts(&'a [Arc<str>]),
     Number(i64),
     Json(&'a serde_json::Value),
+    Parts(&'a dyn JsonParts),
     Missing,
     /// The CEL expression's input is present but has no single value. The string ends a sentence
     /// about it, such as "is sent more than once".
     Unclear(&'static str),
     /// Neither the input's value nor its presence can be determined for this request.
     Unknown(&'static str),
+}
+
+/// JSON of which an expression gets only the part that it selects.
+pub trait JsonParts {
+    /// Returns the JSON without the members of objects that are not on the way along `steps`, and
+    /// the length of the value at their end. `None` if that is above `length_max`.
+    fn along(&self, steps: &[Box<str>], length_max: usize) -> Option<(serde_json::Value, usize)>;
 }
 
 pub trait RequestInputs: Sync {

@@ -76,9 +76,11 @@ impl Work {
 
     /// Adds the size of `value` to the work done, and returns whether the evaluation may continue.
     pub(super) fn add(&self, value: &dyn Val) -> bool {
-        if !self.is_exceeded() {
-            self.0.store(self.0.load(Relaxed) + size(value), Relaxed);
-        }
+        !self.is_exceeded() && self.add_bytes(size(value))
+    }
+
+    pub(super) fn add_bytes(&self, count: usize) -> bool {
+        self.0.store(self.0.load(Relaxed) + count, Relaxed);
         !self.is_exceeded()
     }
 }

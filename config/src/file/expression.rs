@@ -91,7 +91,7 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
         for read in written.expression.reads() {
             match &read.input {
                 Input::Claim(name) => r.header_names.read_claim(ClaimRead::Named(name.clone())),
-                Input::Lookup(name) => r.header_names.read_lookup(name),
+                Input::Lookup(name) => r.header_names.read_lookup(name, &read.steps),
                 Input::Roles => r.header_names.read_claim(ClaimRead::Roles),
                 _ => {}
             }

@@ -25,14 +25,14 @@ pub enum BodyStep {
     Template(Arc<BodyTemplate>),
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize)]
 pub struct XmlConversion {
     /// The elements that become a list even if there is only one.
     pub lists: Vec<XmlList>,
 }
 
 /// Local names of XML elements.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize)]
 pub struct XmlList {
     /// With a parent, the list exists there even if it is empty, and nowhere else.
     pub parent: Option<Arc<str>>,

@@ -35,6 +35,22 @@ async fn facts() -> Origin {
                 "status" => (last, "retry-after: 7\r\n", "a secret".to_string()),
                 "large" => ("200", "", format!("[{}0]", "0,".repeat(600_000))),
                 "many" => ("200", "", format!("[{}0]", "0,".repeat(30_000))),
+                "account" => {
+                    let orders = vec![json!({ "id": 1 }); last.parse().unwrap_or(0)];
+                    let owner = json!({ "name": "ann", "city": "Oslo" });
+                    let account = json!({ "orders": orders, "allow": true, "owner": owner });
+                    ("200", "", account.to_string())
+                }
+                "stalled" => {
+                    exchange
+                        .say("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n{")
+                        .await?;
+                    return exchange.silence().await;
+                }
+                "failing" => {
+                    sleep(Duration::from_millis(100)).await;
+                    (last, "", String::new())
+                }
                 "deep" => ("200", "", "[".repeat(200) + &"]".repeat(200)),
                 "twice" => ("200", "", r#"{"allow":false,"allow":true}"#.into()),
                 "ids" => (
@@ -627,4 +643,124 @@ async fn an_escaped_placeholder_of_a_lookup_is_sent_as_text() {
 
     rig.get("/").await;
     assert_eq!(rig.shop.last().fields.get("x-a"), Some("{lookup.a.b}"));
+}
+
+async fn metric(gateway: &Gateway, name: &str) -> f64 {
+    let page = admin(gateway, "GET /metrics", "").await.text();
+    let lines = page.lines().filter(|line| line.starts_with(name));
+    lines
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_condition_is_charged_only_for_the_field_that_it_reads() {
+    // Each order takes nine bytes.
+    for (condition, orders, status) in [
+        ("lookup.a.allow", 100_000, 200),
+        ("lookup['a'].?owner.name.orValue('') == 'ann'", 100_000, 200),
+        (
+            "has(lookup.a) && has(lookup.a.orders) && 'owner' in lookup.a",
+            100_000,
+            200,
+        ),
+        (
+            "!has(lookup.a.owner.age) && size(lookup.a.owner) == 2",
+            100_000,
+            200,
+        ),
+        ("lookup.a.owner.age == 1", 1, 403),
+        (
+            "size(lookup.a.orders) > 0 && lookup.a.orders[1].id == 1",
+            14_000,
+            200,
+        ),
+        ("size(lookup.a.orders) > 0", 29_000, 200),
+        ("size(lookup.a.orders) > 0 || true", 30_000, 403),
+    ] {
+        let keys = format!("lookup = 'a'\nrequire = {condition:?}");
+        let text = lookup("a", &format!("/account/{orders}"), "") + &forwarding("/", &keys);
+        let answer = Rig::start(&text, "").await.get("/").await;
+        assert_eq!(answer.status, status, "{condition}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_request_keeps_only_the_fields_that_its_route_reads() {
+    let route = "[[route]]\nmatch = '/silent'\nservice = 'facts'\nlookup = 'a'\n\
+                 request.set.x-name = '{lookup.a.owner.name}'\nresponse.body.template = TEMPLATE";
+    let text = lookup("a", "/account/50000", "") + route;
+    let rig = Rig::start(&text, "{{ lookup.a.owner.city }}").await;
+
+    let _waiting = tokio::spawn(get(rig.gateway.main(), "/silent"));
+    let is_forwarded = |it: &shoal_tests::origin::Recorded| it.target == "/silent";
+    let forwarded = rig.facts.until("the request", is_forwarded).await;
+    assert_eq!(forwarded.fields.get("x-name"), Some("ann"));
+
+    let used = metric(&rig.gateway, "shoal_body_memory_used_bytes").await;
+    assert!((1.0..1_000.0).contains(&used), "{used}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_route_gets_its_own_fields_of_a_cached_lookup() {
+    let fallback = "[[route]]\nmatch = '/failing/503'\nservice = 'facts'\nlookup = 'a'\n\
+                    fallback = { service = 'shop', request.set.x-it = '{lookup.a.owner.city}' }\n";
+    let text = [
+        &lookup("a", "/account/3", "cache.ttl = '1h'"),
+        &forwarding(
+            "/name",
+            "lookup = 'a'\nrequest.set.x-it = '{lookup.a.owner.name}'",
+        ),
+        fallback,
+        &page("'a'"),
+    ];
+    let template = "[{{ lookup.a.allow }}, {{ lookup.a.orders[:1] }}]";
+    let rig = Rig::start(&text.concat(), template).await;
+
+    for _ in 0..3 {
+        for (path, expected) in [("/name", "ann"), ("/failing/503", "Oslo")] {
+            assert_eq!(rig.get(path).await.status, 200);
+            assert_eq!(rig.shop.last().fields.get("x-it"), Some(expected));
+        }
+        assert_eq!(rig.get("/").await.json(), json!([true, [{ "id": 1 }]]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_endpoint_that_stalls_in_the_body_of_a_lookup_is_ejected() {
+    for cache in ["", "cache.ttl = '1h'"] {
+        let (stalling, sound) = (facts().await, Origin::saying("200 OK", "{}").await);
+        let text = format!(
+            "{}[service.facts]\nendpoints = ['{}', '{}']\n{}\
+             [[route]]\nmatch = '/{{id}}'\nlookup = 'a'\nrespond.body = ''",
+            listener(""),
+            stalling.url(),
+            sound.url(),
+            lookup("a", "/stalled/{id}", &format!("timeout = '100ms'\n{cache}")),
+        );
+        let gateway = Gateway::start(&text).await;
+
+        for id in 0..100 {
+            get(gateway.main(), &format!("/{id}")).await;
+        }
+        let stalled = stalling.count();
+        assert!((1..=5).contains(&stalled), "{stalled} with `{cache}`");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_share_the_outage_of_a_cached_lookup_but_not_its_refusal() {
+    let keys = "cache.ttl = '1h'\npass_statuses = [429]";
+    let text = lookup("a", "/failing/{status}", keys) + &forwarding("/{status}", "lookup = 'a'");
+    let rig = Rig::start(&text, "").await;
+    let statuses = async |path| {
+        let callers: JoinSet<_> = (0..30).map(|_| get(rig.gateway.main(), path)).collect();
+        Vec::from_iter(callers.join_all().await.iter().map(|it| it.status))
+    };
+
+    for fetches in [1, 2] {
+        assert_eq!(statuses("/500").await, [503; 30]);
+        assert_eq!(rig.facts.count(), fetches);
+    }
+    assert_eq!(statuses("/429").await, [429; 30]);
 }

@@ -1,5 +1,7 @@
-//! Parses the response body of a lookup into the values that conditions, placeholders and templates
-//! read.
+//! Reduces the response body of a lookup to the values that a route's conditions, placeholders and
+//! templates read.
+//!
+//! They are kept as JSON text, which is many times smaller than a tree. Only templates get a tree.
 
 use super::{
     content_head::ContentHead,
@@ -7,55 +9,159 @@ use super::{
     json_scanner::{JsonError, JsonScanner, count_values},
     memory::{MemoryBudget, ReservedMemory},
     template_values,
-    work::{self, GROWTH_MAX},
+    work::{self, GROWTH_MAX, VALUES_MAX},
 };
-use config::XmlConversion;
+use config::{JsonParts, LookupConfig, LookupRead};
+use fnv::FnvBuildHasher;
 use serde_json::Value as Json;
+use std::{hash::BuildHasher as _, sync::Arc};
 
-pub(crate) struct LookedUp {
-    text: String,
-    /// The values for conditions. A whole number beyond 64 bits is a string there, so that two
-    /// different ids never compare as equal.
-    pub(crate) json: Json,
-    /// The same for templates, which keep the order of fields and the digits of numbers.
+pub struct LookedUp {
+    text: Box<str>,
+    /// Keeps the order of fields and the digits of numbers. Undefined if no template reads it.
     pub(crate) for_templates: minijinja::Value,
-    _memory: [ReservedMemory; 2],
+    /// The bytes of memory that both take.
+    pub(crate) size: usize,
 }
 
-impl LookedUp {
-    /// Parses JSON, or XML if there is a `conversion`. An empty body is `null`.
+/// What a route reads of one lookup.
+pub(crate) struct LookupUse {
+    config: Arc<LookupConfig>,
+    reads: Vec<LookupRead>,
+}
+
+impl LookupUse {
+    pub(crate) fn new<'r>(
+        config: &Arc<LookupConfig>,
+        reads: impl Iterator<Item = &'r LookupRead>,
+    ) -> Self {
+        let is_own = |read: &&LookupRead| read.path.first().is_none_or(|it| **it == *config.name);
+        Self {
+            config: config.clone(),
+            reads: reads.filter(is_own).cloned().collect(),
+        }
+    }
+
+    /// Returns a number that differs between uses that may make different things of one body.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        FnvBuildHasher::default().hash_one((&self.reads, &self.config.xml, self.config.max_body.0))
+    }
+
+    /// Parses JSON or XML. An empty body is `null`.
     pub(crate) fn parse(
+        &self,
         body: &[u8],
-        conversion: Option<&XmlConversion>,
         head: &ContentHead,
-        size_max: usize,
         memory: &MemoryBudget,
-    ) -> Result<Self, BodyFault> {
+    ) -> Result<(LookedUp, ReservedMemory), BodyFault> {
         let converted;
-        let text = match conversion {
-            _ if body.trim_ascii().is_empty() => "null",
-            Some(conversion) => {
-                converted =
-                    work::xml_to_json(body, head, conversion, GROWTH_MAX * size_max, memory)?;
-                &converted
-            }
-            None => config::strip_bom(
-                str::from_utf8(body).map_err(|error| JsonError::Malformed(error.valid_up_to()))?,
-            ),
+        let whole = if body.trim_ascii().is_empty() {
+            "null"
+        } else if head.format == Some(config::BodyFormat::Xml) {
+            let size_max = GROWTH_MAX * self.config.max_body.0 as usize;
+            converted = work::xml_to_json(body, head, &self.config.xml, size_max, memory)?;
+            &converted
+        } else {
+            str::from_utf8(body).map_err(|error| JsonError::Malformed(error.valid_up_to()))?
         };
 
         // This also refuses a name that occurs twice, of which the service may mean either.
-        let values = count_values(text)?;
-        let room = || work::reserve_for_values(values, text.len(), memory);
+        if count_values(whole)? > VALUES_MAX {
+            return Err(BodyFault::TooManyValues);
+        }
 
-        Ok(Self {
-            _memory: [room()?, room()?],
-            for_templates: template_values::of_json(text)?,
-            json: value(&mut JsonScanner::new(text))?,
+        let paths = self
+            .reads
+            .iter()
+            .map(|read| read.path.get(1..).unwrap_or_default());
+        let mut text = String::new();
+        copy_parts(
+            &mut JsonScanner::new(whole),
+            &paths.collect::<Vec<_>>(),
+            &mut text,
+        )?;
+
+        let has_tree = self.reads.iter().any(|read| read.is_of_template);
+        let values = if has_tree { count_values(&text)? } else { 0 };
+        let room = work::reserve_for_values(values, text.len(), memory)?;
+        let looked_up = LookedUp {
+            for_templates: if has_tree {
+                template_values::of_json(&text)?
+            } else {
+                minijinja::Value::UNDEFINED
+            },
             text: text.into(),
-        })
+            size: room.size(),
+        };
+
+        Ok((looked_up, room))
+    }
+}
+
+/// Copies the value at which the scanner stands, without the members of objects that are on none of
+/// the `paths`. A list is copied whole, so that its items keep their indexes.
+fn copy_parts(
+    scanner: &mut JsonScanner<'_>,
+    paths: &[&[Box<str>]],
+    copy: &mut String,
+) -> Result<(), JsonError> {
+    if scanner.peek() != b'{' || paths.iter().any(|path| path.is_empty()) {
+        copy.push_str(&scanner.text[scanner.skip()?]);
+        return Ok(());
     }
 
+    let (mut container, mut separator) = (scanner.open()?, "");
+    copy.push('{');
+    while let Some(entry) = scanner.next(&mut container)? {
+        let name = scanner.name(&entry)?;
+        let own = paths.iter().filter(|path| *path[0] == *name);
+        let inner: Vec<_> = own.map(|path| &path[1..]).collect();
+        if inner.is_empty() {
+            scanner.skip()?;
+            continue;
+        }
+
+        copy.extend([separator, &scanner.text[entry.name], ":"]);
+        copy_parts(scanner, &inner, copy)?;
+        separator = ",";
+    }
+
+    copy.push('}');
+    Ok(())
+}
+
+/// A whole number beyond 64 bits is a string for expressions, so that two different ids never
+/// compare as equal.
+impl JsonParts for LookedUp {
+    fn along(&self, steps: &[Box<str>], length_max: usize) -> Option<(Json, usize)> {
+        along(&mut JsonScanner::new(&self.text), steps, length_max)
+    }
+}
+
+fn along(
+    scanner: &mut JsonScanner<'_>,
+    steps: &[Box<str>],
+    length_max: usize,
+) -> Option<(Json, usize)> {
+    match (steps, scanner.peek()) {
+        // No list has a member with a name.
+        ([_, ..], b'[') => Some((Json::Array(Vec::new()), 0)),
+        ([name, rest @ ..], b'{') => {
+            if enter(scanner, name).ok()?.is_none() {
+                return Some((Json::Object(Default::default()), 0));
+            }
+            let (inner, length) = along(scanner, rest, length_max)?;
+            Some((Json::from_iter([(&**name, inner)]), length))
+        }
+        _ => {
+            let length = scanner.clone().skip().ok()?.len();
+            let json = (length <= length_max).then(|| value(scanner))?;
+            Some((json.ok()?, length))
+        }
+    }
+}
+
+impl LookedUp {
     /// Returns the JSON of a value as the service has written it. `steps` are names of fields and
     /// indexes of lists.
     pub(crate) fn written(&self, steps: &[Box<str>]) -> Option<&str> {

@@ -133,6 +133,10 @@ impl ReservedMemory {
         is_free
     }
 
+    pub(crate) fn size(&self) -> usize {
+        self.size
+    }
+
     pub(crate) fn hold(self, bytes: Vec<u8>) -> Bytes {
         Bytes::from_owner(HeldBody {
             bytes,

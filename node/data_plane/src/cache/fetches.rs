@@ -39,7 +39,9 @@ pub(crate) enum FetchFailure {
     /// The fetched response may not be shared with the waiting requests. Holds the reason if this
     /// node fetched the response itself and did not cache it at all.
     Unstorable(Option<NotStored>),
-    /// The service has answered the fetch for a cache miss with an error, or not at all.
+    /// The service has answered this node's fetch with a server error, or not at all.
+    Outage,
+    /// The service has answered with 429, or the fetch of another node has brought no response.
     Error,
     TimedOut,
 }

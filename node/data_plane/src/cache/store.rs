@@ -10,7 +10,7 @@ use super::{
     stored_response::{StoredResponse, allocated},
     tags::Tag,
 };
-use crate::protocol::content_coding::ContentCoding;
+use crate::{bodies::looked_up::LookedUp, protocol::content_coding::ContentCoding};
 use cluster::lock;
 use config::CacheConfig;
 use http::HeaderName;
@@ -72,6 +72,8 @@ pub enum Item {
     Varies(Arc<[HeaderName]>),
     /// A compressed form of a cached response body, and the cache tag of its route.
     Compressed(KeptBytes, Tag),
+    /// What a route reads of a lookup's cached response body, and the cache tag of the lookup.
+    LookedUp(Arc<LookedUp>, Tag),
 }
 
 struct Sizing {
@@ -217,8 +219,8 @@ impl Store {
         );
     }
 
-    /// Removes the responses that `is_kept` refuses, with their compressed bodies and `Varies`
-    /// items. Holds no lock for long, so that requests do not wait.
+    /// Removes the responses that `is_kept` refuses, with the other items that belong to them.
+    /// Holds no lock for long, so that requests do not wait.
     pub(crate) fn retain(&self, is_kept: impl Fn(&Arc<StoredResponse>) -> bool) {
         let mut bodies = BTreeSet::new();
         let mut urls = BTreeSet::new();
@@ -230,7 +232,7 @@ impl Store {
                     urls.extend((!response.vary.is_empty()).then_some(response.key));
                 }
                 Item::Response(response) => self.remove(&response),
-                Item::Varies(_) | Item::Compressed(..) => beside.push(key),
+                Item::Varies(_) | Item::Compressed(..) | Item::LookedUp(..) => beside.push(key),
             }
         }
 
@@ -238,7 +240,7 @@ impl Store {
             self.items.remove_if(&key, |item| match item {
                 Item::Response(_) => false,
                 Item::Varies(_) => !urls.contains(&key),
-                Item::Compressed(..) => !bodies.contains(&body_of(key)),
+                Item::Compressed(..) | Item::LookedUp(..) => !bodies.contains(&body_of(key)),
             });
         }
     }
@@ -287,8 +289,14 @@ pub(crate) fn compressed_key(body: u64, coding: ContentCoding) -> CacheKey {
     u128::from(body) << 64 | u128::from(body ^ coding as u64)
 }
 
-fn body_of(compressed: CacheKey) -> u64 {
-    (compressed >> 64) as u64
+/// Returns the cache key for the values that one use of a lookup reads of the stored body with this
+/// id.
+pub(crate) fn looked_up_key(body: u64, fingerprint: u64) -> CacheKey {
+    u128::from(body) << 64 | u128::from(body ^ fingerprint)
+}
+
+fn body_of(derived: CacheKey) -> u64 {
+    (derived >> 64) as u64
 }
 
 pub(crate) fn keyed_cache<V: Clone, W: Weighter<CacheKey, V> + Clone>(
@@ -321,6 +329,7 @@ impl Weighter<CacheKey, Item> for ItemWeight {
             Item::Response(response) => response.weight(),
             Item::Varies(names) => names.iter().map(|name| name.as_str().len() + 80).sum(),
             Item::Compressed(body, _) => allocated(body.len()) + KeptBytes::OVERHEAD,
+            Item::LookedUp(values, _) => allocated(size_of::<LookedUp>()) + allocated(values.size),
         };
         (own + ITEM_OVERHEAD) as u64
     }

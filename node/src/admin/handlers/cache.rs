@@ -347,7 +347,7 @@ fn node_report(node: &Node) -> NodeCacheReport {
                     .check(response, now)
                     .map(|usable| usable.response.began),
             ),
-            Item::Compressed(_, route) => (route, None),
+            Item::Compressed(_, route) | Item::LookedUp(_, route) => (route, None),
             Item::Varies(_) => continue,
         };
 

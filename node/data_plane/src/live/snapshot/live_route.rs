@@ -63,6 +63,8 @@ pub struct LiveRoute {
     pub(crate) has_expressions: bool,
     pub(crate) has_processors: bool,
     pub(crate) has_lookups: bool,
+    /// Whether this is the internal route by which a lookup is sent.
+    pub(crate) is_of_lookup: bool,
     /// Whether `request.path` has a value of the caller, its query or a lookup.
     pub(crate) has_values_in_path: bool,
     /// Whether the route has `operations_by` or `mcp`.
@@ -451,6 +453,7 @@ impl LiveRoute {
     ) -> Self {
         let mut live = Self::alone(route, setup);
         let SharedState { metrics, now, .. } = *setup.shared;
+        live.is_of_lookup = true;
         live.cache = LiveCache::prepare(&live, route, before, metrics, now).map(Arc::new);
         live
     }
@@ -580,6 +583,7 @@ impl LiveRoute {
             loop_marks: LoopMarks::new(node, &route.id),
             names_added_header: names_added_header(route),
             has_lookups: !route.lookups().is_empty(),
+            is_of_lookup: false,
             has_values_in_path: false,
             has_processors: !route.processors().is_empty(),
             has_expressions: !route.conditions().is_empty()

@@ -80,7 +80,7 @@ impl ClusterNode {
                 Some(FetchFailure::Unstorable(_)) => {
                     return send(exchange, reply(ReplyKind::Unstorable)).await;
                 }
-                Some(FetchFailure::Error | FetchFailure::TimedOut) => break,
+                Some(FetchFailure::Outage | FetchFailure::Error | FetchFailure::TimedOut) => break,
                 None => {}
             }
 
@@ -121,7 +121,7 @@ impl ClusterNode {
                 let began = usable.response.began;
                 (SharedItem::Response(usable.response), began)
             }
-            Item::Response(_) | Item::Compressed(..) => return None,
+            Item::Response(_) | Item::Compressed(..) | Item::LookedUp(..) => return None,
         };
 
         let fetched_after = began.saturating_duration_since(asked).as_micros() as u64;

@@ -242,7 +242,9 @@ impl TierLease for PeerLease {
                 ..reply(ReplyKind::Response)
             },
             Err(FetchFailure::Unstorable(_)) => reply(ReplyKind::Unstorable),
-            Err(FetchFailure::Error | FetchFailure::TimedOut) => reply(ReplyKind::Nothing),
+            Err(FetchFailure::Outage | FetchFailure::Error | FetchFailure::TimedOut) => {
+                reply(ReplyKind::Nothing)
+            }
         };
 
         let Self {

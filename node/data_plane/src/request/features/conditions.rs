@@ -328,7 +328,7 @@ impl RequestInputs for Inputs<'_> {
                 Some(InputValue::Number(since.as_secs().cast_signed()))
             }
             Input::Lookup(name) => match checked.lookups() {
-                Some(all) if all.has_ended(name) => all.whole(name).map(InputValue::Json),
+                Some(all) if all.has_ended(name) => all.whole(name).map(|it| InputValue::Parts(it)),
                 // The condition may be that of another route, for a file or a path that it shares.
                 _ => Some(InputValue::Unknown("has not run for this request")),
             },

@@ -2,26 +2,40 @@
 
 use super::request::Values;
 use crate::{
-    bodies::{content_head::ContentHead, fault::BodyFault, looked_up::LookedUp},
-    cache::outcome::CacheResult,
+    bodies::{
+        content_head::ContentHead,
+        fault::BodyFault,
+        looked_up::{LookedUp, LookupUse},
+        memory::ReservedMemory,
+    },
+    cache::{
+        outcome::CacheResult,
+        store::{Item, looked_up_key},
+    },
     live::{auth::HeaderEdit, snapshot::LiveLookup},
     request::{
-        features::{bodies, cache, overload, whole_response},
+        features::{
+            bodies,
+            cache::{self, StoredBodyId},
+            overload, whole_response,
+        },
         rejection::{Rejection, ValueRefusal},
         send::forward::ForwardContext,
         state::{
             admitted::AdmittedRequest,
             context::RequestContext,
+            lookup_results::LookupValues,
             prepared::{Outgoing, PreparedForward},
-            response_body::ResponseBody,
+            response_body::{ResponseBody, ResponseError},
         },
     },
     telemetry::rule_notes::LookupResult,
 };
 use actors::service::choice::Affinity;
-use config::{BodyFormat, ValueTemplatePart};
+use bytes::Bytes;
+use config::{LookupConfig, ValueTemplatePart};
 use http::{HeaderMap, Response, StatusCode, header, request::Parts};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// How much later than its attempts a lookup times out. They end first, so that a timeout counts
@@ -30,7 +44,7 @@ const TIMEOUT_MARGIN: Duration = Duration::from_millis(2);
 
 pub(super) enum Ended {
     Answered {
-        value: LookedUp,
+        value: LookupValues,
         is_cached: bool,
     },
     /// The service has answered with one of `pass_statuses`.
@@ -137,7 +151,7 @@ pub(super) async fn run(
     let within = lookup.config.timeout + TIMEOUT_MARGIN;
     let fetching = async {
         let response = response(lookup, admitted, parts, trace, context).await?;
-        judge(lookup, response, context).await
+        judge(lookup, response, admitted, context).await
     };
 
     let ended = timeout(within, fetching).await;
@@ -205,14 +219,28 @@ async fn send(
 async fn judge(
     lookup: &LiveLookup,
     mut response: Response<ResponseBody>,
+    admitted: &AdmittedRequest<'_>,
     context: &mut RequestContext,
 ) -> Result<Ended, Failure> {
     let config = &lookup.config;
     let status = response.status();
-    let size_max = config.max_body.0;
+
+    // The request may begin at a fallback of its route, and go on to another.
+    let routes = [admitted.primary_route, admitted.live_route];
+    let reads = routes.map(|live| live.route.named_headers.lookup_reads());
+    let used = LookupUse::new(config, reads.into_iter().flatten());
+
+    let stored = response.extensions().get::<StoredBodyId>();
+    let stored = stored.map(|body| (looked_up_key(body.id, used.fingerprint()), body.route));
+    if status.is_success()
+        && let Some((key, _)) = stored
+        && let Some(Item::LookedUp(values, _)) = context.environment().cache.store.get(key)
+    {
+        return Ok(answered(values, None, context));
+    }
 
     // The body of an error is read too, so that its connection can be used again.
-    let body = whole_response::read(&mut response, size_max, context).await;
+    let body = read_in_time(config, &mut response, context).await;
     if config.pass_statuses.contains(&status.as_u16()) {
         let mut headers = Vec::new();
         for name in [header::WWW_AUTHENTICATE, header::RETRY_AFTER] {
@@ -225,28 +253,57 @@ async fn judge(
         return Err(Failure::Status(status));
     }
 
-    let body = body.map_err(|why| match why {
-        Rejection::ResponseUnprocessed => Failure::TooLarge,
-        other => Failure::Forward(other),
-    })?;
-
     let head = ContentHead::of(response.headers());
-    let conversion = (head.format == Some(BodyFormat::Xml)).then(|| config.xml.clone());
     let memory = context.environment().bodies.memory.clone();
-    let parse = move |body: &[u8]| {
-        LookedUp::parse(
-            body,
-            conversion.as_deref(),
-            &head,
-            size_max as usize,
-            &memory,
-        )
-    };
-    let value = bodies::work_on(body.bytes, parse, context).await;
+    let parse = move |body: &[u8]| used.parse(body, &head, &memory);
+    let parsed = bodies::work_on(body?, parse, context).await;
+    let (values, memory) = parsed.map_err(Failure::Body)?;
 
+    let values = Arc::new(values);
+    if let Some((key, route)) = stored {
+        let store = &context.environment().cache.store;
+        store.insert(key, Item::LookedUp(values.clone(), route));
+    }
+    Ok(answered(values, Some(memory), context))
+}
+
+/// Reads the body. Unlike a route's `total`, which a slow caller can use up, a lookup's `timeout`
+/// counts against an endpoint that has not sent all of it by then.
+async fn read_in_time(
+    config: &LookupConfig,
+    response: &mut Response<ResponseBody>,
+    context: &mut RequestContext,
+) -> Result<Bytes, Failure> {
+    let due = context.started() + config.timeout;
+    let left = due.saturating_duration_since(context.world().now());
+    let read = timeout(
+        left,
+        whole_response::read(response, config.max_body.0, context),
+    )
+    .await;
+
+    match read {
+        Ok(Ok(body)) => Ok(body.bytes),
+        Ok(Err(Rejection::ResponseUnprocessed)) => Err(Failure::TooLarge),
+        Ok(Err(why)) if context.world().now() < due => Err(Failure::Forward(why)),
+        Ok(Err(_)) | Err(_) => {
+            context.attempts.break_off(&ResponseError::Idle);
+            Err(Failure::TimedOut)
+        }
+    }
+}
+
+fn answered(
+    values: Arc<LookedUp>,
+    memory: Option<ReservedMemory>,
+    context: &RequestContext,
+) -> Ended {
     let cached = context.report.cache.map(|outcome| outcome.result);
-    Ok(Ended::Answered {
-        value: value.map_err(Failure::Body)?,
+    Ended::Answered {
+        value: LookupValues {
+            values,
+            _memory: memory,
+        },
         is_cached: cached.is_some_and(|result| result != CacheResult::Miss),
-    })
+    }
 }

@@ -1,8 +1,7 @@
 //! What the lookups of a request have returned.
 
-use crate::bodies::looked_up::LookedUp;
+use crate::bodies::{looked_up::LookedUp, memory::ReservedMemory};
 use config::{LookupConfig, LookupField};
-use serde_json::Value as Json;
 use std::{
     borrow::Cow,
     sync::{Arc, OnceLock},
@@ -13,7 +12,13 @@ pub(crate) struct LookupResults(Box<[(Arc<str>, Slot)]>);
 
 /// Is set once, while other lookups read the results that are there. It has `None` if the request
 /// goes on without the lookup.
-type Slot = OnceLock<Option<LookedUp>>;
+type Slot = OnceLock<Option<LookupValues>>;
+
+pub(in crate::request) struct LookupValues {
+    pub(in crate::request) values: Arc<LookedUp>,
+    /// `None` for values from the cache, which counts their memory.
+    pub(in crate::request) _memory: Option<ReservedMemory>,
+}
 
 impl LookupResults {
     pub(in crate::request) fn new(lookups: &[Arc<LookupConfig>]) -> Self {
@@ -26,7 +31,7 @@ impl LookupResults {
         Some(slot)
     }
 
-    pub(in crate::request) fn set(&self, name: &str, result: Option<LookedUp>) {
+    pub(in crate::request) fn set(&self, name: &str, result: Option<LookupValues>) {
         if let Some(slot) = self.slot(name) {
             slot.get_or_init(|| result);
         }
@@ -36,18 +41,14 @@ impl LookupResults {
         self.slot(name).is_some_and(|slot| slot.get().is_some())
     }
 
-    fn succeeded(&self, name: &str) -> Option<&LookedUp> {
-        self.slot(name)?.get()?.as_ref()
-    }
-
-    /// Returns the JSON of a lookup, if it has succeeded.
-    pub(in crate::request) fn whole(&self, name: &str) -> Option<&Json> {
-        Some(&self.succeeded(name)?.json)
+    /// Returns what the route reads of a lookup, if that has succeeded.
+    pub(in crate::request) fn whole(&self, name: &str) -> Option<&LookedUp> {
+        Some(&self.slot(name)?.get()?.as_ref()?.values)
     }
 
     /// Returns a value as JSON, byte for byte.
     pub(in crate::request) fn json(&self, field: &LookupField) -> Option<&str> {
-        self.succeeded(&field.lookup)?.written(&field.steps)
+        self.whole(&field.lookup)?.written(&field.steps)
     }
 
     /// Returns a string, number or boolean as text. Other values have none.
@@ -63,7 +64,7 @@ impl LookupResults {
     /// Returns the variable `lookup` of templates, which has the lookups that have succeeded.
     pub(in crate::request) fn for_templates(&self) -> minijinja::Value {
         let succeeded = self.0.iter().filter_map(|(name, slot)| {
-            Some((&**name, slot.get()?.as_ref()?.for_templates.clone()))
+            Some((&**name, slot.get()?.as_ref()?.values.for_templates.clone()))
         });
         minijinja::Value::from_pairs(succeeded)
     }

@@ -442,9 +442,8 @@ impl Fetch {
         match why {
             // These reasons lie in this one request, so the next response may well be storable.
             NotStored::Partial | NotStored::RequestNoStore => self.end_without_result(),
-            _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
-                self.end(Err(FetchFailure::Error))
-            }
+            _ if status.is_server_error() => self.end(Err(FetchFailure::Outage)),
+            _ if status == StatusCode::TOO_MANY_REQUESTS => self.end(Err(FetchFailure::Error)),
             _ => {
                 if let Some(stale) = &self.stale {
                     self.environment.cache.store.remove(stale);
@@ -466,7 +465,7 @@ impl Fetch {
                 self.end_without_result();
             }
             Rejection::FirstByteTimeout => self.end(Err(FetchFailure::TimedOut)),
-            _ => self.end(Err(FetchFailure::Error)),
+            _ => self.end(Err(FetchFailure::Outage)),
         }
 
         caller.end_attempt(self.now(), AttemptEnd::Failed);

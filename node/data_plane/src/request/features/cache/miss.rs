@@ -156,6 +156,10 @@ impl WaitHistory {
     }
 }
 
+fn has_just_failed(last: Option<FetchFailure>) -> bool {
+    last.is_some_and(|failure| !matches!(failure, FetchFailure::Unstorable(_)))
+}
+
 impl<'a> Miss<'a> {
     pub(super) fn new(
         forward: &'a PreparedForward<'a>,
@@ -216,11 +220,15 @@ impl<'a> Miss<'a> {
 
             round += 1;
             let has_waited_enough = round > ROUNDS_MAX || now >= deadline;
-            if has_waited_enough || failure.is_some() || !self.may_share_fetch(&found) {
+            let shares_error = self.shares_errors() && has_just_failed(failure);
+            if has_waited_enough
+                || (failure.is_some() && !shares_error)
+                || !self.may_share_fetch(&found)
+            {
                 return self.fetch(found, Waiters::none()).await;
             }
 
-            let may_wait = history.may_wait_under(found.key, self.key);
+            let may_wait = shares_error || history.may_wait_under(found.key, self.key);
             let newer_than = self.newer_than(&found);
             let lead = match cache.fetches.join(found.key, newer_than, now) {
                 Turn::Fetch(lead) => lead,
@@ -327,12 +335,21 @@ impl<'a> Miss<'a> {
                     Some(FetchFailure::TimedOut) => {
                         Some(self.stale_or(found.usable.as_ref(), Rejection::FirstByteTimeout))
                     }
+                    Some(FetchFailure::Outage) if self.shares_errors() => {
+                        Some(self.stale_or(found.usable.as_ref(), Rejection::BadGateway))
+                    }
                     _ => None,
                 };
             }
         }
 
         None
+    }
+
+    /// Whether one fetch serves all waiting requests even if it fails. A caller gets the service's
+    /// error page, which may be meant for another, but a lookup only learns that it has failed.
+    fn shares_errors(&self) -> bool {
+        self.forward.to.route.is_of_lookup
     }
 
     /// Starts another fetch in the background for the waiting requests, if theirs has stalled and
@@ -408,13 +425,11 @@ impl<'a> Miss<'a> {
     ) -> Option<Answer> {
         if let Some(usable) = &found.usable {
             let age = ResponseAge::of(usable, self.now());
-            let has_just_failed =
-                matches!(failure, Some(FetchFailure::Error | FetchFailure::TimedOut));
             let serves_stale = match age.reuse(&self.directives) {
                 Reuse::Fresh => return Some(self.respond(usable, source, None)),
                 Reuse::Stale => true,
                 // A revalidation would probably fail like the last fetch.
-                Reuse::Validate => has_just_failed && age.may_replace_error(),
+                Reuse::Validate => has_just_failed(failure) && age.may_replace_error(),
             };
 
             if serves_stale {

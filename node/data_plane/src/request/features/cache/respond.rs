@@ -19,8 +19,8 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use smallvec::SmallVec;
 use std::time::Duration;
 
-/// A response extension that identifies the complete cached body being sent, so that its compressed
-/// forms can be cached, too.
+/// A response extension that identifies the complete cached body being sent, so that what is
+/// made of it can be cached, too: its compressed forms, or the values of a lookup.
 #[derive(Clone, Copy)]
 pub(in crate::request) struct StoredBodyId {
     pub(in crate::request) id: u64,
@@ -68,7 +68,7 @@ pub(super) fn from_stored(
     *response.headers_mut() = headers;
 
     // A part of the body, with its status 206, has no stored compressed form.
-    if live.route.compress && status == stored.status {
+    if (live.route.compress || live.is_of_lookup) && status == stored.status {
         response.extensions_mut().insert(StoredBodyId {
             id: stored.body.id,
             // `request_tags` puts the route's tag first.

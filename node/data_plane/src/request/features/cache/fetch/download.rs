@@ -172,7 +172,7 @@ impl Fetch {
         };
 
         caller.end_attempt(self.now(), AttemptEnd::Failed);
-        self.end(Err(FetchFailure::Error));
+        self.end(Err(FetchFailure::Outage));
         relay.end(RelayedFrame::Error(error));
     }
 

@@ -9,6 +9,7 @@ pub mod json_files;
 mod looking_pattern;
 mod openapi;
 mod schema;
+mod schema_depth;
 mod schema_pattern;
 mod template;
 mod yaml;

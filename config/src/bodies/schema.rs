@@ -5,12 +5,13 @@ use super::{
     formats::{FormatRules, Strictness, lenient_check},
     json_files::JsonFiles,
     looking_pattern::{self, FORMAT_START, LookingPattern},
+    schema_depth::{self, DepthError, Loops},
     schema_pattern::strict_pattern,
 };
 use crate::percent;
 use jsonschema::{
-    Draft, PatternCache, PatternOptions, Retrieve, Uri, ValidationError, ValidationOptions,
-    Validator, error::ValidationErrorKind, json::JsonText,
+    Draft, PatternCache, PatternOptions, Registry, Retrieve, Uri, ValidationError,
+    ValidationOptions, Validator, error::ValidationErrorKind, json::JsonText,
 };
 use serde_json::{Map, Number, Value, json};
 use std::{collections::BTreeSet, error::Error, fmt, path::Path, sync::Arc};
@@ -25,6 +26,8 @@ pub(super) type LookingFormat = (String, Arc<LookingPattern>);
 
 pub struct BodySchema {
     validator: Validator<JsonText>,
+    /// The deepest nesting of a body for which the validator fits on the stack; `None` for any.
+    depth_max: Option<usize>,
     source: Box<str>,
     /// All that may be the name of a field in the schema.
     names: BTreeSet<Box<str>>,
@@ -97,13 +100,14 @@ impl BodySchema {
             .find(|(uri, _)| *uri == main)
             .map(|(_, value)| value.clone())
             .unwrap_or_default();
-        let validator = options(formats)
-            .with_base_uri(main)
-            .with_retriever(LocalFiles(all))
-            .build(&root);
+        let local = LocalFiles(all.into());
+        let depth_max = depth_max(&root, &main, &local, Loops::None);
+        let options = options(formats).with_base_uri(main).with_retriever(local);
+        let (validator, depth_max) = build(&options, &root, depth_max)?;
 
         Ok(Self {
-            validator: validator.map_err(|error| mistake(&error))?,
+            validator,
+            depth_max,
             source: source_text(files.bundled(), formats),
             names: possible_names(&files.bundled()),
         })
@@ -125,8 +129,16 @@ impl BodySchema {
             options = options.with_format(name, move |text| pattern.fits(text));
         }
 
+        // Without references, a schema is only as deep as its document.
+        let depth_max = match schema.get("$defs") {
+            Some(_) => depth_max(schema, "file:///", &LocalFiles::default(), Loops::Harmless),
+            None => Ok(None),
+        };
+        let (validator, depth_max) = build(&options, schema, depth_max)?;
+
         Ok(Self {
-            validator: options.build(schema).map_err(|error| mistake(&error))?,
+            validator,
+            depth_max,
             source: source_text(schema.clone(), formats),
             names: possible_names(schema),
         })
@@ -150,6 +162,13 @@ impl BodySchema {
             let detail = "contains an out-of-range number or an unpaired surrogate";
             return vec![SchemaViolation::of_body(detail)];
         };
+
+        if let Some(max) = self.depth_max
+            && schema_depth::depth_of(text) > max
+        {
+            let detail = format!("is nested more than {max} levels deep");
+            return vec![SchemaViolation::of_body(detail)];
+        }
 
         looking_pattern::renew_work();
         if self.validator.is_valid(document.root()) {
@@ -193,6 +212,55 @@ impl BodySchema {
             .map(String::from)
             .collect()
     }
+}
+
+/// Returns the deepest nesting of a body that the schema `root`, whose URI is `main`, can validate.
+fn depth_max(
+    root: &Value,
+    main: &str,
+    files: &LocalFiles,
+    loops: Loops,
+) -> Result<Option<usize>, DepthError> {
+    let registry = Registry::new()
+        .add(main, root)?
+        .retriever(files.clone())
+        .draft(Draft::default().detect(root))
+        .skip_ignored_conditionals()
+        .prepare()?;
+
+    let mut depths = vec![schema_depth::body_depth_max(&registry, main, loops)?];
+    for (file, value) in files.0.iter() {
+        for target in schema_depth::dynamic_targets(value, &format!("{file}#")) {
+            match schema_depth::body_depth_max(&registry, &target, loops) {
+                // It only looks like a schema, as an example may.
+                Err(DepthError::Reference(_)) => {}
+                depth => depths.push(depth?),
+            }
+        }
+    }
+
+    Ok(depths.into_iter().flatten().min())
+}
+
+/// Builds the validator, unless the schema is too deep even for that.
+fn build(
+    options: &ValidationOptions<'_, Arc<dyn Retrieve>, JsonText>,
+    schema: &Value,
+    depth_max: Result<Option<usize>, DepthError>,
+) -> Result<(Validator<JsonText>, Option<usize>), String> {
+    let validator = || options.build(schema).map_err(|error| mistake(&error));
+    match depth_max {
+        Ok(depth_max) => Ok((validator()?, depth_max)),
+        Err(DepthError::Reference(error)) => Err(mistake(&error.into())),
+        Err(error) => Err(as_written(&error.to_string())),
+    }
+}
+
+/// Takes out of a place in a schema what [`simplify_alternatives`] has put there.
+fn as_written(place: &str) -> String {
+    place
+        .replace("/if/anyOf", "/anyOf")
+        .replace("/if/oneOf", "/oneOf")
 }
 
 /// Returns the keys of all objects in a schema, as under `properties`, and the texts in all lists,
@@ -274,11 +342,7 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
 }
 
 fn mistake(error: &ValidationError<'_>) -> String {
-    let place = error
-        .instance_path()
-        .as_str()
-        .replace("/if/anyOf", "/anyOf")
-        .replace("/if/oneOf", "/oneOf");
+    let place = as_written(error.instance_path().as_str());
 
     let why = match error.kind() {
         ValidationErrorKind::Referencing(_) if error.to_string().contains("in the registry") => {
@@ -468,7 +532,8 @@ fn file_uri(path: &Path) -> String {
 }
 
 /// The files that were read, by their URIs.
-struct LocalFiles(Vec<(String, Value)>);
+#[derive(Clone, Default)]
+struct LocalFiles(Arc<[(String, Value)]>);
 
 impl Retrieve for LocalFiles {
     fn retrieve(&self, uri: &Uri<String>) -> Result<Value, Box<dyn Error + Send + Sync>> {

@@ -1,8 +1,9 @@
-//! Templates that render a request or response body. `escape` escapes the inserted values, and
-//! `mistakes` finds errors that would make every rendering fail.
+//! Templates that render a request or response body. `escape` escapes the inserted values,
+//! `mistakes` finds errors that would make every rendering fail, and `nesting` protects the stack.
 
 mod escape;
 mod mistakes;
+mod nesting;
 
 pub use escape::JsonNumberText;
 
@@ -126,6 +127,10 @@ impl BodyTemplate {
         path: Option<&PathPattern>,
         role: TemplateRole,
     ) -> Result<Self, Vec<FileMistake>> {
+        if let Some(mistake) = nesting::long_chain(&source) {
+            return Err(vec![mistake]);
+        }
+
         let mut environment = environment(format);
         if let Err(error) = environment.add_template_owned(NAME, source.to_string()) {
             return Err(vec![mistakes::of_syntax(&error, &source)]);
@@ -142,6 +147,13 @@ impl BodyTemplate {
 
         if !found.is_empty() {
             return Err(found);
+        }
+
+        environment.add_filter(nesting::STORED, nesting::stored);
+        let guarded = nesting::with_stored_values(&source);
+        if guarded != *source {
+            let added = environment.add_template_owned(NAME, guarded);
+            added.map_err(|error| vec![mistakes::of_syntax(&error, &source)])?;
         }
 
         let variables = names
@@ -230,7 +242,7 @@ impl BodyTemplate {
         } else {
             template.render(variables).map(|marked| (marked, None))
         };
-        let (marked, status) = rendered.map_err(|error| self.failure(&error))?;
+        let (marked, status) = rendered.map_err(|error| self.failure(&error, template.source()))?;
 
         Ok(RenderedBody {
             text: escape::resolve(&marked, self.format)?,
@@ -238,7 +250,7 @@ impl BodyTemplate {
         })
     }
 
-    fn failure(&self, error: &minijinja::Error) -> TemplateFailure {
+    fn failure(&self, error: &minijinja::Error, source: &str) -> TemplateFailure {
         if error.kind() == ErrorKind::OutOfFuel {
             return TemplateFailure::OutOfFuel;
         }
@@ -246,7 +258,8 @@ impl BodyTemplate {
         // The library's own detail may quote a value.
         let expression = error
             .range()
-            .and_then(|range| self.source.get(range))
+            .and_then(|range| source.get(range))
+            .filter(|text| !text.contains(nesting::STORED))
             .unwrap_or("a value")
             .trim_start_matches('.');
         let what = match error.kind() {

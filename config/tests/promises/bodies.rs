@@ -93,6 +93,14 @@ fn a_mistake_in_a_template_is_found_at_its_place() {
         &["f:1:11 E3012", "f:1:30 E3012"],
     );
     check(keys, "{\"a\": {{ body.a }},\n}", &["f:2:1 E3012"]);
+    check(keys, &format!("{{{{ [{}] }}}}", "1,".repeat(5_000)), &[]);
+    let sum = format!("{{{{ {}1 }}}}", "1+".repeat(50_000));
+    check(keys, &sum, &["f:1:1004 E3012"]);
+    let branches = format!(
+        "{{% if 0 %}}{}{{% endif %}}",
+        "\n{% elif 0 %}".repeat(5_000)
+    );
+    check(keys, &branches, &["f:1002:4 E3012"]);
     check(
         "request.body = { template = 'f', content_type = 'text/html' }",
         "",
@@ -125,6 +133,58 @@ fn a_schema_or_document_that_cannot_be_used_is_an_error_and_nothing_is_fetched()
     ] {
         check("openapi = 'f'", document, &["shoal.toml:18:11 E3011"]);
     }
+}
+
+#[test]
+fn a_schema_may_refer_to_itself_only_for_a_part_of_the_value() {
+    let hop = |n: usize| format!("d{n}: {{$ref: '#/$defs/d{}'}}, ", n + 1);
+    let chain: String = (0..2_000).map(hop).collect();
+    let chain = format!("{{$ref: '#/$defs/d0', $defs: {{{chain} d2000: true}}}}");
+
+    for (schema, refusal) in [
+        ("items: {$ref: '#'}", None),
+        ("{$dynamicAnchor: a, items: {$dynamicRef: '#a'}}", None),
+        ("$ref: '#'", Some("at #: the schema refers back")),
+        (
+            "items: {if: {not: {$ref: '#/items', unevaluatedProperties: false}}}",
+            Some("at #/items: the schema refers back"),
+        ),
+        ("anyOf: [{$ref: g}, {type: string}]", Some("refers back")),
+        (
+            "{$ref: h, $defs: {a: {$dynamicAnchor: a, not: {$ref: h}}}}",
+            Some("refers back"),
+        ),
+        (
+            "{allOf: [{$ref: '#/$defs/a'}, {$ref: '#/$defs/a'}], unevaluatedProperties: false, \
+             $defs: {a: {patternProperties: {a: {$ref: '#'}}}}}",
+            Some("would take too long"),
+        ),
+        (&chain, Some("more than 2000 schemas in a row")),
+    ] {
+        let dynamic = "{$dynamicRef: '#a', $defs: {a: {$dynamicAnchor: a}}}";
+        let files = [("f", schema), ("g", "not: {$ref: f}"), ("h", dynamic)];
+        let problems = load("/", "validate = 'f'", &files).problems;
+        match (&problems[..], refusal) {
+            ([], None) => {}
+            ([only], Some(part)) if only.code == "E3011" && only.message.contains(part) => {}
+            _ => panic!("{schema}: {problems:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_type_of_a_document_may_list_the_subtypes_that_extend_it() {
+    let document = |more: &str| {
+        format!(
+            "openapi: 3.1.0\npaths: {{/v1/a: {{post: {{requestBody: {{content: \
+             {{application/json: {{schema: {{$ref: '#/x-pet'}}}}}}}}}}}}}}\n\
+             x-pet: {{oneOf: [{{$ref: '#/x-cat'}}]}}\nx-cat: {{allOf: [{{$ref: '#/x-pet'}}]{more}}}"
+        )
+    };
+
+    check("openapi = 'f'", &document(""), &[]);
+    let closed = document(", unevaluatedProperties: false");
+    check("openapi = 'f'", &closed, &["shoal.toml:18:11 W4025"]);
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! The fuzz targets: everything that reads bytes from a peer or from an unauthenticated connection,
-//! and the nginx configuration converter.
+//! the nginx configuration converter, and the schemas, templates and conditions of routes.
 
 mod converter;
 mod enrolment;
 mod limits;
 mod membership;
 mod offline_node;
+mod route_files;
 mod wire;
 
 use super::structure::InputStructure;
@@ -69,6 +70,9 @@ pub(super) static ALL: &[FuzzTarget] = &[
     enrolment::VERDICT,
     enrolment::PAGE,
     converter::NGINX,
+    route_files::SCHEMA,
+    route_files::TEMPLATE,
+    route_files::CONDITION,
 ];
 
 /// The name of a target on the command line.

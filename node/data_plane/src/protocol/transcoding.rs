@@ -19,6 +19,7 @@ mod json_values;
 mod json_writer;
 mod message_coding;
 mod method_table;
+mod nesting;
 mod openapi;
 mod path_template;
 mod reflection;

@@ -4,6 +4,7 @@
 //! The blocking threads of background tasks end after 50 ms without work, so that the allocator can
 //! reuse their memory pages.
 
+use super::threads::STACK_SIZE;
 use arc_swap::ArcSwapOption;
 use cluster::{WorkQueue, lock};
 use std::{
@@ -100,6 +101,7 @@ impl SerialThread {
 
         thread::Builder::new()
             .name(name.into())
+            .stack_size(STACK_SIZE)
             .spawn(work)
             .ok()
             .map(|_| Self(send))

@@ -20,11 +20,16 @@ const WORKERS_FOR_BACKGROUND: usize = 4;
 /// idle thread in turn, which keeps all threads of the largest burst alive.
 const BLOCKING_IDLE_MAX: Duration = Duration::from_millis(50);
 
+/// The stack of each thread that may read a configuration or a body, in bytes. Schemas and templates
+/// recurse, within limits that need more than the usual 2 MiB. Only the part in use takes memory.
+pub(super) const STACK_SIZE: usize = 16 << 20;
+
+fn runtime(builder: &mut Builder) -> io::Result<Runtime> {
+    builder.thread_stack_size(STACK_SIZE).enable_all().build()
+}
+
 fn background_runtime(builder: &mut Builder) -> io::Result<Runtime> {
-    builder
-        .thread_keep_alive(BLOCKING_IDLE_MAX)
-        .enable_all()
-        .build()
+    runtime(builder.thread_keep_alive(BLOCKING_IDLE_MAX))
 }
 
 pub struct Threads {
@@ -53,7 +58,8 @@ impl RuntimeThread {
     fn start(name: &str, runtime: Runtime, prepare: fn()) -> io::Result<Self> {
         let handle = runtime.handle().clone();
         let ((stop, stopped), (is_running, ended)) = (oneshot::channel(), mpsc::channel());
-        thread::Builder::new().name(name.into()).spawn(move || {
+        let builder = thread::Builder::new().name(name.into());
+        builder.stack_size(STACK_SIZE).spawn(move || {
             prepare();
             let _ = is_running.send(());
             let within = runtime.block_on(stopped).unwrap_or_default();
@@ -110,7 +116,7 @@ impl Threads {
         let worker = |_| {
             RuntimeThread::start(
                 "worker",
-                Builder::new_current_thread().enable_all().build()?,
+                runtime(&mut Builder::new_current_thread())?,
                 become_worker,
             )
         };

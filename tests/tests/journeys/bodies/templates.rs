@@ -144,3 +144,39 @@ async fn a_missing_value_can_be_asked_about_and_cannot_be_written() {
 
     missing.refuses(400, "E4004");
 }
+
+#[tokio::test]
+async fn a_namespace_collects_values_and_nests_none_without_end() {
+    for (rounds, value, result, expected) in [
+        (1_000, "ns.a + [{'i': i}]", "ns.a[-1]", Some(r#"{"i":999}"#)),
+        (30_000, "ns.a[:]", "ns.a", Some("[1]")),
+        (1, "i, 2", "ns.a == (0, 2)", Some("true")),
+        (
+            1,
+            "[body] | groupby('n') | first",
+            "ns.a.grouper",
+            Some("7"),
+        ),
+        (2, "ns", "ns == ns.a", Some("false")),
+        (60, "ns.a + [ns.a]", "1", None),
+        (50_000, "[ns.a]", "1", None),
+        (60, "[ns.a, ns.a]", "ns.a | string", None),
+    ] {
+        let template = format!(
+            "{{% set ns = namespace(a=[1]) %}}{{% for i in range({rounds}) %}}\
+             {{%- set ns.a = {value} -%}}{{% endfor %}}{{{{ {result} }}}}"
+        );
+        let keys = "request.body.template = 'DIR/t'";
+        let (gateway, origin, _) = serving(keys, &[("t", &template)]).await;
+
+        let answer = send(gateway.main(), "POST /", &[JSON], r#"{"n":7}"#).await;
+        match expected {
+            Some(body) => assert_eq!(
+                (answer.status, &*last_body(&origin)),
+                (200, body),
+                "{value}"
+            ),
+            None => answer.refuses(400, "E4004"),
+        }
+    }
+}

@@ -143,3 +143,24 @@ async fn nested_alternatives_take_no_more_time_than_their_values() {
         .await
         .refuses(400, "E4003");
 }
+
+#[tokio::test]
+async fn a_long_recursive_chain_of_schemas_validates_only_shallow_bodies() {
+    let hop = |n: usize| format!("d{n}: {{$ref: '#/$defs/d{}'}}, ", n + 1);
+    let chain: String = (0..200).map(hop).collect();
+    let schema =
+        format!("{{$ref: '#/$defs/d0', $defs: {{{chain} d200: {{items: {{$ref: '#'}}}}}}}}");
+    let (gateway, _origin, _) = serving("validate = 'DIR/s'", &[("s", &schema)]).await;
+
+    let nested = |depth| format!(r#"{}"\"[[["{}"#, "[".repeat(depth), "]".repeat(depth));
+    let shallow = send(gateway.main(), "POST /", &[JSON], nested(2)).await;
+    assert_eq!(shallow.status, 200);
+
+    let deep = send(gateway.main(), "POST /", &[JSON], nested(49)).await;
+    deep.refuses(400, "E4003");
+    assert!(
+        deep.text().contains("more than 48 levels"),
+        "{}",
+        deep.text()
+    );
+}

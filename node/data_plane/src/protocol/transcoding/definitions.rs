@@ -3,17 +3,19 @@
 
 use super::{
     editions::{self, EditionError},
-    wire::{Malformed, last_part, parts},
+    nesting::{self, NestingError},
+    wire::parts,
 };
 use crate::protocol::tls::ReadFile;
 use config::{ProtoSource, SourceLocation};
+use prost::Message as _;
 use prost_reflect::{DescriptorPool, MethodDescriptor, ServiceDescriptor};
 use protox::{
     Compiler, Error,
     file::{ChainFileResolver, File, FileResolver, GoogleFileResolver},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     fmt, io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -124,9 +126,8 @@ impl Definitions {
                  edition 2024"
             )),
         })?;
-        if let Ok(Some(file)) = file_in_import_cycle(&set.encoded) {
-            return Err(failed(format!("import cycle detected in `{file}`")));
-        }
+        let files = parts(&set.encoded, 1).unwrap_or_default();
+        nesting::check(files.into_iter()).map_err(|error| failed(error.to_string()))?;
 
         let pool =
             DescriptorPool::decode(&*set.encoded).map_err(|error| failed(incomplete(&error)))?;
@@ -264,41 +265,6 @@ impl Definitions {
     }
 }
 
-/// Finds a file of a descriptor set whose imports lead into a cycle. The library would follow them
-/// until the stack overflows, which ends the process.
-fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
-    const NAME: u32 = 1;
-    const IMPORT: u32 = 3;
-
-    let mut imports = BTreeMap::<&[u8], Vec<&[u8]>>::new();
-    for file in parts(set, 1)? {
-        imports
-            .entry(last_part(file, NAME)?.unwrap_or_default())
-            .or_default()
-            .extend(parts(file, IMPORT)?);
-    }
-
-    // A file is taken out of `imports` once all below it are followed.
-    while let Some(first) = imports.keys().next().copied() {
-        let (mut path, mut on_path) = (vec![first], BTreeSet::from([first]));
-        while let Some(&file) = path.last() {
-            match imports.get_mut(file).and_then(Vec::pop) {
-                Some(import) if !on_path.insert(import) => {
-                    return Ok(Some(String::from_utf8_lossy(import).into_owned()));
-                }
-                Some(import) => path.push(import),
-                None => {
-                    imports.remove(file);
-                    on_path.remove(file);
-                    path.pop();
-                }
-            }
-        }
-    }
-
-    Ok(None)
-}
-
 fn compile(
     files: &[PathBuf],
     include: &[PathBuf],
@@ -317,6 +283,21 @@ fn compile(
         .collect::<Result<Vec<_>, _>>()?;
 
     let SourceReader { files, paths, .. } = sources;
+    let in_order: BTreeMap<_, _> = files.iter().collect();
+    let encoded = in_order
+        .values()
+        .map(|file| file.file_descriptor_proto().encode_to_vec());
+    match nesting::check(encoded.collect::<Vec<_>>().iter().map(Vec::as_slice)) {
+        // The compiler reports a cycle with its place.
+        Ok(()) | Err(NestingError::Cycle(_)) => {}
+        Err(error) => {
+            return Err(DefinitionError {
+                place: None,
+                message: error.to_string(),
+            });
+        }
+    }
+
     let mut resolver = ChainFileResolver::new();
     resolver.add(ParsedFiles(files));
     resolver.add(GoogleFileResolver::new());

@@ -230,6 +230,21 @@ fn a_source_with_an_edition_is_told_how_to_be_compiled() {
 }
 
 #[test]
+fn an_option_that_is_nested_without_end_is_an_error() {
+    let in_value = format!("(x) = {}{{}}{}", "{a:".repeat(9_000), "}".repeat(9_000));
+    for option in [in_value, format!("(x){} = {{}}", ".a".repeat(9_000))] {
+        let source = format!(
+            "syntax = 'proto3'; import 'google/protobuf/descriptor.proto'; \
+             extend google.protobuf.MessageOptions {{ A x = 5000; }} \
+             message A {{ A a = 1; option {option}; }}"
+        );
+        let error = load(&settings(), &[("/shop/shop.proto", &source)]).err();
+        let message = error.expect("it is too deep").message;
+        assert!(message.contains("more than 500 messages"), "{message}");
+    }
+}
+
+#[test]
 fn definitions_that_are_wrong_are_an_error_and_never_a_panic() {
     let importing = |name: &str, import: &str| {
         part(1, [part(1, name), part(3, import), number(10, 0)].concat())
@@ -246,6 +261,12 @@ fn definitions_that_are_wrong_are_an_error_and_never_a_panic() {
         (
             [importing("a", "b"), importing("b", "a")].concat(),
             "import cycle detected in `a`",
+        ),
+        (
+            (0..5_000)
+                .flat_map(|n| importing(&n.to_string(), &(n + 1).to_string()))
+                .collect(),
+            "`100` is in a chain of more than 100 imports",
         ),
         (b"text".to_vec(), "invalid or incomplete descriptor set"),
     ] {

@@ -15,6 +15,7 @@ pub use paths::{ApiPath, ApiSegment};
 use super::{
     BodyFormat, BodySchema, FormatRules, Strictness, hash_with,
     json_files::{JsonFiles, Located, UNRESOLVED},
+    schema_depth::TOO_RECURSIVE,
 };
 use crate::names::route_id_from_match;
 use http::Method;
@@ -197,9 +198,12 @@ impl ApiDocument {
             document.operations.push(operation);
         }
 
-        // Without its target, a reference would let any value pass.
+        // A reference without its target, or a schema without a validator, would let any value pass.
         let of_operations = document.operations.iter().flat_map(|it| &it.unchecked);
         let mut gaps = document.skipped.iter().chain(of_operations);
+        if let Some(gap) = gaps.clone().find(|gap| gap.contains(TOO_RECURSIVE)) {
+            return Err((format!("in `{file}`: {gap}"), "simplify that schema"));
+        }
         if let Some(gap) = gaps.find(|gap| gap.contains(UNRESOLVED)) {
             return Err((
                 format!("in `{file}`: {gap}"),

@@ -5,7 +5,7 @@ use super::{
     formats::{FormatRules, Strictness, lenient_check},
     json_files::JsonFiles,
     looking_pattern::{self, FORMAT_START, LookingPattern},
-    schema_depth::{self, DepthError, Loops},
+    schema_depth::{self, DepthError, Loops, TOO_RECURSIVE},
     schema_pattern::strict_pattern,
 };
 use crate::percent;
@@ -252,7 +252,7 @@ fn build(
     match depth_max {
         Ok(depth_max) => Ok((validator()?, depth_max)),
         Err(DepthError::Reference(error)) => Err(mistake(&error.into())),
-        Err(error) => Err(as_written(&error.to_string())),
+        Err(error) => Err(as_written(&format!("{TOO_RECURSIVE} {error}"))),
     }
 }
 

@@ -24,6 +24,9 @@ const UNEVALUATED_VISITS_MAX: usize = 10_000;
 /// The deepest nesting of any body that is validated.
 const BODY_DEPTH_MAX: usize = 100;
 
+/// The start of each message about a schema that exceeds these limits.
+pub(super) const TOO_RECURSIVE: &str = "too much recursion";
+
 /// Which loops of subschemas for the same value are accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loops {

@@ -184,7 +184,7 @@ fn a_type_of_a_document_may_list_the_subtypes_that_extend_it() {
 
     check("openapi = 'f'", &document(""), &[]);
     let closed = document(", unevaluatedProperties: false");
-    check("openapi = 'f'", &closed, &["shoal.toml:18:11 W4025"]);
+    check("openapi = 'f'", &closed, &["shoal.toml:18:11 E3011"]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ async fn facts() -> Origin {
                 "account" => {
                     let orders = vec![json!({ "id": 1 }); last.parse().unwrap_or(0)];
                     let owner = json!({ "name": "ann", "city": "Oslo" });
-                    let account = json!({ "orders": orders, "allow": true, "owner": owner });
+                    let account = json!({ "orders": orders, "allow": true, "owner": owner, "roles": ["banned"] });
                     ("200", "", account.to_string())
                 }
                 "stalled" => {
@@ -670,6 +670,8 @@ async fn a_condition_is_charged_only_for_the_field_that_it_reads() {
             200,
         ),
         ("lookup.a.owner.age == 1", 1, 403),
+        ("'banned' in lookup.a.roles", 100_000, 200),
+        ("!('banned' in lookup.a.roles)", 100_000, 403),
         (
             "size(lookup.a.orders) > 0 && lookup.a.orders[1].id == 1",
             14_000,

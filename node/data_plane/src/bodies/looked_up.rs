@@ -144,8 +144,6 @@ fn along(
     length_max: usize,
 ) -> Option<(Json, usize)> {
     match (steps, scanner.peek()) {
-        // No list has a member with a name.
-        ([_, ..], b'[') => Some((Json::Array(Vec::new()), 0)),
         ([name, rest @ ..], b'{') => {
             if enter(scanner, name).ok()?.is_none() {
                 return Some((Json::Object(Default::default()), 0));

@@ -202,7 +202,11 @@ impl ApiDocument {
         let of_operations = document.operations.iter().flat_map(|it| &it.unchecked);
         let mut gaps = document.skipped.iter().chain(of_operations);
         if let Some(gap) = gaps.clone().find(|gap| gap.contains(TOO_RECURSIVE)) {
-            return Err((format!("in `{file}`: {gap}"), "simplify that schema"));
+            return Err((
+                format!("in `{file}`: {gap}"),
+                "remove `unevaluatedProperties` from types that refer to each other, or shorten the \
+ chain of references",
+            ));
         }
         if let Some(gap) = gaps.find(|gap| gap.contains(UNRESOLVED)) {
             return Err((

@@ -461,6 +461,20 @@ async fn a_refused_upload_may_go_on_for_thirty_seconds_with_pauses_of_five() {
     assert_eq!(seconds_heard_out(6).await, 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_refused_upload_does_not_hold_up_a_node_that_stops() {
+    let origin = Origin::ok().await;
+    let gateway = Gateway::start(&in_front_of(&origin.url(), "max_body = \"1KiB\"")).await;
+    let mut caller = Caller::connect(gateway.main()).await;
+    caller
+        .send(request("POST /", &["content-length: 1000000000"], ""))
+        .await;
+    caller.answer().await.refuses(413, "E4130");
+
+    let cut_off = gateway.drain(Duration::ZERO, Duration::from_secs(3)).await;
+    assert_eq!(cut_off, 0);
+}
+
 #[tokio::test]
 async fn a_refused_caller_is_heard_out_for_a_moment() {
     let origin = Origin::ok().await;

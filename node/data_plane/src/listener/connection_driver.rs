@@ -116,6 +116,9 @@ pub(super) async fn drive<C: DrivenConnection>(
                 if stage >= DrainStage::Aborted {
                     return Poll::Ready(Ok(()));
                 }
+                if stage >= DrainStage::Closed {
+                    activity.set_end_awaited();
+                }
 
                 if C::ANNOUNCES_SHUTDOWN || (stage >= DrainStage::Closed && !activity.awaits_head())
                 {

@@ -224,7 +224,7 @@ impl GuardedStream {
         };
 
         let mut discarded = [0; DISCARD_BUFFER];
-        linger.poll(cx, |cx| {
+        linger.poll(cx, self.timer.is_end_awaited(), |cx| {
             let mut buf = ReadBuf::new(&mut discarded);
             let read = ready!(Pin::new(&mut self.io).poll_read(cx, &mut buf));
             Poll::Ready(read.is_ok() && !buf.filled().is_empty())

@@ -320,19 +320,19 @@ async fn answer(
     }
 
     if let Some(rest) = rest {
-        discard_rest(rest).await;
+        discard_rest(rest, caller).await;
     }
 }
 
 /// Reads and discards the rest of a body, within the limits.
-async fn discard_rest(mut rest: ReceivedBody) {
+async fn discard_rest(mut rest: ReceivedBody, caller: &ConnectionContext) {
     let mut linger = Linger::new(linger::PAUSE_MAX);
     let mut discard = |cx: &mut Context<'_>| {
         let frame = ready!(Pin::new(&mut rest).poll_frame(cx));
         Poll::Ready(matches!(frame, Some(Ok(_))))
     };
 
-    poll_fn(|cx| linger.poll(cx, &mut discard)).await;
+    poll_fn(|cx| linger.poll(cx, caller.timer.is_end_awaited(), &mut discard)).await;
 }
 
 /// The `Date` field, formatted once a second on each thread.

@@ -13,6 +13,9 @@ use tokio::time::{Sleep, sleep};
 
 const TOTAL_MAX: Duration = Duration::from_secs(30);
 
+/// What is left of that time once the node stops, so that no refused caller holds it up.
+const REST_AT_STOP: Duration = Duration::from_secs(1);
+
 /// How long a caller may pause within its request.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(5);
 
@@ -35,8 +38,16 @@ impl Linger {
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
+        is_end_awaited: bool,
         mut discard: impl FnMut(&mut Context<'_>) -> Poll<bool>,
     ) -> Poll<()> {
+        if is_end_awaited {
+            let rest = sleep(REST_AT_STOP);
+            if rest.deadline() < self.total.deadline() {
+                self.total.set(rest);
+            }
+        }
+
         // First, because a caller that never pauses uses up the task's budget for polling.
         if self.total.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());

@@ -99,6 +99,8 @@ pub(crate) struct ConnectionTimer {
     /// Whether the connection is closing: everything is sent, and only the caller's remaining bytes
     /// are read, under a separate time limit.
     ending: AtomicBool,
+    /// Whether the listener has closed, and waits for its connections to end.
+    awaited: AtomicBool,
     /// Whether the connection is closed because the caller floods it.
     flooded: AtomicBool,
     /// When bytes of an incomplete body of HTTP/1 were last read, in nanoseconds since `began`; 0
@@ -141,6 +143,7 @@ impl ConnectionTimer {
             closes_after_response: AtomicBool::new(false),
             sequel: AtomicU8::new(Sequel::Unknown as u8),
             ending: AtomicBool::new(false),
+            awaited: AtomicBool::new(false),
             flooded: AtomicBool::new(false),
             upload_read: AtomicU64::new(0),
             cut_off: AtomicBool::new(false),
@@ -364,6 +367,14 @@ impl ConnectionTimer {
     /// longer apply.
     pub(crate) fn set_ending(&self) {
         self.ending.store(true, Relaxed);
+    }
+
+    pub(crate) fn set_end_awaited(&self) {
+        self.awaited.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_end_awaited(&self) -> bool {
+        self.awaited.load(Relaxed)
     }
 
     /// Whether the caller may be in the middle of sending something.

@@ -48,6 +48,7 @@ pub fn redirect(file: File) {
 
 pub struct StandardError {
     timestamp: WriteTimestamp,
+    deliver: fn(Queued),
     /// The lines that found the queue full, and that the log has not mentioned yet.
     lost: AtomicUsize,
 }
@@ -64,7 +65,16 @@ impl StandardError {
     pub fn new(timestamp: WriteTimestamp) -> Self {
         Self {
             timestamp,
+            deliver: Queued::send,
             lost: AtomicUsize::new(0),
+        }
+    }
+
+    /// Writes each line at once, on the thread that logs it.
+    pub fn without_thread(timestamp: WriteTimestamp) -> Self {
+        Self {
+            deliver: Queued::write,
+            ..Self::new(timestamp)
         }
     }
 
@@ -106,14 +116,14 @@ impl LogOutput for StandardError {
         let _ = write!(stamped, " {text}");
 
         WAITING.fetch_add(1, Relaxed);
-        Queued::Line(stamped).send();
+        (self.deliver)(Queued::Line(stamped));
     }
 
     fn flush(&self) {
         self.report_lost();
         if WAITING.load(Relaxed) > 0 {
             let (marker, passed) = mpsc::channel();
-            Queued::Marker(marker).send();
+            (self.deliver)(Queued::Marker(marker));
             let _ = passed.recv_timeout(FLUSH_WAIT_MAX);
         }
     }

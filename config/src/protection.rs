@@ -528,14 +528,14 @@ impl<'r> Protection<'r> {
 
     /// Returns the keys by which `other` refuses callers that this route admits.
     pub(crate) fn lacking_keys(self, other: Self) -> AccessKeys {
-        use AccessKey::{Allow, Auth, Deny};
+        use AccessKey::{Allow, Auth};
 
         let lacking = self.lacks_of(other).filter_map(|guard| other.key_of(guard));
         let lacking =
             lacking.chain((self.is_anonymous() && other.needs_certificate()).then_some(Auth));
 
         // Where no credential is asked for, `auth` says all about who the caller may be.
-        let is_about_caller = |key: &AccessKey| !matches!(key, Auth | Allow | Deny);
+        let is_about_caller = |key: &AccessKey| !matches!(key, Auth | Allow);
         let asks_nobody = !self.asks_credentials && other.asks_credentials;
         lacking
             .filter(|key| !(asks_nobody && is_about_caller(key)))
@@ -543,7 +543,7 @@ impl<'r> Protection<'r> {
     }
 
     /// Returns the key by which another route says that it is meant to lack this guard. `None` if
-    /// the guard is not there to keep certain callers out.
+    /// the guard does not reserve the route for certain callers.
     fn key_of(self, guard: Guard) -> Option<AccessKey> {
         match guard {
             Guard::Credentials | Guard::Providers => Some(AccessKey::Auth),
@@ -559,8 +559,8 @@ impl<'r> Protection<'r> {
                 .stages()
                 .any(|stage| stage.networks.is_restricted())
                 .then_some(AccessKey::Allow),
-            Guard::Deny => Some(AccessKey::Deny),
             Guard::Refusal
+            | Guard::Deny
             | Guard::Processors
             | Guard::Operations
             | Guard::Account

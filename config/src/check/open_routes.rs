@@ -181,7 +181,6 @@ fn present_line(
         AccessKey::Scopes => span_of(&defaults.scopes),
         AccessKey::Roles => span_of(&defaults.roles),
         AccessKey::Allow => span_of(&defaults.allow),
-        AccessKey::Deny => span_of(&defaults.deny),
         AccessKey::Claims | AccessKey::Require => None,
     });
 

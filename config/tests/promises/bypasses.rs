@@ -107,6 +107,8 @@ fn routes_that_lead_around_nothing_need_no_line() {
             &["fallback = { service = \"app\", request.path = \"/sorry\" }"],
         ),
         route("shop.test/news/**", "app", &[]),
+        route("/news/**", "app", &["deny = ['10.9.0.0/16']"])
+            + &route("shop.test/news/**", "app", &[]),
         route("/shop/news/**", "app", &[STRIP]),
         route("/shop/**", "app", &[STRIP]) + &route("/shop/admin/**", "app", &[STRIP, OFFICE]),
         route("/shop/{rest=**}", "app", &["request.path = \"/{rest}\""]) + closed,
@@ -226,7 +228,6 @@ fn a_caller_with_a_credential_gets_around_no_further_rule() {
         ("roles = [\"admin\"]", "roles = []"),
         ("claims.team = \"admins\"", "claims = {}"),
         ("require = \"claim.team == 'admins'\"", "require = []"),
-        ("deny = [\"10.9.0.0/16\"]", "deny = []"),
     ];
 
     for (rule, line) in rules {

@@ -71,7 +71,6 @@ fn written_keys(settings: &OperationTable) -> AccessKeys {
         AccessKey::Claims => settings.claims.is_some(),
         AccessKey::Require => settings.meta.is_written("require"),
         AccessKey::Allow => settings.allow.is_some(),
-        AccessKey::Deny => settings.deny.is_some(),
     })
 }
 

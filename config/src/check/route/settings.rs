@@ -310,7 +310,6 @@ fn written_keys(table: &RouteTable, defaults: Option<&DefaultsTable>) -> Written
             AccessKey::Claims => defaults.claims.is_some(),
             AccessKey::Require => defaults.meta.is_written("require"),
             AccessKey::Allow => defaults.allow.is_some(),
-            AccessKey::Deny => defaults.deny.is_some(),
         })
     });
 

@@ -89,7 +89,7 @@ impl Judge<'_> {
             AccessKey::Auth => is_written(after, key) || !after.providers.is_empty(),
             AccessKey::Allow | AccessKey::Require => is_written(after, key),
             // These alone protect no route.
-            AccessKey::Scopes | AccessKey::Roles | AccessKey::Claims | AccessKey::Deny => true,
+            AccessKey::Scopes | AccessKey::Roles | AccessKey::Claims => true,
         })
     }
 

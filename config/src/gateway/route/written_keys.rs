@@ -13,7 +13,6 @@ pub enum AccessKey {
     Claims,
     Require,
     Allow,
-    Deny,
 }
 
 /// A set of [`AccessKey`]s.

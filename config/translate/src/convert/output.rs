@@ -373,8 +373,7 @@ impl Output {
                     .expect("the error is at a route");
                 table.comments.push(Comment::Heading(BYPASS_NOTE.into()));
 
-                let lists =
-                    ["scopes", "roles", "require", "allow", "deny"].map(|key| (key, json!([])));
+                let lists = ["scopes", "roles", "require", "allow"].map(|key| (key, json!([])));
                 for (key, value) in [("auth", json!("none")), ("claims", json!({}))]
                     .into_iter()
                     .chain(lists)

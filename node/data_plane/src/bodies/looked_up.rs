@@ -144,6 +144,8 @@ fn along(
     length_max: usize,
 ) -> Option<(Json, usize)> {
     match (steps, scanner.peek()) {
+        // A test for the presence of the list itself ends with an empty step, and needs no item.
+        ([last], b'[') if last.is_empty() => Some((Json::Array(Vec::new()), 0)),
         ([name, rest @ ..], b'{') => {
             if enter(scanner, name).ok()?.is_none() {
                 return Some((Json::Object(Default::default()), 0));

@@ -15,7 +15,7 @@ use crate::{
 use entrances::Entrances;
 use reach::{Reach, ReachIndex, variants};
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     slice,
     sync::Arc,
 };
@@ -31,7 +31,7 @@ pub(crate) struct Bypass<'g> {
 
 /// A way in which two routes can differ. One can lead around another only if a mark that it
 /// [lacks](Mark::lacked_by) is among [those of the other](Mark::of).
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Mark {
     /// The key keeps callers out.
     Guard(AccessKey),
@@ -107,7 +107,7 @@ pub(crate) fn find<'g>(
         .collect();
 
     // Most files have no route that lacks a mark of another.
-    let marks: HashSet<Mark> = routes()
+    let marks: BTreeSet<Mark> = routes()
         .filter(|route| route.has_content())
         .flat_map(variants)
         .flat_map(|route| Mark::of(route, listeners))
@@ -126,7 +126,7 @@ pub(crate) fn find<'g>(
     }
 
     let reaches: Vec<Reach<'g>> = routes().flat_map(Reach::served_by).chain(refused).collect();
-    let lacked: HashSet<Mark> = suspects
+    let lacked: BTreeSet<Mark> = suspects
         .iter()
         .flat_map(|it| lacked_marks(it.variant))
         .collect();

@@ -4,7 +4,7 @@
 use strum::{IntoStaticStr, VariantArray};
 
 /// A key of a route that decides who may call it.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, IntoStaticStr, VariantArray)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum AccessKey {
     Auth,

@@ -8,7 +8,8 @@ pub(crate) mod entrances;
 pub(crate) mod reach;
 
 use crate::{
-    AccessKey, AccessKeys, ListenerConfig, ListenerName, Route, RouteAction, ServiceConfig,
+    AccessKey, AccessKeys, HostPattern, ListenerConfig, ListenerName, Route, RouteAction,
+    ServiceConfig,
     gateway::common_requests::{CommonRequests, common, includes},
     trespass::COMPARISONS_MAX,
 };
@@ -42,7 +43,7 @@ pub(crate) enum Mark {
 }
 
 impl Mark {
-    /// The mark of what a route with a fixed refusal keeps callers from.
+    /// The mark of what a fixed refusal, or a closed list of operations, keeps all callers from.
     pub(crate) const REFUSAL: Self = Self::OwnGuard(AccessKey::Allow);
 
     pub(crate) fn of(
@@ -59,7 +60,9 @@ impl Mark {
         };
         let own = guards.iter().filter(is_own).map(Self::OwnGuard);
         let certificate = protection.needs_certificate().then_some(Self::Certificate);
-        guards.iter().map(Self::Guard).chain(own).chain(certificate)
+        let refusal = protection.refuses_unlisted().then_some(Self::REFUSAL);
+        let guards = guards.iter().map(Self::Guard);
+        guards.chain(own).chain(certificate).chain(refusal)
     }
 
     pub(crate) fn lacked_by(
@@ -119,6 +122,7 @@ pub(crate) fn find<'g>(
     let mut suspects: Vec<Reach<'g>> = routes()
         .filter(|route| variants(route).any(is_suspect))
         .flat_map(|route| Reach::caused_by(route, &service_named))
+        .flat_map(|reach| reach.for_named_site().into_iter().chain([reach]))
         .collect();
     suspects.retain(|reach| is_suspect(reach.variant));
     if suspects.is_empty() {
@@ -180,8 +184,13 @@ fn unwritten_keys(
     let [own, other] =
         [open, protected].map(|it| it.variant.protection().with_listeners(&entrances.listeners));
 
+    // A refusal within a rewritten route is often what closes the way to a stricter route. So it
+    // holds only for the callers of the route around it.
     let lacking = if is_refusal(protected.route) {
-        AccessKeys::from_iter([AccessKey::Allow])
+        let has_other_callers = protected.is_rewritten() && !other.lacking_keys(own).is_empty();
+        // The route of an operation or a tool is judged for all of them.
+        let is_exempt = has_other_callers || open.variant.body_operation().is_some();
+        AccessKeys::matching(|key| key == AccessKey::Allow && !is_exempt)
     } else {
         own.lacking_keys(other)
     };
@@ -210,11 +219,8 @@ fn samples<'r, 'g>(
     let representatives: Vec<_> = suspects
         .iter()
         .filter(|it| {
-            let guards = it
-                .variant
-                .protection()
-                .with_listeners(&entrances.listeners)
-                .keys();
+            let protection = it.variant.protection().with_listeners(&entrances.listeners);
+            let guards = (protection.keys(), protection.lists_operations());
             kinds_of_suspects.insert((it.variant.written.own, guards))
         })
         .collect();
@@ -254,7 +260,10 @@ fn is_bypass<'g>(
     steps: &mut usize,
 ) -> bool {
     let is_as_protected_as = |other: &Reach<'_>| unwritten_keys(open, other, entrances).is_empty();
+    let site = &protected.asked.host;
+    let is_its_site = *site != HostPattern::Any && site.includes(&open.sent.host);
     if open.route.id == protected.route.id
+        || open.is_for_named_site() && !is_its_site
         || is_as_protected_as(protected)
         || is_exception(open, protected, entrances)
         || !open.may_get_operation_of(protected)

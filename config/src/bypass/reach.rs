@@ -4,15 +4,16 @@
 //! its prefix reaches the `/admin/**` of the same service.
 
 use crate::{
-    CatchAll, Destination, Fallback, HostPattern, KubernetesServicePort, PathPattern, PathRewrite,
-    PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher, ServiceConfig, VersionSource,
+    CatchAll, Destination, Fallback, HostHeaderPolicy, HostPattern, KubernetesServicePort,
+    PathPattern, PathRewrite, PathSegment, PathTemplate, PathTemplatePart, Route, RouteMatcher,
+    ServiceConfig, VersionSource,
     gateway::{
         Server,
         common_requests::{CommonRequests, includes},
     },
     trespass::route_index::RouteIndex,
 };
-use http::Method;
+use http::{Method, uri::Authority};
 use std::{cell::OnceCell, collections::HashMap, path::Component, rc::Rc, sync::Arc};
 
 /// What answers a route's requests. Two routes can expose each other only if they share one.
@@ -39,6 +40,8 @@ pub(crate) struct Reach<'g> {
     mapping: Mapping,
     /// The port, if the target is the pods of a Service.
     port: Option<&'g KubernetesServicePort>,
+    /// The name that the service's `host` sends in place of the caller's.
+    site: Option<HostPattern>,
 }
 
 /// How the path that a target gets follows from the caller's.
@@ -174,7 +177,10 @@ impl<'g> Sender<'g> {
     ) -> impl Iterator<Item = Reach<'g>> + use<'g> {
         let base = literal_segments(service.base_path.as_deref().unwrap_or_default());
         let target = Target::Server(Server::Service(service.name.as_str()));
-        let reach = self.reach(target, rewrite, method, base);
+        let reach = Reach {
+            site: site_of(service),
+            ..self.reach(target, rewrite, method, base)
+        };
         service.servers().map(move |(server, port)| Reach {
             target: Target::Server(server),
             port,
@@ -244,8 +250,19 @@ impl<'g> Sender<'g> {
             sent: Rc::new(sent),
             mapping,
             port: None,
+            site: None,
         }
     }
+}
+
+fn site_of(service: &ServiceConfig) -> Option<HostPattern> {
+    let HostHeaderPolicy::Name(value) = &service.host else {
+        return None;
+    };
+
+    let authority = Authority::try_from(value.as_bytes()).ok()?;
+    let name = authority.host().trim_end_matches('.').to_ascii_lowercase();
+    Some(HostPattern::Exact(name.into()))
 }
 
 fn has_fixed_path(fallback: &Fallback) -> bool {
@@ -286,21 +303,55 @@ impl<'g> Reach<'g> {
         reaches
     }
 
-    /// Returns what `wider` would serve of the requests that `refusal` takes from it. A refusal
-    /// within a rewritten route closes one way to the endpoint's paths, and not those paths.
+    /// Returns what `wider` would serve of the requests that `refusal` takes from it.
     pub(super) fn refused_by(refusal: &'g Route, wider: &'g Route) -> Vec<Self> {
-        let mut reaches = Vec::new();
-        for variant in variants(wider).filter(|it| it.operation.is_none()) {
-            let sender = Sender {
-                route: refusal,
-                variant,
-                asked: Arc::clone(&refusal.matcher),
-            };
-            sender.add_answering(&mut reaches);
-        }
+        let [refused, served] = [refusal, wider].map(|matching| {
+            let mut reaches = Vec::new();
+            for variant in variants(wider).filter(|it| it.operation.is_none()) {
+                let sender = Sender {
+                    route: refusal,
+                    variant,
+                    asked: Arc::clone(&matching.matcher),
+                };
+                sender.add_answering(&mut reaches);
+            }
+            reaches
+        });
 
-        reaches.retain(|reach| !reach.is_rewritten());
-        reaches
+        let narrowed = |(mut reach, whole): (Self, Self)| match whole.mapping {
+            Mapping::Prefix { .. } => Some(reach),
+            // The template has the captures of the wider route, which the refusal does not know.
+            Mapping::Rest => {
+                let mut path = refusal.matcher.path.clone();
+                let rest = path.segments.iter().skip(whole.asked.path.segments.len());
+                let segments = whole.sent.path.segments.iter().chain(rest);
+                path.segments = segments.cloned().collect();
+                Rc::make_mut(&mut reach.sent).path = path;
+                Some(reach)
+            }
+            Mapping::Unknown => None,
+        };
+        refused
+            .into_iter()
+            .zip(served)
+            .filter_map(narrowed)
+            .collect()
+    }
+
+    /// Returns the same requests as those of the site that the service's `host` names, unless
+    /// callers can ask this route for that site themselves.
+    pub(super) fn for_named_site(&self) -> Option<Self> {
+        let site = self.site.as_ref()?;
+        (!self.asked.host.includes(site)).then(|| {
+            let mut reach = self.clone();
+            Rc::make_mut(&mut reach.sent).host = site.clone();
+            reach
+        })
+    }
+
+    /// Whether this is what [`Self::for_named_site`] returns.
+    pub(super) fn is_for_named_site(&self) -> bool {
+        self.sent.host != HostPattern::Any && self.sent.host != self.asked.host
     }
 
     /// Whether the target gets the method that the caller has sent.
@@ -352,7 +403,9 @@ impl<'g> Reach<'g> {
     /// Whether both change a caller's path in the same way, so that they can be compared by their
     /// matches.
     pub(crate) fn has_paths_of(&self, other: &Self) -> bool {
-        matches!(self.mapping, Mapping::Prefix { .. }) && self.mapping == other.mapping
+        matches!(self.mapping, Mapping::Prefix { .. })
+            && self.mapping == other.mapping
+            && !self.is_for_named_site()
     }
 
     pub(super) fn is_rewritten(&self) -> bool {

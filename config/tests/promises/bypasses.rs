@@ -310,6 +310,79 @@ fn a_fixed_refusal_protects_what_it_takes_from_a_wider_route() {
 }
 
 #[test]
+fn a_refusal_within_a_rewritten_route_holds_for_the_callers_of_that_route() {
+    let refusal = "[[route]]\nmatch = \"/app/admin/**\"\nrespond.status = 403\n";
+    let shop = route("/shop/**", "app", &[STRIP]);
+
+    for app in [
+        route("/app/**", "app", &["request.strip_prefix = '/app'"]),
+        route("/app/{rest=**}", "app", &["request.path = '/{rest}'"]),
+    ] {
+        let with = |way: &str| format!("{MAIN}{SERVICES}{app}{refusal}{way}");
+
+        passes(&with(""));
+        needs(&with(&shop), "E2044", "allow = []");
+        needs(&with(&route("/**", "app", &[])), "E2044", "allow = []");
+        passes(&with(&(refusal.replace("/app/", "/shop/") + &shop)));
+        passes(&with(&route("/shop/news/**", "app", &[STRIP])));
+        passes(&with(&route("/admin/**", "app", &[OFFICE])));
+    }
+
+    let versioned = route("/app/{rest=**}", "app", &["request.path = '/v2/{rest}'"]);
+    let with = |way: &str| {
+        format!(
+            "{MAIN}{SERVICES}{versioned}{refusal}{}",
+            route(way, "app", &[])
+        )
+    };
+    passes(&with("/admin/**"));
+    needs(&with("/v2/**"), "E2044", "allow = []");
+}
+
+#[test]
+fn a_closed_list_of_tools_is_a_refusal_of_the_others() {
+    let with = |operations: &str, way: &str| {
+        let tools = route("/mcp", "app", &["mcp = true", operations]);
+        format!("{MAIN}{SERVICES}{tools}{way}")
+    };
+    let (closed, shop) = (
+        "operations = { read = {} }",
+        route("/shop/**", "app", &[STRIP]),
+    );
+    let refusal = "[[route]]\nmatch = \"/shop/mcp\"\nrespond.status = 403\n";
+
+    needs(&with(closed, &shop), "E2044", "allow = []");
+    passes(&with(closed, &format!("{shop}{refusal}")));
+    passes(&with(closed, &route("/**", "app", &[])));
+    passes(&with("operations = { '*' = {} }", &shop));
+}
+
+#[test]
+fn a_service_that_names_a_protected_site_is_a_way_around() {
+    let with = |protected: &str, host: &str, matched: &str| {
+        let named =
+            format!("[service.named]\nendpoints = ['http://127.0.0.1:3000']\nhost = '{host}'\n");
+        let routes = route(protected, "app", &[OFFICE]) + &route(matched, "named", &[]);
+        format!("{MAIN}{SERVICES}{named}{routes}")
+    };
+
+    for site in ["admin.test/**", "*.test/admin/**"] {
+        needs(
+            &with(site, "Admin.test:80", "shop.example/**"),
+            "E2044",
+            "allow = []",
+        );
+        passes(&with(site, "shop.internal", "shop.example/**"));
+    }
+    passes(&with(
+        "admin.test/admin/**",
+        "admin.test",
+        "shop.test/news/**",
+    ));
+    passes(&with("/admin/**", "admin.test", "shop.test/admin/**"));
+}
+
+#[test]
 fn a_listener_that_requires_certificates_protects_its_routes() {
     let inner = "[listen.inner]\nbind = \"127.0.0.1:8443\"\n\
                  tls = { cert = \"c.pem\", key = \"k.pem\", client_ca = \"a.pem\" }\n";

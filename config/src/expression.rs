@@ -9,6 +9,7 @@ mod digests;
 mod evaluate;
 mod input;
 mod library;
+mod literal_result;
 mod value_type;
 
 pub(crate) use digests::{HmacKey, KeyReference};
@@ -78,6 +79,11 @@ impl Expression {
     /// Whether the result may be a signature, which must not be shown to operators.
     pub(crate) fn has_keys(&self) -> bool {
         !self.keys.is_empty()
+    }
+
+    /// Whether some result consists of nothing but the expression's own text.
+    pub(crate) fn may_be_literal(&self) -> bool {
+        !self.has_keys() && literal_result::may_be_literal(&self.tree)
     }
 
     /// Whether the CEL expression reads request values that are hidden from operators: token

@@ -166,10 +166,8 @@ fn edit_value(
     let written = match &value.value {
         OrExpression::Written(written) => written,
         OrExpression::Computed(expression) => {
-            let is_constant = expression.expression.reads().is_empty()
-                && !expression.expression.has_keys()
-                && !r.texts.is_external(expression.at);
-            if is_key && is_constant {
+            let is_written = !r.texts.is_external(expression.at);
+            if is_key && is_written && expression.expression.may_be_literal() {
                 refuse_literal_key(header, expression.at, r);
             }
 

@@ -501,6 +501,26 @@ fn a_document_cannot_set_a_literal_credential() {
             "E3004",
         ),
         ("authorization.expr = \"'Bearer ' + 'hunter2'\"", "E3004"),
+        (
+            "authorization.expr = \"has(query.a) ? query.a : 'hunter2'\"",
+            "E3004",
+        ),
+        (
+            "authorization.expr = \"'Bearer ' + {'a': 'hunter2'}[query.a]\"",
+            "E3004",
+        ),
+        (
+            "authorization.expr = \"query.?a.orValue('hunter2')\"",
+            "E3004",
+        ),
+        (
+            "authorization.expr = \"'Bearer ' + query.?a.orValue('')\"",
+            "",
+        ),
+        (
+            "authorization.expr = \"query.a == 'b' ? query.c.split(' ')[1] : ''\"",
+            "",
+        ),
         ("authorization = 'Bearer {header.x-token}'", ""),
         ("authorization.expr = \"'Bearer ' + query.token\"", ""),
         ("authorization.env = 'SHOP_KEY'", ""),

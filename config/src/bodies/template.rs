@@ -127,7 +127,8 @@ impl BodyTemplate {
         path: Option<&PathPattern>,
         role: TemplateRole,
     ) -> Result<Self, Vec<FileMistake>> {
-        if let Some(mistake) = nesting::long_chain(&source) {
+        let too_deep = nesting::long_chain(&source).or_else(|| nesting::deep_assignment(&source));
+        if let Some(mistake) = too_deep {
             return Err(vec![mistake]);
         }
 

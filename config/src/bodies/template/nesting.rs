@@ -1,20 +1,25 @@
 //! Limits how deep a template's expressions and values are nested.
 //!
 //! MiniJinja compiles, compares and frees both by recursion, and a stack overflow ends the process.
-//! It limits brackets and calls, but neither a chain such as `a + b + c`, nor a value that a loop
-//! wraps again and again. Only a namespace carries a value from one round of a loop to the next.
+//! It limits brackets and calls, but neither a chain such as `a + b + c`, nor a value that
+//! assignments wrap again and again. Only a namespace carries one from one round of a loop to the
+//! next, so the others can be counted before the template runs.
 
+use super::RECURSION_MAX;
 use crate::problem::FileMistake;
 use minijinja::{
     Error, ErrorKind, State, Value,
     machinery::{Span, Token, tokenize},
     value::{Enumerator, Object, ObjectRepr, Tuple, ValueKind},
 };
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The most tokens of one expression, or `elif`s of one condition. Of the items of a list, a map or
 /// a call, only the longest counts.
 const CHAIN_MAX: usize = 1_000;
+
+/// The most brackets and filters that assignments may put around one value.
+const WRAPS_MAX: usize = 20_000;
 
 /// The deepest nesting of a value in a namespace. A body may have 100 levels.
 const DEPTH_MAX: usize = 128;
@@ -72,6 +77,77 @@ pub(super) fn long_chain(source: &str) -> Option<FileMistake> {
         ),
         "split the expression with {% set %}, or look the value up in a map",
     ))
+}
+
+/// Finds the assignment by which a value may become too deep, as by `{% set a = [a] %}`.
+pub(super) fn deep_assignment(source: &str) -> Option<FileMistake> {
+    // Each call of a macro or a recursive loop can wrap the value as often again.
+    let has_calls = tokens(source).any(|(it, _)| matches!(it, Token::Ident("macro" | "recursive")));
+    let wraps_max = WRAPS_MAX / if has_calls { RECURSION_MAX } else { 1 };
+
+    let mut wraps = BTreeMap::new();
+    let mut tag = Vec::new();
+    let span = tokens(source).find_map(|(token, span)| {
+        match token {
+            Token::BlockStart | Token::VariableStart => tag.clear(),
+            Token::BlockEnd => return (assign(&tag, &mut wraps) > wraps_max).then_some(span),
+            token => tag.push((token, span)),
+        }
+        None
+    })?;
+
+    Some(FileMistake::at_offset(
+        source,
+        span.start_offset as usize,
+        format!("invalid template: more than {wraps_max} brackets and filters around one value"),
+        "change the value in a loop, with `{% set ns = namespace() %}`",
+    ))
+}
+
+/// Notes how often the variables that a tag assigns have been wrapped at most, and returns that.
+fn assign<'t>(tag: &Tokens<'t>, wraps: &mut BTreeMap<&'t str, usize>) -> usize {
+    let [(Token::Ident("set" | "with" | "for"), _), rest @ ..] = tag else {
+        return 0;
+    };
+
+    // Brackets, filters and repetition make new values around old ones. Only the deepest item of a
+    // list counts.
+    let (mut outer, mut own, mut most, mut read) = (Vec::new(), 0, 0, 0);
+    let (mut targets, mut is_target) = (Vec::new(), true);
+    for (at, (token, _)) in rest.iter().enumerate() {
+        let before = at.checked_sub(1).map(|at| &rest[at].0);
+        let after = rest.get(at + 1).map(|(token, _)| token);
+        match token {
+            Token::Assign | Token::Ident("in") => is_target = false,
+            // A namespace has its own limit, and a field is no variable.
+            Token::Ident(_) if is_target && matches!(after, Some(Token::Dot)) => return 0,
+            Token::Ident(_) if matches!(before, Some(Token::Dot)) => {}
+            Token::Ident(name) if is_target || matches!(after, Some(Token::Assign)) => {
+                targets.push(*name);
+            }
+            Token::Ident(name) => read = read.max(wraps.get(name).copied().unwrap_or(0)),
+            Token::Pipe | Token::Mul => own += 1,
+            Token::BracketOpen | Token::ParenOpen | Token::BraceOpen => {
+                own += 1;
+                outer.push((own, own));
+            }
+            Token::Comma if let Some((start, deepest)) = outer.last_mut() => {
+                *deepest = own.max(*deepest);
+                own = *start;
+            }
+            Token::BracketClose | Token::ParenClose | Token::BraceClose => {
+                own = own.max(outer.pop().map_or(0, |(_, deepest)| deepest));
+            }
+            _ => {}
+        }
+        most = most.max(own);
+    }
+
+    for name in targets {
+        let known = wraps.entry(name).or_default();
+        *known = (read + most).max(*known);
+    }
+    read + most
 }
 
 /// Returns the template with the filter [`STORED`] around each value that it assigns to a namespace,

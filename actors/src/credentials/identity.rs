@@ -56,6 +56,8 @@ pub struct Identity {
     pub session: Option<Arc<SessionHandle>>,
     /// The [`fingerprint`] of the signing key or the password hash that has verified the credential.
     pub verified_by: Option<u64>,
+    /// An opaque token, about which its issuer is asked again while a stream is open.
+    pub introspected: Option<Secret>,
     /// For a session: hashes of the claim lookups that `claims` can answer. The session's cookie
     /// omits other claims.
     pub(super) known_claims: Option<Box<[u32]>>,
@@ -181,6 +183,7 @@ impl Identity {
             certificate: None,
             session: None,
             verified_by: None,
+            introspected: None,
             known_claims: None,
             plan,
             linked: Mutex::default(),
@@ -236,6 +239,7 @@ impl Identity {
             certificate: self.certificate.clone(),
             session: self.session.clone(),
             verified_by: self.verified_by,
+            introspected: self.introspected.clone(),
             known_claims: self.known_claims.clone(),
             ..Self::new(client, credential, self.scopes.clone(), self.plan.clone())
         }

@@ -1,6 +1,6 @@
 //! A WebSocket or an event stream ends when the credential with which it was opened does.
 
-use super::one_client::asking_listener;
+use super::{oauth::Issuer, one_client::asking_listener};
 use serde_json::{Value, json};
 use shoal_tests::{
     Caller, Gateway, Origin,
@@ -324,4 +324,29 @@ async fn a_reset_or_a_revocation_says_when_its_name_cannot_mean_a_caller() {
     let revoked = node.call("DELETE /v1/clients/people:ann", "").await;
     revoked.refuses(404, "E9040");
     assert!(revoked.text().contains("at its issuer"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_ends_when_the_issuer_revokes_its_opaque_token_and_not_when_it_expires() {
+    let (issuer, origin) = (Issuer::start().await, streaming().await);
+    let provider = issuer.provider("partners", "cache = '1s'");
+    let routes = route("/**", "service = 'up'\nscopes = 'read'");
+    let (node, _cluster) = node(&format!("{provider}{}{routes}", service(&origin))).await;
+
+    let inactive = json!({ "active": false });
+    let narrowed = json!({ "active": true, "aud": "orders", "sub": "narrowed", "scope": "none" });
+    for (token, lifetime, answer, has_ended) in [
+        ("revoked", 3_600, &inactive, true),
+        ("narrowed", 3_600, &narrowed, true),
+        ("unanswered", 3_600, &json!(500), false),
+        ("expired", 10, &inactive, false),
+    ] {
+        issuer.grant(token, json!({ "scope": "read", "exp": now() + lifetime }));
+        let bearer = format!("authorization: Bearer {token}");
+        let mut caller = open(Caller::connect(node.main()).await, "/events", &bearer).await;
+        assert!(!ends(&mut caller).await, "{token}");
+
+        issuer.say(token, answer.clone());
+        assert_eq!(ends(&mut caller).await, has_ended, "{token}");
+    }
 }

@@ -11,7 +11,7 @@ use crate::credentials::{
     identity::Identity,
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use config::{TokenIssuer, TokenPolicy, unix_seconds, unix_time};
+use config::{Secret, TokenIssuer, TokenPolicy, unix_seconds, unix_time};
 use serde_json::Value;
 use std::time::{Duration, SystemTime};
 
@@ -77,7 +77,10 @@ pub fn identify(
 
     check_audience(policy, &claims)?;
     TokenLifetime::of(&claims, true)?.check(unix_seconds(wall), policy.leeway.as_secs())?;
-    Ok(identity_of(claims, &policy.claims, None))
+
+    let mut identity = identity_of(claims, &policy.claims, None);
+    identity.introspected = Some(Secret::new(String::from_utf8_lossy(token)));
+    Ok(identity)
 }
 
 /// Whether the answer is of authentik or Okta. They describe a refresh token as they describe an

@@ -86,8 +86,10 @@ impl LiveAuthMethod {
             Self::Basic(passwords) => passwords.still_accepts(identity),
             // The cluster's records and the listener decide these.
             Self::ApiKey | Self::Certificate(_) | Self::Login(_) => true,
-            // These would need the request again.
-            Self::Introspection(_) | Self::External(_) | Self::Webhook(_) => true,
+            // The issuer decides this: see `Introspector::ask_again`.
+            Self::Introspection(_) => true,
+            // These have judged one request, whose ticket or signature may be good only once.
+            Self::External(_) | Self::Webhook(_) => true,
         }
     }
 

@@ -35,7 +35,7 @@ use std::{
     net::IpAddr,
     path::Path,
     sync::{Arc, Mutex},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -177,6 +177,27 @@ impl Introspector {
     /// Whether the issuer has said anything about this token lately.
     pub(crate) fn has_seen(&self, token: &[u8]) -> bool {
         self.state.answers.has_any(token)
+    }
+
+    /// Returns the current answer about a token that has been accepted. `None` from the time at
+    /// which the token may have expired, because an issuer calls such a token inactive, too.
+    pub(crate) async fn ask_again(
+        &self,
+        accepted: &Identity,
+        from: IpAddr,
+        outbound: &Outbound,
+    ) -> Option<Answer> {
+        let token = accepted.introspected.as_ref()?.reveal().as_bytes();
+        let wall = outbound.world.wall_time();
+        let left = introspection::time_left(&accepted.claims, Duration::MAX, wall);
+        if left <= self.tokens.leeway + self.policy.timeout {
+            return None;
+        }
+
+        Some(match self.known(token, wall) {
+            Some(answer) => answer,
+            None => Box::pin(self.ask(token, from, outbound)).await,
+        })
     }
 
     pub(crate) async fn ask(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Answer {
@@ -341,7 +362,7 @@ impl Introspector {
                 let reuse = Reuse::Grant {
                     ttl,
                     names: identity.names(),
-                    weight: CLAIMS_WEIGHT * response.body.len(),
+                    weight: CLAIMS_WEIGHT * response.body.len() + token.len(),
                 };
                 (Ok(Arc::new(identity)), reuse)
             }

@@ -1,13 +1,16 @@
 //! Judges the caller of an open stream as that of a new request to its route: by the route's current
 //! rules, and the cluster's current records and bans.
 //!
-//! The request itself is gone by then. So a token or a session may have expired, no service is asked
-//! again, and a condition that reads the request or the time counts as met. Limits have counted it
-//! already.
+//! The request itself is gone by then. So a token or a session may have expired, no external
+//! authoriser is asked again, and a condition that reads the request or the time counts as met.
+//! Limits have counted it already.
 
 use super::{bans, limits::check_network};
 use crate::{
-    live::snapshot::{LiveProvider, LiveRoute, Snapshot},
+    live::{
+        auth::IntrospectionRefusal,
+        snapshot::{LiveProvider, LiveRoute, Snapshot},
+    },
     request::{
         features::conditions::KnownCaller,
         rejection::{CredentialRefusal, Rejection},
@@ -23,6 +26,44 @@ use config::{AuthProvider, AuthRule, LimitMode, Route, TokenKeySource};
 use std::sync::Arc;
 
 impl OpenAccess {
+    /// Replaces the identities of opaque tokens by what their issuers say now. Returns `false` if one
+    /// has revoked its token. A caller keeps its identity while an issuer does not answer.
+    pub(in crate::request) async fn ask_issuers(&mut self) -> bool {
+        let environment = &self.connection.environment;
+        let (records, outbound) = (&*environment.keys, &environment.pages.outbound);
+        let snapshot = environment.snapshot.load_full();
+
+        for (name, proven) in &mut self.proofs {
+            let of_route = self.route.iter().flat_map(|live| &live.providers);
+            let mut providers = snapshot.providers.iter().chain(of_route);
+            let Some(live) = providers.find(|it| it.provider.name == *name) else {
+                continue;
+            };
+            let Some(introspector) = live.method.introspector() else {
+                continue;
+            };
+
+            match introspector
+                .ask_again(proven, self.client_ip, outbound)
+                .await
+            {
+                // `check` refuses a client that is revoked or disabled.
+                Some(Ok(identity)) => {
+                    *proven = client_link::admit(identity, &live.provider, Some(records))
+                        .unwrap_or_else(|refused| refused.identity);
+                }
+                Some(Err(IntrospectionRefusal::Token(_)))
+                    if live.provider.mode == LimitMode::Enforce =>
+                {
+                    return false;
+                }
+                Some(Err(_)) | None => {}
+            }
+        }
+
+        true
+    }
+
     /// Refuses a caller that would no longer be admitted.
     pub(in crate::request) fn check(&self) -> Result<(), Rejection> {
         let environment = &self.connection.environment;

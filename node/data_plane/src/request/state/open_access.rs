@@ -8,6 +8,7 @@ use crate::{
 };
 use actors::credentials::{identity::Identity, session::SessionHandle};
 use config::ProviderName;
+use futures_util::FutureExt;
 use http::Method;
 use smallvec::SmallVec;
 use std::{future::pending, net::IpAddr, sync::Arc, time::Duration};
@@ -85,31 +86,36 @@ impl OpenAccess {
         }
     }
 
-    pub(in crate::request) fn end(self) -> AccessEnd {
+    pub(in crate::request) fn end(mut self) -> AccessEnd {
         Box::pin(async move {
+            let (session, connection) = (self.session.take(), self.connection.clone());
             tokio::select! {
                 biased;
-                () = self.until_logout() => {}
+                () = Self::until_logout(session, &connection) => {}
                 () = self.until_refused() => {}
             }
         })
     }
 
-    async fn until_refused(&self) {
+    async fn until_refused(&mut self) {
         loop {
             sleep(CHECK_INTERVAL).await;
-            if self.check().is_err() {
+
+            // Boxed, so that other streams need no memory for the call, and shared to be `Sync`.
+            let has_opaque_token = self.proofs.iter().any(|(_, it)| it.introspected.is_some());
+            let is_revoked = has_opaque_token && !self.ask_issuers().boxed().shared().await;
+            if is_revoked || self.check().is_err() {
                 return;
             }
         }
     }
 
-    async fn until_logout(&self) {
-        let Some(session) = &self.session else {
+    async fn until_logout(session: Option<Arc<SessionHandle>>, connection: &ConnectionContext) {
+        let Some(session) = session else {
             return pending().await;
         };
 
-        let environment = &self.connection.environment;
+        let environment = &connection.environment;
         let revoked = environment.pages.records().token_revoked.clone();
         loop {
             // Subscribe before the check, so that no revocation in between is missed.

@@ -42,6 +42,8 @@ pub struct MemberInfo {
     /// How long other nodes keep the member in their lists after it stops responding. Published
     /// only within its region; other regions follow what that region reports.
     pub forget_after: Duration,
+    /// Whether the member is known to have no `state_dir`. Published only within its region.
+    pub is_diskless: bool,
     /// How many endpoints of each service the member judges usable. Published only within the
     /// region; regions exchange a summary.
     pub health: BTreeMap<Arc<str>, ServiceHealth>,
@@ -151,6 +153,8 @@ pub struct RegionView {
     pub reachable_regions: BTreeSet<Arc<str>>,
     /// The summary of the health reports of the region's members, by service.
     pub health: BTreeMap<Arc<str>, ServiceHealth>,
+    /// Whether all members of the region are known to have no `state_dir`.
+    pub is_diskless: bool,
 }
 
 impl Member {
@@ -182,6 +186,7 @@ impl ClusterView {
                 configuration: "c".into(),
                 load: 0,
                 forget_after: REMEMBERED_FOR,
+                is_diskless: false,
                 health: BTreeMap::new(),
             };
 
@@ -250,6 +255,11 @@ impl ClusterView {
         self.members
             .values()
             .any(|member| member.name != self.me && member.liveness != MemberLiveness::Left)
+    }
+
+    /// Whether all members are known to have no `state_dir`, so that none could keep a change.
+    pub fn is_diskless(&self) -> bool {
+        self.regions.values().all(|region| region.is_diskless)
     }
 
     /// The members by the configuration that they serve. More than one configuration is worth a

@@ -107,6 +107,7 @@ impl RememberedPeers {
                 configuration: "".into(),
                 load: 0,
                 forget_after: REMEMBERED_FOR,
+                is_diskless: false,
                 health: BTreeMap::new(),
             };
 

@@ -125,6 +125,7 @@ impl FuzzPublishedState {
         let lists = state.health.len()
             + state.forgotten.len()
             + state.forgotten_regions.len()
+            + state.diskless_regions.len()
             + state.heard_regions.len();
 
         lists

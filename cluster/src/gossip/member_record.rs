@@ -107,6 +107,7 @@ impl MemberRecord {
             configuration,
             load,
             forget_after: _,
+            is_diskless: _,
             health: _,
         } = &*self.info;
 
@@ -162,6 +163,7 @@ impl MemberRecord {
             configuration,
             load,
             forget_after,
+            is_diskless: false,
             health,
         };
 

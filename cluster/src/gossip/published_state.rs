@@ -10,6 +10,8 @@
 //! | `f` | both | region, zone, protocol versions and build; without it the member is ignored |
 //! | `s` `c` `l` | both | state, configuration, load |
 //! | `g` | region | the seconds after which the member is to be forgotten once it is gone, if that is less than a day |
+//! | `d` | both | `1`: the member has no `state_dir`; in the world ring, no member of its region has one |
+//! | `D` | region | the other regions that the member hears with `d` |
 //! | `h/SERVICE` | both | usable and total endpoints, as judged by the member; in the world ring, by its region |
 //! | `p` | region | how many members may be behind a partition, if this side has no majority |
 //! | `v` | region | the visibility row |
@@ -61,6 +63,8 @@ pub(super) struct PublishedState {
     pub(super) configuration: Arc<str>,
     pub(super) load: u8,
     pub(super) forget_after: Option<Duration>,
+    pub(super) is_diskless: bool,
+    pub(super) diskless_regions: BTreeSet<Arc<str>>,
     pub(super) health: BTreeMap<Arc<str>, ServiceHealth>,
     pub(super) cut_off_from: u16,
     pub(super) row: Option<VisibilityRow>,
@@ -123,10 +127,9 @@ impl PublishedState {
             }
             ("p", value) => self.cut_off_from = value.map_or(Some(0), number)?,
             ("w", value) => self.is_representative = value == Some("1"),
-            ("n", value) => {
-                self.heard_regions = value
-                    .map_or_else(|| Some(BTreeSet::new()), |value| names(value, REGIONS_MAX))?
-            }
+            ("n", value) => self.heard_regions = regions(value)?,
+            ("d", value) => self.is_diskless = value == Some("1"),
+            ("D", value) => self.diskless_regions = regions(value)?,
             ("e", value) => self.ended = value == Some("1"),
             // Unknown keys come from a newer release. A deleted state or configuration keeps its
             // last value.
@@ -221,9 +224,14 @@ impl PublishedState {
             configuration,
             load,
             forget_after,
+            is_diskless: self.is_diskless,
             health,
         })
     }
+}
+
+fn regions(list: Option<&str>) -> Option<BTreeSet<Arc<str>>> {
+    list.map_or_else(|| Some(BTreeSet::new()), |list| names(list, REGIONS_MAX))
 }
 
 /// Parses a member's `forget_after`: the seconds for which others keep listing it after it stops

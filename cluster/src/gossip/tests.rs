@@ -126,6 +126,7 @@ fn start_at(plane: &Arc<Plane>, sender: GossipSender, generation: u64) -> Node {
         configuration: "c".into(),
         load: 0,
         forget_after: crate::member::REMEMBERED_FOR,
+        is_diskless: false,
         health: BTreeMap::new(),
     };
 
@@ -692,4 +693,27 @@ async fn the_health_summary_of_a_region_reaches_the_other_region() {
 
     let view = nodes[3].gossip.view();
     assert_eq!(crate::health::failover_regions(&view, "shop").len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_member_learns_whether_any_has_a_disk() {
+    let plane = Arc::default();
+    let nodes = five(&plane).await;
+    let publish = |node: &Node, is_diskless| {
+        let info = MemberInfo::clone(&node.gossip.view().members[&node.sender.node].info);
+        node.gossip.publish(MemberInfo {
+            is_diskless,
+            ..info
+        });
+    };
+
+    for with_disk in [None, Some(2), None, Some(4)] {
+        for (at, node) in nodes.iter().enumerate() {
+            publish(node, with_disk != Some(at));
+        }
+
+        sleep(Duration::from_secs(10)).await;
+        let verdicts = nodes.each_ref().map(|it| it.gossip.view().is_diskless());
+        assert_eq!(verdicts, [with_disk.is_none(); 5], "{with_disk:?}");
+    }
 }

@@ -431,6 +431,13 @@ impl ViewBuilder {
                 other_regions.health(&name)
             };
 
+            let is_diskless = if own {
+                let mut members = view.of_region(&name);
+                members.all(|it| it.info.is_diskless || it.liveness == MemberLiveness::Left)
+            } else {
+                other_regions.diskless.contains(&name)
+            };
+
             let (reachable, sees) = (
                 own || other_regions.reachable(&name),
                 other_regions.hears(&name),
@@ -442,6 +449,7 @@ impl ViewBuilder {
                     representatives,
                     reachable_regions: sees,
                     health,
+                    is_diskless,
                 },
             );
         }

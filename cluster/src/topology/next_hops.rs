@@ -154,6 +154,7 @@ mod tests {
                 configuration: "c".into(),
                 load: 0,
                 forget_after: crate::member::REMEMBERED_FOR,
+                is_diskless: false,
                 health: BTreeMap::new(),
             };
 

@@ -41,6 +41,7 @@ fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
             configuration: "c".into(),
             load: 0,
             forget_after: crate::member::REMEMBERED_FOR,
+            is_diskless: false,
             health: BTreeMap::new(),
         };
 

@@ -26,6 +26,7 @@ fn view(words: &str) -> ClusterView {
             configuration: "c".into(),
             load: 0,
             forget_after: crate::member::REMEMBERED_FOR,
+            is_diskless: false,
             health: BTreeMap::new(),
         };
 

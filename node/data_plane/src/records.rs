@@ -143,6 +143,8 @@ pub enum RecordWriteError {
     NotCaughtUp,
     /// The cluster refuses this node, so no other node would learn of the change.
     NodeRefused,
+    /// Neither this node nor another member has a `state_dir`.
+    Diskless,
 }
 
 /// Result of merging a batch of replicated records from another node.
@@ -681,6 +683,10 @@ impl fmt::Display for RecordWriteError {
             Self::NodeRefused => f.write_str(
                 "the cluster refuses this node, so no other node would learn of the change; use \
                  another node (see `shoal status` for details)",
+            ),
+            Self::Diskless => f.write_str(
+                "no node has a `state_dir`, so the change would be lost; add `state_dir = \
+                 \"/var/lib/shoal\"` to [node], and restart the node",
             ),
             Self::NotCaughtUp => f.write_str(
                 "this node just joined and is still syncing clients and API keys; retry shortly or \

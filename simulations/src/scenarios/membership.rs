@@ -384,6 +384,7 @@ impl GossipCluster {
             configuration: "5d41402abc4b2a76".into(),
             load: 0,
             forget_after: cluster::member::REMEMBERED_FOR,
+            is_diskless: false,
             health: BTreeMap::new(),
         };
 

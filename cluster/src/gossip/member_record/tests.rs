@@ -25,6 +25,7 @@ fn record(text: &str) -> MemberRecord {
         configuration: "c0ffee".into(),
         load: 7,
         forget_after: REMEMBERED_FOR,
+        is_diskless: false,
         health: BTreeMap::new(),
     };
 

@@ -52,6 +52,7 @@ fn published_text_is_parsed_to_the_same_value() {
         configuration: "c0ffee".into(),
         load: 42,
         forget_after: REMEMBERED_FOR,
+        is_diskless: false,
         health: BTreeMap::from([(
             "shop".into(),
             ServiceHealth {

@@ -16,6 +16,7 @@ fn record(version: u64, heartbeat: u64, gone: bool) -> MemberRecord {
         configuration: "c".into(),
         load: 0,
         forget_after: crate::member::REMEMBERED_FOR,
+        is_diskless: false,
         health: BTreeMap::new(),
     };
 

@@ -39,6 +39,10 @@ pub(super) struct OtherRegions {
     pub(super) neighbours: BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
     /// The representatives of each other region that this node hears directly.
     pub(super) representatives: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
+    /// Those of these regions in which no member has a `state_dir`.
+    pub(super) heard_diskless: BTreeSet<Arc<str>>,
+    /// The same, as any member of this region hears them.
+    pub(super) diskless: BTreeSet<Arc<str>>,
     /// The regions from which any member of this region receives gossip.
     heard: BTreeSet<Arc<str>>,
     /// The regions that were reachable before this node rejoined its region's gossip group.
@@ -89,6 +93,11 @@ impl OtherRegions {
                     .entry(Arc::clone(&base.region))
                     .or_default()
                     .insert(Arc::clone(&id.name));
+                let diskless = status
+                    .published
+                    .is_diskless
+                    .then(|| Arc::clone(&base.region));
+                heard.heard_diskless.extend(diskless);
                 represented.extend(status.published.is_representative.then_some(&base.region));
                 continue;
             }
@@ -133,13 +142,16 @@ impl OtherRegions {
             .or_default()
             .extend(heard.representatives.keys().cloned());
 
-        let present = builder
-            .region
-            .iter()
-            .filter(|(_, status)| status.is_present());
-        heard.noticed = present
-            .flat_map(|(_, status)| status.published.heard_regions.iter().cloned())
-            .collect();
+        heard.diskless.clone_from(&heard.heard_diskless);
+        for (_, status) in builder.region.iter().filter(|(_, it)| it.is_present()) {
+            let published = &status.published;
+            heard
+                .noticed
+                .extend(published.heard_regions.iter().cloned());
+            heard
+                .diskless
+                .extend(published.diskless_regions.iter().cloned());
+        }
 
         let passing = Self::passing(builder, now);
         for (id, status) in passing.iter().filter(|(_, status)| status.is_present()) {

@@ -202,6 +202,13 @@ impl ViewBuilder {
             wanted.insert("g".to_owned(), self.info.forget_after.as_secs().to_string());
         }
 
+        if self.info.is_diskless {
+            wanted.insert("d".to_owned(), "1".to_owned());
+        }
+        if !other_regions.heard_diskless.is_empty() {
+            wanted.insert("D".to_owned(), list(&other_regions.heard_diskless));
+        }
+
         let lost = self.view.lost_neighbours().count();
         if lost >= self.view.live_in_region() {
             wanted.insert("p".to_owned(), lost.to_string());
@@ -310,6 +317,11 @@ impl ViewBuilder {
         });
         if self.role.is_leaving() {
             wanted.insert("e".to_owned(), "1".to_owned());
+        }
+
+        let own_region = self.view.regions.get(&self.info.region);
+        if own_region.is_some_and(|region| region.is_diskless) {
+            wanted.insert("d".to_owned(), "1".to_owned());
         }
 
         let hears = other_regions.representatives.keys().cloned().collect();

@@ -43,6 +43,7 @@ fn info(region: &str) -> MemberInfo {
         configuration: "c".into(),
         load: 0,
         forget_after: REMEMBERED_FOR,
+        is_diskless: false,
         health: BTreeMap::new(),
     }
 }

@@ -45,6 +45,7 @@ fn view(version: u64, members: &str, now: Instant) -> ClusterView {
             configuration: "c".into(),
             load: 0,
             forget_after: crate::member::REMEMBERED_FOR,
+            is_diskless: false,
             health: BTreeMap::new(),
         };
 

@@ -685,6 +685,7 @@ fn member_info(
         configuration,
         load: 0,
         forget_after: cluster_config.forget_after,
+        is_diskless: node_config.state_dir.is_none(),
         health: BTreeMap::new(),
     }
 }

@@ -6,7 +6,9 @@ use super::{RecordState, RecordWriteError, ReplicatedRecords, keep_latest};
 use actors::runtime::background_task::BackgroundTask;
 use bytes::Bytes;
 use cluster::{
-    BoxFuture, WorkQueue, offload_in_order,
+    BoxFuture, WorkQueue,
+    member::ClusterView,
+    offload_in_order,
     replica::{LostEdit, Record, RecordId, RecordKind, SteadyClock, hour_of},
     store::{RECORDS_FILE, StoreError},
 };
@@ -213,8 +215,19 @@ impl ReplicatedRecords {
         }
     }
 
+    /// Refuses a change that would not be stored. Call it before [`Self::lock_changes`], because the
+    /// thread that holds that lock may be waiting for the disk.
+    pub fn check_storage(&self, cluster: Option<&ClusterView>) -> Result<(), RecordWriteError> {
+        let has_no_state_dir = matches!(self.store.trouble(), Some(StoreError::NoStateDir));
+        if has_no_state_dir && cluster.is_none_or(ClusterView::is_diskless) {
+            return Err(RecordWriteError::Diskless);
+        }
+
+        self.check_disk()
+    }
+
     /// Returns an error while the disk hangs.
-    pub fn check_disk(&self) -> Result<(), RecordWriteError> {
+    pub(super) fn check_disk(&self) -> Result<(), RecordWriteError> {
         if self.hangs() {
             Err(RecordWriteError::Disk(no_answer()))
         } else {

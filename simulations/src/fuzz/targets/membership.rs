@@ -336,6 +336,7 @@ fn member_info(node: usize) -> MemberInfo {
         configuration: "5d41402abc4b2a76".into(),
         load: 20,
         forget_after: cluster::member::REMEMBERED_FOR,
+        is_diskless: false,
         health: BTreeMap::from([(
             "shop".into(),
             cluster::health::ServiceHealth {

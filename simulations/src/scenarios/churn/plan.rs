@@ -86,8 +86,8 @@ const JOININGS: [Joining; 4] = [
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Storage {
-    /// No node has a `state_dir`, except for one that `shoal cluster init` has prepared.
-    NoDisks,
+    /// Only the first node has a `state_dir`, without which the cluster would take no key.
+    OneDisk,
     /// Every other node has a `state_dir`.
     SomeDisks,
     Disks,
@@ -135,7 +135,7 @@ impl Plan {
         let regions = *rng.pick(clusters);
 
         let storage = *rng.pick(&[
-            Storage::NoDisks,
+            Storage::OneDisk,
             Storage::SomeDisks,
             Storage::Disks,
             Storage::Documents,
@@ -192,7 +192,7 @@ impl Plan {
 
     pub(super) fn has_disk(&self, node: usize) -> bool {
         match self.storage {
-            Storage::NoDisks => self.joining == Joining::Token && node == 0,
+            Storage::OneDisk => node == 0,
             Storage::SomeDisks => node.is_multiple_of(2),
             Storage::Disks | Storage::Documents => true,
         }

@@ -17,6 +17,7 @@ use actors::credentials::{
 };
 use api::clients::keys::{ApiKeyReport, CreatedApiKey};
 
+use cluster::member::ClusterView;
 use config::{ACCOUNT_NAME_CLAIMS, AccountPolicy, TokenIssuer, entra_tenant, unix_millis};
 use std::sync::Arc;
 
@@ -159,8 +160,9 @@ impl Account {
         records: &ReplicatedRecords,
         policy: &AccountPolicy,
         change: &AccountChange,
+        cluster: Option<&ClusterView>,
     ) -> Result<AppliedChange<CreatedApiKey>, AccountRefusal> {
-        records.check_disk().map_err(ChangeError::from)?;
+        records.check_storage(cluster).map_err(ChangeError::from)?;
         let _lock = records.lock_changes();
         let context = &ChangeContext {
             author: &self.client,

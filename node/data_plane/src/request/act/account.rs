@@ -241,7 +241,9 @@ async fn apply(
     let client_ip = context.report.client_ip.to_string();
     with_records(account.client.clone(), context, move |environment| {
         let records = environment.pages.records();
-        let mut done = account.change(records, &policy, &change)?;
+        let cluster = environment.cluster_node.as_ref();
+        let view = cluster.map(|it| it.membership().view());
+        let mut done = account.change(records, &policy, &change, view.as_deref())?;
         if done.changed.is_empty() {
             return Ok(done.reply);
         }
@@ -262,7 +264,7 @@ async fn apply(
         done.changed
             .extend(record_event(records, &telemetry.access_log, event));
 
-        if let Some(cluster) = &environment.cluster_node {
+        if let Some(cluster) = cluster {
             cluster.send_records(&done.changed);
         }
 

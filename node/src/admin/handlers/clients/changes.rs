@@ -54,20 +54,10 @@ pub(crate) trait ChangedRecord: Serialize + Send + 'static {
 }
 
 impl AdminRequest<'_> {
-    /// Refuses a change that would not be stored. Call it before the lock is taken, because the
-    /// thread that holds the lock may be waiting for the disk.
-    pub(super) fn check_storage(&self) -> Result<(), AdminError> {
-        let has_other_member = self.node.cluster_node.as_ref().is_some_and(|cluster_node| {
-            let view = cluster_node.membership().view();
-            view.members.keys().any(|name| *name != view.me)
-        });
-        if self.node.state_dir.is_none() && !has_other_member {
-            let why = "the change would be lost when the node stops; add `state_dir = \
-                       \"/var/lib/shoal\"` to [node], and restart the node";
-            return Err(AdminError::NotWritten { why: why.into() });
-        }
-
-        Ok(self.node.records.check_disk().map_err(ChangeError::from)?)
+    pub(super) fn check_storage(&self) -> Result<(), ChangeError> {
+        let cluster = self.node.cluster_node.as_ref();
+        let view = cluster.map(|it| it.membership().view());
+        Ok(self.node.records.check_storage(view.as_deref())?)
     }
 
     /// Changes replicated records, such as clients or API keys, and builds the response. Handles

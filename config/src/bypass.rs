@@ -8,8 +8,8 @@ pub(crate) mod entrances;
 pub(crate) mod reach;
 
 use crate::{
-    AccessKey, AccessKeys, HostPattern, ListenerConfig, ListenerName, Route, RouteAction,
-    ServiceConfig,
+    AccessKey, AccessKeys, BodyOperations, HostPattern, ListenerConfig, ListenerName, Route,
+    RouteAction, ServiceConfig,
     gateway::common_requests::{CommonRequests, common, includes},
     trespass::COMPARISONS_MAX,
 };
@@ -60,7 +60,7 @@ impl Mark {
         };
         let own = guards.iter().filter(is_own).map(Self::OwnGuard);
         let certificate = protection.needs_certificate().then_some(Self::Certificate);
-        let refusal = protection.refuses_unlisted().then_some(Self::REFUSAL);
+        let refusal = closed_list(route).and(Some(Self::REFUSAL));
         let guards = guards.iter().map(Self::Guard);
         guards.chain(own).chain(certificate).chain(refusal)
     }
@@ -93,6 +93,11 @@ impl Mark {
 /// such as a 404 for unknown paths, need not protect anything.
 pub(crate) fn is_refusal(route: &Route) -> bool {
     matches!(&route.action, RouteAction::Respond(response) if matches!(response.status, 401 | 403))
+}
+
+/// Returns the list of a route that refuses all other operations or tools.
+fn closed_list(route: &Route) -> Option<&BodyOperations> {
+    route.body_operations().filter(|list| list.is_closed())
 }
 
 /// Returns one bypass for each route that has any.
@@ -184,15 +189,22 @@ fn unwritten_keys(
     let [own, other] =
         [open, protected].map(|it| it.variant.protection().with_listeners(&entrances.listeners));
 
-    // A refusal within a rewritten route is often what closes the way to a stricter route. So it
-    // holds only for the callers of the route around it.
-    let lacking = if is_refusal(protected.route) {
-        let has_other_callers = protected.is_rewritten() && !other.lacking_keys(own).is_empty();
+    let (lacking, is_refused) = if is_refusal(protected.route) {
+        // Within a rewritten route, a refusal often closes the way to a route that has those paths
+        // in its own `match`, or that asks more of its callers.
+        let closes_one_way = protected.is_rewritten()
+            && (open.keeps_path()
+                || !other.lacking_keys(own).is_empty()
+                || closed_list(open.variant).is_some());
+
         // The route of an operation or a tool is judged for all of them.
-        let is_exempt = has_other_callers || open.variant.body_operation().is_some();
-        AccessKeys::matching(|key| key == AccessKey::Allow && !is_exempt)
+        let is_operation = open.variant.body_operation().is_some();
+        (AccessKeys::default(), !closes_one_way && !is_operation)
     } else {
-        own.lacking_keys(other)
+        let is_unlisted = closed_list(protected.variant).is_some_and(|list| {
+            !open.lists_operations() && (list.by.identity().is_some() || !open.only_reads())
+        });
+        (own.lacking_keys(other), is_unlisted)
     };
 
     // A tunnel has neither of the two keys.
@@ -202,6 +214,7 @@ fn unwritten_keys(
     };
     let lacking = lacking.iter().map(as_written);
     lacking
+        .chain(is_refused.then_some(AccessKey::Allow))
         .filter(|key| !open.variant.written.own.has(*key))
         .collect()
 }
@@ -220,8 +233,8 @@ fn samples<'r, 'g>(
         .iter()
         .filter(|it| {
             let protection = it.variant.protection().with_listeners(&entrances.listeners);
-            let guards = (protection.keys(), protection.lists_operations());
-            kinds_of_suspects.insert((it.variant.written.own, guards))
+            let requests = (it.lists_operations(), it.only_reads(), it.keeps_path());
+            kinds_of_suspects.insert((it.variant.written.own, protection.keys(), requests))
         })
         .collect();
 
@@ -297,13 +310,18 @@ fn is_bypass<'g>(
     // An exception within the protected route, such as its `/admin/logo.png`, is open anyway, and
     // the operations of the open route are judged on their own.
     let near = all.near(protected, steps);
+    let hosts = if open.is_for_named_site() {
+        &open.sent.host
+    } else {
+        site
+    };
     let exceptions = near.iter().filter(|other| {
         if other.route.id == open.route.id {
             return other.is_operation_within(open);
         }
 
         is_exception(other, protected, entrances)
-            && other.asked.host.includes(&protected.asked.host)
+            && other.asked.host.includes(hosts)
             && counts(other.route)
             && is_as_protected_as(other)
     });

@@ -531,9 +531,8 @@ impl<'r> Protection<'r> {
         use AccessKey::{Allow, Auth};
 
         let lacking = self.lacks_of(other).filter_map(|guard| other.key_of(guard));
-        let lacking = lacking
-            .chain((self.is_anonymous() && other.needs_certificate()).then_some(Auth))
-            .chain((!self.lists_operations() && other.refuses_unlisted()).then_some(Allow));
+        let lacking =
+            lacking.chain((self.is_anonymous() && other.needs_certificate()).then_some(Auth));
 
         // Where no credential is asked for, `auth` says all about who the caller may be.
         let is_about_caller = |key: &AccessKey| !matches!(key, Auth | Allow);
@@ -541,16 +540,6 @@ impl<'r> Protection<'r> {
         lacking
             .filter(|key| !(asks_nobody && is_about_caller(key)))
             .collect()
-    }
-
-    /// Whether the route says itself which operations or tools it serves, or is one of them.
-    pub(crate) fn lists_operations(self) -> bool {
-        self.of_route.is_some() || matches!(self.operations, OperationList::ByValue(_))
-    }
-
-    /// Whether the route refuses the operations or tools that it does not list.
-    pub(crate) fn refuses_unlisted(self) -> bool {
-        matches!(self.operations, OperationList::ByValue(list) if list.is_closed())
     }
 
     /// Returns the key by which another route says that it is meant to lack this guard. `None` if

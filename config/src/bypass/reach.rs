@@ -318,10 +318,11 @@ impl<'g> Reach<'g> {
             reaches
         });
 
+        let is_literal = |it: &PathSegment| matches!(it, PathSegment::Literal(_));
         let narrowed = |(mut reach, whole): (Self, Self)| match whole.mapping {
             Mapping::Prefix { .. } => Some(reach),
-            // The template has the captures of the wider route, which the refusal does not know.
-            Mapping::Rest => {
+            // The refusal does not know the name of the rest, nor which values other captures have.
+            Mapping::Rest if whole.sent.path.segments.iter().all(is_literal) => {
                 let mut path = refusal.matcher.path.clone();
                 let rest = path.segments.iter().skip(whole.asked.path.segments.len());
                 let segments = whole.sent.path.segments.iter().chain(rest);
@@ -329,7 +330,7 @@ impl<'g> Reach<'g> {
                 Rc::make_mut(&mut reach.sent).path = path;
                 Some(reach)
             }
-            Mapping::Unknown => None,
+            Mapping::Rest | Mapping::Unknown => None,
         };
         refused
             .into_iter()
@@ -339,10 +340,10 @@ impl<'g> Reach<'g> {
     }
 
     /// Returns the same requests as those of the site that the service's `host` names, unless
-    /// callers can ask this route for that site themselves.
+    /// that is the route's own.
     pub(super) fn for_named_site(&self) -> Option<Self> {
         let site = self.site.as_ref()?;
-        (!self.asked.host.includes(site)).then(|| {
+        (self.asked.host != *site).then(|| {
             let mut reach = self.clone();
             Rc::make_mut(&mut reach.sent).host = site.clone();
             reach
@@ -352,6 +353,21 @@ impl<'g> Reach<'g> {
     /// Whether this is what [`Self::for_named_site`] returns.
     pub(super) fn is_for_named_site(&self) -> bool {
         self.sent.host != HostPattern::Any && self.sent.host != self.asked.host
+    }
+
+    /// Whether the target gets the path that the caller has sent, apart from a `base_path`.
+    pub(super) fn keeps_path(&self) -> bool {
+        matches!(&self.mapping, Mapping::Prefix { stripped, .. } if stripped.is_empty())
+    }
+
+    /// Whether the route says itself which operations or tools it serves.
+    pub(super) fn lists_operations(&self) -> bool {
+        let list = self.variant.body_operations();
+        self.variant.body_operation().is_some() || list.is_some_and(|it| !it.routes.is_empty())
+    }
+
+    pub(super) fn only_reads(&self) -> bool {
+        !self.sent.methods.is_empty() && self.sent.methods.iter().all(Method::is_safe)
     }
 
     /// Whether the target gets the method that the caller has sent.

@@ -322,7 +322,7 @@ fn a_refusal_within_a_rewritten_route_holds_for_the_callers_of_that_route() {
 
         passes(&with(""));
         needs(&with(&shop), "E2044", "allow = []");
-        needs(&with(&route("/**", "app", &[])), "E2044", "allow = []");
+        passes(&with(&route("/admin/logo.png", "app", &[])));
         passes(&with(&(refusal.replace("/app/", "/shop/") + &shop)));
         passes(&with(&route("/shop/news/**", "app", &[STRIP])));
         passes(&with(&route("/admin/**", "app", &[OFFICE])));
@@ -332,11 +332,14 @@ fn a_refusal_within_a_rewritten_route_holds_for_the_callers_of_that_route() {
     let with = |way: &str| {
         format!(
             "{MAIN}{SERVICES}{versioned}{refusal}{}",
-            route(way, "app", &[])
+            route(way, "app", &[STRIP])
         )
     };
-    passes(&with("/admin/**"));
-    needs(&with("/v2/**"), "E2044", "allow = []");
+    passes(&with("/shop/admin/**"));
+    needs(&with("/shop/v2/**"), "E2044", "allow = []");
+
+    let tenants = route("/{t}/{rest=**}", "app", &["request.path = '/t/{t}/{rest}'"]);
+    passes(&format!("{MAIN}{SERVICES}{tenants}{refusal}"));
 }
 
 #[test]
@@ -354,6 +357,7 @@ fn a_closed_list_of_tools_is_a_refusal_of_the_others() {
     needs(&with(closed, &shop), "E2044", "allow = []");
     passes(&with(closed, &format!("{shop}{refusal}")));
     passes(&with(closed, &route("/**", "app", &[])));
+    passes(&with(closed, &route("GET /shop/**", "app", &[STRIP])));
     passes(&with("operations = { '*' = {} }", &shop));
 }
 
@@ -380,6 +384,12 @@ fn a_service_that_names_a_protected_site_is_a_way_around() {
         "shop.test/news/**",
     ));
     passes(&with("/admin/**", "admin.test", "shop.test/admin/**"));
+    needs(
+        &with("admin.test/**", "admin.test", "/**"),
+        "E2044",
+        "allow = []",
+    );
+    passes(&(with("*.test/**", "pub.test", "www.example/**") + &route("pub.test/**", "app", &[])));
 }
 
 #[test]

@@ -83,7 +83,7 @@ impl Expression {
 
     /// Whether some result consists of nothing but the expression's own text.
     pub(crate) fn may_be_literal(&self) -> bool {
-        !self.has_keys() && literal_result::may_be_literal(&self.tree)
+        self.reads.is_empty() && !self.has_keys() || literal_result::may_be_literal(&self.tree)
     }
 
     /// Whether the CEL expression reads request values that are hidden from operators: token

@@ -101,16 +101,14 @@ fn a_mistake_in_a_template_is_found_at_its_place() {
         "\n{% elif 0 %}".repeat(5_000)
     );
     check(keys, &branches, &["f:1002:4 E3012"]);
-    let wrapped = |times| {
-        format!(
-            "{{% set a = 1 %}}{}",
-            "\n{% set a = [[a], 1] %}".repeat(times)
-        )
+    let wrapped = |value: &str, times| {
+        "{% set a = 1 %}".to_owned() + &format!("\n{{% set a = {value} %}}").repeat(times)
     };
-    check(keys, &wrapped(10_000), &[]);
-    check(keys, &wrapped(10_001), &["f:10002:21 E3012"]);
-    let in_macro = format!("{{% macro m() %}}{}{{% endmacro %}}", wrapped(101));
-    check(keys, &in_macro, &["f:102:21 E3012"]);
+    let in_macro = |body: String| format!("{{% macro m() %}}{body}{{% endmacro %}}");
+    check(keys, &wrapped("[[a], 1]", 2_500), &[]);
+    check(keys, &wrapped("[[a], 1]", 2_501), &["f:2502:21 E3012"]);
+    check(keys, &in_macro(wrapped("a,", 251)), &["f:252:15 E3012"]);
+    check(keys, &in_macro(wrapped("a ~ (query.a | trim)", 500)), &[]);
     check(
         "request.body = { template = 'f', content_type = 'text/html' }",
         "",

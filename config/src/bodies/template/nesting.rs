@@ -19,7 +19,10 @@ use std::{collections::BTreeMap, sync::Arc};
 const CHAIN_MAX: usize = 1_000;
 
 /// The most brackets and filters that assignments may put around one value.
-const WRAPS_MAX: usize = 20_000;
+const WRAPS_MAX: usize = 5_000;
+
+/// The least that a call of a macro counts towards [`RECURSION_MAX`].
+const MACRO_COST: usize = 5;
 
 /// The deepest nesting of a value in a namespace. A body may have 100 levels.
 const DEPTH_MAX: usize = 128;
@@ -79,75 +82,99 @@ pub(super) fn long_chain(source: &str) -> Option<FileMistake> {
     ))
 }
 
-/// Finds the assignment by which a value may become too deep, as by `{% set a = [a] %}`.
+/// Finds the tag by which a value may become too deep, as by `{% set a = [a] %}`.
 pub(super) fn deep_assignment(source: &str) -> Option<FileMistake> {
-    // Each call of a macro or a recursive loop can wrap the value as often again.
-    let has_calls = tokens(source).any(|(it, _)| matches!(it, Token::Ident("macro" | "recursive")));
-    let wraps_max = WRAPS_MAX / if has_calls { RECURSION_MAX } else { 1 };
-
     let mut wraps = BTreeMap::new();
+    // For each open macro and loop, how often its body may run within itself.
+    let mut bodies = Vec::new();
     let mut tag = Vec::new();
+
     let span = tokens(source).find_map(|(token, span)| {
-        match token {
-            Token::BlockStart | Token::VariableStart => tag.clear(),
-            Token::BlockEnd => return (assign(&tag, &mut wraps) > wraps_max).then_some(span),
-            token => tag.push((token, span)),
+        if !matches!(token, Token::BlockEnd | Token::VariableEnd) {
+            tag.push(token);
+            return None;
         }
-        None
+
+        let start = tag
+            .iter()
+            .rposition(|it| matches!(it, Token::BlockStart | Token::VariableStart));
+        let words = &tag[start?..];
+        let (keyword, rest) = match words {
+            [Token::BlockStart, Token::Ident(keyword), rest @ ..] => (*keyword, rest),
+            _ => ("", words),
+        };
+        match (keyword, rest) {
+            ("macro" | "call", _) => bodies.push(RECURSION_MAX / MACRO_COST),
+            ("for", [.., Token::Ident("recursive")]) => bodies.push(RECURSION_MAX),
+            ("for", _) => bodies.push(1),
+            ("endmacro" | "endcall" | "endfor", _) => _ = bodies.pop(),
+            _ => {}
+        }
+
+        let depth = depth_of(rest, &wraps, bodies.iter().copied().max().unwrap_or(1));
+        if matches!(keyword, "set" | "with" | "for") {
+            for name in targets(rest) {
+                let known = wraps.entry(name).or_default();
+                *known = depth.max(*known);
+            }
+        }
+
+        tag.clear();
+        (depth > WRAPS_MAX).then_some(span)
     })?;
 
     Some(FileMistake::at_offset(
         source,
         span.start_offset as usize,
-        format!("invalid template: more than {wraps_max} brackets and filters around one value"),
+        "invalid template: too many brackets and filters around one value".to_owned(),
         "change the value in a loop, with `{% set ns = namespace() %}`",
     ))
 }
 
-/// Notes how often the variables that a tag assigns have been wrapped at most, and returns that.
-fn assign<'t>(tag: &Tokens<'t>, wraps: &mut BTreeMap<&'t str, usize>) -> usize {
-    let [(Token::Ident("set" | "with" | "for"), _), rest @ ..] = tag else {
-        return 0;
-    };
-
-    // Brackets, filters and repetition make new values around old ones. Only the deepest item of a
-    // list counts.
-    let (mut outer, mut own, mut most, mut read) = (Vec::new(), 0, 0, 0);
-    let (mut targets, mut is_target) = (Vec::new(), true);
-    for (at, (token, _)) in rest.iter().enumerate() {
-        let before = at.checked_sub(1).map(|at| &rest[at].0);
-        let after = rest.get(at + 1).map(|(token, _)| token);
+/// Returns the most brackets and filters around a variable of a tag, each counted `times`, together
+/// with those that earlier assignments have put around it.
+fn depth_of(tag: &[Token<'_>], wraps: &BTreeMap<&str, usize>, times: usize) -> usize {
+    // What applies to a value stands after it, or closes after it.
+    let (mut outer, mut around, mut deepest, mut is_tuple) = (Vec::new(), 0, 0, false);
+    for (at, token) in tag.iter().enumerate().rev() {
+        let in_bracket = outer.last().map_or(0, |around| around + times);
         match token {
-            Token::Assign | Token::Ident("in") => is_target = false,
-            // A namespace has its own limit, and a field is no variable.
-            Token::Ident(_) if is_target && matches!(after, Some(Token::Dot)) => return 0,
-            Token::Ident(_) if matches!(before, Some(Token::Dot)) => {}
-            Token::Ident(name) if is_target || matches!(after, Some(Token::Assign)) => {
-                targets.push(*name);
-            }
-            Token::Ident(name) => read = read.max(wraps.get(name).copied().unwrap_or(0)),
-            Token::Pipe | Token::Mul => own += 1,
-            Token::BracketOpen | Token::ParenOpen | Token::BraceOpen => {
-                own += 1;
-                outer.push((own, own));
-            }
-            Token::Comma if let Some((start, deepest)) = outer.last_mut() => {
-                *deepest = own.max(*deepest);
-                own = *start;
-            }
+            Token::Ident(_) if matches!(tag[..at], [.., Token::Dot]) => {}
+            Token::Ident(name) => deepest = deepest.max(around + wraps.get(name).unwrap_or(&0)),
+            Token::Pipe | Token::Mul => around += times,
             Token::BracketClose | Token::ParenClose | Token::BraceClose => {
-                own = own.max(outer.pop().map_or(0, |(_, deepest)| deepest));
+                outer.push(around);
+                around += times;
+            }
+            // A slice is a view of the value before it.
+            Token::BracketOpen => around = outer.pop().unwrap_or(0) + times,
+            Token::ParenOpen | Token::BraceOpen => around = outer.pop().unwrap_or(0),
+            Token::Comma | Token::Plus | Token::Tilde | Token::Assign => {
+                is_tuple |= outer.is_empty() && matches!(token, Token::Comma);
+                around = in_bracket;
             }
             _ => {}
         }
-        most = most.max(own);
     }
 
-    for name in targets {
-        let known = wraps.entry(name).or_default();
-        *known = (read + most).max(*known);
-    }
-    read + most
+    deepest + if is_tuple { times } else { 0 }
+}
+
+/// Returns at least the variables that a tag assigns. A namespace has its own limit.
+fn targets<'t>(tag: &[Token<'t>]) -> impl Iterator<Item = &'t str> {
+    let ends_first =
+        |it: &Token<'_>| matches!(it, Token::Assign | Token::Pipe | Token::Ident("in"));
+    let first_end = tag.iter().position(ends_first).unwrap_or(tag.len());
+
+    tag.iter().enumerate().filter_map(move |(at, token)| {
+        let (before, after) = (tag[..at].last(), tag.get(at + 1));
+        let is_path = matches!(before, Some(Token::Dot)) || matches!(after, Some(Token::Dot));
+        let is_target = at < first_end || matches!(after, Some(Token::Assign));
+        match token {
+            Token::Ident(name) if is_target && !is_path => Some(*name),
+            _ => None,
+        }
+    })
 }
 
 /// Returns the template with the filter [`STORED`] around each value that it assigns to a namespace,
@@ -166,6 +193,9 @@ pub(super) fn with_stored_values(source: &str) -> String {
             Token::BlockEnd if let Some((start, end)) = value_for_namespace(&tag) => {
                 insert(start, "(");
                 insert(end, &format!(")|{STORED}"));
+            }
+            Token::BlockEnd if let Some(end) = filters_for_namespace(&tag) => {
+                insert(end, &format!("|{STORED}"));
             }
             token => tag.push((token, span)),
         }
@@ -188,6 +218,17 @@ fn value_for_namespace(tag: &Tokens<'_>) -> Option<(u32, u32)> {
     };
     let new = appended(target, value).unwrap_or(value);
     has_dot.then_some((new.first()?.1.start_offset, new.last()?.1.end_offset))
+}
+
+/// Returns where the filters end, if the tag begins a block such as `{% set ns.a | trim %}`.
+fn filters_for_namespace(tag: &Tokens<'_>) -> Option<u32> {
+    let ends_target = |(token, _): &(Token<'_>, _)| matches!(token, Token::Assign | Token::Pipe);
+    let (target, filters) = tag.split_at(tag.iter().position(ends_target)?);
+
+    let is_for_namespace = matches!(target, [(Token::Ident("set"), _), ..])
+        && target.iter().any(|(token, _)| matches!(token, Token::Dot));
+    let end = filters.last()?.1.end_offset;
+    (is_for_namespace && matches!(filters[0].0, Token::Pipe)).then_some(end)
 }
 
 /// Returns the list in `ns.items + […]`, if `ns.items` is the target. The items that are there

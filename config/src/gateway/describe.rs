@@ -424,8 +424,8 @@ impl Route {
             route["buffer_uploads"] = json!(true);
         }
 
-        if self.transparent && !refuses_above_root {
-            route["above_root"] = json!("keep");
+        if self.transparent && *refuses_above_root {
+            route["above_root"] = json!("reject");
         }
 
         route["websocket"] = json!(websocket);

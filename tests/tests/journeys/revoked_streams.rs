@@ -336,10 +336,10 @@ async fn a_stream_ends_when_the_issuer_revokes_its_opaque_token_and_not_when_it_
     let inactive = json!({ "active": false });
     let narrowed = json!({ "active": true, "aud": "orders", "sub": "narrowed", "scope": "none" });
     for (token, lifetime, answer, has_ended) in [
-        ("revoked", 3_600, &inactive, true),
+        ("revoked", 30, &inactive, true),
         ("narrowed", 3_600, &narrowed, true),
         ("unanswered", 3_600, &json!(500), false),
-        ("expired", 10, &inactive, false),
+        ("expired", 9, &inactive, false),
     ] {
         issuer.grant(token, json!({ "scope": "read", "exp": now() + lifetime }));
         let bearer = format!("authorization: Bearer {token}");

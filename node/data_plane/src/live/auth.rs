@@ -84,10 +84,9 @@ impl LiveAuthMethod {
         match self {
             Self::Token(issuer) => issuer.still_accepts(identity, wall),
             Self::Basic(passwords) => passwords.still_accepts(identity),
+            Self::Introspection(introspector) => introspector.still_accepts(identity),
             // The cluster's records and the listener decide these.
             Self::ApiKey | Self::Certificate(_) | Self::Login(_) => true,
-            // The issuer decides this: see `Introspector::ask_again`.
-            Self::Introspection(_) => true,
             // These have judged one request, whose ticket or signature may be good only once.
             Self::External(_) | Self::Webhook(_) => true,
         }

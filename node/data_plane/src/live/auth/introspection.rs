@@ -22,7 +22,7 @@ use crate::{
 use actors::credentials::{
     api_keys::ApiKeyRegistry,
     claims::Claims,
-    identity::Identity,
+    identity::{Identity, fingerprint},
     long_integers::keep_digits,
     token_verifier::{TokenRefusal, introspection},
 };
@@ -179,8 +179,18 @@ impl Introspector {
         self.state.answers.has_any(token)
     }
 
+    /// Whether this provider still has the issuer that has accepted a token.
+    pub(super) fn still_accepts(&self, identity: &Identity) -> bool {
+        identity.verified_by == Some(self.issuer_id())
+    }
+
+    fn issuer_id(&self) -> u64 {
+        fingerprint(self.policy.issuer.as_bytes())
+    }
+
     /// Returns the current answer about a token that has been accepted. `None` from the time at
-    /// which the token may have expired, because an issuer calls such a token inactive, too.
+    /// which the token may have expired, because an issuer calls such a token inactive, too, and
+    /// for the token of another issuer.
     pub(crate) async fn ask_again(
         &self,
         accepted: &Identity,
@@ -190,7 +200,7 @@ impl Introspector {
         let token = accepted.introspected.as_ref()?.reveal().as_bytes();
         let wall = outbound.world.wall_time();
         let left = introspection::time_left(&accepted.claims, Duration::MAX, wall);
-        if left <= self.tokens.leeway + self.policy.timeout {
+        if left <= self.policy.timeout + Duration::from_secs(1) || !self.still_accepts(accepted) {
             return None;
         }
 
@@ -364,7 +374,7 @@ impl Introspector {
                     names: identity.names(),
                     weight: CLAIMS_WEIGHT * response.body.len() + token.len(),
                 };
-                (Ok(Arc::new(identity)), reuse)
+                (Ok(Arc::new(identity.verified_by(self.issuer_id()))), reuse)
             }
             Err(why) => (
                 Err(IntrospectionRefusal::Token(why)),

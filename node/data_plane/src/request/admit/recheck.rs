@@ -22,7 +22,7 @@ use actors::credentials::{
     client_link,
     identity::{AccessDenial, Credential, Identity},
 };
-use config::{AuthProvider, AuthRule, LimitMode, Route, TokenKeySource};
+use config::{AuthProvider, AuthRule, LimitMode, ProviderName, Route, TokenKeySource};
 use std::sync::Arc;
 
 impl OpenAccess {
@@ -33,10 +33,13 @@ impl OpenAccess {
         let (records, outbound) = (&*environment.keys, &environment.pages.outbound);
         let snapshot = environment.snapshot.load_full();
 
+        let Some(admitted) = &self.route else {
+            return true;
+        };
+        let (_, route) = successor(admitted, &snapshot).unwrap_or((admitted, admitted));
+
         for (name, proven) in &mut self.proofs {
-            let of_route = self.route.iter().flat_map(|live| &live.providers);
-            let mut providers = snapshot.providers.iter().chain(of_route);
-            let Some(live) = providers.find(|it| it.provider.name == *name) else {
+            let Some(live) = current_provider(name, route, &snapshot) else {
                 continue;
             };
             let Some(introspector) = live.method.introspector() else {
@@ -116,13 +119,9 @@ impl OpenAccess {
     ) -> Result<Option<Arc<Identity>>, Rejection> {
         let mut joined: Option<Arc<Identity>> = None;
         for (name, proven) in &self.proofs {
-            let is_named = |it: &&Arc<LiveProvider>| it.provider.name == *name;
-            let Some(of_route) = live.providers.iter().find(is_named) else {
+            let Some(provider) = current_provider(name, live, snapshot) else {
                 continue;
             };
-
-            // A route that was removed still has the keys and passwords of that time.
-            let provider = snapshot.providers.iter().find(is_named).unwrap_or(of_route);
             let identity = match self.current(proven, provider, &live.route) {
                 Ok(identity) => identity,
                 Err(_) if provider.provider.mode == LimitMode::Shadow => proven.clone(),
@@ -215,6 +214,19 @@ impl OpenAccess {
             _ => Err(Rejection::Forbidden(AccessDenial::Scope)),
         }
     }
+}
+
+/// Returns the provider of this name, if the route still has it.
+fn current_provider<'s>(
+    name: &ProviderName,
+    route: &'s LiveRoute,
+    snapshot: &'s Snapshot,
+) -> Option<&'s Arc<LiveProvider>> {
+    let is_named = |it: &&Arc<LiveProvider>| it.provider.name == *name;
+    let of_route = route.providers.iter().find(is_named)?;
+
+    // A route that was removed still has the keys and passwords of that time.
+    Some(snapshot.providers.iter().find(is_named).unwrap_or(of_route))
 }
 
 /// Finds what has become of a route in the current configuration: the route or its API version, and

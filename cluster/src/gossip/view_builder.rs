@@ -432,8 +432,7 @@ impl ViewBuilder {
             };
 
             let is_diskless = if own {
-                let mut members = view.of_region(&name);
-                members.all(|it| it.info.is_diskless || it.liveness == MemberLiveness::Left)
+                view.of_region(&name).all(|it| it.info.is_diskless)
             } else {
                 other_regions.diskless.contains(&name)
             };

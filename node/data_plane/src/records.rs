@@ -685,8 +685,8 @@ impl fmt::Display for RecordWriteError {
                  another node (see `shoal status` for details)",
             ),
             Self::Diskless => f.write_str(
-                "no node has a `state_dir`, so the change would be lost; add `state_dir = \
-                 \"/var/lib/shoal\"` to [node], and restart the node",
+                "no running node has a `state_dir`, so this would be lost; start a member that has \
+                 one, or add `state_dir = \"/var/lib/shoal\"` to [node] and restart this node",
             ),
             Self::NotCaughtUp => f.write_str(
                 "this node just joined and is still syncing clients and API keys; retry shortly or \

@@ -215,19 +215,20 @@ impl ReplicatedRecords {
         }
     }
 
-    /// Refuses a change that would not be stored. Call it before [`Self::lock_changes`], because the
-    /// thread that holds that lock may be waiting for the disk.
+    /// Refuses to create a credential that no node would store. An existing one may always be
+    /// revoked: it has come from a member with a disk, which gets the change when it is back.
     pub fn check_storage(&self, cluster: Option<&ClusterView>) -> Result<(), RecordWriteError> {
         let has_no_state_dir = matches!(self.store.trouble(), Some(StoreError::NoStateDir));
         if has_no_state_dir && cluster.is_none_or(ClusterView::is_diskless) {
             return Err(RecordWriteError::Diskless);
         }
 
-        self.check_disk()
+        Ok(())
     }
 
-    /// Returns an error while the disk hangs.
-    pub(super) fn check_disk(&self) -> Result<(), RecordWriteError> {
+    /// Returns an error while the disk hangs. Call it before [`Self::lock_changes`], because the
+    /// thread that holds that lock may be waiting for the disk.
+    pub fn check_disk(&self) -> Result<(), RecordWriteError> {
         if self.hangs() {
             Err(RecordWriteError::Disk(no_answer()))
         } else {

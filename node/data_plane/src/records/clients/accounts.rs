@@ -162,7 +162,10 @@ impl Account {
         change: &AccountChange,
         cluster: Option<&ClusterView>,
     ) -> Result<AppliedChange<CreatedApiKey>, AccountRefusal> {
-        records.check_storage(cluster).map_err(ChangeError::from)?;
+        if !matches!(change, AccountChange::Revoke { .. }) {
+            records.check_storage(cluster).map_err(ChangeError::from)?;
+        }
+        records.check_disk().map_err(ChangeError::from)?;
         let _lock = records.lock_changes();
         let context = &ChangeContext {
             author: &self.client,

@@ -83,7 +83,10 @@ impl AdminRequest<'_> {
         let guarded = self.head.headers.contains_key(header::IF_MATCH);
         let state: Option<&StateCheck<'_>> = if guarded { Some(&has_state) } else { None };
 
-        self.check_storage()?;
+        if status == StatusCode::CREATED {
+            self.check_storage()?;
+        }
+        self.node.records.check_disk().map_err(ChangeError::from)?;
 
         let lock = self.node.records.lock_changes();
         let AppliedChange {

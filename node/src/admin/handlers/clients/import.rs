@@ -9,7 +9,7 @@ use crate::admin::exchange::{
 };
 use api::clients::import::{KeyImport, KeyImportReport};
 use cluster::member::MemberLiveness;
-use data_plane::records::clients::import;
+use data_plane::records::clients::{ChangeError, import};
 
 impl AdminRequest<'_> {
     pub(crate) fn check_key_import(self) -> AdminResult<KeyImportReport> {
@@ -75,6 +75,7 @@ impl AdminRequest<'_> {
         let records = &self.node.records;
 
         self.check_storage()?;
+        records.check_disk().map_err(ChangeError::from)?;
         let lock = records.lock_changes();
         self.check_members(&batch)?;
         let (plan, changed, changes) = import::apply(records, batch, &self.operator.name)?;

@@ -51,7 +51,7 @@ pub use self::{
     admission::TokenReservation,
     decision::{Decision, LimitVerdict, RemoteVerdict},
     key::{KeyHash, KeyHasher},
-    policy::{LimitCounts, LimitPolicy},
+    policy::{LimitCounts, LimitPolicy, UnsharedKeys},
     quota::NotAQuota,
     rate_rows::RateReceiver,
     remote_decisions::{DecidedBy, RemoteDecisions},
@@ -62,6 +62,7 @@ pub use self::{
 };
 
 use self::{
+    cell::BucketCell,
     pauses::PauseWatch,
     quota::QuotaCounters,
     recent_resets::RecentResets,
@@ -143,7 +144,7 @@ impl Limiter {
         let clock = TickClock::new(options.epoch);
         let idle = clock.ticks(options.epoch + IDLE);
         Self {
-            table: CellTable::new(options.capacity, idle),
+            table: CellTable::new(options.capacity, idle).keeping(BucketCell::lacks_unreported),
             quotas: QuotaCounters::new(options.capacity, idle),
             slots: SlotTable::new(),
             clock,

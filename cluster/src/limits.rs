@@ -18,6 +18,10 @@
 //! region. The level is charged with what all regions admitted. Regions correct an excess or a
 //! shortfall by admitting slightly less or more than the rate.
 //!
+//! A node keeps quiet about a key that is far below its limit, until an owner sends it the key's
+//! level. What its own bucket has regained by then goes to one owner for all regions
+//! ([`RegainedUsage`]), which charges what the shared bucket cannot have regained.
+//!
 //! Quotas are not divided among nodes. They need only the sum of what all nodes have admitted,
 //! which `quota_ledger` keeps. Concurrency limits have their own accounts, in `slot_account`.
 //!
@@ -31,6 +35,7 @@ pub mod account;
 pub mod account_ledger;
 pub mod fair_share;
 pub mod key_owners;
+mod key_ranking;
 pub mod placement;
 pub mod quota_ledger;
 pub mod slot_account;
@@ -39,10 +44,11 @@ mod small_map;
 pub use account::{Account, AccountContext, AccountOutput, AccountStatus, LEASE_DEMAND_MIN};
 pub use account_ledger::AccountLedger;
 pub use key_owners::{KeyOwners, MissedNodes};
+pub use key_ranking::KeyRanking;
 pub use proto::limits::{
     DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyReset, Lease, LeaseGrant, LimitItem,
-    LimitMessage, QUOTA_USED_MAX, QuotaRow, QuotaTotal, QuotaUsed, RateRow, RegionReport,
-    UsageReport,
+    LimitMessage, QUOTA_USED_MAX, QuotaRow, QuotaTotal, QuotaUsed, RateRow, RegainedUsage,
+    RegionReport, UsageReport,
 };
 pub use quota_ledger::{QuotaAccount, QuotaLedger, WindowStart};
 
@@ -56,6 +62,9 @@ use std::{
 /// The longest that a rate limit key is blocked to pay off costs that were charged after its
 /// requests were admitted. Debt beyond that is dropped.
 pub const CARRIED_DEBT_MAX: Duration = Duration::from_secs(31 * 24 * 3_600);
+
+/// Ten years: longer than any bucket takes to fill, and short enough to add to an instant.
+const FULL_IN_MAX: Duration = Duration::from_hours(10 * 365 * 24);
 
 /// The token bucket parameters, such as rate and burst, that a rate limit applies to each of its
 /// keys.
@@ -81,6 +90,12 @@ impl RateTerms {
             partitioned: PartitionPolicy::Share,
             carries_debt: false,
         }
+    }
+
+    /// Returns when a bucket that has `level` tokens now is full, or `FULL_IN_MAX` from now.
+    pub fn full_at(self, level: f64, now: Instant) -> Instant {
+        let seconds = ((self.burst - level) / self.rate).max(0.0);
+        now + Duration::from_secs_f64(seconds.min(FULL_IN_MAX.as_secs_f64()))
     }
 
     pub fn from_message(written: limits::LimitTerms) -> Self {

@@ -43,4 +43,4 @@ pub use peer::{
 
 /// The protocol versions that this build supports on a connection between nodes. They include the
 /// newest one of the previous release.
-pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 2..=2;
+pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 2..=3;

@@ -86,6 +86,7 @@ pub enum ItemBody {
     QuotaUsed(QuotaUsed),
     QuotaTotal(QuotaTotal),
     KeyReset(KeyReset),
+    RegainedUsage(LimitTerms, RegainedUsage),
 }
 
 /// The refill rate and burst size of the token bucket that a rate limit has for each key.
@@ -114,6 +115,21 @@ pub struct UsageReport {
     pub confirmed: u32,
     /// Whether the node has refused a request for lack of tokens since the previous report.
     pub refused: bool,
+}
+
+/// Tokens that a node has admitted without a report, and that its own bucket has regained since.
+/// The shared bucket may not have, because its refill is for the tokens of all nodes.
+#[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
+pub struct RegainedUsage {
+    pub tokens: f32,
+    /// None of the tokens was admitted more than this many seconds ago.
+    pub age: f32,
+}
+
+impl RegainedUsage {
+    /// The first protocol with this item. A node with an older one closes the link on which it
+    /// gets one, even to forward it.
+    pub const PROTOCOL: u16 = 3;
 }
 
 /// The reply of the node that coordinates a rate limit key to a [`UsageReport`]: the level of the
@@ -388,6 +404,7 @@ impl LimitItem {
             ItemBody::QuotaUsed(_) => 24,
             ItemBody::QuotaTotal(_) => 32,
             ItemBody::KeyReset(_) => 8,
+            ItemBody::RegainedUsage(..) => 16,
         }
     }
 
@@ -411,6 +428,10 @@ impl LimitItem {
             ItemBody::QuotaUsed(used) => put(used, into),
             ItemBody::QuotaTotal(sum) => put(sum, into),
             ItemBody::KeyReset(reset) => put(reset, into),
+            ItemBody::RegainedUsage(terms, usage) => {
+                put(terms, into)?;
+                put(usage, into)
+            }
         }
     }
 
@@ -427,6 +448,7 @@ impl LimitItem {
             7 => ItemBody::QuotaUsed(get(rest)?),
             8 => ItemBody::QuotaTotal(get(rest)?),
             9 => ItemBody::KeyReset(get(rest)?),
+            10 => ItemBody::RegainedUsage(get(rest)?, get(rest)?),
             other => return Err(format!("unknown item kind {other}")),
         };
 
@@ -450,7 +472,20 @@ impl ItemBody {
             Self::QuotaUsed(_) => 7,
             Self::QuotaTotal(_) => 8,
             Self::KeyReset(_) => 9,
+            Self::RegainedUsage(..) => 10,
         }
+    }
+
+    /// Whether the item has the usage or the level of a rate limit key, which a reset outdates.
+    pub fn is_about_rate(&self) -> bool {
+        matches!(
+            self,
+            Self::UsageReport(..)
+                | Self::LeaseGrant(_)
+                | Self::LevelHint(_)
+                | Self::RegionReport(..)
+                | Self::RegainedUsage(..)
+        )
     }
 
     /// Whether the numbers of this item of a rate limit message are in the range that a correct
@@ -475,6 +510,9 @@ impl ItemBody {
             Self::RegionReport(agreed, report) => {
                 let admitted = report.admitted.is_finite() && report.admitted >= 0.0;
                 terms(agreed) && admitted && amount(report.demand) && report.level.is_finite()
+            }
+            Self::RegainedUsage(agreed, usage) => {
+                terms(agreed) && amount(usage.tokens) && amount(usage.age)
             }
             Self::DecisionRequest(request) => request.cost > 0,
             // The bound keeps sums over thousands of members from overflowing.
@@ -575,6 +613,13 @@ pub(crate) mod tests {
                 others: n.into(),
             }),
             9 => ItemBody::KeyReset(KeyReset { stamp: n.into() }),
+            10 => ItemBody::RegainedUsage(
+                terms,
+                RegainedUsage {
+                    tokens: a.abs(),
+                    age: c.abs(),
+                },
+            ),
             _ => ItemBody::RegionReport(
                 terms,
                 RegionReport {
@@ -752,7 +797,7 @@ pub(crate) mod tests {
 
     pub(crate) fn messages() -> impl Strategy<Value = LimitMessage> {
         let numbers = (vec(-1e9..1e9_f32, 3), any::<[u32; 2]>(), any::<bool>());
-        let item = (1..=9_u8, numbers, any::<(u64, u32, u64, u32)>()).prop_map(
+        let item = (1..=10_u8, numbers, any::<(u64, u32, u64, u32)>()).prop_map(
             |(kind, (floats, ints, flag), (key, check, limit, number))| LimitItem {
                 header: ItemHeader {
                     key,

@@ -57,8 +57,8 @@ pub(crate) struct BucketCell {
     /// [`PackedLease`]. For a quota, it holds the tokens used by other nodes instead.
     lease: AtomicU64,
     /// The unspent tokens of this node's share (lease) of the rate limit, as a [`LeaseBalance`].
-    /// For a quota, it holds the [`WindowStart`](cluster::limits::WindowStart) of the counts
-    /// instead.
+    /// Without a lease, it holds the tick since which the unconfirmed tokens were admitted. For a
+    /// quota, it holds the [`WindowStart`](cluster::limits::WindowStart) of the counts.
     lease_balance: AtomicU64,
     /// The tokens granted since this bucket was assigned to its rate limit key. Only grows.
     admitted: AtomicU64,
@@ -292,14 +292,12 @@ impl BucketCell {
         let previous = self.packed_lease();
         let was_binding = previous.is_binding();
         let _ = self.lease_balance.try_update(Relaxed, Relaxed, |balance| {
-            Some(
-                if was_binding {
-                    LeaseBalance(balance).accrued(previous.lease(), now, 0)
-                } else {
-                    LeaseBalance::new(initial, now)
-                }
-                .0,
-            )
+            Some(match (packed.is_binding(), was_binding) {
+                (true, true) => LeaseBalance(balance).accrued(previous.lease(), now, 0).0,
+                (true, false) => LeaseBalance::new(initial, now).0,
+                // It is not known since when the unconfirmed tokens were admitted.
+                (false, _) => 0,
+            })
         });
         self.lease.store(packed.0, Relaxed);
     }
@@ -341,14 +339,40 @@ impl BucketCell {
         });
     }
 
-    /// Counts the unreported tokens that the bucket has regained as confirmed, so that no owner
-    /// charges them.
-    pub(crate) fn confirm_regained(&self, rule: BucketRule, now: u64) {
+    pub(crate) fn unconfirmed(&self) -> u32 {
+        (self.admitted() as u32).wrapping_sub(self.confirmed())
+    }
+
+    /// Counts the unreported tokens that the bucket has regained as confirmed, so that no usage
+    /// report has them. The bucket is `debt` ticks from being full.
+    pub(crate) fn confirm_regained(&self, rule: BucketRule, debt: u64) {
         let admitted = self.admitted() as u32;
-        let owed =
-            u32::try_from(self.bucket().debt(now).div_ceil(rule.interval)).unwrap_or(u32::MAX);
+        let owed = u32::try_from(debt.div_ceil(rule.interval)).unwrap_or(u32::MAX);
         let unreported = admitted.wrapping_sub(self.confirmed());
         self.confirm(admitted.wrapping_sub(unreported.min(owed)));
+    }
+
+    /// Returns for how many ticks the unconfirmed tokens have been gathered. `None` if that is not
+    /// known, or if one bucket would have regained them had each of `nodes` admitted as many.
+    pub(crate) fn unconfirmed_for(&self, rule: BucketRule, now: u64, nodes: u64) -> Option<u64> {
+        let since = self.lease_balance.load(Relaxed);
+        let age = now.saturating_sub(since);
+        let price = (u64::from(self.unconfirmed()) * nodes).saturating_mul(rule.interval);
+        (since != 0 && age < price).then_some(age)
+    }
+
+    /// Notes since which tick unconfirmed tokens are gathered. Only for a key without a lease.
+    pub(crate) fn set_gathered_since(&self, since: Option<u64>) {
+        self.lease_balance
+            .store(since.map_or(0, |since| since.max(1)), Relaxed);
+    }
+
+    /// Whether the tokens that this node may admit without a report have yet to refill. A new cell
+    /// would have them all again, and would not know of the unconfirmed ones.
+    pub(crate) fn lacks_unreported(&self, now: u64) -> bool {
+        let until = self.watch.load(Relaxed) >> UNREPORTED_SHIFT & UNREPORTED_TIME;
+        let ahead = until.wrapping_sub(now >> UNREPORTED_UNIT) & UNREPORTED_TIME;
+        until != 0 && ahead <= UNREPORTED_TIME / 4
     }
 
     /// Takes `cost` from the tokens that this node may admit without reporting to the key's owner;

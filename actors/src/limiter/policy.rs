@@ -7,16 +7,17 @@ use super::{
     quota::CurrentWindow,
 };
 use arc_swap::ArcSwap;
+use cluster::lock;
 use config::{Limit, LimitBackend, LimitMode, LimitName, LimitScope, PartitionPolicy, StrictMode};
 use std::{
     sync::{
-        Arc, OnceLock,
+        Arc, Mutex, OnceLock,
         atomic::{
             AtomicBool, AtomicU32, AtomicU64,
             Ordering::{Acquire, Relaxed, Release},
         },
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 /// The base-2 logarithm of a limit's number of overflow buckets, which keys share when the bucket
@@ -45,6 +46,7 @@ pub struct LimitPolicy {
     is_exact: bool,
     /// How long an empty bucket takes to be full.
     refill: Duration,
+    window: Duration,
     /// Whether a store (Redis) decides. This node then decides only while the store does not
     /// answer.
     is_store_backed: bool,
@@ -70,6 +72,18 @@ impl LimitPolicy {
             BucketRule::new(limit.rate, limit.burst)
         };
 
+        let refill = if is_quota {
+            limit.rate.per
+        } else {
+            duration(rule.tolerance)
+        };
+        let window = if limit.is_rate() {
+            let nanos = limit.rate.per.as_nanos().saturating_mul(rule.burst.into());
+            Duration::from_nanos_u128((nanos / u128::from(limit.rate.count)).min(refill.as_nanos()))
+        } else {
+            refill
+        };
+
         let prefix_version = state.prefix_version.load(Acquire);
         Self {
             name: limit.name.clone(),
@@ -79,11 +93,8 @@ impl LimitPolicy {
             is_quota,
             is_cluster_wide: cluster_wide,
             is_exact: limit.is_exact,
-            refill: if is_quota {
-                limit.rate.per
-            } else {
-                duration(rule.tolerance)
-            },
+            refill,
+            window,
             is_store_backed: store_backed,
             strict: limit.strict,
             partitioned: limit.partitioned,
@@ -125,6 +136,12 @@ impl LimitPolicy {
 
     pub fn refill(&self) -> Duration {
         self.refill
+    }
+
+    /// The time in which the configured rate gives one burst. `refill` can be a little longer,
+    /// because a bucket rounds the time between two tokens up.
+    pub fn window(&self) -> Duration {
+        self.window
     }
 
     /// Whether the limit is in shadow mode: it counts and reports, and refuses nothing.
@@ -221,6 +238,11 @@ impl LimitPolicy {
         self.state.counts()
     }
 
+    /// Returns `None` if there has been room to share every key of the limit with other nodes.
+    pub fn unshared_keys(&self) -> Option<UnsharedKeys> {
+        *lock(&self.state.unshared)
+    }
+
     pub(crate) fn rule(&self) -> BucketRule {
         self.rule
     }
@@ -247,6 +269,13 @@ pub struct LimitCounts {
     pub returned: u64,
 }
 
+/// How often this node has had no room to count a key of one limit together with other nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UnsharedKeys {
+    pub count: u64,
+    pub last_at: Instant,
+}
+
 /// The state of a limit that is kept across configuration reloads.
 #[derive(Debug)]
 pub(crate) struct LimitState {
@@ -265,6 +294,7 @@ pub(crate) struct LimitState {
     /// The decision counts taken over from an earlier state of this limit, for example from before
     /// its quota window was reconfigured.
     before: LimitCounts,
+    unshared: Mutex<Option<UnsharedKeys>>,
 }
 
 #[derive(Debug, Default)]
@@ -288,7 +318,16 @@ impl LimitState {
             current_window: CurrentWindow::default(),
             carries_debt: Arc::default(),
             before,
+            unshared: Mutex::default(),
         }
+    }
+
+    pub(crate) fn count_unshared(&self, count: u64, now: Instant) {
+        let mut unshared = lock(&self.unshared);
+        *unshared = Some(UnsharedKeys {
+            count: count + unshared.map_or(0, |before| before.count),
+            last_at: now,
+        });
     }
 
     /// Returns the node-local id by which token buckets refer to this limit. Other nodes do not

@@ -53,8 +53,7 @@ impl RegisteredLimit {
             return 0;
         }
 
-        let tokens = (cell.admitted() as u32).wrapping_sub(cell.confirmed());
-        let debt = u64::from(tokens).saturating_mul(self.rule.interval);
+        let debt = u64::from(cell.unconfirmed()).saturating_mul(self.rule.interval);
         debt.min(cell.bucket().debt(now))
     }
 }
@@ -213,7 +212,7 @@ impl Limiter {
 
             // Afterwards the bucket no longer tells this node's own tokens from those of others.
             if !cell.is_watched() {
-                cell.confirm_regained(rule, now);
+                cell.confirm_regained(rule, cell.bucket().debt(now));
             }
             let debt = (settled * rule.tolerance as f64) as u64 + limit.unreported_debt(cell, now);
             cell.raise_full_at(now + debt.min(rule.tolerance));

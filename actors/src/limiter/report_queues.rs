@@ -6,7 +6,7 @@ use crate::runtime::inspect::ActorSlot;
 use cluster::lock;
 use std::sync::{
     Arc, Mutex, OnceLock,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    atomic::{AtomicBool, Ordering::Relaxed},
     mpsc::{Receiver, SyncSender, sync_channel},
 };
 
@@ -15,13 +15,7 @@ const QUEUE_MAX: usize = 1_024;
 
 pub(super) struct ReportQueues {
     shards: Box<[ShardReportQueue]>,
-    /// One bit for each shard that already tracks as many rate limit keys for usage reports as it
-    /// can, so that requests do not queue further ones. All bits are in one word, because every
-    /// request reads it.
-    full: AtomicU64,
 }
-
-const _: () = assert!(SHARDS <= u64::BITS as usize);
 
 /// A rate limit or quota key whose usage has to be reported to the node that owns it.
 pub(super) struct ReportRequest {
@@ -63,7 +57,6 @@ impl ReportQueues {
     pub(super) fn new() -> Self {
         Self {
             shards: (0..SHARDS).map(|_| ShardReportQueue::default()).collect(),
-            full: AtomicU64::new(0),
         }
     }
 
@@ -71,17 +64,6 @@ impl ReportQueues {
     pub(super) fn set_actor(&self, shard: usize, actor: &Arc<ActorSlot>) {
         // Fails only if it is called twice, and a limiter has one tree of actors.
         let _ = self.shards[shard].actor.set(Arc::clone(actor));
-    }
-
-    pub(super) fn is_full(&self, key: KeyHash) -> bool {
-        self.full.load(Relaxed) & 1 << key.upper_bits(SHARD_BITS) != 0
-    }
-
-    pub(super) fn set_full(&self, shard: usize, full: bool) {
-        let bit = 1 << shard;
-        if full != (self.full.load(Relaxed) & bit != 0) {
-            self.full.fetch_xor(bit, Relaxed);
-        }
     }
 
     /// Queues a key to be reported and wakes the shard's actor if needed. Returns false if the

@@ -106,7 +106,8 @@ pub struct ShardSync {
     /// Resets of rate limit keys that have to be sent to a node and confirmed by it: the node, the
     /// key and the reset's timestamp.
     resets: Vec<(LimitNode, LimitKey, u64)>,
-    /// Whether the last batch of messages had more than `REPORTS_MANY` rate limit usage reports.
+    /// Whether the last batch of messages had more than `REPORTS_MANY` rate limit usage reports, or
+    /// there was no room to report further keys.
     is_crowded: bool,
     /// How long the messages that arrive now may have waited because this node was stalled.
     pause: Duration,
@@ -201,8 +202,9 @@ impl ShardSync {
                 }
         });
 
-        let replies =
-            (!self.replies.is_empty() || !self.resets.is_empty()).then_some(self.last_run + SOON);
+        let has_replies =
+            !self.replies.is_empty() || !self.resets.is_empty() || self.reporter.has_regained();
+        let replies = has_replies.then_some(self.last_run + SOON);
         [
             self.reporter.due(),
             self.quota_sync.due(),
@@ -242,15 +244,7 @@ impl ShardSync {
                 limit: header.limit,
             };
 
-            let is_rate_item = matches!(
-                body,
-                ItemBody::UsageReport(..)
-                    | ItemBody::LeaseGrant(_)
-                    | ItemBody::LevelHint(_)
-                    | ItemBody::RegionReport(..)
-            );
-
-            if is_rate_item
+            if body.is_about_rate()
                 && let ReportValidity::Outdated { stamp, tell } =
                     limiter.recent_resets.check_report(&limit_key, from, now)
             {
@@ -296,7 +290,8 @@ impl ShardSync {
                     if in_own_region && self.owners.owner_in_region(limit_key.key) == *from =>
                 {
                     let level = level + self.gained_in_pause(limiter, limit_key);
-                    limiter.apply_level_hint(limit_key, level.into(), now);
+                    self.reporter
+                        .apply_level_hint(limiter, limit_key, level.into(), now);
                 }
                 ItemBody::RegionReport(agreed, region_report) if !in_own_region => {
                     let region = self.owners.region_number(region);
@@ -308,6 +303,12 @@ impl ShardSync {
                         *region_report,
                         now,
                     );
+                }
+                ItemBody::RegainedUsage(agreed, usage) => {
+                    let mut usage = *usage;
+                    usage.age += self.pause.as_secs_f32();
+                    self.ledger
+                        .apply_regained_usage(limit_key, terms(agreed), stamp, usage, now);
                 }
                 // The sender sees other members than this node does, and takes it for the owner of
                 // the key, or itself.
@@ -428,7 +429,7 @@ impl ShardSync {
         let reports = self
             .reporter
             .collect_reports(limiter, rates, alone_share, now);
-        self.is_crowded = reports.len() > REPORTS_MANY;
+        self.is_crowded = reports.len() > REPORTS_MANY || self.reporter.is_full();
 
         for mut report in reports {
             let mut owner = self.owners.owner_in_region(report.key.key);
@@ -467,6 +468,11 @@ impl ShardSync {
             } else {
                 self.add_item(&mut messages, &owner, item);
             }
+        }
+
+        self.send_regained_usage(&mut messages, now);
+        for (limit, count) in self.ledger.take_unshared() {
+            limiter.count_unshared(limit, count, now);
         }
 
         if self.ledger.next_step_at().is_none_or(|due| due > now) {
@@ -663,6 +669,32 @@ impl ShardSync {
             .collect()
     }
 
+    fn send_regained_usage(&mut self, messages: &mut OutgoingMessages, now: Instant) {
+        for (limit_key, terms, usage) in self.reporter.take_regained() {
+            let Some(to) = self.owners.regained_usage_receiver(limit_key.key) else {
+                continue;
+            };
+
+            let body = ItemBody::RegainedUsage(terms.to_message(), usage);
+            let item = self.new_item(limit_key, body);
+            if to.name == *self.owners.own_name() {
+                let stamp = ItemStamp {
+                    sender: self.owners.node_number(&to.name),
+                    incarnation: self.incarnation,
+                    number: item.header.number,
+                };
+                self.ledger
+                    .apply_regained_usage(limit_key, terms, stamp, usage, now);
+                continue;
+            }
+
+            self.add_item(messages, &to.name, item);
+            if to.in_other_region {
+                self.add_route(messages, &to.name);
+            }
+        }
+    }
+
     fn send_level_hint(
         &mut self,
         limiter: &Limiter,
@@ -683,7 +715,8 @@ impl ShardSync {
             }
 
             if node == *self.owners.own_name() {
-                limiter.apply_level_hint(limit_key, f64::from(level), now);
+                self.reporter
+                    .apply_level_hint(limiter, limit_key, level.into(), now);
             } else {
                 let item = self.new_item(limit_key, ItemBody::LevelHint(level));
                 self.add_item(messages, &node, item);

@@ -48,22 +48,14 @@ impl Limiter {
         let is_low = is_low_rate(rule, nodes.into()) || check.policy.carries_debt();
         if cell.packed_lease() == PackedLease::NONE {
             // A node that is alone reports nothing, except for a key that still has a lease.
-            if nodes == 0 || !cell.is_watched() && self.report_queues.is_full(check.key) {
+            if nodes == 0 {
                 return;
             }
 
-            // All nodes together may admit half of a limit without reports, so that keys far below
-            // their limit cost nothing. Once the other half is used, the owner has every node
-            // report.
             if !is_low
-                && outcome.is_ok()
                 && !cell.is_watched()
-                && cell.take_unreported(
-                    rule,
-                    now,
-                    check.cost,
-                    UNREPORTED_RATE_DIVISOR * u64::from(nodes),
-                )
+                && let Ok(state) = outcome
+                && keeps_quiet(check, cell, state, nodes.into(), now)
             {
                 return;
             }
@@ -141,11 +133,6 @@ impl Limiter {
             .with_assigned_cell(KeyHash::from_limit_key(limit_key), state, now, |assigned| {
                 match assigned {
                     AssignedCell::Own(cell) if !cell.packed_lease().is_binding() => {
-                        // Afterwards the bucket no longer tells this node's own tokens from those
-                        // of others.
-                        if !cell.is_watched() {
-                            cell.confirm_regained(rule, now);
-                        }
                         cell.raise_full_at(time);
                         cell.report_everything(rule, now);
                     }
@@ -285,6 +272,14 @@ impl Limiter {
         })
     }
 
+    /// Notes that `count` keys of the limit with the cluster-wide id `limit` have found no room to
+    /// be shared.
+    pub(super) fn count_unshared(&self, limit: u64, count: u64, now: Instant) {
+        if let Some(policy) = self.current_policy(limit) {
+            policy.state().count_unshared(count, now);
+        }
+    }
+
     /// Returns statistics on the rate limit keys whose usage is counted together with other nodes,
     /// summed over all shards.
     pub fn shared_key_counts(&self) -> SharedKeyCounts {
@@ -303,6 +298,28 @@ impl Limiter {
     pub(super) fn set_shared_key_counts(&self, shard: usize, counts: SharedKeyCounts) {
         lock(&self.shard_key_counts)[shard] = counts;
     }
+}
+
+/// Whether an admitted request, which has left its bucket in `state`, needs no report yet.
+///
+/// All nodes together may admit half of a limit without reports, so that keys far below their limit
+/// cost nothing. Once the other half is used, the owner has every node report.
+#[inline]
+fn keeps_quiet(
+    check: &LimitCheck<'_>,
+    cell: &BucketCell,
+    state: BucketState,
+    nodes: u64,
+    now: u64,
+) -> bool {
+    let rule = check.policy.rule();
+    if cell.unconfirmed_for(rule, now, nodes).is_none() {
+        let price = check.cost.saturating_mul(rule.interval);
+        cell.confirm_regained(rule, state.debt(now).saturating_sub(price));
+        cell.set_gathered_since(Some(now));
+    }
+
+    cell.take_unreported(rule, now, check.cost, UNREPORTED_RATE_DIVISOR * nodes)
 }
 
 /// Whether a rate limit's rate and burst are so low that every admitted token has to be reported to

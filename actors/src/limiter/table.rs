@@ -54,6 +54,8 @@ pub(crate) struct CellTable {
 struct TableShard {
     index: CellIndex,
     slab: Slab,
+    /// Whether a cell with a full bucket still has something to remember at a tick.
+    is_kept: fn(&BucketCell, u64) -> bool,
     state: CachePadded<Mutex<ShardState>>,
 }
 
@@ -124,6 +126,14 @@ impl CellTable {
             shard_max,
             idle,
         }
+    }
+
+    /// Makes the table keep the cells for which `is_kept` holds, as long as it can grow.
+    pub(crate) fn keeping(mut self, is_kept: fn(&BucketCell, u64) -> bool) -> Self {
+        for shard in &mut self.shards {
+            shard.is_kept = is_kept;
+        }
+        self
     }
 
     /// Looks up the token bucket of `key` without a lock. It may miss the key while a neighbouring
@@ -265,6 +275,7 @@ impl TableShard {
         Self {
             index: CellIndex::new(cells_max),
             slab: Slab::new(cells_max),
+            is_kept: |_, _| false,
             state: CachePadded(Mutex::default()),
         }
     }
@@ -324,10 +335,10 @@ impl TableShard {
         let bucket: BucketState = cell.bucket();
 
         // While the shard can grow, keys that are counted together with other nodes keep their
-        // cells, because those hold the leases.
+        // cells, because those hold the leases and the usage that is not reported yet.
         if hash == 0
             || bucket.full_at().saturating_add(idle) > now
-            || idle > 0 && cell.is_watched()
+            || idle > 0 && (cell.is_watched() || (self.is_kept)(cell, now))
             || !cell.vacate(bucket)
         {
             return None;

@@ -131,6 +131,14 @@ fn a_decision_states_the_tokens_left_and_when_to_retry() {
 }
 
 #[test]
+fn the_window_of_a_limit_is_not_rounded_with_its_interval() {
+    let fixture = Fixture::new(1_000);
+    let window = |rate, burst| fixture.policy("a", rate, burst).window();
+    assert_eq!(window("7/min", 7), Duration::from_secs(60));
+    assert_eq!(window("3/s", 6), Duration::from_secs(2));
+}
+
+#[test]
 fn the_tightest_limit_is_reported_to_the_caller() {
     let fixture = Fixture::new(1_000);
     let wide = fixture.policy("wide", "100/s", 100);

@@ -10,6 +10,7 @@
 
 use super::{
     Limiter,
+    bucket::duration,
     cell::{BucketCell, REPORT_DUE, WATCHED},
     key::KeyHash,
     lease::PackedLease,
@@ -18,12 +19,13 @@ use super::{
     shared_keys::{UNREPORTED_RATE_DIVISOR, is_low_rate},
 };
 use cluster::limits::{
-    ItemStamp, LEASE_DEMAND_MIN, Lease, LeaseGrant, LimitKey, REPORT_TIMEOUT, RateTerms,
-    UsageReport, next_round,
+    ItemStamp, KeyRanking, LEASE_DEMAND_MIN, Lease, LeaseGrant, LimitKey, REPORT_TIMEOUT,
+    RateTerms, RegainedUsage, UsageReport, next_round,
 };
 use config::PartitionPolicy;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant},
 };
 
@@ -58,16 +60,20 @@ const ORPHANED_FOR: Duration = Duration::from_secs(10);
 const DEMAND_KNOWN_AFTER: Duration = Duration::from_secs(2);
 
 /// The most rate limit keys of one shard that are tracked for usage reports at the same time.
-/// Further keys are limited by their local buckets alone.
+/// Those that [`KeyRanking`] leaves out are limited by their local buckets alone.
 const WATCHED_MAX: usize = 1_024;
+
+/// Fewer regained tokens are not worth a message.
+const REGAINED_MIN: f64 = 0.1;
 
 /// Reports the usage of the rate limit keys in one of the [`super::SHARDS`] to the nodes that own
 /// them.
 #[derive(Debug)]
 pub(super) struct UsageReporter {
-    shard: usize,
     keys: BTreeMap<KeyHash, WatchedKey>,
     due: BTreeSet<(Instant, KeyHash)>,
+    ranking: KeyRanking<KeyHash>,
+    regained: Vec<(LimitKey, RateTerms, RegainedUsage)>,
 }
 
 /// A usage report, and the rate limit key that it is about.
@@ -90,7 +96,7 @@ struct WatchedKey {
     watched_since: Instant,
     /// The key's count of requested tokens when reporting began. While the count stays the same,
     /// the key has had a single request.
-    single: Option<u64>,
+    single: u64,
     /// The last reply of the node that owns the rate limit key: when it arrived, its sender and
     /// sequence number, and the bucket fill level in it.
     last_grant: Option<(Instant, ItemStamp, f32)>,
@@ -101,6 +107,8 @@ struct WatchedKey {
     refused: u64,
     /// When this node last saw that it had refused the key.
     refused_at: Option<Instant>,
+    /// The key's time in the [`KeyRanking`].
+    full_at: Instant,
     due: Instant,
 }
 
@@ -112,14 +120,28 @@ impl UsageReporter {
             .table
             .for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
         Self {
-            shard,
             keys: BTreeMap::new(),
             due: BTreeSet::new(),
+            ranking: KeyRanking::default(),
+            regained: Vec::new(),
         }
     }
 
     pub(super) fn watched_keys(&self) -> usize {
         self.keys.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.keys.len() >= WATCHED_MAX
+    }
+
+    /// Returns the usage that no report will have, because the local buckets have regained it.
+    pub(super) fn take_regained(&mut self) -> Vec<(LimitKey, RateTerms, RegainedUsage)> {
+        std::mem::take(&mut self.regained)
+    }
+
+    pub(super) fn has_regained(&self) -> bool {
+        !self.regained.is_empty()
     }
 
     /// Counts the rate limit keys whose owning node has not answered usage reports for
@@ -158,10 +180,6 @@ impl UsageReporter {
             self.watch(limiter, key, limit, now);
         }
 
-        limiter
-            .report_queues
-            .set_full(self.shard, self.keys.len() >= WATCHED_MAX);
-
         let mut reports = Vec::new();
         while let Some((due, key)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, key));
@@ -171,8 +189,7 @@ impl UsageReporter {
                 }
                 self.due.insert((next, key));
             } else {
-                self.keys.remove(&key);
-                limiter.report_queues.set_full(self.shard, false);
+                self.remove(key);
             }
         }
 
@@ -200,7 +217,7 @@ impl UsageReporter {
                 .configured_terms(limit_key.limit)
                 .is_some_and(|terms| 2.0 * level < terms.burst);
             if is_low && !grant.is_binding {
-                limiter.apply_level_hint(limit_key, level, now);
+                self.apply_level_hint(limiter, limit_key, level, now);
             }
             return;
         };
@@ -227,9 +244,10 @@ impl UsageReporter {
 
         if grant.is_binding {
             cell.set_lease(PackedLease::binding(grant.lease), begin, ticks);
-            if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -(rule.burst as f64) {
-                // A portion does not limit a key whose requests come in bursts. Such a key waits
-                // until its debt is paid.
+            let RateTerms { rate, burst, .. } = rule.terms();
+            if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -burst.min(rate) {
+                // A portion does not limit a key whose requests come in bursts, or whose demand is
+                // not known yet. Such a key waits until its debt is paid.
                 cell.raise_full_at(
                     ticks.saturating_add(rule.debt_for(grant.level.into(), carries_debt)),
                 );
@@ -250,6 +268,39 @@ impl UsageReporter {
             let left = f64::from(grant.level) - f64::from(unseen);
             cell.raise_full_at(ticks.saturating_add(rule.debt_for(left, carries_debt)));
         }
+    }
+
+    /// Applies the level of a key's shared bucket, which its owner sends once the key is in demand.
+    /// What this node has kept quiet about counts from then on.
+    pub(super) fn apply_level_hint(
+        &mut self,
+        limiter: &Limiter,
+        limit_key: LimitKey,
+        level: f64,
+        now: Instant,
+    ) {
+        let key = KeyHash::from_limit_key(limit_key);
+        let watch = self.keys.get(&key);
+        if watch.is_none_or(|watch| watch.last_report.is_none())
+            && let Some(cell) = limiter.table.find(key)
+            && cell.unconfirmed() > 0
+            && let Some((_, number)) = cell.key_and_limit()
+            && let Some(limit) = limiter.limit_by_number(number)
+        {
+            self.settle(limiter, key, cell, &limit, now);
+            if cell.unconfirmed() > 0 {
+                // The first report needs a bucket that shows this node's own usage. Its reply has
+                // the level.
+                cell.report_everything(limit.rule, limiter.clock.ticks(now));
+                if !self.keys.contains_key(&key) {
+                    cell.set_flags(WATCHED);
+                    self.begin_watch(limiter, key, number, 0, now);
+                }
+                return;
+            }
+        }
+
+        limiter.apply_level_hint(limit_key, level, now);
     }
 
     /// Notes the node to which a report goes. A new owner must not charge what the previous one has
@@ -281,14 +332,18 @@ impl UsageReporter {
     /// Stops reporting the usage of a rate limit key that was reset. The node that owns the key
     /// would otherwise keep reserving tokens for the demand from before the reset.
     pub(super) fn forget(&mut self, limiter: &Limiter, key: KeyHash) {
-        let Some(watch) = self.keys.remove(&key) else {
-            return;
-        };
-        self.due.remove(&(watch.due, key));
-        limiter.report_queues.set_full(self.shard, false);
-        if let Some(cell) = limiter.table.find_reliably(key) {
+        if self.remove(key).is_some()
+            && let Some(cell) = limiter.table.find_reliably(key)
+        {
             cell.clear_flags(WATCHED | REPORT_DUE);
         }
+    }
+
+    fn remove(&mut self, key: KeyHash) -> Option<WatchedKey> {
+        let watch = self.keys.remove(&key)?;
+        self.due.remove(&(watch.due, key));
+        self.ranking.remove(watch.limit.into(), key, watch.full_at);
+        Some(watch)
     }
 
     fn watch(&mut self, limiter: &Limiter, key: KeyHash, limit: u32, now: Instant) {
@@ -312,35 +367,112 @@ impl UsageReporter {
             return;
         }
 
-        if self.keys.len() >= WATCHED_MAX {
-            if let Some(cell) = limiter.table.find(key) {
-                cell.set_lease(PackedLease::NONE, 0.0, limiter.clock.ticks(now));
-                cell.clear_flags(WATCHED | REPORT_DUE);
-            }
-            return;
-        }
-
-        let mut refused_before = 0;
-        if let (Some(cell), Some(RegisteredLimit { rule, .. })) =
-            (limiter.table.find(key), limiter.limit_by_number(limit))
+        if let Some(cell) = limiter.table.find(key)
+            && let Some(limit) = limiter.limit_by_number(limit)
         {
-            let ticks = limiter.clock.ticks(now);
-            cell.confirm_regained(rule, ticks);
+            self.settle(limiter, key, cell, &limit, now);
+        }
+        self.begin_watch(limiter, key, limit, 1, now);
+    }
 
-            // The count may be of an earlier excess. It is evidence only beside a bucket that is
-            // still low.
-            if cell.bucket().debt(ticks) < rule.tolerance / 2 {
-                refused_before = cell.refused();
+    /// Takes what the local bucket has regained out of a key's unconfirmed tokens, and queues it
+    /// for the owner unless no bucket can still lack it.
+    fn settle(
+        &mut self,
+        limiter: &Limiter,
+        key: KeyHash,
+        cell: &BucketCell,
+        limit: &RegisteredLimit,
+        now: Instant,
+    ) {
+        let (rule, ticks) = (limit.rule, limiter.clock.ticks(now));
+        let debt = cell.bucket().debt(ticks);
+        let tokens = f64::from(cell.unconfirmed()) - debt as f64 / rule.interval as f64;
+        let nodes = limiter.counting_nodes.load(Relaxed);
+        if tokens >= REGAINED_MIN
+            && let Some(age) = cell.unconfirmed_for(rule, ticks, nodes.into())
+        {
+            let usage = RegainedUsage {
+                tokens: tokens as f32,
+                age: duration(age).as_secs_f32(),
+            };
+            self.regained
+                .push((key.limit_key(limit.id), limit.terms(), usage));
+        }
+
+        cell.confirm_regained(rule, debt);
+        // A fraction of a token is both queued and unconfirmed, and must not be queued again.
+        if !cell.packed_lease().is_binding() {
+            cell.set_gathered_since(None);
+        }
+    }
+
+    /// Ends the watch of another key, if the one of `limit` that is full at `full_at` ranks higher.
+    /// Returns whether it does.
+    fn make_room(&mut self, limiter: &Limiter, limit: u32, full_at: Instant, now: Instant) -> bool {
+        let displaced = self.ranking.displaced_by(limit.into(), full_at);
+        let mut unshared = limit;
+        if let Some(key) = displaced
+            && let Some(watch) = self.remove(key)
+        {
+            unshared = watch.limit;
+            if let Some(cell) = limiter.table.find_reliably(key) {
+                watch.release(cell, limiter.clock.ticks(now));
             }
         }
 
-        let offered = limiter.table.find(key).map(BucketCell::offered);
+        if let Some(limit) = limiter.limit_by_number(unshared) {
+            limiter.count_unshared(limit.id, 1, now);
+        }
+        displaced.is_some()
+    }
+
+    /// Begins to watch a key if there is room. Its last `requests` count as demand.
+    fn begin_watch(
+        &mut self,
+        limiter: &Limiter,
+        key: KeyHash,
+        limit: u32,
+        requests: u64,
+        now: Instant,
+    ) {
+        let Some(cell) = limiter.table.find_reliably(key) else {
+            return;
+        };
+        let ticks = limiter.clock.ticks(now);
+        let debt = cell.bucket().debt(ticks);
+        let full_at = now + duration(debt);
+
+        // Keys with a single request do not displace each other, or a caller that invents keys
+        // could cause any number of reports.
+        let has_room = |RegisteredLimit { rule, .. }: &RegisteredLimit| {
+            let rank = if debt > rule.interval {
+                full_at
+            } else {
+                limiter.clock.epoch()
+            };
+            !self.is_full() || self.make_room(limiter, limit, rank, now)
+        };
+        let Some(RegisteredLimit { rule, .. }) = limiter.limit_by_number(limit).filter(has_room)
+        else {
+            cell.set_lease(PackedLease::NONE, 0.0, ticks);
+            cell.clear_flags(WATCHED | REPORT_DUE);
+            return;
+        };
+
+        // The count may be of an earlier excess. It is evidence only beside a bucket that is still
+        // low.
+        let refused_before = if debt < rule.tolerance / 2 {
+            cell.refused()
+        } else {
+            0
+        };
+
         let watch = WatchedKey {
             limit,
-            single: offered,
+            single: cell.offered(),
             demand: DemandEstimate::new(),
-            // Without the request that caused this call, so that it counts as demand.
-            offered: offered.unwrap_or_default().saturating_sub(1),
+            offered: cell.offered().saturating_sub(requests),
             checked_at: now,
             last_report: None,
             watched_since: now,
@@ -349,9 +481,11 @@ impl UsageReporter {
             reported_to: None,
             refused: refused_before,
             refused_at: None,
+            full_at,
             due: now,
         };
         self.keys.insert(key, watch);
+        self.ranking.insert(limit.into(), key, full_at);
         self.due.insert((now, key));
     }
 
@@ -383,8 +517,8 @@ impl UsageReporter {
 
         let single = watch.single;
         let is_single =
-            || is_small && single == Some(cell.offered()) && !cell.packed_lease().is_binding();
-        let has_used_nothing = || cell.admitted() as u32 == cell.confirmed();
+            || is_small && single == cell.offered() && !cell.packed_lease().is_binding();
+        let has_used_nothing = || cell.unconfirmed() == 0;
         if watch.last_report.is_none()
             && is_single()
             && has_used_nothing()
@@ -437,6 +571,19 @@ impl UsageReporter {
         }
 
         let lease = cell.packed_lease();
+        // Under a lease, the local bucket does not show that the shared one is empty.
+        let debt = if lease.is_binding() {
+            rule.tolerance
+        } else {
+            cell.bucket().debt(ticks)
+        };
+        self.ranking.update(
+            watch.limit.into(),
+            key,
+            &mut watch.full_at,
+            now + duration(debt),
+        );
+
         let held = if lease.is_binding() {
             lease.lease().rate.max(f32::MIN_POSITIVE)
         } else {
@@ -509,10 +656,7 @@ impl UsageReporter {
                     last_report.demand == 0.0 && last_report.admitted == report.admitted
                 })
         {
-            // The lease would never be removed later. Tokens that other nodes may still admit are
-            // part of the level.
-            cell.set_lease(PackedLease::NONE, 0.0, ticks);
-
+            // Tokens that other nodes may still admit are part of the level.
             if held > 0.0
                 && let Some((at, _, level)) = watch.last_grant
             {
@@ -522,7 +666,7 @@ impl UsageReporter {
                 ));
             }
 
-            cell.clear_flags(WATCHED | REPORT_DUE);
+            watch.release(cell, ticks);
             return None;
         }
 
@@ -543,6 +687,18 @@ impl UsageReporter {
 }
 
 impl WatchedKey {
+    /// Leaves the key to its local bucket.
+    fn release(&self, cell: &BucketCell, now: u64) {
+        // A stalled owner charges the reports when it runs again, so no other owner may get them.
+        if let Some((_, report)) = self.last_report {
+            cell.confirm(report.admitted);
+        }
+
+        // The lease would never be removed later.
+        cell.set_lease(PackedLease::NONE, 0.0, now);
+        cell.clear_flags(WATCHED | REPORT_DUE);
+    }
+
     /// Whether the owner has stopped answering before it has fitted a lease to the key's demand at
     /// this node.
     fn has_lost_owner_early(&self, now: Instant) -> bool {

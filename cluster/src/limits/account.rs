@@ -9,6 +9,7 @@
 mod admitted_totals;
 mod level;
 mod minimum_share;
+mod regained;
 mod regions;
 mod shares;
 mod status;
@@ -18,12 +19,13 @@ pub use shares::{SHARE_HALF_LIFE, SHARE_HELD_FOR};
 pub use status::AccountStatus;
 
 use super::{
-    CARRIED_DEBT_MAX, ItemStamp, Lease, LeaseGrant, REPORT_TIMEOUT, RateTerms, RegionReport,
-    UsageReport, fair_share, small_map::SmallMap,
+    CARRIED_DEBT_MAX, ItemStamp, Lease, LeaseGrant, REPORT_TIMEOUT, RateTerms, RegainedUsage,
+    RegionReport, UsageReport, fair_share, small_map::SmallMap,
 };
 use admitted_totals::AdmittedTotals;
 use level::BucketLevel;
 use minimum_share::MinimumShare;
+use regained::RegainedRecord;
 use regions::{
     IDLE_REPORTS_MIN, NEW_ACCOUNT_AGE, REGION_REPORT_INTERVAL, RegionUsage, SentRegionReport,
 };
@@ -69,7 +71,7 @@ const DEBT_TIME: f64 = 1.0;
 const SPARSE_TIME: f64 = 0.35;
 /// The seconds in which a rate limit's token debt is recovered if several regions recover it at the
 /// same time and learn of it late.
-const DEBT_TIME_SHARED: f64 = 2.0;
+const DEBT_TIME_SHARED: f64 = 1.5;
 
 /// Surplus tokens in a rate limit's bucket count as a burst if they exceed this many seconds of the
 /// rate.
@@ -89,6 +91,9 @@ const TRANSIT: Duration = Duration::from_millis(50);
 const TRANSIT_BETWEEN_REGIONS: Duration = Duration::from_millis(250);
 /// Replaces `TRANSIT` for small limits, whose tokens are all reported at once.
 const TRANSIT_SMALL: Duration = Duration::from_millis(5);
+
+/// A key owes what it has used of the margin, up to this many seconds of the rate.
+const MARGIN_OWED_MAX: f64 = 1.5;
 
 /// Rounding in messages can take this many tokens from a bucket that is exactly empty.
 const ROUNDING: f64 = 0.001;
@@ -153,7 +158,10 @@ pub struct Account {
     at: Instant,
     opened_at: Instant,
     last_report_at: Instant,
+    last_full_at: Instant,
     nodes: SmallMap<u32, NodeUsage>,
+    /// By node, of any region.
+    regained: SmallMap<u32, RegainedRecord>,
     /// The usage reported by the nodes that own this rate limit key in other regions, by region and
     /// node. There may be two for one region while its nodes disagree.
     regions: SmallMap<(u32, u32), RegionUsage>,
@@ -167,6 +175,8 @@ pub struct Account {
     /// Whether some region or part of this region is unreachable, so that the token bucket holds
     /// only this region's share of the rate limit.
     partitioned: bool,
+    /// Until when a debt counts as caused by a partition.
+    forgiven_until: Instant,
     /// This region's fraction of the limit's rate.
     share: f64,
     /// The fraction of the limit's rate that this region keeps when other regions are unreachable.
@@ -199,9 +209,8 @@ pub struct Account {
     /// Whether rate limit tokens have been charged since the last update, which other nodes and
     /// regions should learn of.
     has_new_charges: bool,
-    /// Tokens that were charged because one region reported a lower bucket level than its own usage
-    /// explains. They are attributed to regions that have not reported yet, and offset against
-    /// their first reports.
+    /// Tokens that were charged because a node or region reported a lower bucket level than its own
+    /// usage explains. They are offset against the reports of regions that may have used them.
     charged_in_advance: f64,
 }
 
@@ -243,12 +252,15 @@ impl Account {
             at: now,
             opened_at: now,
             last_report_at: now,
+            last_full_at: now,
             nodes: SmallMap::new(),
+            regained: SmallMap::new(),
             regions: SmallMap::new(),
             unreachable_regions: BTreeMap::new(),
             saturated: false,
             far_from_limit: false,
             partitioned: false,
+            forgiven_until: now,
             share: 1.0,
             minimum_share: MinimumShare::new(now),
             minimum_shares_of_others: SmallMap::new(),
@@ -365,7 +377,7 @@ impl Account {
     /// Of tokens that were used at an unknown time, returns those that the sender's own bucket has
     /// not regained.
     fn not_regained(&self, tokens: f64, tokens_left: f64) -> f64 {
-        tokens.min((self.terms.burst - tokens_left).max(0.0).ceil())
+        tokens.min((self.terms.burst - tokens_left).max(0.0))
     }
 
     /// The tokens that the bucket gains while a report can be late.
@@ -465,9 +477,11 @@ impl Account {
         let is_partitioned = !context.unreachable_regions.is_empty()
             || context.reachable_share < 1.0
             || self.share_beside_missed(context).is_some();
-        if self.partitioned && !is_partitioned {
-            // The debt was that of this region's share. It is forgiven, as other regions forgive
-            // theirs.
+        if is_partitioned {
+            self.forgiven_until = now + REPORT_TIMEOUT;
+        } else if now < self.forgiven_until {
+            // The debt is that of this region's share, or of the shares that others have used until
+            // they learned of the partition's end. It is forgiven, as other regions forgive theirs.
             self.level.tokens = self.level.tokens.max(0.0);
         }
 
@@ -527,7 +541,7 @@ impl Account {
                     let differs = if saturated {
                         differ(&before.lease, lease, 0.05)
                     } else {
-                        (expected - level.min(burst)).abs() > (0.1 * burst).max(0.9)
+                        (expected - level.min(burst)).abs() > (0.1 * level.min(burst)).max(0.9)
                     };
 
                     let is_urgent = saturated && differ(&before.lease, lease, 0.5)
@@ -732,14 +746,14 @@ impl Account {
         self.at = self.at.max(now);
 
         // Debt below the floor is dropped, so that minutes of excess are not followed by minutes of
-        // refusals. The floor is deep enough for what all reporting nodes can admit in the same
-        // instant. A caller therefore gains nothing by sending requests to all of them again and
-        // again.
+        // refusals. The floor is deep enough for the margin, and for what all reporting nodes can
+        // admit in the same instant. A caller therefore gains nothing by sending requests to all of
+        // them again and again.
         let shallow = burst.max(rate / 2.0);
         let floor = if carries_debt {
             rate * CARRIED_DEBT_MAX.as_secs_f64()
         } else {
-            (burst * self.nodes.len() as f64).max(shallow)
+            burst * (self.nodes.len() * context.regions).max(1) as f64 + rate * MARGIN_OWED_MAX
         };
 
         // Tokens from before a partition stay, even if the smaller bucket has no room for them.
@@ -753,6 +767,9 @@ impl Account {
         // A bucket that is full again has repaid any excess.
         if self.level.tokens >= capacity && !self.saturated && !self.is_new(now) {
             self.level.forget_emptied();
+        }
+        if self.level() >= capacity {
+            self.last_full_at = now;
         }
         self.level
             .discard_beyond(capacity, refill_rate * self.level.delay());

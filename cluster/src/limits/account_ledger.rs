@@ -1,12 +1,12 @@
 //! Holds all rate limit accounts of one node: for the keys that it owns, and for the keys that
 //! other nodes believe it owns.
 //!
-//! The number of accounts is limited. If a node reports a key for which there is no room, it is
-//! told so and counts that key locally.
+//! The number of accounts is limited. Without room, `key_ranking` decides which key has none. A
+//! node that reports such a key is told so, and counts it locally.
 
 use super::{
-    Account, AccountContext, AccountOutput, ItemStamp, LimitKey, RateTerms, RegionReport,
-    UsageReport,
+    Account, AccountContext, AccountOutput, ItemStamp, KeyRanking, LimitKey, RateTerms,
+    RegainedUsage, RegionReport, UsageReport,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,8 +19,10 @@ pub struct AccountLedger {
     /// because the nodes of a map reserve space for more entries than they hold.
     accounts: BTreeMap<LimitKey, Box<LedgerEntry>>,
     schedule: BTreeSet<(Instant, LimitKey)>,
+    ranking: KeyRanking<LimitKey>,
     accounts_max: usize,
-    rejected: u64,
+    /// By limit, how often a key has lost its account or got none.
+    unshared: BTreeMap<u64, u64>,
     epoch: Instant,
 }
 
@@ -28,6 +30,7 @@ pub struct AccountLedger {
 struct LedgerEntry {
     account: Account,
     due: Instant,
+    full_at: Instant,
 }
 
 impl AccountLedger {
@@ -37,8 +40,9 @@ impl AccountLedger {
         Self {
             accounts: BTreeMap::new(),
             schedule: BTreeSet::new(),
+            ranking: KeyRanking::default(),
             accounts_max,
-            rejected: 0,
+            unshared: BTreeMap::new(),
             epoch,
         }
     }
@@ -65,10 +69,9 @@ impl AccountLedger {
         self.accounts.is_empty()
     }
 
-    /// Returns the number of usage reports that were rejected because the ledger had no room for
-    /// another rate limit key.
-    pub fn rejected(&self) -> u64 {
-        self.rejected
+    /// Returns by limit how often a key has lost its account or got none, since the last call.
+    pub fn take_unshared(&mut self) -> BTreeMap<u64, u64> {
+        std::mem::take(&mut self.unshared)
     }
 
     /// Applies a node's usage report to the key's account, which is opened if necessary. Returns
@@ -81,7 +84,7 @@ impl AccountLedger {
         report: UsageReport,
         now: Instant,
     ) -> bool {
-        self.with(limit_key, terms, now, |account| {
+        self.with(limit_key, terms, report.tokens_left, now, |account| {
             account.apply_report(stamp, report, now)
         })
     }
@@ -95,29 +98,54 @@ impl AccountLedger {
         report: RegionReport,
         now: Instant,
     ) {
-        self.with(limit_key, terms, now, |account| {
+        self.with(limit_key, terms, report.level, now, |account| {
             account.apply_region_report(region, stamp, report, now)
         });
     }
 
+    pub fn apply_regained_usage(
+        &mut self,
+        limit_key: LimitKey,
+        terms: RateTerms,
+        stamp: ItemStamp,
+        usage: RegainedUsage,
+        now: Instant,
+    ) {
+        self.with(limit_key, terms, terms.burst as f32, now, |account| {
+            account.apply_regained_usage(stamp, usage, now)
+        });
+    }
+
+    /// Changes a key's account. `level` ranks a key that has none yet.
     fn with(
         &mut self,
         limit_key: LimitKey,
         terms: RateTerms,
+        level: f32,
         now: Instant,
         change: impl FnOnce(&mut Account),
     ) -> bool {
         if !self.accounts.contains_key(&limit_key) {
+            let full_at = terms.full_at(level.into(), now);
             if self.accounts.len() >= self.accounts_max {
-                self.rejected += 1;
-                return false;
+                let displaced = self.ranking.displaced_by(limit_key.limit, full_at);
+                *self
+                    .unshared
+                    .entry(displaced.unwrap_or(limit_key).limit)
+                    .or_default() += 1;
+                let Some(displaced) = displaced else {
+                    return false;
+                };
+                self.close(&displaced);
             }
 
+            self.ranking.insert(limit_key.limit, limit_key, full_at);
             self.accounts.insert(
                 limit_key,
                 Box::new(LedgerEntry {
                     account: Account::new(terms, now),
                     due: now,
+                    full_at,
                 }),
             );
             self.schedule.insert((now, limit_key));
@@ -155,6 +183,8 @@ impl AccountLedger {
     pub fn close(&mut self, limit_key: &LimitKey) {
         if let Some(entry) = self.accounts.remove(limit_key) {
             self.schedule.remove(&(entry.due, *limit_key));
+            self.ranking
+                .remove(limit_key.limit, *limit_key, entry.full_at);
         }
     }
 
@@ -184,8 +214,12 @@ impl AccountLedger {
                         super::next_round(next, self.epoch, entry.account.is_far_from_limit());
                     entry.due = next;
                     self.schedule.insert((next, limit_key));
+
+                    let full_at = entry.account.terms().full_at(entry.account.level(), now);
+                    self.ranking
+                        .update(limit_key.limit, limit_key, &mut entry.full_at, full_at);
                 }
-                None => _ = self.accounts.remove(&limit_key),
+                None => self.close(&limit_key),
             }
 
             outputs.push((limit_key, output));
@@ -255,8 +289,21 @@ mod tests {
             add_report(&mut ledger, key, now);
         }
 
-        assert_eq!((ledger.len(), ledger.rejected()), (2, 3));
+        assert_eq!(ledger.take_unshared(), BTreeMap::from([(1, 3)]));
         assert_eq!(ledger.step(&context(), now).len(), 2);
+    }
+
+    #[test]
+    fn a_key_nearer_its_limit_takes_the_account_of_another() {
+        let now = Instant::now();
+        let mut ledger = AccountLedger::new(2, now);
+        for key in 0..3 {
+            add_report(&mut ledger, key, now + Duration::from_millis(key));
+        }
+
+        let has_account = [0, 1, 2].map(|key| ledger.get(&limit_key(key)).is_some());
+        assert_eq!(has_account, [false, true, true]);
+        assert_eq!(ledger.take_unshared(), BTreeMap::from([(1, 1)]));
     }
 
     #[test]

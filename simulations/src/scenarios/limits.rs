@@ -449,12 +449,13 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(45.0), &all);
 
         let what = format!("all {regions} regions cut off, demand moves everywhere");
-        let most = 2.0 - 1.0 / regions as f64;
+        // The shares of the rate, and one burst.
+        let most = 2.0 - 1.0 / regions as f64 + 100.0 / 13_000.0;
         self.row(
             &what,
-            "while they are",
+            "once members have noticed",
             1.0..=(most * 100.0).ceil() / 100.0,
-            cluster.log.admitted(15.0, 30.0) / 15_000.0,
+            cluster.log.admitted(17.0, 30.0) / 13_000.0,
         );
 
         self.row(
@@ -731,15 +732,17 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, 30, 3)
         });
         cluster.run(seconds(10.0), &evenly(800.0, 30));
-        cluster.run(seconds(25.0), &evenly(2_000.0, 30));
-        cluster.run(seconds(40.0), &evenly(800.0, 30));
+        cluster.run(seconds(30.0), &evenly(2_000.0, 30));
+        cluster.run(seconds(45.0), &evenly(800.0, 30));
 
         let what = "twice the rate, and who is refused retries five times";
-        let (least, most) = cluster.log.windows(10.0, 11.0, 25.0);
+        let (_, most) = cluster.log.windows(10.0, 11.0, 30.0);
+        // The first seconds repay what the sudden demand has got beyond the limit.
+        let (least, _) = cluster.log.windows(10.0, 15.0, 30.0);
         self.row(what, "any ten seconds", 0.98..=1.02, most / 10_000.0);
         self.row(what, "the least of any ten", 0.98..=1.02, least / 10_000.0);
 
-        let admitted = cluster.log.admitted(28.0, 40.0) / cluster.log.ideal(28.0, 40.0);
+        let admitted = cluster.log.admitted(33.0, 45.0) / cluster.log.ideal(33.0, 45.0);
         self.row(
             "and less than the rate again",
             "of what one bucket admits",

@@ -35,21 +35,28 @@ impl Scene {
     /// Sets up the test with a rate limit that four nodes share, and a key that has had no
     /// requests.
     fn calm() -> Self {
+        Self::of(per_second(100), 50)
+    }
+
+    /// Like `calm`, with a bucket that takes 1,000 seconds to refill.
+    fn slow() -> Self {
+        Self::of(per_second(1), 1_000)
+    }
+
+    fn of(rate: Rate, burst: u64) -> Self {
         let now = Instant::now();
         let limiter = Limiter::new(LimiterOptions {
-            capacity: 64,
+            capacity: 64 * 2 * WATCHED_MAX,
             seed: [1; 16],
             epoch: now,
         });
 
         let policy = limiter.policy(&Limit {
             scope: LimitScope::Cluster,
-            ..Limit::new("a".into(), per_second(100), 50)
+            ..Limit::new("a".into(), rate, burst)
         });
         let key = policy.key_hasher().finish();
-        limiter
-            .counting_nodes
-            .store(4, std::sync::atomic::Ordering::Relaxed);
+        limiter.counting_nodes.store(4, Relaxed);
 
         let reporter = UsageReporter::new(&limiter, key.upper_bits(6));
         Self {
@@ -208,6 +215,64 @@ fn a_small_part_of_a_limit_is_not_reported() {
             .collect::<Vec<_>>(),
         [112]
     );
+}
+
+#[test]
+fn unreported_usage_outlasts_a_sweep_and_is_reported_after_a_hint() {
+    let mut scene = Scene::slow();
+    assert_eq!((scene.send_requests(80), scene.run_for(0)), (80, vec![]));
+
+    // The node's own bucket is full again, but not one that four nodes have used as much.
+    scene.run_for(100_000);
+    scene.limiter.sweep(scene.key.upper_bits(6), scene.now);
+    assert_eq!((scene.send_requests(5), scene.run_for(0)), (5, vec![]));
+
+    for _ in 0..2 {
+        scene
+            .reporter
+            .apply_level_hint(&scene.limiter, scene.limit_key(), 400.0, scene.now);
+    }
+    let [report] = scene.run_for(0)[..] else {
+        panic!("the hint brings one report");
+    };
+    let [(_, _, regained)] = scene.reporter.take_regained()[..] else {
+        panic!("what is regained is sent once");
+    };
+    assert_eq!(
+        (report.admitted - report.confirmed, report.tokens_left),
+        (5, 995.0)
+    );
+    assert_eq!((regained.tokens, regained.age), (80.0, 100.0));
+}
+
+#[test]
+fn the_keys_of_one_limit_do_not_keep_another_from_being_reported() {
+    let mut scene = Scene::new();
+    let visits = scene.limiter.policy(&Limit {
+        scope: LimitScope::Cluster,
+        ..Limit::new("visits".into(), per_second(1), 1)
+    });
+
+    let shard = scene.key.upper_bits(6);
+    let keys = (0_u32..).map(|value| visits.key_hasher().value(&value.to_le_bytes()).finish());
+    for key in keys
+        .filter(|key| key.upper_bits(6) == shard)
+        .take(WATCHED_MAX + 10)
+    {
+        let check = LimitCheck {
+            policy: &visits,
+            key,
+            cost: 1,
+        };
+        scene.limiter.admit(&[check], scene.now);
+        scene.run_for(0);
+    }
+
+    scene.send_requests(3);
+    assert_eq!(scene.run_for(0).len(), 1);
+    assert_eq!(scene.reporter.watched_keys(), WATCHED_MAX);
+    assert_eq!(visits.unshared_keys().map(|keys| keys.count), Some(11));
+    assert_eq!(scene.policy.unshared_keys(), None);
 }
 
 #[test]

@@ -85,8 +85,9 @@ impl BucketLevel {
         self.margin *= factor;
     }
 
+    /// Takes the margin back. What the key has used of it becomes a debt.
     pub(super) fn remove_margin(&mut self) {
-        self.tokens = self.without_margin();
+        self.tokens -= self.margin;
         self.margin = 0.0;
     }
 

@@ -98,7 +98,9 @@ impl Account {
             let before = self.level.tokens;
             match known {
                 Some(known) => {
-                    self.level.tokens += known.predicted - self.unknown_usage(known, &report, now)
+                    let more = self.unknown_usage(known, &report, now);
+                    self.level.tokens += known.predicted - more;
+                    self.refund_advance(more, report.level.into());
                 }
                 None => self.charge_new_region(&report, now),
             }
@@ -155,6 +157,17 @@ impl Account {
         }
     }
 
+    /// Gives back those of the tokens just `charged` for a region that a level has brought here
+    /// before, as when this node has missed reports during a stall. The region's own `level` shows
+    /// whether they were among them.
+    fn refund_advance(&mut self, charged: f64, level: f64) {
+        let refund = (level - self.level())
+            .min(charged)
+            .clamp(0.0, self.charged_in_advance);
+        self.charged_in_advance -= refund;
+        self.level.tokens += refund;
+    }
+
     /// Charges the bucket for the first report of an owner in another region.
     fn charge_new_region(&mut self, report: &RegionReport, now: Instant) {
         let age = Duration::from_millis(report.age.into());
@@ -165,7 +178,8 @@ impl Account {
         // owner.
         if age >= NEW_ACCOUNT_AGE {
             let lowest = self.level.tokens - report.admitted;
-            self.level
+            self.charged_in_advance += self
+                .level
                 .lower_to(level.max(lowest), self.gained_in_delay(now));
             return;
         }

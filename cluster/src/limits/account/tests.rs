@@ -400,8 +400,8 @@ fn a_debt_is_recovered_with_at_most_half_of_the_rate() {
     scene.report_node(1, 1_000, 500.0);
     scene.step(20);
     assert!(
-        (scene.account.level() + 50.0).abs() < 3.0,
-        "no more than the burst is remembered: {}",
+        (scene.account.level() + 200.0).abs() < 3.0,
+        "no more than the burst and the margin are remembered: {}",
         scene.account.level()
     );
     assert!(
@@ -491,7 +491,66 @@ fn old_usage_of_a_region_is_not_charged_again_for_a_new_owner() {
     scene
         .account
         .apply_region_report(1, stranger, report, scene.now);
+    // The step takes back the margin for the report's time on its way.
+    scene.step(0);
     assert_eq!(scene.level(), before - 3.0);
+}
+
+#[test]
+fn usage_that_a_node_has_brought_as_a_level_is_not_charged_again_for_its_region() {
+    let mut scene = Scene::new(RateTerms::new(1e-9, 20.0), 2);
+    scene.report_region(1, 1.0, 1.0);
+    scene.step(6_000);
+
+    // Meanwhile the other region has used five, and another owner has told the node.
+    let stamp = |sender, number| ItemStamp {
+        sender,
+        incarnation: 1,
+        number,
+    };
+    let report = UsageReport {
+        admitted: 1,
+        demand: 1.0,
+        tokens_left: 13.0,
+        lease_rate: 0.0,
+        confirmed: 0,
+        refused: false,
+    };
+    scene.account.apply_report(stamp(1, 1), report, scene.now);
+
+    for (number, admitted, level) in [(10, 6.0, 13.0), (11, 7.0, 12.0)] {
+        let report = RegionReport {
+            admitted,
+            demand: 1.0,
+            level,
+            age: 6_000,
+        };
+        scene
+            .account
+            .apply_region_report(1, stamp(101, number), report, scene.now);
+        assert_eq!(scene.level(), f64::from(level));
+    }
+}
+
+#[test]
+fn the_refill_is_deducted_once_from_what_nodes_have_regained() {
+    let mut scene = Scene::new(RateTerms::new(1.0, 1_000.0), 1);
+    let mut level_after = |sender, tokens, age| {
+        let stamp = ItemStamp {
+            sender,
+            incarnation: 1,
+            number: 1,
+        };
+        let usage = RegainedUsage { tokens, age };
+        scene.account.apply_regained_usage(stamp, usage, scene.now);
+        scene.level()
+    };
+
+    assert_eq!(level_after(1, 80.0, 100.0), 1_000.0);
+    assert_eq!(level_after(2, 80.0, 100.0), 940.0);
+    assert_eq!(level_after(2, 80.0, 100.0), 940.0, "repeated");
+    assert_eq!(level_after(3, 80.0, 900.0), 940.0, "regained long ago");
+    assert_eq!(level_after(4, 10.0, 5.0), 930.0);
 }
 
 #[test]

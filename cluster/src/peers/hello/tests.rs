@@ -44,7 +44,7 @@ fn a_peer_with_a_matching_certificate_is_accepted() {
             zone: "eu-1".into(),
             address: "192.0.2.2:7946".parse().expect("an address"),
             build: "0.1.0".into(),
-            protocol: 2
+            protocol: 3
         }
     );
 }
@@ -89,9 +89,9 @@ fn each_refusal_has_its_reason_and_names_both_nodes() {
         ),
         (
             Reason::Protocol,
-            "b1 (0.1.0) supports 3 to 4; upgrade one release at a time",
+            "b1 (0.1.0) supports 4 to 5; upgrade one release at a time",
             |_, hello| {
-                (hello.protocol_min, hello.protocol_max) = (3, 4);
+                (hello.protocol_min, hello.protocol_max) = (4, 5);
             },
         ),
         (Reason::Protocol, "supports 1 to 1", |_, hello| {

@@ -79,6 +79,7 @@ impl LimitMessageQueue {
                 | ItemBody::LeaseGrant(_)
                 | ItemBody::LevelHint(_)
                 | ItemBody::RegionReport(..)
+                | ItemBody::RegainedUsage(..)
                 | ItemBody::KeyReset(_) => None,
             };
 
@@ -113,14 +114,7 @@ impl LimitMessageQueue {
         {
             let before = items.len();
             items.retain(|_, LimitItem { header, body }| {
-                let is_rate_item = matches!(
-                    body,
-                    ItemBody::UsageReport(..)
-                        | ItemBody::LeaseGrant(_)
-                        | ItemBody::LevelHint(_)
-                        | ItemBody::RegionReport(..)
-                );
-                !is_rate_item
+                !body.is_about_rate()
                     || (header.key, header.check, header.limit)
                         != (reset.key, reset.check, reset.limit)
             });

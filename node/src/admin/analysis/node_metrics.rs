@@ -176,6 +176,9 @@ pub(crate) fn update_metrics(node: &Node) {
         metrics.shadow_deny.raise_to(counts.shadow_refused);
         metrics.overflowed.raise_to(counts.overflowed);
         metrics.returned.raise_to(counts.returned);
+        if let Some(unshared) = limited.policy.unshared_keys() {
+            metrics.unshared.raise_to(unshared.count);
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod backups;
 mod certificates;
 mod changes;
 pub(crate) mod client_trust;
+mod limits;
 pub(crate) mod merge;
 pub(crate) mod outcomes;
 mod queues;
@@ -107,6 +108,7 @@ pub(crate) fn check_problems(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOu
     node.outbound.report_problems(&snapshot.gateway, &mut found);
     services::report(node, &snapshot, &tallies, &mut found);
     requests::report(&tallies, now, &mut found);
+    limits::report(&snapshot, now, &mut found);
     let outcomes = outcomes::report(node, &snapshot, &mut last, &mut found);
     outcomes::report_dropped(node, &snapshot, &mut last, &mut found);
     certificates::report(node, &snapshot, &mut found);

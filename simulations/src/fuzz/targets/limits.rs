@@ -253,6 +253,13 @@ fn conversations() -> Vec<Vec<u8>> {
             is_binding: true,
         }),
         ItemBody::LevelHint(1.5),
+        ItemBody::RegainedUsage(
+            terms,
+            cluster::limits::RegainedUsage {
+                tokens: 2.5,
+                age: 0.25,
+            },
+        ),
         ItemBody::RegionReport(
             terms,
             RegionReport {

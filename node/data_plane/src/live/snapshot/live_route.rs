@@ -631,7 +631,7 @@ pub(crate) fn limit_policies<'a>(
     let enforced = limits.filter(|limited| limited.limit.mode == LimitMode::Enforce);
     let policies: Vec<_> = enforced
         .map(|limited| {
-            let window = seconds_rounded_up(limited.policy.refill()).max(1);
+            let window = seconds_rounded_up(limited.policy.window()).max(1);
             format!(
                 "{};q={};w={window}",
                 limited.quoted_name,

@@ -295,6 +295,9 @@ families! {
     /// coordinates the key (its owner) responds. Keys in the state `alone` get no response, and use
     /// their last lease or this node's share of the limit.
     RATELIMIT_SHARED_KEYS: Gauge, Count, "shoal_ratelimit_shared_keys" { state: Fixed };
+    /// Times that this node had no room to count a key of the limit together with other nodes. Each
+    /// node then counts that key on its own.
+    RATELIMIT_UNSHARED: Counter, Count, "shoal_ratelimit_unshared_total" { policy: Named(Limit) };
     /// Rate limit accounts, which this node keeps for the keys that it coordinates as their owner.
     /// The state is `whole` if all regions are reachable, otherwise `partitioned`.
     RATELIMIT_ACCOUNTS: Gauge, Count, "shoal_ratelimit_accounts" { state: Fixed };

@@ -10,8 +10,9 @@ use super::{
     HTTP_CLIENT_OPEN_CONNECTIONS, HTTP_CLIENT_REQUEST_DURATION, HTTP_REQUEST_BYTES,
     HTTP_RESPONSE_BYTES, HTTP_RESPONSES, HTTP_SERVER_REQUEST_DURATION, MetricFamily, Metrics,
     NO_ROUTE, OVERHEAD_TIME, RATELIMIT_DECISIONS, RATELIMIT_OVERFLOWED, RATELIMIT_RETURNED,
-    REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED, TELEMETRY_TRANSFERS_FAILED,
-    TLS_CERT_NOT_AFTER, UPSTREAM_EJECTIONS, UPSTREAM_ENDPOINTS, UPSTREAM_PROBES,
+    RATELIMIT_UNSHARED, REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED,
+    TELEMETRY_TRANSFERS_FAILED, TLS_CERT_NOT_AFTER, UPSTREAM_EJECTIONS, UPSTREAM_ENDPOINTS,
+    UPSTREAM_PROBES,
 };
 use crate::{
     protocol::content_coding::ContentCoding,
@@ -495,6 +496,7 @@ pub struct LimitMetrics {
     pub shadow_deny: Counter,
     pub overflowed: Counter,
     pub returned: Counter,
+    pub unshared: Counter,
 }
 
 impl LimitMetrics {
@@ -508,6 +510,7 @@ impl LimitMetrics {
             shadow_deny: decisions("shadow_deny"),
             overflowed: metrics.counter(&RATELIMIT_OVERFLOWED, &[limit]),
             returned: metrics.counter(&RATELIMIT_RETURNED, &[limit]),
+            unshared: metrics.counter(&RATELIMIT_UNSHARED, &[limit]),
         }
     }
 }

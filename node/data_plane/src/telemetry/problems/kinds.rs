@@ -188,6 +188,8 @@ kinds! {
         "hosts with failed or rejected logins in the last five minutes"
         "requests --reason E4016";
     LimitRefusing "limit_refusing" Note 0 "limits rejecting requests" "limits";
+    LimitKeysUnshared "limit_keys_unshared" Note 0
+        "limits with more keys than the nodes can count together" "limits";
     QueuePaused "queue_paused" Note 0 "paused queues with messages" "queues";
     DeadLetters "dead_letters" Note 0 "queues with dead letters" "queues";
     CertificateEnding "certificate_ending" Note 0
@@ -278,7 +280,7 @@ impl ProblemKind {
         let segments: &[&str] = match self {
             QueueUnavailable | QueueLost | QueueStranded | QueueFailing | QueueFull
             | QueuePaused | DeadLetters => &["queues", subject],
-            LimitRefusing => &["limits", subject],
+            LimitRefusing | LimitKeysUnshared => &["limits", subject],
             CertificateExpired | CertificateEnding | RenewalFailing => &["certificates"],
             DocumentHeld | ChangeNotServed | ReloadRefused => &["configuration"],
             ProcessorFailing | LoginFailing | LoginsRefused | RefusedBySetting => &["requests"],

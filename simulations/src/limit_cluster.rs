@@ -8,6 +8,7 @@
 mod admission_log;
 mod node_faults;
 mod requests;
+mod visitors;
 
 pub(crate) use admission_log::IdealBuckets;
 
@@ -23,6 +24,7 @@ use cluster::{
 use config::{
     Limit, LimitBackend, LimitScope, PartitionPolicy, Quota, QuotaWindow, Rate, StrictMode,
 };
+use node_faults::Silence;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, mpsc::Receiver},
@@ -75,6 +77,8 @@ pub(crate) struct LimitClusterSetup {
     pub(crate) network: LimitNetworkOptions,
     /// Number of callers. Each has its own bucket and sends requests to any node.
     pub(crate) callers: usize,
+    /// Number of keys of a second limit, which compete with the callers' keys for room.
+    pub(crate) visitors: usize,
     /// If set, each request needs a decision by the owner of the key and is refused without one.
     pub(crate) strict: Option<StrictMode>,
     pub(crate) backend: LimitBackend,
@@ -105,6 +109,7 @@ impl LimitClusterSetup {
             burst: 100,
             network: RELIABLE,
             callers: 1,
+            visitors: 0,
             strict,
             backend,
             quota,
@@ -121,6 +126,8 @@ pub(crate) struct LimitCluster {
     rng: SeededRng,
     /// The rate limit key of each caller. All are in one limiter shard.
     keys: Vec<KeyHash>,
+    /// The value from which the last visitor's key was hashed.
+    last_visitor: u64,
     nodes: Vec<LimitNode>,
     /// `cut` has the pairs of regions between which messages are lost now, `noticed_cuts` those
     /// that members know of, with the time.
@@ -147,9 +154,12 @@ struct LimitNode {
     state: MemberState,
     /// The messages that wait for the node while it is stalled.
     stalled_inbox: Option<Vec<InFlightMessage>>,
+    /// What the others have noticed of its stall.
+    silence: Silence,
     incarnation: u32,
     limiter: Limiter,
     policy: Arc<LimitPolicy>,
+    visitor_policy: Option<Arc<LimitPolicy>>,
     sync: ShardSync,
     remote_decisions: RemoteDecisions,
     /// Requests that wait for a decision by the owner of their key.
@@ -218,6 +228,7 @@ impl LimitCluster {
             now: Duration::ZERO,
             rng,
             keys: keys(&setup, start),
+            last_visitor: 0,
             nodes: Vec::new(),
             cut: BTreeSet::new(),
             noticed_cuts: BTreeMap::new(),
@@ -269,9 +280,11 @@ impl LimitCluster {
             up: true,
             state: MemberState::Serving,
             stalled_inbox: None,
+            silence: Silence::Unnoticed,
             incarnation,
             limiter,
             policy,
+            visitor_policy: None,
             sync,
             remote_decisions,
             waiting,
@@ -322,6 +335,7 @@ impl LimitCluster {
                 } else {
                     member.up && noticed_cuts.is_none()
                 };
+                let alive = alive && (other == at || member.silence != Silence::Gone);
 
                 view.regions
                     .entry(region(member.region))
@@ -557,7 +571,11 @@ impl LimitCluster {
         }
 
         let now = self.start + self.now;
-        let running: Vec<bool> = self.nodes.iter().map(|node| node.up).collect();
+        let running: Vec<bool> = self
+            .nodes
+            .iter()
+            .map(|node| node.up && node.silence == Silence::Unnoticed)
+            .collect();
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             if !node.up || node.stalled_inbox.is_some() {
@@ -714,7 +732,7 @@ fn keys(setup: &LimitClusterSetup, start: Instant) -> Vec<KeyHash> {
 
 fn options(setup: &LimitClusterSetup, start: Instant) -> LimiterOptions {
     LimiterOptions {
-        capacity: 64 * setup.callers.next_power_of_two(),
+        capacity: 64 * (setup.callers + setup.visitors).next_power_of_two(),
         seed: [7; 16],
         epoch: start,
     }

@@ -396,9 +396,13 @@ pub(crate) fn weeks(seed: u64) -> RunResult {
     run_table(|trace| limits::run_weeks(seed, trace))
 }
 
-/// Runs callers that are within their limit beside one ideal bucket.
+/// Runs callers beside one ideal bucket, which bounds from both sides what they get.
 pub(crate) fn within_limit(seed: u64) -> RunResult {
-    run_table(|trace| limits::within_limit::run(seed, trace))
+    run_table(|trace| {
+        let mut violations = limits::within_limit::run(seed, trace);
+        violations.extend(limits::over_limit::run(seed, trace));
+        violations
+    })
 }
 
 fn run_table(run: impl FnOnce(&Trace) -> Vec<Violation>) -> RunResult {

@@ -3,6 +3,14 @@
 use super::LimitCluster;
 use cluster::member::MemberState;
 
+/// How far the other nodes have noticed that a node is stalled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Silence {
+    Unnoticed,
+    LinksDown,
+    Gone,
+}
+
 impl LimitCluster {
     /// Whether a load balancer would send a request to this node.
     pub(crate) fn is_serving(&self, node: usize) -> bool {
@@ -13,6 +21,30 @@ impl LimitCluster {
     /// Stops a node like SIGSTOP: it keeps its state, and messages wait for it.
     pub(crate) fn stall(&mut self, node: usize) {
         self.nodes[node].stalled_inbox = Some(Vec::new());
+    }
+
+    /// Lets the links to a stalled node time out.
+    pub(crate) fn lose_links(&mut self, node: usize) {
+        self.nodes[node].silence = Silence::LinksDown;
+    }
+
+    /// Loses the messages that wait for a stalled node from one other, as when that closes the link.
+    pub(crate) fn close_link(&mut self, from: usize, node: usize) {
+        if let Some(inbox) = &mut self.nodes[node].stalled_inbox {
+            inbox.retain(|message| message.from != from);
+        }
+    }
+
+    /// Lets gossip declare a stalled node gone, so that others take over its keys.
+    pub(crate) fn declare_gone(&mut self, node: usize) {
+        self.nodes[node].silence = Silence::Gone;
+        self.update_views();
+    }
+
+    /// Lets the others notice that a node runs again.
+    pub(crate) fn declare_back(&mut self, node: usize) {
+        self.nodes[node].silence = Silence::Unnoticed;
+        self.update_views();
     }
 
     pub(crate) fn resume(&mut self, node: usize) {

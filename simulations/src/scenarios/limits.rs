@@ -5,6 +5,7 @@
 //! without nodes. The table is the trace. `docs/how/limits.md` gives the reasons for the bounds.
 
 mod costs;
+pub(super) mod over_limit;
 mod weeks;
 pub(super) mod within_limit;
 
@@ -94,10 +95,24 @@ struct MeasurementTable<'a> {
     violations: Vec<Violation>,
 }
 
-fn per_second(count: u64) -> Rate {
+const fn per_second(count: u64) -> Rate {
     Rate {
         count,
         per: Duration::from_secs(1),
+    }
+}
+
+const fn per_minute(count: u64) -> Rate {
+    Rate {
+        count,
+        per: Duration::from_mins(1),
+    }
+}
+
+const fn per_hour(count: u64) -> Rate {
+    Rate {
+        count,
+        per: Duration::from_hours(1),
     }
 }
 

@@ -4,7 +4,7 @@
 //! are killed, stalled and replaced. A caller leaves out each request that the ideal bucket would
 //! refuse, so random callers come as close to the limit as is possible.
 
-use super::{per_second, seconds};
+use super::{per_hour, per_minute, per_second, seconds};
 use crate::{
     invariants::Violation,
     limit_cluster::{IdealBuckets, LimitCluster, LimitClusterSetup},
@@ -25,6 +25,14 @@ const LIMITS: [(u64, u64); 7] = [
     (2, 10),
 ];
 
+/// Rates whose bursts the callers use up, because little is refilled during a trial.
+const SLOW_LIMITS: [(Rate, u64); 4] = [
+    (per_hour(20), 20),
+    (per_hour(8), 8),
+    (per_minute(120), 120),
+    (per_hour(300), 300),
+];
+
 const CALLERS: usize = 6;
 
 /// How long callers send before a fault, and after it.
@@ -35,6 +43,8 @@ enum Fault {
     None,
     Kill,
     Stall,
+    /// A stall that lasts until other nodes have taken over keys.
+    LongStall,
     Rollout,
     /// Each caller exceeds its limit once. Refusals count from when it has repaid that.
     Excess,
@@ -75,8 +85,8 @@ struct Caller {
 /// One cluster with its callers.
 struct Trial {
     cluster: LimitCluster,
-    /// The rate per second, and the burst.
-    limit: (u64, u64),
+    /// The rate, and the burst.
+    limit: (Rate, u64),
     nodes: usize,
     regions: usize,
     callers: Vec<Caller>,
@@ -84,26 +94,31 @@ struct Trial {
     rng: SeededRng,
 }
 
-/// Plays each kind of fault once, in a cluster and with callers that the seed chooses.
+/// Plays each kind of fault under a fast rate and some under a slow one, in a cluster and with callers that the seed chooses.
 pub(in crate::scenarios) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for fault in [
-        Fault::None,
-        Fault::Kill,
-        Fault::Stall,
-        Fault::Rollout,
-        Fault::RegionLoss,
-        Fault::Excess,
+    let fast_limits = LIMITS.map(|(rate, burst)| (per_second(rate), burst));
+    for (fault, limits, name) in [
+        (Fault::None, &fast_limits[..], ""),
+        (Fault::Kill, &fast_limits, ""),
+        (Fault::Stall, &fast_limits, ""),
+        (Fault::Rollout, &fast_limits, ""),
+        (Fault::RegionLoss, &fast_limits, ""),
+        (Fault::Excess, &fast_limits, ""),
+        (Fault::None, &SLOW_LIMITS, "slow"),
+        (Fault::Kill, &SLOW_LIMITS, "slow"),
+        (Fault::Stall, &SLOW_LIMITS, "slow"),
+        (Fault::LongStall, &SLOW_LIMITS, "slow"),
     ] {
-        let mut rng = SeededRng::of(seed, &format!("{fault:?}"));
-        let (rate, burst) = *rng.pick(&LIMITS);
+        let mut rng = SeededRng::of(seed, &format!("{name}{fault:?}"));
+        let (rate, burst) = *rng.pick(limits);
         let mut trial = Trial::new(rate, burst, fault, rng);
         trial.play(fault);
 
         let Trial { nodes, regions, .. } = trial;
         for caller in &trial.callers {
             let line = format!(
-                "{fault:?}, {nodes} nodes in {regions} regions, {rate}/s with burst {burst}: {}",
+                "{fault:?}, {nodes} nodes in {regions} regions, {rate} with burst {burst}: {}",
                 caller.describe()
             );
             trace.line("limits", &line);
@@ -120,32 +135,33 @@ pub(in crate::scenarios) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
 }
 
 impl Trial {
-    fn new(rate: u64, burst: u64, fault: Fault, mut rng: SeededRng) -> Self {
+    fn new(rate: Rate, burst: u64, fault: Fault, mut rng: SeededRng) -> Self {
         let (regions, usable) = match fault {
             Fault::RegionLoss => *rng.pick(&[(2, 0.5), (3, 2.0 / 3.0)]),
             _ => (1 + rng.below(3), 1.0),
         };
         let nodes = regions * (3 + rng.below(2));
         let cluster = LimitCluster::new(LimitClusterSetup {
-            rate: per_second(rate),
+            rate,
             burst,
             callers: CALLERS,
             ..LimitClusterSetup::new(rng.draw(), nodes, regions)
         });
 
         let usable_rate = Rate {
-            count: rate,
-            per: seconds(1.0 / usable),
+            per: rate.per.div_f64(usable),
+            ..rate
         };
         let usable_burst = (burst as f64 * usable) as u64;
+        let pace = if SLOW_LIMITS.contains(&(rate, burst)) {
+            usable_rate.per_second() + burst as f64 / CALM.as_secs_f64() / 1.5
+        } else {
+            usable_rate.per_second()
+        };
+
         let mut callers = Vec::new();
         for _ in 0..CALLERS {
-            callers.push(Caller::draw(
-                usable_rate.per_second(),
-                usable_burst,
-                nodes,
-                &mut rng,
-            ));
+            callers.push(Caller::draw(pace, usable_burst, nodes, &mut rng));
         }
 
         let ideal = IdealBuckets::new(usable_rate, usable_burst, CALLERS);
@@ -170,6 +186,7 @@ impl Trial {
             Fault::Excess => self.exceed_once(),
             Fault::Kill => self.kill(victim),
             Fault::Stall => self.stall(victim),
+            Fault::LongStall => self.stall_for_long(victim),
             Fault::Rollout => self.roll_out(),
             Fault::RegionLoss => self.lose_region(victim % self.regions),
         }
@@ -186,7 +203,7 @@ impl Trial {
             }
 
             // The cluster may have admitted all of them, and only the unused rate repays them.
-            let repaid_in = 2.0 * burst as f64 / (rate as f64 - caller.rate);
+            let repaid_in = 2.0 * burst as f64 / (rate.per_second() - caller.rate);
             caller.excused_until = self.cluster.now + seconds(3.0 + repaid_in);
         }
 
@@ -210,6 +227,31 @@ impl Trial {
         let lasts = self.rng.millis(200..=4_000);
         self.send_for(lasts);
         self.cluster.resume(node);
+    }
+
+    fn stall_for_long(&mut self, node: usize) {
+        self.cluster.stall(node);
+        self.send_for(seconds(2.0));
+
+        self.cluster.lose_links(node);
+        let unnoticed = self.rng.millis(0..=3_000);
+        self.send_for(unnoticed);
+
+        if !self.rng.one_in(3) {
+            self.cluster.declare_gone(node);
+        }
+        let lasts = self.rng.millis(500..=3_000);
+        self.send_for(lasts);
+
+        for from in 0..self.nodes {
+            if self.rng.one_in(2) {
+                self.cluster.close_link(from, node);
+            }
+        }
+        self.cluster.resume(node);
+        let unnoticed = self.rng.millis(0..=1_000);
+        self.send_for(unnoticed);
+        self.cluster.declare_back(node);
     }
 
     fn roll_out(&mut self) {

@@ -56,6 +56,10 @@ const SINGLE_WITHIN_MAX: Duration = Duration::from_secs(5);
 const ORPHANED_AFTER: Duration = Duration::from_millis(300);
 const ORPHANED_FOR: Duration = Duration::from_secs(10);
 
+/// A node that has not reported a watched key for this long was stalled. The owner may have
+/// forgotten its last report, and would charge that again if the reply was lost.
+const STALLED_AFTER: Duration = Duration::from_secs(4);
+
 /// How long the owner takes to learn that a key's demand has moved from another node to this one.
 const DEMAND_KNOWN_AFTER: Duration = Duration::from_secs(2);
 
@@ -589,6 +593,12 @@ impl UsageReporter {
         } else {
             0.0
         };
+
+        if let Some((at, last_report)) = watch.last_report
+            && now >= at + STALLED_AFTER
+        {
+            cell.confirm(last_report.admitted);
+        }
 
         let demand = watch.demand.value();
         let report = UsageReport {

@@ -180,7 +180,7 @@ impl ClusterView {
                 region: (*region).into(),
                 zone: (*region).into(),
                 address: ([127, 0, 0, 1], 1).into(),
-                protocol: (2, 3),
+                protocol: (1, 1),
                 build: "1".into(),
                 state: MemberState::Serving,
                 configuration: "c".into(),

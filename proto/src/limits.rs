@@ -126,12 +126,6 @@ pub struct RegainedUsage {
     pub age: f32,
 }
 
-impl RegainedUsage {
-    /// The first protocol with this item. A node with an older one closes the link on which it
-    /// gets one, even to forward it.
-    pub const PROTOCOL: u16 = 3;
-}
-
 /// The reply of the node that coordinates a rate limit key to a [`UsageReport`]: the level of the
 /// token bucket, and the reporting node's share of the limit (its lease).
 #[derive(Clone, Copy, PartialEq, Debug, Encode, Decode)]
@@ -473,6 +467,15 @@ impl ItemBody {
             Self::QuotaTotal(_) => 8,
             Self::KeyReset(_) => 9,
             Self::RegainedUsage(..) => 10,
+        }
+    }
+
+    /// The first of the [protocols](crate::PROTOCOLS) that has this item. A node with an older one
+    /// closes the link on which it gets the item, even if it only has to forward it.
+    pub fn first_protocol(&self) -> u32 {
+        match self {
+            Self::RegainedUsage(..) => 3,
+            _ => 1,
         }
     }
 

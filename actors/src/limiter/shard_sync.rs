@@ -669,17 +669,16 @@ impl ShardSync {
             .collect()
     }
 
+    /// Sends each key's regained usage to the same owner from all regions, so that the refill is
+    /// deducted from it only once.
     fn send_regained_usage(&mut self, messages: &mut OutgoingMessages, now: Instant) {
         for (limit_key, terms, usage) in self.reporter.take_regained() {
-            let Some(to) = self.owners.regained_usage_receiver(limit_key.key) else {
-                continue;
-            };
-
+            let (to, in_other_region) = self.owners.owner_in_cluster(limit_key.key);
             let body = ItemBody::RegainedUsage(terms.to_message(), usage);
             let item = self.new_item(limit_key, body);
-            if to.name == *self.owners.own_name() {
+            if to == *self.owners.own_name() {
                 let stamp = ItemStamp {
-                    sender: self.owners.node_number(&to.name),
+                    sender: self.owners.node_number(&to),
                     incarnation: self.incarnation,
                     number: item.header.number,
                 };
@@ -688,9 +687,9 @@ impl ShardSync {
                 continue;
             }
 
-            self.add_item(messages, &to.name, item);
-            if to.in_other_region {
-                self.add_route(messages, &to.name);
+            self.add_item(messages, &to, item);
+            if in_other_region {
+                self.add_route(messages, &to);
             }
         }
     }

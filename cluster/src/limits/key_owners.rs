@@ -1,7 +1,7 @@
 //! Tracks which members may own (coordinate) limit keys, in this region and in others, and which
 //! regions are unreachable. `placement.rs` picks the owner of a key among them by a hash.
 
-use super::{AccountContext, RegainedUsage, placement, reachable_share};
+use super::{AccountContext, placement, reachable_share};
 use crate::member::{ClusterView, Member, MemberLiveness, MemberState};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,7 +57,6 @@ pub struct KeyOwners {
     /// to hear from them; `None` once it has seen any other node.
     remembered_nodes: Option<(usize, Instant)>,
     is_linked: bool,
-    all_read_regained_usage: bool,
     missed: MissedNodes,
     names: NameNumbers,
     region_names: NameNumbers,
@@ -131,7 +130,6 @@ impl KeyOwners {
             reported_lost: 0,
             remembered_nodes: None,
             is_linked: false,
-            all_read_regained_usage: true,
             missed: MissedNodes::default(),
             names,
             region_names,
@@ -174,9 +172,6 @@ impl KeyOwners {
 
         self.version = view.version;
         self.quota_holders.clear();
-        self.all_read_regained_usage = view
-            .alive()
-            .all(|member| member.info.protocol.1 >= RegainedUsage::PROTOCOL);
         self.zones = view
             .alive()
             .map(|it| {
@@ -361,14 +356,6 @@ impl KeyOwners {
         let best = placement::owner(placement::hash_slot(key), all().map(|name| &**name))
             .unwrap_or_default();
         (all().nth(best).unwrap_or(&here).clone(), best > 0)
-    }
-
-    /// Returns the node that gets a key's [`RegainedUsage`] from all regions, so that the refill is
-    /// deducted only once. `None` while a member that may have to forward it cannot read it.
-    pub fn regained_usage_receiver(&mut self, key: u64) -> Option<LimitNode> {
-        let (owner, in_other_region) = self.owner_in_cluster(key);
-        self.all_read_regained_usage
-            .then(|| self.limit_node(&owner, in_other_region))
     }
 
     /// Returns the nodes that hold the quota account of a key: its owner in each reachable region,

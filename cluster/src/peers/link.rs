@@ -41,7 +41,14 @@ pub(super) enum CloseReason {
 }
 
 impl Link {
-    pub(super) fn send(&self, frame: Frame, counts: &PeerCounters) -> bool {
+    /// Queues a frame, without the limit items that the peer cannot read. Only the link knows that
+    /// for sure: gossip is late after a rollback, and a sender does not know who forwards its items.
+    pub(super) fn send(&self, mut frame: Frame, counts: &PeerCounters) -> bool {
+        if let Frame::Limits(message) = &mut frame {
+            message
+                .items
+                .retain(|item| item.body.first_protocol() <= self.peer.protocol);
+        }
         self.state.put(frame, counts)
     }
 

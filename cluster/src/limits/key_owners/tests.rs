@@ -69,21 +69,6 @@ fn key_owners() -> KeyOwners {
 }
 
 #[test]
-fn regained_usage_is_sent_only_once_every_live_member_reads_it() {
-    let now = Instant::now();
-    let mut key_owners = key_owners();
-    for (version, upgraded, is_sent) in [(1, 1, false), (2, 2, true)] {
-        let mut view = view(version, "eu/e1 us/u1 -us/u2", now);
-        for member in view.members.values_mut().take(upgraded) {
-            Arc::make_mut(&mut member.info).protocol = (2, RegainedUsage::PROTOCOL);
-        }
-
-        key_owners.apply_view(&view, now);
-        assert_eq!(key_owners.regained_usage_receiver(7).is_some(), is_sent);
-    }
-}
-
-#[test]
 fn a_single_node_owns_all_keys() {
     let mut key_owners = key_owners();
     assert_eq!(

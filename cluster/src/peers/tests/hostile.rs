@@ -6,6 +6,7 @@ use proto::{
     PeerClient,
     codec::RawFrame,
     frame::{self, Beat, FrameKind},
+    limits::{ItemBody, ItemHeader, LimitItem, LimitMessage, LimitTerms, RegainedUsage},
 };
 use tokio::{io::AsyncWriteExt, sync::mpsc};
 use tonic::{Streaming, transport::Channel};
@@ -60,8 +61,12 @@ impl Hostile {
 
     /// Sets up a link without violating the protocol yet.
     async fn establish(host: &Arc<Host>, name: &str, to: &Node) -> Self {
+        Self::establish_with(host, name, to, greeting(host, name)).await
+    }
+
+    async fn establish_with(host: &Arc<Host>, name: &str, to: &Node, hello: Frame) -> Self {
         let mut hostile = Self::link(host, name, to.address).await;
-        hostile.frame(&greeting(host, name)).await;
+        hostile.frame(&hello).await;
         hostile
             .incoming
             .message()
@@ -274,6 +279,48 @@ async fn kinds_of_a_later_release_are_skipped_and_counted() {
     })
     .await;
     assert_eq!(a.peers.counts().skipped.load(Relaxed), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_gets_only_the_limit_items_of_its_protocol() {
+    let header = ItemHeader {
+        key: 1,
+        check: 2,
+        limit: 3,
+        number: 4,
+    };
+    let terms = LimitTerms {
+        rate: 1.0,
+        burst: 10.0,
+    };
+    let usage = RegainedUsage {
+        tokens: 2.0,
+        age: 5.0,
+    };
+    let items = [
+        ItemBody::LevelHint(1.0),
+        ItemBody::RegainedUsage(terms, usage),
+    ]
+    .map(|body| LimitItem { header, body });
+    let message = |items: &[LimitItem]| {
+        Frame::Limits(LimitMessage {
+            items: items.to_vec(),
+            ..LimitMessage::default()
+        })
+    };
+
+    for (protocols, readable) in [((1, 2), &items[..1]), ((2, 3), &items[..])] {
+        let net = Net::default();
+        let (host, a) = (net.host(6), Node::start(&net.host(1), "a").await);
+        let mut hello = hello::greeting(&me("h", host.address()), "a", 1);
+        (hello.protocol_min, hello.protocol_max) = protocols;
+        let mut peer = Hostile::establish_with(&host, "h", &a, Frame::Hello(hello)).await;
+
+        assert!(a.peers.send_to_node("h", message(&items)));
+        let mut frames = peer.remaining_frames().await;
+        frames.retain(|frame| matches!(frame, Frame::Limits(_)));
+        assert_eq!(frames, [message(readable)], "{protocols:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -333,9 +333,21 @@ impl BucketCell {
         (self.watch.load(Relaxed) >> 32) as u32
     }
 
+    /// For a quota, whose count begins again in each window. Rates use [`Self::confirm`].
+    pub(crate) fn set_confirmed(&self, admitted: u32) {
+        let _ = self.watch.try_update(Relaxed, Relaxed, |watch| {
+            Some(with_confirmed(watch, admitted))
+        });
+    }
+
+    /// Notes that an owner knows of the first `admitted` tokens. The count never goes back: an
+    /// owner that returns from a stall confirms an old one, and the tokens since would count twice.
     pub(crate) fn confirm(&self, admitted: u32) {
         let _ = self.watch.try_update(Relaxed, Relaxed, |watch| {
-            Some(watch & u64::from(u32::MAX) | u64::from(admitted) << 32)
+            let confirmed = (watch >> 32) as u32;
+            let unconfirmed = (self.admitted() as u32).wrapping_sub(confirmed);
+            let is_progress = admitted.wrapping_sub(confirmed) <= unconfirmed;
+            is_progress.then(|| with_confirmed(watch, admitted))
         });
     }
 
@@ -675,6 +687,10 @@ impl BucketCell {
     pub(crate) fn set_next_free(&self, id: u32) {
         self.misc.store(u64::from(id), Relaxed);
     }
+}
+
+fn with_confirmed(watch: u64, admitted: u32) -> u64 {
+    watch & u64::from(u32::MAX) | u64::from(admitted) << 32
 }
 
 fn with_unreported_until(watch: u64, time: u64) -> u64 {

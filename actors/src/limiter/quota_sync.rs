@@ -800,7 +800,7 @@ fn confirm(limiter: &Limiter, limit_key: LimitKey, used: u64) {
         .table
         .find(KeyHash::from_limit_key(limit_key))
     {
-        cell.confirm(used as u32);
+        cell.set_confirmed(used as u32);
     }
 }
 

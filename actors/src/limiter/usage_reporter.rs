@@ -56,8 +56,8 @@ const SINGLE_WITHIN_MAX: Duration = Duration::from_secs(5);
 const ORPHANED_AFTER: Duration = Duration::from_millis(300);
 const ORPHANED_FOR: Duration = Duration::from_secs(10);
 
-/// A node that has not reported a watched key for this long was stalled. The owner may have
-/// forgotten its last report, and would charge that again if the reply was lost.
+/// If a watched key has had no report or no reply for this long, this node or the owner was stalled.
+/// The owner soon forgets which reports it has charged, and would charge them again.
 const STALLED_AFTER: Duration = Duration::from_secs(4);
 
 /// How long the owner takes to learn that a key's demand has moved from another node to this one.
@@ -267,9 +267,7 @@ impl UsageReporter {
             }
             cell.set_lease(PackedLease::standby(fallback), 0.0, ticks);
 
-            let unseen = (cell.admitted() as u32).wrapping_sub(grant.confirmed);
-            let unseen = if unseen < u32::MAX / 2 { unseen } else { 0 };
-            let left = f64::from(grant.level) - f64::from(unseen);
+            let left = f64::from(grant.level) - f64::from(cell.unconfirmed());
             cell.raise_full_at(ticks.saturating_add(rule.debt_for(left, carries_debt)));
         }
     }
@@ -329,7 +327,7 @@ impl UsageReporter {
             && let Some(cell) = limiter.table.find(key)
         {
             cell.confirm(reported);
-            report.confirmed = reported;
+            report.confirmed = cell.confirmed();
         }
     }
 
@@ -595,7 +593,7 @@ impl UsageReporter {
         };
 
         if let Some((at, last_report)) = watch.last_report
-            && now >= at + STALLED_AFTER
+            && now >= at.min(watch.answered_at()) + STALLED_AFTER
         {
             cell.confirm(last_report.admitted);
         }
@@ -731,12 +729,13 @@ impl WatchedKey {
     }
 
     fn is_unanswered(&self, now: Instant) -> bool {
-        self.last_report.is_some()
-            && now
-                >= self
-                    .last_grant
-                    .map_or(self.watched_since, |(granted_at, ..)| granted_at)
-                    + REPORT_TIMEOUT
+        self.last_report.is_some() && now >= self.answered_at() + REPORT_TIMEOUT
+    }
+
+    /// The time of the owner's last reply, or of the first report if there has been none.
+    fn answered_at(&self) -> Instant {
+        self.last_grant
+            .map_or(self.watched_since, |(granted_at, ..)| granted_at)
     }
 
     /// Sets this node's share (lease) of a rate limit key whose owning node does not answer: the

@@ -246,6 +246,38 @@ fn unreported_usage_outlasts_a_sweep_and_is_reported_after_a_hint() {
 }
 
 #[test]
+fn an_old_confirmation_does_not_charge_tokens_again() {
+    let mut scene = Scene::slow();
+    scene.send_requests(400);
+    scene.run_for(0);
+    scene.receive_grant(level(600.0, 400));
+
+    // An owner that was stalled has this node's old count, and the level from another node.
+    scene.receive_grant(level(600.0, 100));
+    assert_eq!(scene.send_requests(1_000), 600);
+}
+
+#[test]
+fn reports_that_an_owner_may_have_forgotten_are_not_repeated() {
+    let mut scene = Scene::slow();
+    scene.send_requests(200);
+    scene.run_for(0);
+    scene.receive_grant(level(800.0, 200));
+
+    let mut unconfirmed_after = |requests| {
+        let mut reports = Vec::new();
+        for _ in 0..requests {
+            scene.send_requests(1);
+            reports.extend(scene.run_for(500));
+        }
+        reports.last().map(|last| last.admitted - last.confirmed)
+    };
+
+    assert_eq!(unconfirmed_after(6), Some(6), "a report may have been lost");
+    assert_eq!(unconfirmed_after(4), Some(1));
+}
+
+#[test]
 fn the_keys_of_one_limit_do_not_keep_another_from_being_reported() {
     let mut scene = Scene::new();
     let visits = scene.limiter.policy(&Limit {

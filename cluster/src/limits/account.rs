@@ -473,6 +473,11 @@ impl Account {
             self.unreported_for += now.saturating_duration_since(self.at);
         }
 
+        // This comes first, because only evidence makes a silent region count as unreachable.
+        if self.is_over_limit_elsewhere() {
+            self.level.mark_emptied(now);
+        }
+
         let context = &self.context_for_key(context, now);
         let is_partitioned = !context.unreachable_regions.is_empty()
             || context.reachable_share < 1.0
@@ -486,9 +491,6 @@ impl Account {
         }
 
         self.partitioned = is_partitioned;
-        if self.is_over_limit_elsewhere() {
-            self.level.mark_emptied(now);
-        }
         self.update_delay(context, now);
         self.forget(context, now);
 
@@ -827,7 +829,11 @@ impl Account {
 
         if self.saturated {
             let burst = self.pool.unwrap_or(1.0) * self.terms.burst;
-            let enough = total_demand < 0.9 * rate || total_demand < rate && level > 0.5 * burst;
+            // The retries of refused callers count as demand. Beside a full bucket, they are all
+            // that keeps the leases going.
+            let enough = total_demand < 0.9 * rate
+                || total_demand < rate && level > 0.5 * burst
+                || total_demand < 1.5 * rate && level >= burst;
             return !enough;
         }
 

@@ -56,6 +56,7 @@ pub(super) fn run(seed: u64, size: Option<ClusterSize>, trace: &Trace) -> Vec<Vi
     table.changed_rate();
     table.cut_in_part();
     table.dead_region();
+    table.returning_region();
     table.refused_elsewhere();
     table.refused_elsewhere_alone();
     table.retrying_callers();
@@ -464,13 +465,13 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(45.0), &all);
 
         let what = format!("all {regions} regions cut off, demand moves everywhere");
-        // The shares of the rate, and one burst.
-        let most = 2.0 - 1.0 / regions as f64 + 100.0 / 13_000.0;
+        // A region that is asked for just its share of the rate may also use its burst.
+        let most = 2.0 - 1.0 / regions as f64 + 100.0 / 15_000.0;
         self.row(
             &what,
-            "once members have noticed",
-            1.0..=(most * 100.0).ceil() / 100.0,
-            cluster.log.admitted(17.0, 30.0) / 13_000.0,
+            "while they are",
+            1.0..=(most * 1_000.0).ceil() / 1_000.0,
+            cluster.log.admitted(15.0, 30.0) / 15_000.0,
         );
 
         self.row(
@@ -706,6 +707,43 @@ impl MeasurementTable<'_> {
         );
     }
 
+    /// One of two regions dies and comes back, while each asks for the whole rate. The rate is so
+    /// small that a few tokens between the levels of the two owners decide who gets it.
+    fn returning_region(&mut self) {
+        let nodes = 6;
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate: per_second(10),
+            burst: 20,
+            ..LimitClusterSetup::new(self.seed, nodes, 2)
+        });
+
+        let load = evenly(20.0, nodes);
+        let lost = || (1..nodes).step_by(2);
+        cluster.run(seconds(15.0), &load);
+        lost().for_each(|node| cluster.kill(node));
+        cluster.cut(0, 1);
+        cluster.run(seconds(45.0), &load);
+        lost().for_each(|node| cluster.restart(node));
+        cluster.heal();
+        cluster.update_visibility();
+        cluster.run(seconds(55.0), &load);
+
+        let mut rng = SeededRng::of(self.seed, "caller");
+        let mut admitted = [0_u32; 2];
+        while cluster.now < seconds(115.0) {
+            cluster.skip_to(cluster.now + seconds(rng.pause() / 20.0));
+            let node = rng.below(nodes);
+            admitted[node % 2] += u32::from(cluster.ask(node));
+        }
+
+        self.row(
+            "a region of two dies and comes back, 10 a second",
+            "the lesser part of the rate",
+            0.45..=0.51,
+            f64::from(admitted[0].min(admitted[1])) / 600.0,
+        );
+    }
+
     /// Half of the requests are refused for another reason after the limit has granted them, and
     /// give their tokens back.
     fn refused_elsewhere(&mut self) {
@@ -747,17 +785,21 @@ impl MeasurementTable<'_> {
             ..LimitClusterSetup::new(self.seed, 30, 3)
         });
         cluster.run(seconds(10.0), &evenly(800.0, 30));
-        cluster.run(seconds(30.0), &evenly(2_000.0, 30));
-        cluster.run(seconds(45.0), &evenly(800.0, 30));
+        cluster.run(seconds(25.0), &evenly(2_000.0, 30));
+        cluster.run(seconds(40.0), &evenly(800.0, 30));
 
         let what = "twice the rate, and who is refused retries five times";
-        let (_, most) = cluster.log.windows(10.0, 11.0, 30.0);
-        // The first seconds repay what the sudden demand has got beyond the limit.
-        let (least, _) = cluster.log.windows(10.0, 15.0, 30.0);
+        let (_, most) = cluster.log.windows(10.0, 11.0, 25.0);
         self.row(what, "any ten seconds", 0.98..=1.02, most / 10_000.0);
+
+        // The sudden demand gets more than the limit in its first second, and repays that in the
+        // next two. So a window has all three of them, or none.
+        let first = cluster.log.admitted(10.0, 20.0);
+        let (least, _) = cluster.log.windows(10.0, 13.0, 25.0);
+        self.row(what, "the first ten", 0.98..=1.02, first / 10_000.0);
         self.row(what, "the least of any ten", 0.98..=1.02, least / 10_000.0);
 
-        let admitted = cluster.log.admitted(33.0, 45.0) / cluster.log.ideal(33.0, 45.0);
+        let admitted = cluster.log.admitted(28.0, 40.0) / cluster.log.ideal(28.0, 40.0);
         self.row(
             "and less than the rate again",
             "of what one bucket admits",

@@ -33,6 +33,10 @@ const REGION_IDLE: Duration = Duration::from_secs(12);
 /// How long a report to other regions waits for the backlog of a stall.
 const BACKLOG_WAIT: Duration = Duration::from_millis(100);
 
+/// The time constant with which the debts of two regions approach each other. It is long enough to
+/// average out the reports that are on their way.
+const DEBT_SHARED_IN: Duration = Duration::from_secs(3);
+
 /// How many times in a row a region reports that it has no requests, because messages may be lost.
 pub(super) const IDLE_REPORTS_MIN: u8 = 3;
 
@@ -99,8 +103,10 @@ impl Account {
             match known {
                 Some(known) => {
                     let more = self.unknown_usage(known, &report, now);
+                    let passed = now.saturating_duration_since(known.last_report_at);
                     self.level.tokens += known.predicted - more;
                     self.refund_advance(more, report.level.into());
+                    self.share_debt(report.level.into(), passed);
                 }
                 None => self.charge_new_region(&report, now),
             }
@@ -166,6 +172,20 @@ impl Account {
             .clamp(0.0, self.charged_in_advance);
         self.charged_in_advance -= refund;
         self.level.tokens += refund;
+    }
+
+    /// Moves this region's debt towards that of another one, whose owner does the opposite. `passed`
+    /// is the time since its previous report.
+    ///
+    /// Levels come apart in a partition, and are charged alike afterwards. The region with the lower
+    /// one would withhold tokens, and the other use them, for as long as the key is over its limit.
+    fn share_debt(&mut self, level: f64, passed: Duration) {
+        if self.saturated && level < 0.0 {
+            let part = passed
+                .min(REGION_REPORT_INTERVAL)
+                .div_duration_f64(DEBT_SHARED_IN);
+            self.level.tokens += part * (level - self.level().min(0.0));
+        }
     }
 
     /// Charges the bucket for the first report of an owner in another region.

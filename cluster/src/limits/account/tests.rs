@@ -411,6 +411,22 @@ fn a_debt_is_recovered_with_at_most_half_of_the_rate() {
     );
 }
 
+/// A rollout hands over the buckets of nodes and not the account, so what only the owner knows is
+/// granted again.
+#[test]
+fn every_node_is_told_of_the_last_tokens() {
+    let mut scene = Scene::new(RateTerms::new(1e-9, 20.0), 1);
+    scene.report_node(1, 18, 0.0);
+    scene.report_node(2, 0, 0.0);
+    scene.step(20);
+
+    for admitted in [19, 20] {
+        scene.report_node(1, admitted, 0.0);
+        scene.step(20);
+        assert_eq!(scene.held[&2].level.round(), (20 - admitted) as f32);
+    }
+}
+
 #[test]
 fn for_small_limits_leases_are_a_portion_of_the_requests() {
     let mut scene = Scene::new(RateTerms::new(10.0, 2.0), 1);

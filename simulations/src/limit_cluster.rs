@@ -129,6 +129,8 @@ pub(crate) struct LimitCluster {
     /// The value from which the last visitor's key was hashed.
     last_visitor: u64,
     nodes: Vec<LimitNode>,
+    /// Number of nodes, from the first on, whose links have the oldest supported protocol.
+    old_nodes: usize,
     /// `cut` has the pairs of regions between which messages are lost now, `noticed_cuts` those
     /// that members know of, with the time.
     cut: BTreeSet<(usize, usize)>,
@@ -230,6 +232,7 @@ impl LimitCluster {
             keys: keys(&setup, start),
             last_visitor: 0,
             nodes: Vec::new(),
+            old_nodes: 0,
             cut: BTreeSet::new(),
             noticed_cuts: BTreeMap::new(),
             noticed_at: None,
@@ -464,6 +467,11 @@ impl LimitCluster {
         self.hangs_until = self.now + lasts;
     }
 
+    /// Makes the links of the first `nodes` drop what the previous release cannot read.
+    pub(crate) fn use_oldest_protocol(&mut self, nodes: usize) {
+        self.old_nodes = nodes;
+    }
+
     pub(crate) fn change_rate(&mut self, rate: Rate, burst: u64) {
         self.setup.rate = rate;
         self.setup.burst = burst;
@@ -652,7 +660,13 @@ impl LimitCluster {
         }
     }
 
-    fn send(&mut self, sent: InFlightMessage) {
+    fn send(&mut self, mut sent: InFlightMessage) {
+        if sent.from.min(sent.to) < self.old_nodes {
+            let oldest = u32::from(cluster::peers::protocols().0);
+            let items = &mut sent.message.items;
+            items.retain(|item| item.body.first_protocol() <= oldest);
+        }
+
         let InFlightMessage {
             from,
             to,

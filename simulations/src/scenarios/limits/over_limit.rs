@@ -74,9 +74,10 @@ struct Trial {
 /// Plays each kind of caller once, in a cluster and under a limit that the seed chooses.
 pub(in crate::scenarios) fn run(seed: u64, trace: &Trace) -> Vec<Violation> {
     type Play = fn(&mut Trial) -> String;
-    let callers: [(&str, &[_], Play); 3] = [
+    let callers: [(&str, &[_], Play); 4] = [
         ("pauses", &FAST_LIMITS, Trial::exceed_with_pauses),
-        ("stays", &SLOW_LIMITS, Trial::spread_and_stay),
+        ("stays", &SLOW_LIMITS, |trial| trial.spread_and_stay(2)),
+        ("upgrade", &SLOW_LIMITS, Trial::stay_during_upgrade),
         ("visitors", &[(per_hour(5), 5)], Trial::follow_visitors),
     ];
 
@@ -150,14 +151,14 @@ impl Trial {
 
     /// Sends to several nodes so little that they need not report it, pauses, and then uses up the
     /// limit at one node.
-    fn spread_and_stay(&mut self) -> String {
+    fn spread_and_stay(&mut self, rounds: usize) -> String {
         let refill = self.burst as f64 / self.rate.per_second();
         let pace = (self.burst as f64 / 10.0).min(50.0);
         let each = self.burst as usize / 2 / self.nodes * (6 + self.rng.below(5)) / 10;
         let spread_over = self.nodes - self.rng.below(self.nodes / 2);
         let pause = seconds(0.4 * refill * self.rng.fraction().powi(2));
 
-        for _ in 0..2 {
+        for _ in 0..rounds {
             for request in 0..each * spread_over {
                 self.send(request / each, pace);
             }
@@ -171,6 +172,17 @@ impl Trial {
         }
 
         format!("{pace}/s, {each} to each of {spread_over} nodes, and after {pause:.0?} to one")
+    }
+
+    /// Like `spread_and_stay`, while some links cannot carry what nodes have regained. That usage
+    /// is forgotten anew in each round, so there is only one.
+    fn stay_during_upgrade(&mut self) -> String {
+        let old_nodes = 1 + self.rng.below(self.nodes - 1);
+        self.cluster.use_oldest_protocol(old_nodes);
+        self.forgotten_max = self.burst as f64 / 2.0;
+
+        let caller = self.spread_and_stay(1);
+        format!("{caller}, with {old_nodes} old nodes")
     }
 
     /// Sends slowly to one node after the other, after more keys of another limit than can be

@@ -249,7 +249,11 @@ impl UsageReporter {
         if grant.is_binding {
             cell.set_lease(PackedLease::binding(grant.lease), begin, ticks);
             let RateTerms { rate, burst, .. } = rule.terms();
-            if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -burst.min(rate) {
+            // Under a small limit, a single token that is left for a pause to repay is a large part
+            // of what the key gets.
+            let is_small = is_low_rate(rule, limiter.counting_nodes.load(Relaxed).into());
+            let debt_max = if is_small { 0.0 } else { burst.min(rate) / 2.0 };
+            if grant.lease.portion > 0.0 && f64::from(grant.level) < -debt_max {
                 // A portion does not limit a key whose requests come in bursts, or whose demand is
                 // not known yet. Such a key waits until its debt is paid.
                 cell.raise_full_at(

@@ -61,6 +61,11 @@ impl Limiter {
             };
             if let Some(RuleChange { before, rule, .. }) = changed.get(&number) {
                 cell.rescale(number, *before, *rule, now);
+
+                // Tokens that the old rule allowed without a report may exceed the new burst.
+                if !cell.packed_lease().is_binding() {
+                    cell.set_gathered_since(None);
+                }
             }
         };
 

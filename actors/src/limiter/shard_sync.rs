@@ -304,6 +304,8 @@ impl ShardSync {
                         now,
                     );
                 }
+                // During a change of the limit, the tokens are of another size.
+                ItemBody::RegainedUsage(agreed, _) if terms(agreed).to_message() != *agreed => {}
                 ItemBody::RegainedUsage(agreed, usage) => {
                     let mut usage = *usage;
                     usage.age += self.pause.as_secs_f32();
@@ -650,7 +652,11 @@ impl ShardSync {
         let own_name = Arc::clone(self.owners.own_name());
         let owner = self.owners.owner_in_region(key);
         if owner != own_name {
-            return vec![self.owners.limit_node(&owner, false)];
+            // The owner in the cluster gets this node's regained usage.
+            let (of_cluster, is_elsewhere) = self.owners.owner_in_cluster(key);
+            let elsewhere = is_elsewhere.then(|| self.owners.limit_node(&of_cluster, true));
+            let here = self.owners.limit_node(&owner, false);
+            return [here].into_iter().chain(elsewhere).collect();
         }
 
         let owners_elsewhere = self.owners.owners_in_other_regions(key);

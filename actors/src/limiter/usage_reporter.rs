@@ -302,7 +302,11 @@ impl UsageReporter {
                     cell.set_flags(WATCHED);
                     self.begin_watch(limiter, key, number, 0, now);
                 }
-                return;
+
+                // Without room, there is no report and no reply.
+                if self.keys.contains_key(&key) {
+                    return;
+                }
             }
         }
 
@@ -338,6 +342,8 @@ impl UsageReporter {
     /// Stops reporting the usage of a rate limit key that was reset. The node that owns the key
     /// would otherwise keep reserving tokens for the demand from before the reset.
     pub(super) fn forget(&mut self, limiter: &Limiter, key: KeyHash) {
+        self.regained
+            .retain(|(of, ..)| KeyHash::from_limit_key(*of) != key);
         if self.remove(key).is_some()
             && let Some(cell) = limiter.table.find_reliably(key)
         {

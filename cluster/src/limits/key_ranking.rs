@@ -26,12 +26,16 @@ impl<K> Default for KeyRanking<K> {
 impl<K: Ord + Copy> KeyRanking<K> {
     /// Returns the key that gives way to a new key of `limit`, or `None` if the new key does.
     pub fn displaced_by(&self, limit: u64, full_at: Instant) -> Option<K> {
-        let (largest, keys) = self
-            .limits
-            .iter()
-            .max_by_key(|(id, keys)| (keys.len(), **id == limit))?;
-        let (first_full_at, key) = keys.first()?;
-        (*largest != limit || *first_full_at < full_at).then_some(*key)
+        let own = self.limits.get(&limit);
+        let largest = self.limits.values().max_by_key(|keys| keys.len())?;
+
+        // Limits that differ by one key would take it from each other for ever.
+        if largest.len() > own.map_or(0, BTreeSet::len) + 1 {
+            return largest.first().map(|(_, key)| *key);
+        }
+
+        let (first_full_at, key) = own?.first()?;
+        (*first_full_at < full_at).then_some(*key)
     }
 
     pub fn insert(&mut self, limit: u64, key: K, full_at: Instant) {
@@ -75,7 +79,8 @@ mod tests {
 
     #[test]
     fn the_limit_with_the_most_keys_gives_way() {
-        check(&[(1, 50), (1, 40), (2, 5)], (2, 1), Some((1, 40)));
+        check(&[(1, 60), (1, 50), (1, 40), (2, 5)], (2, 1), Some((1, 40)));
+        check(&[(1, 50), (1, 40), (2, 5)], (2, 1), None);
         check(&[(1, 50), (1, 40), (2, 5)], (3, 1), Some((1, 40)));
         check(&[(1, 50), (2, 5)], (1, 60), Some((1, 50)));
     }

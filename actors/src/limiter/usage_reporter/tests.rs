@@ -246,6 +246,29 @@ fn unreported_usage_outlasts_a_sweep_and_is_reported_after_a_hint() {
 }
 
 #[test]
+fn unreported_usage_of_a_higher_limit_is_not_charged_to_a_lower_one() {
+    let mut scene = Scene::slow();
+    assert_eq!((scene.send_requests(100), scene.run_for(0)), (100, vec![]));
+
+    scene.policy = scene.limiter.policy(&Limit {
+        scope: LimitScope::Cluster,
+        ..Limit::new("a".into(), per_second(1), 50)
+    });
+    for slower in [true, false] {
+        scene.limiter.rescale_buckets(slower, || scene.now);
+    }
+    scene
+        .reporter
+        .apply_level_hint(&scene.limiter, scene.limit_key(), 20.0, scene.now);
+
+    let [report] = scene.run_for(0)[..] else {
+        panic!("the hint brings one report");
+    };
+    assert_eq!(report.admitted - report.confirmed, 5);
+    assert!(scene.reporter.take_regained().is_empty());
+}
+
+#[test]
 fn an_old_confirmation_does_not_charge_tokens_again() {
     let mut scene = Scene::slow();
     scene.send_requests(400);

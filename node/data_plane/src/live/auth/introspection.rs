@@ -45,6 +45,9 @@ const CALLS_MAX: usize = 32;
 /// The memory of parsed claims, as a multiple of their text.
 const CLAIMS_WEIGHT: usize = 6;
 
+/// How long before `exp` an issuer may call a token expired, because it counts whole seconds.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(1);
+
 #[derive(Clone)]
 pub(crate) enum IntrospectionRefusal {
     Token(TokenRefusal),
@@ -198,16 +201,19 @@ impl Introspector {
         outbound: &Outbound,
     ) -> Option<Answer> {
         let token = accepted.introspected.as_ref()?.reveal().as_bytes();
-        let wall = outbound.world.wall_time();
-        let left = introspection::time_left(&accepted.claims, Duration::MAX, wall);
-        if left <= self.policy.timeout + Duration::from_secs(1) || !self.still_accepts(accepted) {
+        let may_have_expired = || {
+            let wall = outbound.world.wall_time();
+            introspection::time_left(&accepted.claims, Duration::MAX, wall) <= EXPIRY_MARGIN
+        };
+        if may_have_expired() || !self.still_accepts(accepted) {
             return None;
         }
 
-        Some(match self.known(token, wall) {
+        let answer = match self.known(token, outbound.world.wall_time()) {
             Some(answer) => answer,
             None => Box::pin(self.ask(token, from, outbound)).await,
-        })
+        };
+        (!may_have_expired()).then_some(answer)
     }
 
     pub(crate) async fn ask(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Answer {

@@ -76,7 +76,7 @@ END
         shoal cluster secrets shop --region eu,us
         refused shoal cluster secrets shop --region ap
         stat -c 'mode %a' eu.secret cluster-root.key
-        node us-1 us.secret 2
+        SHOAL_STATE_DIR=$PWD/us-1/state node us-1 us.secret 2
         node eu-1 eu.secret 1
         eventually 'shoal members | grep -q "us-1 .*us" && shoal status'
         key=$(shoal keys create acme)

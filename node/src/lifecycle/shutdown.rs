@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// counts towards `LAST_STEPS_MAX`.
 const LATE_REQUESTS: Duration = Duration::from_secs(5);
 
-/// How long connections that are cut off may take to end, and their records to be exported.
+/// How long a node waits for the next connection that is cut off to end, and for the export of
+/// their records.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout for the last step of a shutdown: writing the remaining log lines, and recording that
@@ -111,8 +112,13 @@ impl RunningNode {
         node.telemetry.access_log.keep_all_lines();
         node.advance_drain(DrainStage::Aborted);
 
-        // Connections that are cut off write their lines of the access log as they end.
-        self.wait_until_idle(LOG_FLUSH_TIMEOUT.min(left())).await;
+        // Connections that are cut off write their lines of the access log as they end. On a busy
+        // machine that takes longer, so the wait goes on while some do.
+        let mut open = usize::MAX;
+        while node.listeners.connections.total() < open {
+            open = node.listeners.connections.total();
+            self.wait_until_idle(LOG_FLUSH_TIMEOUT.min(left())).await;
+        }
         if cut_off > 0 {
             let _ = timeout(left(), node.usage.store_last()).await;
         }

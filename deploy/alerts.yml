@@ -386,7 +386,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} API keys of {{ $labels.job }} are refused, because their pepper is not in the keyring."
-          runbook: "Restore the pepper with `shoal keyring add pepper --key FILE`, or create new keys; `shoal keys list` shows them as `unprovable`."
+          runbook: "Restore the pepper with `shoal keyring add pepper --key FILE`, or create new keys; `shoal keys list` shows them as `unknown`."
 
       - alert: ShoalLinksRefused
         expr: sum by (job, instance, reason) (increase(shoal_cluster_links_refused_total{reason!~"untrusted|duplicate|itself"}[5m])) > 0

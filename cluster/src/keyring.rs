@@ -1,8 +1,8 @@
 //! The secrets that all nodes of a cluster share, and their rotation.
 //!
 //! There are three secrets. The first seeds the hash of limit keys, so that all nodes compute the
-//! same hashes and callers cannot choose a bucket. The second is mixed into the hashes of API keys.
-//! The third signs join tokens. Each secret has up to [`KEYS_MAX`] keys, of which one is active. A
+//! same hashes and callers cannot choose a bucket. The second encrypts the keys that are stored in
+//! records. The third signs join tokens. Each secret has up to [`KEYS_MAX`] keys, of which one is active. A
 //! rotation has three steps: every node gets the new key, every node activates it, and every node
 //! removes the old one. Nodes that are one step apart accept each other, which [`Keyring::accepts`]
 //! checks. `rotation` decides which step is next.
@@ -31,7 +31,7 @@ use strum::{EnumString, IntoStaticStr, VariantArray};
 pub const KEYS_MAX: usize = 3;
 
 /// The maximum number of peppers. Those beyond [`KEYS_MAX`] come from merges: each side of a
-/// partition may have rotated the pepper, and API keys need them all.
+/// partition may have rotated the pepper, and records may need them all.
 const PEPPERS_MAX: usize = 64;
 
 /// The maximum length of a keyring in bytes. One with all of its keys has about six hundred, and
@@ -55,7 +55,7 @@ pub enum KeyPurpose {
     /// The secret key for hashing limit keys, so that all nodes agree on a key's bucket and callers
     /// cannot choose one.
     Hash,
-    /// The pepper: the secret that is mixed into the stored hashes of API keys.
+    /// The pepper, which encrypts lookup keys, signing keys, ACME's keys and browser sessions.
     Pepper,
     /// Signs join tokens.
     Token,
@@ -214,6 +214,11 @@ impl Keyring {
         key_set.keys.retain(|key| key.id() != id);
         self.note_removal(purpose, id);
         Ok(())
+    }
+
+    /// Replaces this keyring's peppers with those of another.
+    pub fn take_peppers_of(&mut self, other: &Self) {
+        self.pepper = other.pepper.clone();
     }
 
     /// Returns a hash of the three cluster secrets that this keyring currently uses, one for each

@@ -263,10 +263,11 @@ impl ClusterView {
     }
 
     /// The members by the configuration that they serve. More than one configuration is worth a
-    /// warning if it lasts.
+    /// warning if it lasts. Members of other builds are left out, because they compute other hashes.
     pub fn configurations(&self) -> BTreeMap<&str, Vec<&Arc<str>>> {
         let mut held: BTreeMap<&str, Vec<&Arc<str>>> = BTreeMap::new();
-        for member in self.alive() {
+        let own = self.members.get(&self.me).map(|me| &me.info.build);
+        for member in self.alive().filter(|it| Some(&it.info.build) == own) {
             held.entry(&member.info.configuration)
                 .or_default()
                 .push(&member.name);

@@ -22,15 +22,7 @@ pub struct RememberedPeers {
 
 impl RememberedPeers {
     pub fn new(mut stored: Vec<KnownPeer>, started: Instant) -> Self {
-        // Earlier releases do not mark former members.
-        let latest = stored
-            .iter()
-            .map(|peer| peer.seen)
-            .max()
-            .unwrap_or_default();
-        stored.retain(|peer| {
-            !peer.is_former && u128::from(latest - peer.seen) < REMEMBERED_FOR.as_millis()
-        });
+        stored.retain(|peer| !peer.is_former);
 
         Self {
             started,
@@ -71,25 +63,8 @@ impl RememberedPeers {
                     .get(&peer.name)
                     .filter(|member| member.is_alive())?;
 
-                // A generation is about the time of its start, in the unit of `seen`.
-                let is_same_run = if peer.generation == 0 {
-                    member.generation <= peer.seen
-                } else {
-                    member.generation == peer.generation
-                };
-
-                is_same_run.then_some(member)
+                (member.generation == peer.generation).then_some(member)
             })
-    }
-
-    /// Returns a missing peer that may have seen all live members leave, and so does not wait for
-    /// them: they have all started since it was last seen.
-    pub fn peer_without_witness(&self, view: &ClusterView) -> Option<&KnownPeer> {
-        let others = view.alive().filter(|member| member.name != view.me);
-        let first_start = others.map(|member| member.generation).min();
-
-        self.missing()
-            .find(|peer| first_start.is_none_or(|start| start > peer.seen))
     }
 
     /// Returns the view of the cluster with the peers added that this node knew before its restart
@@ -189,10 +164,6 @@ mod tests {
                 is_former: true,
                 ..peer("eu", "c")
             },
-            KnownPeer {
-                seen: DAY,
-                ..peer("eu", "d")
-            },
         ];
         assert_eq!(
             missing(&RememberedPeers::new(stored, Instant::now())),
@@ -201,28 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_peer_has_a_witness_only_in_a_member_that_has_run_since_it_was_last_seen() {
-        let remembered = RememberedPeers::new(vec![peer("eu", "c")], Instant::now());
-        let alone = ClusterView::of("a", &[("eu", "a")]);
-        assert!(remembered.peer_without_witness(&alone).is_some());
-
-        for (started, has_witness) in [(DAY, true), (3 * DAY, false)] {
-            let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
-            view.members.get_mut("b").expect("a member").generation = started;
-
-            let found = remembered.peer_without_witness(&view);
-            assert_eq!(found.is_none(), has_witness, "{started}");
-        }
-    }
-
-    #[test]
     fn only_a_member_that_was_not_restarted_knows_which_members_have_left() {
-        for (stored, running, expected) in [
-            (7, 7, true),
-            (7, 8, false),
-            (0, DAY, true),
-            (0, 3 * DAY, false),
-        ] {
+        for (stored, running, expected) in [(7, 7, true), (7, 8, false)] {
             let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
             view.members.get_mut("b").expect("a member").generation = running;
 
@@ -239,19 +190,5 @@ mod tests {
                 "{stored} {running}"
             );
         }
-    }
-
-    #[test]
-    fn a_peer_that_an_earlier_release_has_stored_is_remembered() {
-        let stored = serde_json::from_str(
-            r#"[{"name":"b","address":"10.0.0.1:7900","region":"eu","zone":"z","seen":5}]"#,
-        );
-        assert_eq!(
-            missing(&RememberedPeers::new(
-                stored.expect("it can be read"),
-                Instant::now()
-            )),
-            ["b"]
-        );
     }
 }

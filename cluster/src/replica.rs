@@ -20,8 +20,8 @@ mod tests;
 
 pub use digest::BRANCHES;
 pub use record::{
-    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, LostEdit, OPERATOR_ENV, Record, RecordEnd,
-    RecordGroup, RecordId, RecordKind,
+    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, FILE_TERMS_GROUP, LostEdit, OPERATOR_ENV,
+    OPERATOR_TERMS_GROUP, Record, RecordEnd, RecordGroup, RecordId, RecordKind,
 };
 pub use retention::{
     CLOCK_TRUSTED_AFTER, ENDED_KEPT_FOR, ENDED_SHOWN_FOR, OldRevocation, SteadyClock, hour_of,
@@ -53,8 +53,8 @@ const GROWN_MAX: usize = BYTES_MAX / 4 * 5;
 
 /// How full the replica may be, as [`Replica::fill`], for a new revocation or ACME record.
 const FILL_FOR_REVOCATIONS: f64 = 1.75;
-/// The same for a signing key, an operator's token, and any record that another node has had room
-/// for.
+/// The same for a signing or lookup key, an operator's token, and any record that another node has
+/// had room for.
 const FILL_MAX: f64 = 2.0;
 
 /// The maximum total size in bytes of the records in one leaf of the hash tree. Random ids never
@@ -225,7 +225,7 @@ impl Replica {
     /// Returns how full the replica may be when this node creates the record.
     fn fill_allowed(&self, record: &Record, wall: SystemTime) -> f64 {
         match record.kind {
-            RecordKind::SIGNING_KEY => FILL_MAX,
+            RecordKind::SIGNING_KEY | RecordKind::LOOKUP_KEY => FILL_MAX,
             RecordKind::API_KEY if self.fill() >= 1.0 && record.is_of_operator() => FILL_MAX,
             // One entry a day shows that time passes, without which nothing expires.
             RecordKind::AUDIT if self.latest_change().wall_time() + DAY <= wall => FILL_MAX,

@@ -9,6 +9,8 @@
 //! store. If it cannot be written, the node continues and tries again with the next write.
 //! [`NodeStore::trouble`] has the reason. A damaged file is not touched, so that an operator may
 //! recover something from it. A single damaged record in an intact file is ignored.
+//!
+//! [`migrate`] brings what an earlier release has stored into today's format.
 
 mod backup;
 mod backup_loss;
@@ -16,6 +18,7 @@ mod credentials;
 mod document_store;
 mod keyring;
 mod known_peers;
+pub mod migrate;
 mod record_age;
 mod record_store;
 mod redb;
@@ -29,7 +32,7 @@ pub use keyring::NodeRole;
 pub use known_peers::{KnownPeer, PEERS_MAX, select_peers};
 pub use record_store::{LoadedExtras, RECORDS_FILE, RecordStore};
 
-use crate::{Disk, DiskFile, keyring::SecretKey, lock};
+use crate::{Disk, DiskFile, lock};
 use aws_lc_rs::digest;
 use config::{unix_seconds, unix_time};
 use std::{
@@ -97,8 +100,8 @@ pub enum StoreError {
     Damaged {
         file: PathBuf,
     },
-    /// A version of shoal with another format wrote the file.
-    OtherVersion {
+    /// A later release of shoal has written the file.
+    NewerFormat {
         file: PathBuf,
     },
     Disk {
@@ -121,8 +124,7 @@ pub struct NodeStore {
 #[derive(Default)]
 struct NodeStoreInner {
     records: StoredRecords,
-    /// The names of the entries of the node's state that have changed in memory and are not on disk
-    /// yet.
+    /// The names of the entries that were changed or removed in memory, and not on disk yet.
     unwritten: BTreeSet<String>,
     /// The names of the records that could not be read.
     damaged: Vec<String>,
@@ -134,15 +136,13 @@ struct NodeStoreInner {
 
 const GENERATION: &str = "generation";
 const PEERS: &str = "peers";
-const PEERS_AT_UPGRADE: &str = "peers-at-upgrade";
 const CREDENTIALS: &str = "credentials";
 const KEYRING: &str = "keyring";
-const KEYRING_HISTORY: &str = "keyring-history";
+const OWN_KEYRING: &str = "own-keyring";
 const CONFIGURATION: &str = "configuration";
 const SIGNER: &str = "signer/";
 const SEED: &str = "seed";
 const QUOTAS: &str = "quotas/";
-const PEPPER: &str = "pepper";
 const JOINED: &str = "joined";
 const AWAITS_RECORDS: &str = "awaits-records";
 const HAD_CLIENTS: &str = "had-clients";
@@ -169,10 +169,8 @@ impl NodeStore {
         };
 
         let read = || {
-            Self::from_store(Box::new(redb::RedbFile::new(
-                disk.clone(),
-                directory.join(NODE_FILE),
-            )))
+            let file = redb::RedbFile::new(disk.clone(), directory.join(NODE_FILE));
+            Self::from_store(Box::new(file))
         };
 
         let is_free = |store: &Self| !matches!(store.trouble(), Some(StoreError::InUse { .. }));
@@ -193,33 +191,30 @@ impl NodeStore {
             disk,
             directory.join(NODE_FILE),
         )));
+
+        // Only the node stores a migration, because its previous release may still be running.
+        node_store.inner().unwritten.clear();
         match node_store.trouble() {
             Some(trouble) => Err(trouble),
             None => Ok(node_store),
         }
     }
 
-    /// Creates the node's state from the records in a key-value store.
+    /// Creates the node's state from the records in a key-value store. Its first write also stores
+    /// their migration.
     pub fn from_store(store: Box<dyn KeyValueStore>) -> Self {
-        match store.read() {
-            Ok(stored) => {
-                let mut inner = NodeStoreInner::default();
-                for (name, encoded) in stored {
-                    match verify_checksum(&name, &encoded) {
-                        Some(content) => _ = inner.records.insert(name, content.to_vec()),
-                        None => inner.damaged.push(name),
-                    }
-                }
-
-                Self {
-                    store: Some(store),
-                    disk_access: Mutex::default(),
-                    inner: Mutex::new(inner),
-                    _lock: None,
-                }
-            }
+        match store
+            .read()
+            .and_then(|stored| NodeStoreInner::decode(&stored))
+        {
+            Ok(inner) => Self {
+                store: Some(store),
+                disk_access: Mutex::default(),
+                inner: Mutex::new(inner),
+                _lock: None,
+            },
             // Writing to a file that cannot be read would destroy what may still be recovered.
-            Err(trouble @ (StoreError::Damaged { .. } | StoreError::OtherVersion { .. })) => {
+            Err(trouble @ (StoreError::Damaged { .. } | StoreError::NewerFormat { .. })) => {
                 Self::without(None, trouble)
             }
             Err(trouble) => Self::without(Some(store), trouble),
@@ -290,20 +285,6 @@ impl NodeStore {
     pub fn peers(&self) -> Vec<KnownPeer> {
         self.read(PEERS, |bytes| serde_json::from_slice(bytes).ok())
             .unwrap_or_default()
-    }
-
-    /// Returns the peers as they were stored at the first call, which is when a release that checks
-    /// the age of its state first starts.
-    pub fn peers_at_upgrade(&self) -> Vec<KnownPeer> {
-        self.read(PEERS_AT_UPGRADE, |bytes| serde_json::from_slice(bytes).ok())
-            .unwrap_or_else(|| {
-                let peers = self.peers();
-                self.hold([(
-                    PEERS_AT_UPGRADE.into(),
-                    serde_json::to_vec(&peers).expect("names and addresses are JSON"),
-                )]);
-                peers
-            })
     }
 
     /// Stores these peers, and as many of the previous ones as there is room for.
@@ -438,16 +419,6 @@ impl NodeStore {
             })
     }
 
-    /// The pepper for API keys on a node outside a cluster. A cluster created on this node
-    /// continues to use it.
-    pub fn pepper(&self) -> Option<SecretKey> {
-        self.read(PEPPER, |bytes| bytes.try_into().ok().map(SecretKey::new))
-    }
-
-    pub fn keep_pepper(&self, pepper: &SecretKey) -> Result<(), StoreError> {
-        self.write(PEPPER, pepper.bits().to_vec())
-    }
-
     /// Returns the stored quota usage in encoded form, with one entry for each part of the key
     /// space.
     pub fn quotas(&self) -> Vec<Vec<u8>> {
@@ -480,13 +451,11 @@ impl NodeStore {
         };
 
         let _disk_access = self.disk_access();
-        let stored = store.read()?;
+        let stored = NodeStoreInner::decode(&store.read()?)?;
         let mut inner = self.inner();
-        for (name, encoded) in stored {
-            if let Some(content) = verify_checksum(&name, &encoded)
-                && !inner.unwritten.contains(&name)
-            {
-                inner.records.insert(name, content.to_vec());
+        for (name, content) in stored.records {
+            if !inner.unwritten.contains(&name) {
+                inner.records.insert(name, content);
             }
         }
 
@@ -538,12 +507,12 @@ impl NodeStore {
         };
 
         let _disk_access = self.disk_access();
-        let encoded: Vec<(String, Vec<u8>)> = {
+        let encoded: Vec<(String, Option<Vec<u8>>)> = {
             let inner = self.inner();
             inner
                 .unwritten
                 .iter()
-                .map(|name| (name.clone(), add_checksum(name, &inner.records[name])))
+                .map(|name| (name.clone(), inner.encoded(name)))
                 .collect()
         };
 
@@ -561,7 +530,7 @@ impl NodeStore {
         self.inner().unread = None;
         let changes: Vec<(&str, Option<&[u8]>)> = encoded
             .iter()
-            .map(|(name, bytes)| (name.as_str(), Some(bytes.as_slice())))
+            .map(|(name, bytes)| (name.as_str(), bytes.as_deref()))
             .collect();
         let written = store.write(&changes);
         let mut inner = self.inner();
@@ -569,16 +538,12 @@ impl NodeStore {
 
         if written.is_ok() {
             // Records that have changed meanwhile still have to be written.
-            let NodeStoreInner {
-                records, unwritten, ..
-            } = &mut *inner;
-            unwritten.retain(|name| {
-                let as_written = encoded
-                    .iter()
-                    .find(|(written, _)| written == name)
-                    .map(|(_, encoded)| &encoded[CHECKSUM..]);
-                records.get(name).map(Vec::as_slice) != as_written
-            });
+            for (name, as_written) in &encoded {
+                let content = as_written.as_ref().map(|encoded| &encoded[CHECKSUM..]);
+                if inner.records.get(name).map(Vec::as_slice) == content {
+                    inner.unwritten.remove(name);
+                }
+            }
         }
 
         written
@@ -590,6 +555,26 @@ impl NodeStore {
 
     fn inner(&self) -> MutexGuard<'_, NodeStoreInner> {
         lock(&self.inner)
+    }
+}
+
+impl NodeStoreInner {
+    /// Verifies and migrates the entries of a file.
+    fn decode(stored: &StoredRecords) -> Result<Self, StoreError> {
+        let mut inner = Self::default();
+        for (name, encoded) in stored {
+            match verify_checksum(name, encoded) {
+                Some(content) => _ = inner.records.insert(name.clone(), content.to_vec()),
+                None => inner.damaged.push(name.clone()),
+            }
+        }
+
+        inner.unwritten = migrate::node_state(&mut inner.records)?;
+        Ok(inner)
+    }
+
+    fn encoded(&self, name: &str) -> Option<Vec<u8>> {
+        Some(add_checksum(name, self.records.get(name)?))
     }
 }
 
@@ -679,9 +664,10 @@ impl fmt::Display for StoreError {
                     file.display()
                 )
             }
-            Self::OtherVersion { file } => write!(
+            Self::NewerFormat { file } => write!(
                 f,
-                "{} was written by a different version of shoal",
+                "{} was written by a later release of shoal and was left untouched; run that \
+                 release, or restore a backup from before the upgrade into an empty `state_dir`",
                 file.display()
             ),
             Self::Disk { file, error } => write!(f, "{}: {error}", file.display()),

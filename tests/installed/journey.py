@@ -120,7 +120,7 @@ def an_upgrade_keeps_an_edited_configuration(machine, release):
     machine.run("systemctl start shoal")
     until("the previous release", lambda: status_of("wrong", machine.in_network) == 401)
     # Without the first command, a backup: this machine has no passphrase yet.
-    machine.run(manual("upgrading.md", "Upgrade and downgrade").split("\n", 1)[1])
+    machine.run(manual("upgrading.md", "Upgrade").split("\n", 1)[1])
     a_key_outlives_restarts(machine)
     machine.run(manual("backups.md", "Every night with systemd"))
 

@@ -28,36 +28,10 @@ pub fn is_account(client: &str) -> bool {
     })
 }
 
-/// Whether a client's `ref` may be the value of `{client_ref}`. `author` has written the profile.
+/// Whether a client's `ref` may be the value of `{client_ref}`.
 ///
 /// An account begins with its owner's subject there. That is no id of the operator's: user 1001 of
 /// an issuer is not customer 1001.
-pub(super) fn may_use_reference(profile: &ClientProfile, author: &str) -> bool {
-    let is_untouched = author == &*profile.name && !profile.is_reference_allowed;
-    !is_account(&profile.name) || (!is_untouched && has_operators_reference(profile))
-}
-
-/// Whether an operator has set or allowed the `ref` of an account.
-pub fn has_operators_reference(profile: &ClientProfile) -> bool {
-    if profile.is_reference_allowed || profile.reference_source.is_some() {
-        return true;
-    }
-    if profile.is_reference_of_owner {
-        return false;
-    }
-
-    // Older releases have set neither flag. There the name shows whether `ref` is still the
-    // subject, because it is the hash of that and of the issuer at the end of the note.
-    let Some((owner, issuer)) = profile.note.rsplit_once(" at ") else {
-        return false;
-    };
-    let is_replaced = profile
-        .reference
-        .as_ref()
-        .is_some_and(|reference| client_name(issuer, reference) != profile.name);
-    let is_url = issuer.starts_with("https://") || issuer.starts_with("http://");
-
-    // An operator may have written another note that ends with a URL.
-    let is_original_note = is_url && !issuer.contains(' ') && !owner.contains(' ');
-    is_replaced && is_original_note
+pub(super) fn may_use_reference(profile: &ClientProfile) -> bool {
+    !is_account(&profile.name) || profile.is_reference_allowed || profile.reference_source.is_some()
 }

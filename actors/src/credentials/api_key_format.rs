@@ -32,7 +32,7 @@ pub struct ApiKeyId([u8; ID_LENGTH]);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ParsedApiKey<'a> {
     pub(super) id: ApiKeyId,
-    /// The API key without its checksum. The key's replicated record stores the HMAC of these
+    /// The API key without its checksum. The key's replicated record stores the hash of these
     /// bytes.
     pub(super) signed: &'a [u8],
 }

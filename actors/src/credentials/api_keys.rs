@@ -1,28 +1,29 @@
 //! Authenticates API keys and checks their permissions.
 //!
 //! Requests read the registry without waiting: keys are in short lists, each of which is replaced
-//! as a whole when one of its keys changes. A key is found by its id and verified by an HMAC of the
-//! whole key, compared in constant time. A fast hash is enough for 256 random bits, and without the
-//! pepper (the HMAC's secret) a stolen copy of the records is worthless. After the first
-//! verification, a key is recognised by a shorter hash, which costs less and never leaves the
-//! process.
+//! as a whole when one of its keys changes. A key is found by its id and verified by its SHA-256,
+//! compared in constant time. For 256 random bits, that needs neither a slow hash nor a secret.
+//! After the first verification, a key is recognised by a shorter hash, which costs less and never
+//! leaves the process.
 //!
-//! Keys of other gateways can be imported (`imported.rs`). They have no id in them and are found by
-//! their hash.
+//! Keys of other gateways can be imported (`imported.rs`). They may be weak, so they are hashed with
+//! a secret (`lookup_keys.rs`). They have no id in them and are found by their hash.
 //!
 //! The registry does not persist the replicated records of keys and clients. It receives them
 //! through [`ApiKeyRegistry::apply_records`].
 
 mod imported;
+mod lookup_keys;
 mod peppers;
 mod refusal;
 mod short_hash;
+mod shortcuts;
 #[cfg(test)]
 pub(crate) mod tests;
 
 pub use super::api_key_format::{ApiKeyId, ENV_MAX, OPERATOR_ENV, strip_bearer};
-pub use imported::{IMPORTED_ENV, ImportedApiKey, Precedence};
-pub use peppers::MovedHash;
+pub use imported::{IMPORTED_ENV, ImportedApiKey};
+pub use lookup_keys::lookup_key_record_id;
 pub use refusal::{KeyRefusal, RefusedApiKey};
 
 use crate::credentials::accounts;
@@ -31,26 +32,27 @@ use crate::credentials::{
     identity::{AccessDenial, AssertionKeys, Client, Credential, Identity, User},
     jwt::KeySet,
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP,
-        CLIENT_PROFILE_GROUP, ClientKeys, ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP,
-        UserPassword, from_json,
+        API_KEY_PROOF_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP, CLIENT_PROFILE_GROUP,
+        ClientKeys, ClientProfile, ImportedTerms, Superseded, USER_PASSWORD_GROUP,
+        USER_TERMS_GROUP, UserPassword, from_json,
     },
     shards::Shards,
     token_records::IssuedTokens,
 };
 use arc_swap::{ArcSwap, Guard};
-use aws_lc_rs::hmac;
+use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
 use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD as BASE64};
 use cluster::{
-    hybrid_clock::Hlc,
     keyring::KeyId,
     lock,
     replica::{Record, RecordId, RecordKind},
 };
 use config::{Secret, unix_millis};
-use imported::{ImportCounts, KeyShortcuts};
-use peppers::Pepper;
+use imported::ImportState;
+use lookup_keys::{LookupKeys, StoredLookupKeys};
+use peppers::HashKey;
 use short_hash::ShortHash;
+use shortcuts::KeyShortcuts;
 use smallvec::SmallVec;
 use std::{
     borrow::Borrow,
@@ -80,6 +82,7 @@ type ApiKeyShard = SmallVec<(u32, Arc<ApiKey>), 8>;
 type ShardChange = (ApiKeyId, Option<Arc<ApiKey>>);
 
 /// All API keys that a node knows.
+#[derive(Default)]
 pub struct ApiKeyRegistry {
     /// The keys, sharded by id. Allocated for the first key, so that a node without keys does not
     /// allocate, search and drop shards.
@@ -90,22 +93,15 @@ pub struct ApiKeyRegistry {
     ids_by_client: Mutex<BTreeSet<(u32, Option<ApiKeyId>)>>,
     /// Grows after each change of a client.
     clients_version: AtomicU64,
-    /// The secrets with which API keys are hashed. New keys are made with the first one.
-    peppers: ArcSwap<Vec<Pepper>>,
-    /// The keys of an old pepper that were used, with their hashes under the active one.
-    moved: Mutex<BTreeMap<ApiKeyId, MovedHash>>,
-    /// Whether imported keys move too. After a rotation by hand, there may be members of a release
-    /// that would not find them.
-    moves_imported: AtomicBool,
-    /// The ids of imported keys that have moved to another pepper, by the id that their new hash
-    /// begins with.
-    aliases: RwLock<BTreeMap<ApiKeyId, ApiKeyId>>,
-    /// The imported keys that an operator has disabled or restricted, alone or with their client.
-    restricted_imports: Mutex<BTreeSet<ApiKeyId>>,
-    /// Shows without a search whether any imported key is lost.
-    import_counts: Mutex<ImportCounts>,
-    /// Grows after each change of an imported key or of the peppers, which may make another record
-    /// of a verified key the one that decides.
+    /// The secrets with which stored keys are encrypted, the active one first.
+    peppers: ArcSwap<Vec<HashKey>>,
+    stored_lookup_keys: Mutex<StoredLookupKeys>,
+    /// What follows from `stored_lookup_keys` and `peppers`, for requests to read.
+    lookup_keys: ArcSwap<LookupKeys>,
+    /// The imported keys whose id is not the start of their hash, each after that start.
+    ids_by_hash: RwLock<BTreeSet<(ApiKeyId, Option<ApiKeyId>)>>,
+    /// Grows after each change of an imported key or of the lookup keys, which may show that a
+    /// verified key has a second record.
     imports_version: AtomicU64,
     /// The fast keyed hash that recognises API keys which were verified before. Its coefficients
     /// are derived from the first pepper (a secret of the cluster) that the node received.
@@ -126,6 +122,8 @@ pub struct ApiKeyRegistry {
     pub is_incomplete: AtomicBool,
     /// Whether the cluster refuses the node for good, so that no revocation reaches it.
     pub is_refused: AtomicBool,
+    /// Whether the node is in a cluster, whose other members may run an earlier release.
+    pub has_peers: AtomicBool,
 }
 
 /// An API key and its terms of use, such as scopes and expiry. The fields that every request reads
@@ -141,13 +139,11 @@ pub struct ApiKey {
     proven: AtomicU64,
     pub client: Arc<Client>,
     pub terms: Arc<ApiKeyTerms>,
-    terms_changed: Hlc,
-    pub pepper: KeyId,
+    /// `None` if `hash` is a plain SHA-256.
+    pub lookup_key: Option<KeyId>,
     pub purpose: ApiKeyPurpose,
-    /// Whether the API key was imported from another gateway.
-    pub is_imported: bool,
-    /// Whether an import has given the key a new id.
-    pub has_new_id: bool,
+    /// Set for a key that was imported from another gateway.
+    import: Option<ImportState>,
     ended: bool,
     /// When any node last used the key, also in earlier runs, in minutes since 1970; 0 if never.
     used_anywhere: AtomicU32,
@@ -173,33 +169,8 @@ pub struct GeneratedApiKey {
     pub id: ApiKeyId,
     /// The full API key. It is shown once and not stored.
     pub secret: Secret,
-    pub pepper: KeyId,
-    pub hash: [u8; 32],
-}
-
-impl Default for ApiKeyRegistry {
-    fn default() -> Self {
-        Self {
-            shards: OnceLock::new(),
-            clients: Mutex::default(),
-            ids_by_client: Mutex::default(),
-            clients_version: AtomicU64::new(0),
-            imports_version: AtomicU64::new(0),
-            peppers: ArcSwap::default(),
-            moved: Mutex::default(),
-            moves_imported: AtomicBool::new(false),
-            aliases: RwLock::default(),
-            restricted_imports: Mutex::default(),
-            import_counts: Mutex::default(),
-            short: OnceLock::new(),
-            has_imported: AtomicBool::new(false),
-            shortcuts: OnceLock::new(),
-            default_terms: Arc::default(),
-            issued: IssuedTokens::default(),
-            is_incomplete: AtomicBool::new(false),
-            is_refused: AtomicBool::new(false),
-        }
-    }
+    lookup_key: Option<KeyId>,
+    hash: [u8; 32],
 }
 
 impl ApiKeyRegistry {
@@ -280,38 +251,20 @@ impl ApiKeyRegistry {
     fn prove(&self, shown: &[u8], purpose: ApiKeyPurpose) -> Option<Arc<ApiKey>> {
         let key = self
             .find(find_id(shown)?)
-            .filter(|key| key.purpose == purpose && !key.is_imported)?;
+            .filter(|key| key.purpose == purpose && !key.is_imported())?;
         let short = self.short.get()?.hash_of(shown)?;
         if !key.is_proven_by(short) {
             let signed = ParsedApiKey::parse(shown)?.signed;
-            let matches = |pepper: &Pepper| {
-                pepper.id == key.pepper && hmac::verify(&pepper.key, signed, &key.hash).is_ok()
+            let hash = match key.lookup_key {
+                None => sha256(signed),
+                Some(id) => self.lookup_keys.load().get(id)?.hash(signed),
             };
 
-            if !self.peppers.load().iter().any(matches) {
-                return None;
-            }
-
-            self.note_move(&key, signed);
-            return self.remember_proof(&key, short).then_some(key);
+            verify_slices_are_equal(&hash, &key.hash).ok()?;
+            key.remember_proof(short);
         }
 
         Some(key)
-    }
-
-    /// Stores `short`, the fast hash of a verified API key, by which later requests recognise the
-    /// key. Returns false, and clears the hash, if the cluster secret (pepper) that verifies the
-    /// key has been removed meanwhile.
-    fn remember_proof(&self, key: &ApiKey, short: u64) -> bool {
-        key.remember_proof(short);
-        let can_verify = self.can_verify(key);
-        if !can_verify {
-            // The pepper was removed at the same time, and `set_peppers` may have cleared this key
-            // already.
-            key.remember_proof(0);
-        }
-
-        can_verify
     }
 
     pub fn get(&self, id: ApiKeyId) -> Option<Arc<ApiKey>> {
@@ -411,24 +364,28 @@ impl ApiKeyRegistry {
     ///
     /// The random bytes in `chance` need not be secret, because the key also depends on the pepper.
     pub fn generate(&self, env: &str, id: ApiKeyId, chance: &[u8; 32]) -> Option<GeneratedApiKey> {
-        let Pepper {
-            id: pepper, key, ..
-        } = self.peppers.load().first().cloned()?;
-        let bits = hmac::sign(&key, &[&b"secret "[..], id.bytes(), chance].concat());
+        let pepper = self.peppers.load().first().cloned()?;
+        let bits = hmac::sign(&pepper.key, &[&b"secret "[..], id.bytes(), chance].concat());
         let secret = api_key_format::format_key(env, id, bits.as_ref().first_chunk()?);
         let signed = ParsedApiKey::parse(secret.reveal().as_bytes())?.signed;
-        let hash = hmac::sign(&key, signed).as_ref().try_into().ok()?;
+
+        // A cluster gets its lookup key once no member runs 0.6.0, which knows only this hash.
+        let (lookup_key, hash) = if self.has_peers.load(Relaxed) && !self.has_lookup_key() {
+            (Some(pepper.id), pepper.hash(signed))
+        } else {
+            (None, sha256(signed))
+        };
 
         Some(GeneratedApiKey {
             id,
             secret,
-            pepper,
+            lookup_key,
             hash,
         })
     }
 
-    /// Applies replicated records of clients, API keys and issued tokens to the registry. Ignores
-    /// records of other kinds.
+    /// Applies replicated records of clients, API keys, lookup keys and issued tokens to the
+    /// registry. Ignores records of other kinds.
     pub fn apply_records(&self, records: impl IntoIterator<Item = impl Borrow<Record>>) {
         let mut changed: BTreeMap<usize, Vec<ShardChange>> = BTreeMap::new();
         for record in records {
@@ -444,6 +401,7 @@ impl ApiKeyRegistry {
                         .or_default()
                         .push((id, self.parse_record(id, record).map(Arc::new)));
                 }
+                RecordKind::LOOKUP_KEY => self.apply_lookup_key(record),
                 _ => self.issued.apply_record(record),
             }
         }
@@ -460,13 +418,13 @@ impl ApiKeyRegistry {
                     .iter()
                     .position(|(_, known)| known.id == id)
                     .map(|at| next.swap_remove(at).1);
-                self.update_alias(before.as_deref(), key.as_deref());
-                self.update_restricted_imports(id, key.as_deref());
                 self.update_ids_by_client(before.as_deref(), key.as_deref());
-                lock(&self.import_counts).update(before.as_deref(), key.as_deref());
 
                 if let Some(key) = key {
-                    has_changed_import |= key.is_imported;
+                    if key.is_imported() {
+                        has_changed_import = true;
+                        self.make_searchable(&key);
+                    }
                     if let Some(before) = before {
                         key.used.store(before.used.load(Relaxed), Relaxed);
                         key.used_anywhere
@@ -493,20 +451,12 @@ impl ApiKeyRegistry {
         let profile = from_json::<ClientProfile>(record.content(CLIENT_PROFILE_GROUP))
             .or_else(|| ended.then(ClientProfile::default));
         let Some(mut profile) = profile else { return };
-        let author = record
-            .groups
-            .get(&CLIENT_PROFILE_GROUP)
-            .map(|it| &*it.author);
-        if !accounts::may_use_reference(&profile, author.unwrap_or_default()) {
+        if !accounts::may_use_reference(&profile) {
             profile.reference = None;
         }
 
         let client = self.client(record.id, &profile.name);
-        let was_shut_out = client.is_shut_out();
         client.update(profile, ended);
-        if client.is_shut_out() != was_shut_out {
-            self.update_restricted_imports_of(&client);
-        }
 
         let password: Option<UserPassword> = from_json(record.content(USER_PASSWORD_GROUP));
         let user = password
@@ -575,13 +525,16 @@ impl ApiKeyRegistry {
     fn parse_record(&self, id: ApiKeyId, record: &Record) -> Option<ApiKey> {
         let proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
         let hash = BASE64.decode(proof.hash.as_bytes()).ok()?.try_into().ok()?;
-        let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
-        let terms_group = record.groups.get(&API_KEY_TERMS_GROUP);
-        let pepper = proof.pepper.parse().ok()?;
-        let is_imported = proof.source.is_some();
-        if is_imported {
-            self.has_imported.store(true, Relaxed);
-        }
+        let lookup_key = proof.lookup_key.map(|id| id.parse()).transpose().ok()?;
+        let terms = ApiKeyTerms::from_record(record);
+        let import = match proof.source {
+            Some(_) => Some(ImportState::new(
+                record,
+                &ImportedTerms::from_record(record)?,
+            )),
+            None => None,
+        };
+        let is_dropped = import.is_some_and(|it| it.superseded == Some(Superseded::Dropped));
 
         Some(ApiKey {
             id,
@@ -592,17 +545,15 @@ impl ApiKeyRegistry {
             } else {
                 Arc::new(terms)
             },
-            terms_changed: terms_group.map(|group| group.stamp).unwrap_or_default(),
             purpose: match &*proof.env {
-                _ if is_imported => ApiKeyPurpose::Caller,
+                _ if import.is_some() => ApiKeyPurpose::Caller,
                 OPERATOR_ENV => ApiKeyPurpose::Operator,
                 _ if proof.is_secret => ApiKeyPurpose::ClientSecret,
                 _ => ApiKeyPurpose::Caller,
             },
-            is_imported,
-            has_new_id: proof.new_id.is_some(),
-            ended: record.end.is_some(),
-            pepper,
+            import,
+            ended: record.end.is_some() || is_dropped,
+            lookup_key,
             hash,
             used: AtomicU32::new(0),
             used_anywhere: AtomicU32::new(0),
@@ -657,7 +608,7 @@ impl ApiKey {
         if self.purpose != ApiKeyPurpose::Operator && !client.is_known() {
             return Err(KeyRefusal::Unknown);
         }
-        if self.ended || self.terms.dropped || client.is_ended() {
+        if self.ended || client.is_ended() {
             return Err(KeyRefusal::Revoked);
         }
         if self.terms.valid_until().is_some_and(|ends| ends <= now) {
@@ -737,12 +688,12 @@ impl GeneratedApiKey {
         wall: SystemTime,
     ) -> ApiKeyProof {
         let made = unix_millis(wall);
-        proof_content((self.pepper, &self.hash), client, owner, env, made)
+        proof_content((self.lookup_key, &self.hash), client, owner, env, made)
     }
 }
 
 fn proof_content(
-    (pepper, hash): (KeyId, &[u8; 32]),
+    (lookup_key, hash): (Option<KeyId>, &[u8; 32]),
     client: Arc<str>,
     owner: RecordId,
     env: Arc<str>,
@@ -752,15 +703,19 @@ fn proof_content(
         client,
         owner: owner.to_string().into(),
         env,
-        pepper: pepper.to_string().into(),
+        lookup_key: lookup_key.map(|id| id.to_string().into()),
         hash: BASE64.encode(hash).into(),
         made,
         wish: None,
         source: None,
-        new_id: None,
         is_secret: false,
         rest: BTreeMap::new(),
     }
+}
+
+fn sha256(text: &[u8]) -> [u8; 32] {
+    let hash = digest::digest(&digest::SHA256, text);
+    std::array::from_fn(|at| hash.as_ref()[at])
 }
 
 /// Whether a header's value is an API key, valid or not.

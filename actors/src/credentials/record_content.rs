@@ -1,7 +1,15 @@
 //! The JSON content of the replicated records of clients and API keys. Edits preserve unknown
 //! fields, which later releases may have added.
 
+mod imported_terms;
+
+pub use imported_terms::{
+    FILE_TERMS_GROUP, FileState, FileTerms, ImportedTerms, OPERATOR_TERMS_GROUP, OperatorExpiry,
+    OperatorTerms, Superseded,
+};
+
 use bytes::Bytes;
+use cluster::replica::Record;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -21,11 +29,11 @@ pub const USER_PASSWORD_GROUP: u32 = 3;
 /// The number of the field group that holds a user's scopes and roles in its replicated record.
 pub const USER_TERMS_GROUP: u32 = 4;
 /// The number of the field group that holds the hash and owner in an API key's replicated record.
-/// The group changes only if an import assigns the key to another client, if the key moves to a new
-/// pepper, or if a user who signs in gets a new token in place of an old one.
+/// The group changes only if an import assigns the key to another client, or if a user who signs in
+/// gets a new token in place of an old one.
 pub use cluster::replica::API_KEY_PROOF_GROUP;
-/// The number of the field group that holds the terms of use, such as the expiry, in an API key's
-/// replicated record.
+/// The number of the field group that holds the terms of use, such as the expiry, in the replicated
+/// record of a key that shoal has generated.
 pub use cluster::replica::API_KEY_TERMS_GROUP;
 
 /// Attributes that operators have set on a client, by name.
@@ -54,7 +62,8 @@ pub struct ClientProfile {
     /// For an account: whether an operator has set `reference`, or has allowed its use.
     #[serde(rename = "ref_allowed", skip_serializing_if = "is_false")]
     pub is_reference_allowed: bool,
-    /// For an account: whether `reference` is known to be its owner's subject.
+    /// For an account: whether `reference` is its owner's subject. A profile with neither flag is
+    /// migrated.
     #[serde(rename = "ref_of_owner", skip_serializing_if = "is_false")]
     pub is_reference_of_owner: bool,
     /// The client's name in the system that it was imported from, if that differs from `name`.
@@ -113,9 +122,10 @@ pub struct ApiKeyProof {
     /// The id of the client's record. A later client of the same name has another one.
     pub owner: Arc<str>,
     pub env: Arc<str>,
-    /// The id of the pepper (a secret of the cluster) with which the API key was hashed.
-    pub pepper: Arc<str>,
-    /// The API key's HMAC, keyed with the cluster secret that `pepper` identifies, in base64.
+    /// The id of the lookup key with which the key was hashed. `None` for a plain SHA-256.
+    #[serde(rename = "pepper", default, skip_serializing_if = "Option::is_none")]
+    pub lookup_key: Option<Arc<str>>,
+    /// The key's hash, in base64.
     pub hash: Arc<str>,
     /// When the key was created, in milliseconds since 1970.
     pub made: u64,
@@ -126,10 +136,6 @@ pub struct ApiKeyProof {
     /// For an imported key, the name that the operator has given to the import source.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Arc<str>>,
-    /// The id that an import has given this key under another pepper. It is not among the terms,
-    /// where a concurrent change would overwrite it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub new_id: Option<Arc<str>>,
     /// Whether the key is a client's secret, for which `/auth` issues tokens. Routes refuse it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub is_secret: bool,
@@ -156,57 +162,28 @@ pub struct ApiKeyTerms {
     /// When the key expires, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires: Option<u64>,
-    /// The expiry that an operator has given to an imported key. An import does not go beyond it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub operator_expires: Option<u64>,
     /// When the API key stops being valid because another key has replaced it, in milliseconds
     /// since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retires: Option<u64>,
     #[serde(skip_serializing_if = "is_false")]
     pub disabled: bool,
-    /// Whether an import disabled the key, because the imported file omitted the key or marked it
-    /// as `blocked`. A later import can enable such a key again.
-    #[serde(skip_serializing_if = "is_false")]
-    pub missing: bool,
-    /// Why the API key must not be used, according to the last import from another gateway that
-    /// said anything about it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub blocked: Option<Arc<str>>,
-    /// The networks that an import has set. An import lifts only these, and none that an operator
-    /// has set.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub source_networks: Vec<IpNet>,
-    /// Whether this record of an imported key is invalid only because of its pepper: a rotation has
-    /// ended it, or an import has set it aside. An import may create such a key again.
-    #[serde(skip_serializing_if = "is_false")]
-    pub dropped: bool,
-    /// Whether an operator has set `retires` of an imported key, and not an import that gave the
-    /// key a new id.
-    #[serde(skip_serializing_if = "is_false")]
-    pub rotated: bool,
     #[serde(flatten)]
     pub rest: UnknownFields,
 }
 
 impl ApiKeyTerms {
-    /// The earlier of `expires` and `retires`, in milliseconds since 1970.
-    pub fn valid_until(&self) -> Option<u64> {
-        self.expires.into_iter().chain(self.retires).min()
-    }
-
-    /// Returns the terms of this record of a key once one under another pepper has replaced it.
-    pub fn retired_by_import(&self, now: u64) -> Self {
-        Self {
-            retires: Some(now),
-            rotated: false,
-            ..self.clone()
+    /// Returns the terms that are in effect for the key with this record.
+    pub fn from_record(record: &Record) -> Self {
+        match ImportedTerms::from_record(record) {
+            Some(imported) => imported.in_effect(),
+            None => from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default(),
         }
     }
 
-    /// Whether an import has retired this record of a key, in favour of one under another pepper.
-    pub fn is_retired_by_import(&self) -> bool {
-        self.retires.is_some() && !self.rotated
+    /// The earlier of `expires` and `retires`, in milliseconds since 1970.
+    pub fn valid_until(&self) -> Option<u64> {
+        self.expires.into_iter().chain(self.retires).min()
     }
 
     pub fn expires_at(&self) -> Option<SystemTime> {
@@ -259,7 +236,7 @@ mod tests {
         assert!(client.disabled);
 
         let terms = check(
-            r#"{"name":"ci","scopes":["read"],"plan":"gold","networks":["10.0.0.0/8"],"methods":["GET"],"expires":7,"retires":5,"disabled":true,"missing":true}"#,
+            r#"{"name":"ci","scopes":["read"],"plan":"gold","networks":["10.0.0.0/8"],"methods":["GET"],"expires":7,"retires":5,"disabled":true}"#,
             |terms: &ApiKeyTerms| &terms.rest,
         );
         assert!(terms.disabled && terms.valid_until() == Some(5));

@@ -81,22 +81,17 @@ pub(crate) struct QuotaCounters {
     pub(super) awaits_peers: AtomicBool,
     /// Unset on a node without a cluster.
     pub(super) member: OnceLock<QuotaMember>,
-    /// For each shard, what this node has used under [`QuotaMember::by_name`]. After a downgrade, that
-    /// is its own usage again, so it is saved apart from that of other nodes.
-    pub(super) used_by_name: Box<[Mutex<UsedByName>]>,
     /// Locked while windows change, and before any other lock of the limiter but `save_lock`.
     pub(super) shelved: Mutex<ShelvedWindows>,
     /// Whether a jump of the wall clock has changed a window, and no task has taken note of that.
     pub(super) has_jumped: AtomicBool,
 }
 
-pub(super) type UsedByName = BTreeMap<LimitKey, (WindowStart, u64)>;
-
 /// The ids under which other nodes know this node's usage of quotas.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QuotaMember {
     pub(super) this_run: u64,
-    /// Releases up to 0.5.0 count all runs under this one.
+    /// For what the node has saved while it counted on its own.
     pub(super) by_name: u64,
 }
 
@@ -316,7 +311,6 @@ impl QuotaCounters {
             save_lock: Mutex::default(),
             awaits_peers: AtomicBool::new(false),
             member: OnceLock::new(),
-            used_by_name: (0..SHARDS).map(|_| Mutex::default()).collect(),
             shelved: Mutex::default(),
             has_jumped: AtomicBool::new(false),
         }

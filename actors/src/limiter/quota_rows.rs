@@ -123,8 +123,6 @@ impl Limiter {
 
     pub(super) fn rows_to_save(&self, shard: usize) -> Vec<QuotaRow> {
         let (mut rows, others_in_accounts) = self.rows_of_accounts(shard);
-        let mut used_by_name = lock(&self.quotas.used_by_name[shard]);
-        let of_any_window = std::mem::take(&mut *used_by_name);
 
         self.for_each_quota_key(shard, |key, quota, counts| {
             let limit_key = key.limit_key(quota.id);
@@ -139,22 +137,13 @@ impl Limiter {
                 rows.push(row(&limit_key, window_start, member, counts.own));
             }
 
-            let mut by_name = 0;
-            if let Some(&(window, used)) = of_any_window.get(&limit_key)
-                && window == counts.window_start
-            {
-                by_name = used.min(sum);
-                used_by_name.insert(limit_key, (window, used));
-                rows.push(row(&limit_key, window_start, QuotaRow::THIS_NODE, used));
-            }
-
             // The account of a node that is no holder any more falls behind.
             let is_in_account = others_in_accounts
                 .get(&limit_key)
                 .is_some_and(|others| (counts.window_start, counts.others) <= *others);
-            if sum > by_name && !is_in_account {
+            if sum > 0 && !is_in_account {
                 let flagged = window_start | QuotaRow::OTHER_NODES_FLAG;
-                rows.push(row(&limit_key, flagged, QuotaRow::THIS_NODE, sum - by_name));
+                rows.push(row(&limit_key, flagged, QuotaRow::THIS_NODE, sum));
             }
         });
 
@@ -346,16 +335,6 @@ impl Limiter {
             others: total - own,
         };
         self.merge_quota_counts(quota, KeyHash::from_limit_key(limit_key), counts, true, now);
-
-        if let Some(member) = member
-            && let used @ 1.. = account.used_by(member.by_name)
-        {
-            let mut used_by_name = lock(&self.quotas.used_by_name[shard_of(limit_key)]);
-            let known = used_by_name
-                .entry(limit_key)
-                .or_insert((account.window_start(), used));
-            *known = (*known).max((account.window_start(), used));
-        }
     }
 
     /// Marks the quota usage of other nodes as unknown until

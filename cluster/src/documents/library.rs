@@ -58,8 +58,7 @@ struct LibraryState {
     decoded_parts: VecDeque<BlobId>,
     heads: Heads,
     /// The hashes of the change sets (atomic changes of several documents) that revisions in
-    /// `heads` belong to, but whose own blobs have not arrived yet. Nodes of releases without
-    /// change sets pass on only the revisions.
+    /// `heads` belong to, but whose own blobs have not arrived yet.
     awaited_sets: BTreeSet<BlobId>,
     /// A counter that grows when the documents' latest revisions (`heads`) change, or an awaited
     /// change set arrives.

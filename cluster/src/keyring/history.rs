@@ -50,7 +50,7 @@ impl Keyring {
 
     /// A hash that is equal on nodes that know the same changes. It is no secret.
     pub fn history_digest(&self) -> u64 {
-        stable_hash(&[self.history_json().as_bytes()])
+        stable_hash(&[&serde_json::to_vec(&self.history).expect("texts and numbers are JSON")])
     }
 
     /// Returns when the keys of a purpose were last changed for the whole cluster.
@@ -116,8 +116,8 @@ impl Keyring {
         merged
     }
 
-    /// If both sides of a partition have rotated the pepper, API keys need that of the side that
-    /// loses too.
+    /// If both sides of a partition have rotated the pepper, what the side that loses has
+    /// encrypted needs its pepper too.
     fn keep_peppers_of(&mut self, loser: &Self) {
         for key in loser
             .pepper
@@ -154,34 +154,6 @@ impl Keyring {
             at: now.max(version.at.saturating_add(1)),
             keys,
         };
-    }
-
-    /// Returns the keys and the history apart, for places from which earlier releases read the
-    /// keys.
-    pub fn reveal_apart(&self) -> (config::Secret, Option<String>) {
-        (
-            Self {
-                history: KeyringHistory::default(),
-                ..self.clone()
-            }
-            .reveal(),
-            self.has_history().then(|| self.history_json()),
-        )
-    }
-
-    /// Reads what [`Self::reveal_apart`] has returned.
-    pub fn from_parts(keys: &[u8], history: Option<&[u8]>) -> Result<Self, KeyringError> {
-        let mut keyring: Self = String::from_utf8_lossy(keys).parse()?;
-        if let Some(history) = history {
-            keyring.history = serde_json::from_slice(history).or(Err(KeyringError::Malformed(
-                "cannot parse the keyring history",
-            )))?;
-        }
-        Ok(keyring)
-    }
-
-    fn history_json(&self) -> String {
-        serde_json::to_string(&self.history).expect("texts and numbers are JSON")
     }
 }
 
@@ -264,16 +236,5 @@ mod tests {
             (changed.clone(), first())
         );
         assert!(!changed.reveal().reveal().contains("history"));
-
-        let rotated = rotated(&changed, Token, 5);
-        let (keys, history) = rotated.reveal_apart();
-        assert!(!keys.reveal().contains("history"));
-        assert_eq!(
-            Keyring::from_parts(
-                keys.reveal().as_bytes(),
-                history.as_deref().map(str::as_bytes)
-            ),
-            Ok(rotated)
-        );
     }
 }

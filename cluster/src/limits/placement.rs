@@ -29,8 +29,7 @@ pub fn owner<'a>(slot: usize, members: impl IntoIterator<Item = &'a str>) -> Opt
     scored.max().map(|(.., at)| at)
 }
 
-/// Returns the id of a cluster member: a hash of its name. Releases up to 0.5.0 count all quota
-/// usage of the member under it.
+/// Returns the id of a cluster member: a hash of its name.
 pub fn member_id(name: &str) -> u64 {
     stable_hash(&[name.as_bytes()])
 }

@@ -3,7 +3,7 @@
 //! trying a configuration change, received it first, or has a different file.
 //!
 //! Each member has a digest of its cached routes. Digests are sent in the list of purge log
-//! positions, under ids that no log uses and that earlier releases ignore. The id is the digest's
+//! positions, under ids that no log uses. The id is the digest's
 //! hop count, so that a digest can be forwarded to nodes without a link to its member, and cannot
 //! loop.
 

@@ -30,9 +30,15 @@ pub const API_KEY_PROOF_GROUP: u32 = 1;
 /// The `env` of operators' tokens.
 pub const OPERATOR_ENV: &str = "admin";
 
-/// The number of the field group in an API key's record that holds the key's scopes and expiry, as
-/// JSON.
+/// The number of the field group that holds the scopes and expiry of a key that shoal has generated,
+/// as JSON.
 pub const API_KEY_TERMS_GROUP: u32 = 2;
+
+/// The number of the field group that holds what its file says about an imported key.
+pub const FILE_TERMS_GROUP: u32 = 3;
+
+/// The number of the field group that holds what operators have decided about an imported key.
+pub const OPERATOR_TERMS_GROUP: u32 = 4;
 
 impl RecordKind {
     pub const CLIENT: Self = Self(1);
@@ -51,8 +57,10 @@ impl RecordKind {
     pub const ACME: Self = Self(7);
     /// A node's latest report on the messages in its queues.
     pub const BACKLOG: Self = Self(8);
-    /// An imported API key that was revoked or rotated, and that no import may bring back.
+    /// An imported API key that no import may bring back, although it has no record of its own.
     pub const WITHDRAWN_KEY: Self = Self(9);
+    /// A secret with which API keys are hashed, encrypted with a pepper.
+    pub const LOOKUP_KEY: Self = Self(10);
 
     /// How long replicated records of this kind are kept if they are not deleted; `None` means for
     /// ever.
@@ -155,6 +163,11 @@ impl RecordGroup {
         )
     }
 
+    /// Whether this version would win over `other` by more than a tie-break.
+    pub(crate) fn is_later_than(&self, other: &Self) -> bool {
+        (!self.before.is_empty(), self.stamp) > (!other.before.is_empty(), other.stamp)
+    }
+
     /// Whether this version of a record's field group was written with knowledge of `other`, so
     /// that the two are not concurrent. A version older than all in a full `before` list counts as
     /// known.
@@ -192,6 +205,14 @@ impl Record {
         self.groups.get(&group).map(|group| &group.content)
     }
 
+    /// Gives an existing group new content, stamped `at` or right after its present version. Nodes
+    /// that make the same change get the same record, and a later change on another node wins.
+    pub fn amend(&mut self, number: u32, content: Bytes, at: SystemTime) {
+        if let Some(group) = self.groups.get_mut(&number) {
+            *group = group.followed_by(content, group.origin.clone(), group.author.clone(), at);
+        }
+    }
+
     /// Returns the timestamp of the latest change to this replicated record.
     pub fn stamp(&self) -> Hlc {
         self.groups
@@ -211,11 +232,35 @@ impl Record {
             retires: Option<u64>,
         }
 
-        let Ends { expires, retires } =
-            serde_json::from_slice(self.content(API_KEY_TERMS_GROUP)?).ok()?;
+        let Ends { expires, retires } = serde_json::from_slice(&self.terms()?.content).ok()?;
         UNIX_EPOCH.checked_add(Duration::from_millis(
             expires.into_iter().chain(retires).min()?,
         ))
+    }
+
+    /// The group with an API key's expiry.
+    pub(super) fn terms(&self) -> Option<&RecordGroup> {
+        let of_file = self.groups.get(&FILE_TERMS_GROUP);
+        of_file.or_else(|| self.groups.get(&API_KEY_TERMS_GROUP))
+    }
+
+    /// Whether this is an imported key that the next import would not restore as it is.
+    pub(super) fn is_lasting(&self) -> bool {
+        #[derive(Deserialize)]
+        struct FileTerms {
+            #[serde(default)]
+            is_kept: bool,
+        }
+
+        let (RecordKind::API_KEY, Some(file)) = (self.kind, self.content(FILE_TERMS_GROUP)) else {
+            return false;
+        };
+
+        self.end.is_some()
+            || self
+                .content(OPERATOR_TERMS_GROUP)
+                .is_some_and(|terms| *terms != "{}")
+            || serde_json::from_slice(file).is_ok_and(|file: FileTerms| file.is_kept)
     }
 
     /// Whether this API key is an operator's token.

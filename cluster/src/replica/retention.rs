@@ -7,14 +7,14 @@
 //! A tombstone keeps a node that was away from bringing the record back. Of those whose time is
 //! over, the newest stays. A node that lacks it may have missed the earlier ones too, and must not
 //! be linked.
+//!
+//! The record of an imported key that an operator has revoked or changed stays whole for ever,
+//! because a file may list the key again.
 
-use super::{
-    API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordGroup, RecordId, RecordKind, Replica,
-};
+use super::{LOST_KEPT, LostEdit, Record, RecordId, RecordKind, Replica};
 use crate::hybrid_clock::Hlc;
 use bytes::Bytes;
 use config::unix_seconds;
-use memchr::memmem;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const HOUR: u64 = 60 * 60;
@@ -32,8 +32,6 @@ const EXPIRED_KEPT_IF_FILLING: Duration = DAY.saturating_mul(7);
 
 /// The fraction of the capacity from which the replica counts as filling.
 const FILLING_FROM: f64 = 0.5;
-
-const RETIRES: &[u8] = br#""retires":"#;
 
 /// How long a clock has to run without a jump, or how old a stamp has to be, to be believed.
 pub const CLOCK_TRUSTED_AFTER: Duration = DAY.saturating_mul(3);
@@ -250,6 +248,7 @@ fn is_hidden(record: &Record, now: SystemTime) -> bool {
             .end
             .as_ref()
             .is_some_and(|end| end.stamp.wall_time() + ENDED_SHOWN_FOR <= now)
+        && !record.is_lasting()
 }
 
 /// Returns from when on the record may be removed.
@@ -260,6 +259,7 @@ fn over_at(record: &Record, is_filling: bool) -> Option<SystemTime> {
         ENDED_KEPT_FOR
     };
     match (record.kind.lasts(), revocation(record)) {
+        _ if record.is_lasting() => None,
         (Some(lasts), _) => Some(record.stamp().wall_time() + lasts),
         (None, Some((over, _))) => Some(over),
         (None, None) if record.kind == RecordKind::API_KEY => record
@@ -276,16 +276,12 @@ fn revocation(record: &Record) -> Option<(SystemTime, OldRevocation)> {
     let (stamp, ended) = match &record.end {
         // The end of a client is kept for ever, because its keys end with it.
         _ if record.kind == RecordKind::CLIENT || record.kind.lasts().is_some() => return None,
+        _ if record.is_lasting() => return None,
         Some(end) => (end.stamp, end.stamp.wall_time()),
         None => {
-            // An import may have copied the terms of a rotated key into a new record.
-            let is_changed = |terms: &RecordGroup| {
-                !terms.before.is_empty() || memmem::find(&terms.content, RETIRES).is_some()
-            };
             let terms = record
-                .groups
-                .get(&API_KEY_TERMS_GROUP)
-                .filter(|it| record.kind == RecordKind::API_KEY && is_changed(it))?;
+                .terms()
+                .filter(|it| record.kind == RecordKind::API_KEY && !it.before.is_empty())?;
             (terms.stamp, record.expires()?.max(terms.stamp.wall_time()))
         }
     };

@@ -7,9 +7,12 @@
 //! change is detected.
 
 use super::{
-    AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KEYRING_HISTORY, KeyValueStore, LOCK, NODE_FILE,
-    QUOTAS, RECORDS_FILE, RUN, RegionAuthority, SIGNER, StoreError, StoredRecords, add_checksum,
-    redb::RedbFile, verify_checksum,
+    AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KeyValueStore, LOCK, NODE_FILE, NodeStoreInner,
+    OWN_KEYRING, QUOTAS, RECORDS_FILE, RUN, RegionAuthority, SIGNER, StoreError, StoredRecords,
+    add_checksum, keyring,
+    migrate::{FORMAT_ENTRY, StoredFormat},
+    redb::RedbFile,
+    verify_checksum,
 };
 use crate::{
     Disk,
@@ -122,8 +125,7 @@ pub enum BackupError {
 impl Backup {
     /// Reads the files of a node, which may be running.
     pub fn read_from(disk: Arc<dyn Disk>, directory: &Path) -> Result<Self, StoreError> {
-        // The records are read first. An API key created between the two reads is then missing. The
-        // other way around, its pepper might be missing.
+        let node_before = read(&disk, directory, NODE_FILE)?;
         let records = read(&disk, directory, RECORDS_FILE)?;
 
         // A document is stored before its record.
@@ -132,6 +134,13 @@ impl Backup {
         // What has crashed this node says nothing about the next one.
         documents.remove(super::GUARD);
         let mut node = read(&disk, directory, NODE_FILE)?;
+
+        // During a rotation, the records may need a pepper that is gone a moment later.
+        let has_changed = |name: &str| node.get(name) != node_before.get(name);
+        if has_changed(KEYRING) || has_changed(OWN_KEYRING) {
+            let file = directory.join(NODE_FILE);
+            return Err(StoreError::InUse { file });
+        }
 
         // A node that starts from the backup of a running one has no unclean end to report.
         node.remove(RUN);
@@ -169,8 +178,15 @@ impl Backup {
         self
     }
 
-    /// Writes the content of the backup into a directory whose files are empty or missing.
+    /// Writes the content of the backup into a directory whose files are empty or missing. It is
+    /// migrated when a node opens it.
     pub fn restore(&self, disk: &Arc<dyn Disk>, directory: &Path) -> Result<(), BackupError> {
+        for (file, entries) in [(NODE_FILE, &self.node), (RECORDS_FILE, &self.records)] {
+            let entry = entries.get(FORMAT_ENTRY);
+            let content = entry.and_then(|encoded| verify_checksum(FORMAT_ENTRY, encoded));
+            StoredFormat::from_entry(content).check(file)?;
+        }
+
         let lock = directory.join(LOCK);
         let held = disk
             .open(&lock)
@@ -235,7 +251,7 @@ impl Backup {
 
     /// The number of replicated records.
     pub fn len(&self) -> usize {
-        self.records.len()
+        self.records.len() - usize::from(self.records.contains_key(FORMAT_ENTRY))
     }
 
     /// Returns how many more bytes of usage and queue files (`files`) fit into the backup before it
@@ -255,7 +271,7 @@ impl Backup {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.node.is_empty() && self.records.is_empty()
+        self.node.is_empty() && self.len() == 0
     }
 
     /// Whether the backup contains the CA of a region, which is needed to enrol its nodes again.
@@ -268,10 +284,19 @@ impl Backup {
     }
 
     pub fn keyring(&self) -> Option<Keyring> {
-        Keyring::from_parts(self.of_node(KEYRING)?, self.of_node(KEYRING_HISTORY)).ok()
+        self.keyring_in(KEYRING)
     }
 
-    pub(super) fn of_node(&self, record: &str) -> Option<&[u8]> {
+    pub(super) fn keyring_in(&self, entry: &str) -> Option<Keyring> {
+        keyring::parse(
+            NodeStoreInner::decode(&self.node)
+                .ok()?
+                .records
+                .get(entry)?,
+        )
+    }
+
+    fn of_node(&self, record: &str) -> Option<&[u8]> {
         verify_checksum(record, self.node.get(record)?)
     }
 

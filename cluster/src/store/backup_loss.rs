@@ -1,11 +1,12 @@
 //! Finds what a node's state has lost since an earlier backup. A deletion leaves a tombstone, so it
 //! is no loss.
 
-use super::{Backup, HAD_CLIENTS, PEPPER, SIGNER, record_store::RECORD, verify_checksum};
+use super::{Backup, HAD_CLIENTS, OWN_KEYRING, SIGNER, record_store::RECORD, verify_checksum};
 use crate::{
-    keyring::KeyPurpose,
-    replica::{Record, RecordKind},
+    keyring::{KeyId, KeyPurpose},
+    replica::{Record, RecordId, RecordKind},
 };
+use serde::Deserialize;
 use std::{fmt, time::SystemTime};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,7 +14,7 @@ pub enum BackupLoss {
     /// So many clients, keys and documents are missing, or lack a change such as their revocation.
     Records(usize),
     DocumentContents,
-    /// The node has none of the peppers of the backup, so it can check none of its keys.
+    /// The node lacks a pepper of the backup, without which it cannot check its keys.
     Pepper,
     RegionAuthority,
 }
@@ -28,7 +29,6 @@ impl Backup {
         wall: SystemTime,
     ) -> Option<BackupLoss> {
         let mut lost = 0;
-        let mut has_unchanged_key = false;
         for theirs in earlier.all_records().filter(|it| {
             [
                 RecordKind::CLIENT,
@@ -41,7 +41,6 @@ impl Backup {
             let is_over = theirs.end.is_some()
                 || is_key && theirs.expires().is_some_and(|expires| expires <= wall);
             match self.record(&format!("{RECORD}{}", theirs.id)) {
-                Some(ours) if ours == theirs => has_unchanged_key |= is_key && !is_over,
                 Some(ours) => {
                     lost += usize::from(ours.end.is_none() && ours.merge(&theirs).0 != ours)
                 }
@@ -49,7 +48,11 @@ impl Backup {
             }
         }
 
-        let (ours, theirs) = (self.peppers(), earlier.peppers());
+        let held = self.peppers();
+        let lacks_pepper = earlier
+            .peppers()
+            .into_iter()
+            .any(|pepper| !held.contains(&pepper) && self.needs(pepper, wall));
         let lacks_authority = earlier
             .node
             .keys()
@@ -64,12 +67,7 @@ impl Backup {
                 is_same_node && lacks_documents,
                 BackupLoss::DocumentContents,
             ),
-            (
-                has_unchanged_key
-                    && !theirs.is_empty()
-                    && !theirs.iter().any(|pepper| ours.contains(pepper)),
-                BackupLoss::Pepper,
-            ),
+            (lacks_pepper, BackupLoss::Pepper),
             (is_same_node && lacks_authority, BackupLoss::RegionAuthority),
         ];
 
@@ -108,18 +106,34 @@ impl Backup {
         Record::decode(verify_checksum(name, self.records.get(name)?)?)
     }
 
-    fn peppers(&self) -> Vec<Vec<u8>> {
-        match self.keyring() {
-            Some(ring) => ring
-                .ids(KeyPurpose::Pepper)
-                .filter_map(|id| Some(ring.get(KeyPurpose::Pepper, id)?.bits().to_vec()))
-                .collect(),
-            None => self
-                .of_node(PEPPER)
-                .into_iter()
-                .map(<[u8]>::to_vec)
-                .collect(),
+    fn peppers(&self) -> Vec<KeyId> {
+        let keyring = self.keyring().or_else(|| self.keyring_in(OWN_KEYRING));
+        keyring.map_or_else(Vec::new, |it| it.ids(KeyPurpose::Pepper).collect())
+    }
+
+    /// Whether a lookup key is encrypted with this pepper, or a valid key is hashed with it.
+    fn needs(&self, pepper: KeyId, wall: SystemTime) -> bool {
+        #[derive(Deserialize)]
+        struct Content {
+            pepper: String,
         }
+
+        let as_lookup_key = RecordId::of(RecordKind::LOOKUP_KEY, &pepper.to_bytes());
+        let is_kept = self.record(&format!("{RECORD}{as_lookup_key}")).is_some();
+        let counts = |record: &Record| match record.kind {
+            RecordKind::LOOKUP_KEY => true,
+            RecordKind::API_KEY => {
+                !is_kept && record.end.is_none() && record.expires().is_none_or(|end| end > wall)
+            }
+            _ => false,
+        };
+
+        let pepper = pepper.to_string();
+        self.all_records()
+            .filter(counts)
+            .flat_map(|record| record.groups.into_values())
+            .filter_map(|group| serde_json::from_slice::<Content>(&group.content).ok())
+            .any(|content| content.pepper == pepper)
     }
 }
 
@@ -143,7 +157,8 @@ impl fmt::Display for BackupLoss {
 mod tests {
     use super::*;
     use crate::{
-        replica::{API_KEY_TERMS_GROUP, RecordEdit, RecordId, Replica},
+        keyring::{Keyring, SecretKey},
+        replica::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, RecordEdit, Replica},
         store::add_checksum,
     };
     use std::time::{Duration, UNIX_EPOCH};
@@ -152,29 +167,53 @@ mod tests {
         UNIX_EPOCH + Duration::from_secs(1_800_000_000)
     }
 
-    /// A state with a pepper and with keys, of which each has its terms and may be revoked.
+    fn add(state: &mut Backup, id: RecordId, kind: RecordKind, groups: &[(u32, &str)], end: bool) {
+        let edit = RecordEdit {
+            id,
+            kind,
+            author: "ops".into(),
+            groups: groups
+                .iter()
+                .map(|(number, content)| (*number, content.to_string().into()))
+                .collect(),
+            end,
+        };
+        let record = Replica::default()
+            .prepare_edit(edit, &"a".into(), now())
+            .expect("there is room");
+        let name = format!("{RECORD}{id}");
+        let encoded = add_checksum(&name, &record.encode());
+        state.records.insert(name, encoded);
+    }
+
+    fn id_of(pepper: u8) -> KeyId {
+        SecretKey::new([pepper; 32]).id()
+    }
+
+    fn naming(pepper: u8) -> String {
+        format!(r#"{{"pepper":"{}"}}"#, id_of(pepper))
+    }
+
+    /// A state with a pepper, and with keys that are hashed with pepper 1. Each has its terms and
+    /// may be revoked.
     fn state(pepper: u8, keys: &[(&'static str, bool)]) -> Backup {
         let mut state = Backup::default();
-        state
-            .node
-            .insert(PEPPER.into(), add_checksum(PEPPER, &[pepper; 32]));
+        let keyring = Keyring::new([pepper; 3].map(|bits| SecretKey::new([bits; 32])));
+        let encoded = add_checksum(OWN_KEYRING, keyring.reveal().reveal().as_bytes());
+        state.node.insert(OWN_KEYRING.into(), encoded);
 
         for (number, (terms, end)) in (0..).zip(keys) {
-            let groups = vec![(API_KEY_TERMS_GROUP, (*terms).into())];
-            let edit = RecordEdit {
-                id: RecordId([number; 16]),
-                kind: RecordKind::API_KEY,
-                author: "ops".into(),
-                groups,
-                end: *end,
-            };
-            let record = Replica::default()
-                .prepare_edit(edit, &"a".into(), now())
-                .expect("there is room");
-            let name = format!("{RECORD}{}", record.id);
-            state
-                .records
-                .insert(name.clone(), add_checksum(&name, &record.encode()));
+            let groups = [
+                (API_KEY_PROOF_GROUP, &*naming(1)),
+                (API_KEY_TERMS_GROUP, terms),
+            ];
+            add(
+                &mut state,
+                RecordId([number; 16]),
+                RecordKind::API_KEY,
+                &groups,
+                *end,
+            );
         }
 
         state
@@ -204,6 +243,23 @@ mod tests {
             ),
         ] {
             assert_eq!(later.loss_since(&earlier, true, now()), expected);
+        }
+    }
+
+    #[test]
+    fn a_rotated_pepper_is_no_loss_once_no_lookup_key_is_encrypted_with_it() {
+        let valid = [("{}", false)];
+        for (encrypted_with, expected) in [(2, None), (1, Some(BackupLoss::Pepper))] {
+            let mut later = state(2, &valid);
+            let id = RecordId::of(RecordKind::LOOKUP_KEY, &id_of(1).to_bytes());
+            add(
+                &mut later,
+                id,
+                RecordKind::LOOKUP_KEY,
+                &[(1, &naming(encrypted_with))],
+                false,
+            );
+            assert_eq!(later.loss_since(&state(1, &valid), true, now()), expected);
         }
     }
 }

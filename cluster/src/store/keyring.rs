@@ -1,6 +1,6 @@
 //! The stored keyring, and what a lock-out needs to know of nodes that cannot be asked.
 
-use super::{KEYRING, KEYRING_HISTORY, NodeStore, RegionAuthority, SIGNER, StoreError, hash};
+use super::{KEYRING, NodeStore, OWN_KEYRING, RegionAuthority, SIGNER, StoreError, hash};
 use crate::keyring::{AuthorityId, KeyPurpose::Pepper, Keyring, PeerCertificate, SecretKey};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc};
@@ -21,18 +21,28 @@ pub struct NodeRole {
 }
 
 impl NodeStore {
+    /// The keyring of the node's cluster.
     pub fn keyring(&self) -> Option<Keyring> {
-        let (keys, history) = {
-            let inner = self.inner();
-            (
-                inner.records.get(KEYRING)?.clone(),
-                inner.records.get(KEYRING_HISTORY).cloned(),
-            )
-        };
+        self.read(KEYRING, parse)
+    }
 
-        self.read(KEYRING, |_| {
-            Keyring::from_parts(&keys, history.as_deref()).ok()
-        })
+    /// The keyring of a node that has never been in a cluster. Only its peppers are used.
+    pub fn own_keyring(&self) -> Option<Keyring> {
+        self.read(OWN_KEYRING, parse)
+    }
+
+    /// The keyring of a node that runs without a cluster, and may have had one.
+    pub fn standalone_keyring(&self) -> Option<Keyring> {
+        self.keyring().or_else(|| self.own_keyring())
+    }
+
+    pub fn keep_standalone_keyring(&self, keyring: &Keyring) -> Result<(), StoreError> {
+        let name = if self.keyring().is_some() {
+            KEYRING
+        } else {
+            OWN_KEYRING
+        };
+        self.write(name, keyring.reveal().reveal().into())
     }
 
     pub fn keep_keyring(&self, keyring: &Keyring) -> Result<(), StoreError> {
@@ -47,31 +57,25 @@ impl NodeStore {
 
     /// Changes the keyring and these CAs in one step.
     pub fn hold_keyring_with(&self, keyring: &Keyring, authorities: &[RegionAuthority]) {
-        let (keys, history) = keyring.reveal_apart();
-        let history = history.or_else(|| {
-            self.inner()
-                .records
-                .contains_key(KEYRING_HISTORY)
-                .then(|| "{}".into())
-        });
-
-        let mut entries = vec![(KEYRING.into(), keys.reveal().into())];
-        entries.extend(history.map(|history| (KEYRING_HISTORY.into(), history.into())));
+        let mut entries = vec![(KEYRING.into(), keyring.reveal().reveal().into())];
         entries.extend(
             authorities
                 .iter()
                 .map(|authority| (format!("{SIGNER}{}", authority.region), authority.written())),
         );
         self.hold(entries);
+
+        // Its peppers would outlast their rotation.
+        let mut inner = self.inner();
+        if inner.records.remove(OWN_KEYRING).is_some() {
+            inner.unwritten.insert(OWN_KEYRING.into());
+        }
     }
 
     /// Whether the keyring is on the disk, or the node has no `state_dir`.
     pub fn is_keyring_stored(&self) -> bool {
         let inner = self.inner();
-        inner.trouble == Some(StoreError::NoStateDir)
-            || ![KEYRING, KEYRING_HISTORY]
-                .iter()
-                .any(|name| inner.unwritten.contains(*name))
+        inner.trouble == Some(StoreError::NoStateDir) || !inner.unwritten.contains(KEYRING)
     }
 
     /// Returns the keyring for a start with this one in the configuration. It replaces the stored
@@ -148,4 +152,8 @@ impl NodeStore {
             serde_json::to_vec(roles).expect("texts and numbers are JSON"),
         )
     }
+}
+
+pub(super) fn parse(stored: &[u8]) -> Option<Keyring> {
+    str::from_utf8(stored).ok()?.parse().ok()
 }

@@ -17,16 +17,12 @@ pub struct KnownPeer {
     pub zone: Arc<str>,
     /// When the peer was last seen, in milliseconds since 1970.
     pub seen: u64,
-    /// The peer's generation (the number of its run) when it was last seen; 0 if an earlier release
-    /// of shoal has stored the peer.
-    #[serde(default)]
+    /// The peer's generation (the number of its run) when it was last seen.
     pub generation: u64,
     /// Whether the cluster no longer lists the peer. Its address is still worth dialing.
-    #[serde(default)]
     pub is_former: bool,
     /// Whether the peer was lost while this node's side kept the majority. No share of a limit is
     /// reserved for it after a restart.
-    #[serde(default)]
     pub is_presumed_dead: bool,
 }
 

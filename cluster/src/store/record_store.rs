@@ -1,13 +1,24 @@
 //! Stores this node's copy of the replicated records. They have their own file because there may be
 //! many, and so that problems with it do not affect the node's identity.
 
-use super::{KeyValueStore, StoreError, TRIES, add_checksum, redb, verify_checksum};
+use super::{
+    KeyValueStore, StoreError, TRIES, add_checksum,
+    migrate::{self, FORMAT_ENTRY, StoredFormat},
+    redb, verify_checksum,
+};
 use crate::{
     Disk,
     replica::{LostEdit, Record, RecordId},
 };
 use bytes::Bytes;
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 /// The name of the file in `[node] state_dir` that holds the replicated records.
 pub const RECORDS_FILE: &str = "records.redb";
@@ -20,6 +31,18 @@ pub struct RecordStore {
     store: Option<Box<dyn KeyValueStore>>,
     /// The storage error, if any, because of which no replicated record can be written to disk.
     trouble: Option<StoreError>,
+    /// Whether the next write has to store the format number.
+    lacks_format: AtomicBool,
+}
+
+/// Reads the entries of a file in the order of their names, which begins with the format number.
+#[derive(Default)]
+struct Reader {
+    format: StoredFormat,
+    extras: LoadedExtras,
+    has_records: bool,
+    /// The records that the migration has changed.
+    migrated: Vec<(RecordId, Option<Bytes>)>,
 }
 
 /// What loading the file of replicated records yields in addition to them: the edits overwritten by
@@ -50,12 +73,17 @@ impl RecordStore {
                 take,
             ),
             None => (
-                Self {
-                    store: None,
-                    trouble: Some(StoreError::NoStateDir),
-                },
+                Self::without_file(StoreError::NoStateDir),
                 LoadedExtras::default(),
             ),
+        }
+    }
+
+    fn without_file(trouble: StoreError) -> Self {
+        Self {
+            store: None,
+            trouble: Some(trouble),
+            lacks_format: AtomicBool::new(false),
         }
     }
 
@@ -66,12 +94,14 @@ impl RecordStore {
         directory: &Path,
         mut take: impl FnMut(Record),
     ) -> Result<LoadedExtras, StoreError> {
-        let mut extras = LoadedExtras::default();
+        let mut reader = Reader::default();
         let stored = redb::RedbFile::new(disk, directory.join(RECORDS_FILE)).read()?;
         for (name, encoded) in &stored {
-            extras.read(name, encoded, &mut take);
+            reader.read(name, encoded, &mut take);
         }
-        Ok(extras)
+
+        reader.format.check(RECORDS_FILE)?;
+        Ok(reader.extras)
     }
 
     /// Reads the replicated records from a key-value store and passes each to `take`, as
@@ -80,8 +110,8 @@ impl RecordStore {
         store: Box<dyn KeyValueStore>,
         mut take: impl FnMut(Record),
     ) -> (Self, LoadedExtras) {
-        let mut extras = LoadedExtras::default();
-        let mut read = || store.each(&mut |name, encoded| extras.read(name, encoded, &mut take));
+        let mut reader = Reader::default();
+        let mut read = || store.each(&mut |name, encoded| reader.read(name, encoded, &mut take));
         let mut done = read();
         for _ in 0..TRIES {
             // Another process is copying the file for a backup. No record has been passed on yet.
@@ -90,22 +120,21 @@ impl RecordStore {
             }
         }
 
-        match done {
-            Ok(()) => (
-                Self {
-                    store: Some(store),
-                    trouble: None,
-                },
-                extras,
-            ),
-            Err(trouble) => (
-                Self {
-                    store: None,
-                    trouble: Some(trouble),
-                },
-                extras,
-            ),
+        if let Err(trouble) = done.and_then(|()| reader.format.check(RECORDS_FILE)) {
+            return (Self::without_file(trouble), reader.extras);
         }
+
+        let opened = Self {
+            store: Some(store),
+            trouble: None,
+            lacks_format: AtomicBool::new(reader.format == StoredFormat::Earlier),
+        };
+        if reader.has_records && opened.write(reader.migrated, []).is_err() {
+            // The file keeps its format, and the next start migrates it again.
+            opened.lacks_format.store(false, Relaxed);
+        }
+
+        (opened, reader.extras)
     }
 
     /// Returns the storage error, if any, because of which records would not survive a restart.
@@ -126,7 +155,9 @@ impl RecordStore {
         let records = records
             .into_iter()
             .map(|(id, written)| (format!("{RECORD}{id}"), written));
+        let format = self.lacks_format.load(Relaxed).then(migrate::format_entry);
         let changes: Vec<(String, Option<Vec<u8>>)> = records
+            .chain(format.map(|(name, content)| (name, Some(content.into()))))
             .chain(
                 lost.into_iter()
                     .map(|lost| (name_of(lost), Some(written(lost)))),
@@ -146,15 +177,15 @@ impl RecordStore {
             .map(|(name, encoded)| (name.as_str(), encoded.as_deref()))
             .collect();
 
-        store.write(&changes)
+        store.write(&changes)?;
+        self.lacks_format.store(false, Relaxed);
+        Ok(())
     }
 
     /// Creates the file if it is missing. An empty file tells a cluster without records from a node
     /// that has lost them.
     pub fn create(&self) -> Result<(), StoreError> {
-        self.store
-            .as_ref()
-            .map_or(Ok(()), |store| store.write(&[(RECORD, None)]))
+        self.store.as_ref().map_or(Ok(()), |_| self.write([], []))
     }
 
     /// Writes records that must be stored before the call returns. Tries again if a backup is using
@@ -198,13 +229,27 @@ impl RecordStore {
     }
 }
 
-impl LoadedExtras {
+impl Reader {
     fn read(&mut self, name: &str, encoded: &[u8], take: &mut impl FnMut(Record)) {
-        match verify_checksum(name, encoded).and_then(Record::decode) {
-            Some(record) if name == format!("{RECORD}{}", record.id) => take(record),
+        let content = verify_checksum(name, encoded);
+        if name == FORMAT_ENTRY {
+            self.format = StoredFormat::from_entry(content);
+            return;
+        }
+
+        self.has_records = true;
+        match content.and_then(Record::decode) {
+            _ if self.format == StoredFormat::Later => {}
+            Some(mut record) if name == format!("{RECORD}{}", record.id) => {
+                if self.format == StoredFormat::Earlier && migrate::record(&mut record) {
+                    self.migrated.push((record.id, Some(record.encode())));
+                }
+                take(record);
+            }
             Some(mut record) if name.starts_with(LOST) => {
                 let (id, kind) = (record.id, record.kind);
-                self.lost
+                self.extras
+                    .lost
                     .extend(record.groups.pop_first().map(|(number, group)| LostEdit {
                         id,
                         kind,
@@ -212,7 +257,7 @@ impl LoadedExtras {
                         group,
                     }));
             }
-            _ => self.damaged += 1,
+            _ => self.extras.damaged += 1,
         }
     }
 }

@@ -143,9 +143,9 @@ impl RedbFile {
                 StoreError::Damaged { file }
             }
             Error::Io(error) => StoreError::io(&file, &error),
-            Error::UpgradeRequired(_) => StoreError::OtherVersion { file },
             Error::DatabaseAlreadyOpen => StoreError::InUse { file },
             Error::Corrupted(_)
+            | Error::UpgradeRequired(_)
             | Error::RepairAborted
             | Error::TableTypeMismatch(_)
             | Error::TypeDefinitionChanged(_) => StoreError::Damaged { file },

@@ -1,7 +1,11 @@
 mod known_peers;
 
 use super::*;
-use crate::{FileStamp, inputs::input_size, keyring::Keyring};
+use crate::{
+    FileStamp,
+    inputs::input_size,
+    keyring::{Keyring, SecretKey},
+};
 use config::Secret;
 use proptest::prelude::*;
 use std::{

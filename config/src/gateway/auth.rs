@@ -32,16 +32,14 @@ pub struct AuthProvider {
     /// cannot be refreshed. `None` means forever.
     #[serde(serialize_with = "super::serialize_duration_or_forever")]
     pub stale_ok: Option<Duration>,
-    /// Whether endpoints receive the API key. Serialized only if true, because nodes compare a hash
-    /// of the settings and older nodes lack this field.
+    /// Whether endpoints receive the API key.
     #[serde(rename = "forward", skip_serializing_if = "std::ops::Not::not")]
     pub forwards_key: bool,
     /// How the names of its callers relate to the cluster's clients. It may be `None` only where
     /// no other provider could give the same names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clients: Option<ClientNames>,
-    /// How the credential is verified. Not serialized for API keys: nodes compare a hash of the
-    /// settings, and older nodes know no other method.
+    /// How the credential is verified.
     #[serde(flatten, skip_serializing_if = "AuthMethod::is_api_key")]
     pub method: AuthMethod,
     pub place: SourceLocation,
@@ -236,8 +234,7 @@ pub struct TokenPolicy {
     /// How far the clocks of issuer and gateway may differ.
     #[serde(serialize_with = "super::serialize_duration")]
     pub leeway: Duration,
-    /// Whether tokens without `exp` are accepted. Serialized only if set, so that nodes of earlier
-    /// versions compute the same revision.
+    /// Whether tokens without `exp` are accepted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_exp_optional: bool,
     /// Whether the policy verifies the tokens of an OpenID Connect browser login. These come from
@@ -259,8 +256,7 @@ pub struct ClaimNames {
     pub scopes: Option<Arc<str>>,
     pub roles: Option<Arc<str>>,
     pub plan: Option<Arc<str>>,
-    /// The claim that holds the audience. Serialized only if set: nodes compare a hash of the
-    /// settings, and older ones lack this field.
+    /// The claim that holds the audience.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub audience: Option<Arc<str>>,
 }

@@ -153,9 +153,7 @@ pub struct OAuthClient {
     pub secret_in: SecretPlace,
     pub scopes: Vec<Arc<str>>,
     pub audience: Option<Arc<str>>,
-    /// The `resource` parameter of the OAuth token request. Serialized only if set, like
-    /// `parameters`: nodes compare a hash of the serialized settings, and earlier releases have
-    /// neither field.
+    /// The `resource` parameter of the OAuth token request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resource: Option<Arc<str>>,
     /// Additional parameters of the OAuth token request.

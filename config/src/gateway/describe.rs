@@ -472,8 +472,6 @@ impl RouteOperations {
         let settings = with_settings.map(|route| {
             let all = route.describe();
 
-            // The revision of a configuration without these stays what earlier releases have made
-            // of it.
             let has_policies = route.operation.as_ref().is_some_and(|it| it.has_policies);
             let policies = if has_policies { &POLICY_KEYS[..] } else { &[] };
             let keys = [

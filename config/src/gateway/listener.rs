@@ -40,7 +40,7 @@ pub struct ListenerConfig {
     pub max_connections: usize,
     pub bounds: ListenerBounds,
     /// The listener's settings for `transparent` routes, derived from which keys are written. Not
-    /// serialized, so that nodes of earlier releases compute the same revision.
+    /// serialized.
     #[serde(skip)]
     pub transparent: TransparentListener,
     /// The port that callers see, if the listener belongs to a Kubernetes Gateway. Such a listener

@@ -71,7 +71,6 @@ pub struct AmqpQueue {
     pub address: Arc<str>,
     pub virtual_host: Option<Arc<str>>,
     pub sign_in: AmqpSignIn,
-    /// Serialized only if set, so that nodes of earlier versions compute the same revision.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub broker_keeps_dead_letters: bool,
     /// The files that the broker settings name and that are bundled in a cluster-stored

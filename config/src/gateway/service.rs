@@ -17,8 +17,7 @@ pub struct ServiceConfig {
     /// The endpoints that the configuration lists. Each address of a host name is an endpoint.
     /// Empty only if `discovery` looks up SRV records, or if all endpoints are `pods`.
     pub endpoints: Vec<Endpoint>,
-    /// The Kubernetes Services whose pods are endpoints. Not serialized if empty, so that nodes of
-    /// earlier versions compute the same configuration hash.
+    /// The Kubernetes Services whose pods are endpoints.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pods: Vec<PodEndpoints>,
     pub discovery: DiscoveryPolicy,
@@ -43,28 +42,22 @@ pub struct ServiceConfig {
     /// The outlier detection. `None` if endpoints are not ejected for failed requests.
     pub outlier: Option<OutlierPolicy>,
     pub breaker: BreakerPolicy,
-    /// The credentials sent to endpoints. Serialized only if set, so that nodes of earlier versions
-    /// compute the same revision.
+    /// The credentials sent to endpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<Box<UpstreamCredentials>>,
-    /// How JSON requests are transcoded to gRPC calls. `None` if they are not. Serialized only if
-    /// set, so that nodes of earlier versions compute the same configuration hash.
+    /// How JSON requests are transcoded to gRPC calls. `None` if they are not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<Box<GrpcTranscoding>>,
-    /// When requests are refused to protect the service; `None` means never. Serialized only if
-    /// set, so that nodes of earlier versions compute the same configuration hash.
+    /// When requests are refused to protect the service; `None` means never.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overload: Option<OverloadPolicy>,
-    /// The OpenAPI document of the service. Serialized only if set, so that nodes of earlier
-    /// versions compute the same configuration hash.
+    /// The OpenAPI document of the service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub openapi: Option<OpenApiUse>,
-    /// The prefix added to the path of requests. Serialized only if set, so that nodes of earlier
-    /// versions compute the same configuration hash.
+    /// The prefix added to the path of requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub base_path: Option<Arc<str>>,
-    /// The version of the PROXY header that connections to endpoints begin with. Serialized only if
-    /// set, so that nodes of earlier versions compute the same configuration hash.
+    /// The version of the PROXY header that connections to endpoints begin with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocolVersion>,
     pub place: SourceLocation,
@@ -181,8 +174,7 @@ pub struct Deadlines {
     pub first_byte: Duration,
     /// Whether the configuration sets the `first_byte` timeout explicitly. The default does not
     /// apply to a gRPC call with a deadline of its own. Left out of the configuration's JSON
-    /// description, so that nodes of earlier releases compute the same revision hash for the same
-    /// file.
+    /// description.
     #[serde(skip)]
     pub is_first_byte_written: bool,
     /// The longest pause between two parts of the response body.

@@ -112,7 +112,6 @@ impl GatewayConfig {
             "routes": sorted(self.routes.iter().map(|route| route.describe())),
         });
 
-        // Nodes of earlier versions compute the same hash as long as nothing about it is set.
         if self.tokens != TokensConfig::default() {
             common["tokens"] = json!(self.tokens);
         }

@@ -164,6 +164,7 @@ impl NewToken {
             methods: self.methods.clone().map(Some),
             expires_in: self.expires_in.clone().map(Some),
             disabled: self.disabled,
+            as_imported: false,
         }
     }
 }

@@ -15,12 +15,9 @@ pub struct RotationRequest {
     pub new: bool,
     /// Whether to go on without members that do not respond. They follow when they are back.
     pub accept_missing: bool,
-    /// The exact number of credentials that need an old pepper, to revoke them.
-    pub drop_credentials: Option<u64>,
     /// Whether to end the keys that sign the cluster's own tokens, and with them these tokens.
     pub end_tokens: bool,
     /// Whether to remove an old `hash` key although messages that it may have signed are in a broker.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub drop_callers: bool,
 }
 
@@ -34,17 +31,7 @@ pub struct RotationReport {
     pub active: String,
     /// The ids of the keys that a later call removes.
     pub old: Vec<String>,
-    /// The credentials that need an old pepper.
-    pub dependents: Vec<DependentCredential>,
     pub missing: Vec<SilentMember>,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-pub struct DependentCredential {
-    pub id: String,
-    pub kind: String,
-    /// The client or the operator.
-    pub owner: String,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -56,7 +43,6 @@ pub struct LockOutRequest {
     /// The regions whose CA the node may have, besides those that members know of.
     pub regions: Vec<String>,
     /// Confirms that `regions` has one that no member knows.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub unused_region: bool,
     /// Says of a node that no member remembers that it has no CA.
     pub no_signer: bool,

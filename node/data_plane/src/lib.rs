@@ -11,6 +11,7 @@ pub mod listener;
 pub mod live;
 pub mod membership;
 pub mod outbound;
+mod previous_release;
 pub mod protocol;
 pub mod queues;
 pub mod records;

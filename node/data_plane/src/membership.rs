@@ -14,6 +14,8 @@ pub mod log_order;
 pub mod member_api;
 pub mod quotas;
 pub mod region_secret;
+mod rotation_effects;
+pub mod standalone_rotation;
 pub mod tls;
 
 #[cfg(test)]

@@ -11,14 +11,11 @@ pub mod acme;
 pub mod audit;
 pub mod backlogs;
 pub mod clients;
-mod file_restrictions;
 mod logouts;
+mod lost_keys;
 pub mod passwords;
-pub mod pepper_moves;
+mod peppers;
 mod record_writer;
-mod replaced_keys;
-mod rival_keys;
-mod withdrawn_keys;
 
 pub use self::record_writer::RecordWriter;
 
@@ -30,9 +27,9 @@ use cluster::{
     lock, log,
     replica::{
         LOST_MAX, LostEdit, OldRevocation, Record, RecordEdit, RecordId, RecordKind, RecordRefusal,
-        Replica, batches, read_batch,
+        Replica, read_batch,
     },
-    store::{LoadedExtras, RECORDS_FILE, RecordStore, StoreError},
+    store::{LoadedExtras, RECORDS_FILE, RecordStore, StoreError, migrate},
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -90,8 +87,7 @@ pub struct ReplicatedRecords {
     /// sessions.
     pub(crate) token_revoked: Arc<Notify>,
     backlogs: Mutex<BTreeMap<RecordId, backlogs::NodeBacklog>>,
-    withdrawn_keys: Mutex<withdrawn_keys::WithdrawnKeys>,
-    restriction_notes: Mutex<file_restrictions::RestrictionNotes>,
+    withdrawn_keys: Mutex<lost_keys::WithdrawnKeys>,
     change_lock: Mutex<()>,
     /// Whether this node started without any replicated records on its disk. Other nodes may still
     /// have records that it made earlier.
@@ -234,14 +230,12 @@ impl ReplicatedRecords {
         let mut documents = BTreeMap::new();
         let mut acme = BTreeMap::new();
         let mut backlogs = BTreeMap::new();
-        let mut withdrawn_keys = withdrawn_keys::WithdrawnKeys::default();
-        let mut restriction_notes = file_restrictions::RestrictionNotes::default();
+        let mut withdrawn_keys = lost_keys::WithdrawnKeys::default();
         keys.apply_records(state.replica.iter().inspect(|record| {
             documents.extend(ChangeRecord::of(record).map(|it| (record.id, it)));
             acme.extend((record.kind == RecordKind::ACME).then(|| (record.id, record.clone())));
             backlogs.extend(backlogs::NodeBacklog::of(record).map(|it| (record.id, it)));
             withdrawn_keys.apply(record);
-            restriction_notes.apply(record);
         }));
 
         state.audit_tail = audit::find_tail(&state.replica, &origin, wall);
@@ -282,7 +276,6 @@ impl ReplicatedRecords {
             token_revoked: Arc::default(),
             backlogs: Mutex::new(backlogs),
             withdrawn_keys: Mutex::new(withdrawn_keys),
-            restriction_notes: Mutex::new(restriction_notes),
             change_lock: Mutex::default(),
             is_blank: false,
             catching_up: Mutex::default(),
@@ -434,30 +427,27 @@ impl ReplicatedRecords {
     /// Merges a batch of replicated records from another node. It takes effect before it is stored:
     /// an API key that was revoked elsewhere is refused at once.
     pub(crate) fn merge_batch(&self, batch: &[u8]) -> BatchResult {
-        let mut result = self.merge(batch);
-        let merged = self.merge_moved_rivals(&result.changed);
-        result.changed.extend(merged);
-
-        let passed_on = self.pass_on_to_new_ids(&result.changed);
-        result.changed.extend(passed_on);
-        result
+        self.merge(read_batch(batch).map(|mut record| {
+            if let Some(record) = &mut record {
+                migrate::record(record);
+            }
+            record
+        }))
     }
 
-    /// Merges records that this node has derived from others, and returns those that change.
-    fn merge_own(&self, records: &[Record]) -> Vec<Record> {
-        batches(records, usize::MAX)
-            .iter()
-            .flat_map(|batch| self.merge(batch).changed)
-            .collect()
+    /// Merges records that this node has [amended](Record::amend), and returns those that change.
+    fn merge_own(&self, records: Vec<Record>) -> Vec<Record> {
+        self.merge(records.into_iter().map(Some)).changed
     }
 
-    fn merge(&self, batch: &[u8]) -> BatchResult {
+    /// `None` stands for a record that could not be read.
+    fn merge(&self, records: impl Iterator<Item = Option<Record>>) -> BatchResult {
         let wall = self.world.wall_time();
         let mut state = self.state();
         let mut result = BatchResult::default();
         let mut lost = Vec::new();
         let mut forgotten = Vec::new();
-        for record in read_batch(batch) {
+        for record in records {
             result.last = record.as_ref().map(|record| record.id).or(result.last);
             let is_audit = record
                 .as_ref()
@@ -532,7 +522,6 @@ impl ReplicatedRecords {
         }
         for record in records {
             lock(&self.withdrawn_keys).apply(record);
-            lock(&self.restriction_notes).apply(record);
         }
 
         self.update_counts(state);

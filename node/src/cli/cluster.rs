@@ -179,9 +179,11 @@ fn create_cluster(
         data_plane::membership::authority::CertificateSigner::open(&cluster.name, &signer)?
             .issue_first(node, wall)?;
 
-    // API keys that this node has created before stay valid only with the same pepper.
-    let pepper = memory.pepper().map_or_else(random_key, Ok)?;
-    let keyring = Keyring::new([random_key()?, pepper, random_key()?]);
+    // What this node has stored before may need its peppers.
+    let mut keyring = Keyring::new([random_key()?, random_key()?, random_key()?]);
+    if let Some(own) = memory.own_keyring() {
+        keyring.take_peppers_of(&own);
+    }
 
     let unwritable = |file: &Path, error: std::io::Error| {
         memory_error(format!("cannot write {}: {error}", file.display()))

@@ -602,30 +602,9 @@ const TABLE: &[(&str, &str)] = &[
     ),
     (
         "E9063",
-        "`shoal cluster rotate` or `shoal cluster lock-out` cannot start or continue, usually \
-         because a member is down. The cluster keeps working at every step of a rotation; run the \
-         same command again on any member to resume.",
-    ),
-    (
-        "E9064",
-        "The id belongs to an imported API key from before a rotation of the pepper. A later import \
-         may have given the key a new id, which a command for the old id would not affect. Run \
-         `shoal keys list CLIENT` to find the new id, or pass the whole key instead.",
-    ),
-    (
-        "E9065",
-        "An import would give API keys new ids while a member is unreachable, and the pepper was \
-         rotated or this node was restarted since. With another pepper, that member would use other \
-         ids for the same keys, and a revocation there would miss them. Retry when it is back or \
-         removed with `shoal force-leave`, or pass `--accept-missing` if it has not run since this \
-         node last saw it.",
-    ),
-    (
-        "E9066",
-        "The revocation is stored, and keeps the key out of later imports. But the id belongs to an \
-         imported API key whose pepper is gone, and other clients have been given new keys since. If \
-         the source has renamed the client or moved the key, it is still valid under one of their \
-         ids. Revoke the id that `shoal keys verify` prints for the key, or pass the whole key.",
+        "`shoal cluster rotate`, `shoal cluster lock-out` or a cluster's first import of keys cannot \
+         start or continue, usually because a member is down or not upgraded yet. The cluster keeps \
+         working at every step of a rotation; run the same command again on any member to resume.",
     ),
 ];
 

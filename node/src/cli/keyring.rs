@@ -4,8 +4,6 @@
 //! node: the operator has to confirm that a step is done on all nodes before the next one.
 //! `shoal cluster rotate` does all steps on all nodes.
 
-mod pepper_guard;
-
 use super::{
     CliContext, CliError, Exit, OutputFormat, Terminal,
     cluster::random_key,
@@ -18,7 +16,6 @@ use ::cluster::{
 };
 use ::config::strip_bom;
 use data_plane::membership::region_secret::RegionSecret;
-use pepper_guard::PepperGuard;
 use serde::Serialize;
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -70,8 +67,6 @@ pub(super) enum Verb {
         /// Key ID, as shown by `shoal keyring list`.
         id: String,
         #[command(flatten)]
-        guard: PepperGuard,
-        #[command(flatten)]
         at: KeyringArgs,
     },
     /// Run the next step of a manual key rotation (add, use or remove) on this node only. To rotate
@@ -82,8 +77,6 @@ pub(super) enum Verb {
         /// Confirm that the previous step is complete on every node.
         #[arg(long)]
         everywhere: bool,
-        #[command(flatten)]
-        guard: PepperGuard,
         #[command(flatten)]
         given: KeyFileArgs,
         #[command(flatten)]
@@ -117,7 +110,7 @@ pub(super) struct KeyFileArgs {
 pub(super) enum KeyPurposeArg {
     /// The secret used to hash rate limit keys.
     Hash,
-    /// The pepper used to hash API keys.
+    /// The secret that encrypts stored keys and browser sessions.
     Pepper,
     /// The key that signs join tokens.
     Token,
@@ -197,16 +190,10 @@ pub(super) fn perform(
                 terminal,
             )?;
         }
-        Verb::Remove {
-            purpose,
-            id,
-            guard,
-            at,
-        } => {
+        Verb::Remove { purpose, id, at } => {
             let (place, mut keyring) = open(&at, context, terminal)?;
             let id = id.parse()?;
-            keyring.remove(purpose.into(), id)?;
-            guard.check((purpose.into(), id), &place, context, terminal)?;
+            remove(purpose.into(), id, &mut keyring)?;
             place.save(&keyring, context)?;
 
             print_step(
@@ -220,7 +207,6 @@ pub(super) fn perform(
         Verb::Rotate {
             purpose,
             everywhere,
-            guard,
             given,
             at,
         } => {
@@ -245,8 +231,7 @@ pub(super) fn perform(
                     print_step(purpose, id, KeyringEntryState::InUse, at.output, terminal)?;
                 }
                 RotationStep::Remove(id) if everywhere => {
-                    keyring.remove(purpose, id)?;
-                    guard.check((purpose, id), &place, context, terminal)?;
+                    remove(purpose, id, &mut keyring)?;
                     place.save(&keyring, context)?;
                     print_step(purpose, id, KeyringEntryState::Removed, at.output, terminal)?;
                 }
@@ -332,6 +317,19 @@ fn add(
     Ok(id)
 }
 
+/// A pepper stays, because only running nodes can find and change what is encrypted with it.
+fn remove(purpose: KeyPurpose, id: KeyId, keyring: &mut Keyring) -> Result<(), CliError> {
+    keyring.remove(purpose, id)?;
+    if purpose == KeyPurpose::Pepper {
+        return Err(not_yet(
+            format!("cannot remove pepper {id} by hand: stored keys may be encrypted with it"),
+            "run `shoal cluster rotate pepper --yes`, which encrypts them again and removes it",
+        ));
+    }
+
+    Ok(())
+}
+
 fn list(
     keyring: &Keyring,
     output: OutputFormat,
@@ -406,14 +404,14 @@ fn print_step(
 }
 
 enum KeyringStore {
-    Memory(NodeStore, PathBuf),
+    Memory(NodeStore),
     File(PathBuf),
 }
 
 impl KeyringStore {
     fn save(&self, keyring: &Keyring, context: &CliContext) -> Result<(), CliError> {
         match self {
-            Self::Memory(memory, _) => retry_while_in_use(|| memory.keep_keyring(keyring)),
+            Self::Memory(memory) => retry_while_in_use(|| memory.keep_keyring(keyring)),
             Self::File(file) => write(file, keyring.reveal().reveal(), context),
         }
     }
@@ -441,7 +439,7 @@ fn open(
         });
     };
 
-    Ok((KeyringStore::Memory(memory, here.directory), keyring))
+    Ok((KeyringStore::Memory(memory), keyring))
 }
 
 fn text(file: &Path, context: &CliContext) -> Result<String, CliError> {

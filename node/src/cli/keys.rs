@@ -82,6 +82,9 @@ pub(super) enum Verb {
         id: String,
         #[command(flatten)]
         terms: KeyTermsArgs,
+        /// Return an imported key to the scopes, plan, networks and expiry of its file.
+        #[arg(long)]
+        as_imported: bool,
         #[command(flatten)]
         switch: EnableArgs,
         #[command(flatten)]
@@ -271,7 +274,7 @@ impl KeyTermsArgs {
         }
     }
 
-    fn change(&self, switch: &EnableArgs) -> ApiKeyChange {
+    fn change(&self, switch: &EnableArgs, as_imported: bool) -> ApiKeyChange {
         ApiKeyChange {
             name: self.name.clone().map(Some),
             scopes: given(&self.scopes).map(Some),
@@ -280,6 +283,7 @@ impl KeyTermsArgs {
             methods: given(&self.methods).map(Some),
             expires_in: self.expires.is_some().then(|| self.lifetime()),
             disabled: switch.disabled(),
+            as_imported,
         }
     }
 }
@@ -380,6 +384,7 @@ pub(super) fn keys(
         Verb::Change {
             id,
             terms,
+            as_imported,
             switch,
             missing,
             admin,
@@ -390,7 +395,7 @@ pub(super) fn keys(
             let changed = admin.submit::<ChangedApiKey>(
                 Method::PATCH,
                 &path,
-                &terms.change(switch),
+                &terms.change(switch, *as_imported),
                 context,
             )?;
             print_change("changed", &changed, &changed.notes, *output, terminal)?;
@@ -423,16 +428,8 @@ pub(super) fn keys(
             admin,
             output,
         } => {
-            let (id, other_ids) = resolved_ids(id, admin, context)?;
-            let revoke = |id: &str| {
-                admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)
-            };
-            for other in &other_ids {
-                revoke(other)?;
-                writeln!(terminal.err, "revoked {other}, another id of this key")?;
-            }
-
-            let revoked = revoke(&id)?;
+            let path = format!("{}?wait=cluster", at(&resolved_id(id, admin, context)?));
+            let revoked = admin.remove::<ChangedApiKey>(&path, context)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
             warn(&revoked.notes, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
@@ -554,31 +551,23 @@ pub(super) fn clients(
     Ok(Exit::Ok)
 }
 
+/// Asks the node for the id of an imported key, whose text does not contain it, and may look like an
+/// id. Returns any other id as it is.
 fn resolved_id(
     written: &str,
     admin: &AdminClient,
     context: &CliContext,
 ) -> Result<String, CliError> {
-    Ok(resolved_ids(written, admin, context)?.0)
-}
-
-/// Asks the node for the id of an imported key, whose text does not contain it, and may look like an
-/// id. Returns any other id as it is. Also returns the key's ids under other peppers.
-fn resolved_ids(
-    written: &str,
-    admin: &AdminClient,
-    context: &CliContext,
-) -> Result<(String, Vec<String>), CliError> {
     let shown = ShownApiKey {
         key: written.into(),
     };
     let verdict =
         admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &shown, context);
 
-    match verdict.map(|verdict| (verdict.content.id, verdict.content.other_ids)) {
-        Ok((Some(id), other_ids)) => Ok((id, other_ids)),
-        _ if ApiKeyId::parse(written).is_some() => Ok((written.into(), Vec::new())),
-        Ok((None, _)) => Err(unknown_key()),
+    match verdict.map(|verdict| verdict.content.id) {
+        Ok(Some(id)) => Ok(id),
+        _ if ApiKeyId::parse(written).is_some() => Ok(written.into()),
+        Ok(None) => Err(unknown_key()),
         Err(error) => Err(error),
     }
 }
@@ -589,11 +578,7 @@ fn unknown_key() -> CliError {
         exit: Exit::Failed,
         code: error::known_code("E9041"),
         message: "the argument is neither an API key id nor a key that this node knows".into(),
-        help: Some(
-            "find the id with `shoal keys list CLIENT`; a key whose pepper was removed is found \
-             only by its id"
-                .into(),
-        ),
+        help: Some("find the id with `shoal keys list CLIENT`".into()),
     }
 }
 

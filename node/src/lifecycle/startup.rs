@@ -362,13 +362,14 @@ async fn open_node_store(
     Ok(Some(Arc::new(store)))
 }
 
-/// Refuses to start a node that needs its state and may not read it: it would take itself for new,
-/// and refuse valid keys.
+/// Refuses to start a node whose state is of a later release, or that needs its state and may not
+/// read it: it would take itself for new, and refuse valid keys.
 fn require_readable(
     trouble: Option<StoreError>,
     gateway: &GatewayConfig,
 ) -> Result<(), StartError> {
     match trouble {
+        Some(error @ StoreError::NewerFormat { .. }) => Err(StartError::Memory(error)),
         Some(error @ StoreError::NotReadable { .. })
             if gateway.cluster.is_some() || needs_records(gateway) =>
         {
@@ -392,7 +393,7 @@ async fn refuse_own_clients(
         Some(cluster) if cluster.tls.is_some() => !store.has_run_in_cluster(),
         Some(_) => store.keyring().is_none(),
     };
-    if !is_first_start || store.pepper().is_none() {
+    if !is_first_start || store.own_keyring().is_none() {
         return Ok(());
     }
 
@@ -403,8 +404,8 @@ async fn refuse_own_clients(
     Ok(())
 }
 
-/// Opens the node's replicated records. Without a cluster (`is_alone`), API keys are checked with
-/// the node's own pepper.
+/// Opens the node's replicated records. Without a cluster (`is_alone`), they are decrypted with
+/// the node's own peppers.
 async fn open_records(
     world: &Arc<dyn World>,
     gateway: &GatewayConfig,
@@ -470,26 +471,22 @@ async fn record_run(node: &Node, name: &str) {
 }
 
 /// Returns the keyring of a standalone node: the one stored when it was in a cluster, or else its
-/// own. Only the pepper is ever used. A cluster that is created from this node inherits the pepper.
+/// own. A cluster that is created from this node inherits its peppers.
 fn own_keyring(store: Option<&NodeStore>, world: &dyn World) -> Keyring {
     let fresh = || {
         let words: [[u8; 8]; 4] = std::array::from_fn(|_| world.random_u64().to_le_bytes());
         SecretKey::new(std::array::from_fn(|at| words[at / 8][at % 8]))
     };
 
-    if let Some(keyring) = store.and_then(NodeStore::keyring) {
-        return keyring;
-    }
+    store
+        .and_then(NodeStore::standalone_keyring)
+        .unwrap_or_else(|| {
+            let keyring = Keyring::new([fresh(), fresh(), fresh()]);
 
-    let pepper = store.and_then(NodeStore::pepper).unwrap_or_else(|| {
-        let pepper = fresh();
-
-        // If this fails, the store tries again with its next write.
-        let _ = store.map(|store| store.keep_pepper(&pepper));
-        pepper
-    });
-
-    Keyring::new([fresh(), pepper, fresh()])
+            // If this fails, the store tries again with its next write.
+            let _ = store.map(|store| store.keep_standalone_keyring(&keyring));
+            keyring
+        })
 }
 
 fn random_seed(world: &dyn World) -> [u8; 16] {

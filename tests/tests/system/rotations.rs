@@ -1,13 +1,14 @@
 //! Processes rotate their secrets and lock a node out, under load.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use shoal_tests::{
     ask,
     processes::{ProcessNode, Release, is_ready},
     request,
     wait::{eventually, look_for, until},
 };
-use std::{fs, net::SocketAddr, time::Duration};
+use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
+use tokio::sync::Mutex;
 
 const ROUTES: &str = "[auth.keys]\ntype = 'api_key'\n[limit.many]\nrate = '10000/s'\n\
                       key = 'client'\n\
@@ -90,8 +91,8 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
     .expect("a file");
 
     says(&a, "keys import keys.csv --source old", 0, "1 new").await;
-    says(&a, "cluster rotate pepper --yes", 0, "--drop-credentials 3").await;
-    says(&a, "keys import keys.csv --source old", 0, "").await;
+    says(&a, "cluster rotate pepper --yes", 0, "rotation complete").await;
+    says(&a, "keys import keys.csv --source old", 0, "1 unchanged").await;
     assert_eq!(
         a.order("GET /v1/apikeys?client=old", "").await.json()["items"]
             .as_array()
@@ -149,30 +150,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
     .await;
     until_says(&a, "status", "all is well: 2 nodes").await;
 
-    until_says(&b, "cluster rotate pepper", "depend on the old pepper: 1\n").await;
-    says(&b, "cluster rotate pepper --yes", 1, "idle").await;
-    says(
-        &b,
-        "keyring rotate pepper --everywhere -c b/shoal.toml",
-        1,
-        "idle",
-    )
-    .await;
-
-    says(
-        &b,
-        "cluster rotate pepper --yes --drop-credentials 2",
-        1,
-        "but `--drop-credentials` specifies 2",
-    )
-    .await;
-    says(
-        &b,
-        "cluster rotate pepper --yes --drop-credentials 1",
-        0,
-        "rotation complete",
-    )
-    .await;
+    says(&b, "cluster rotate pepper --yes", 0, "rotation complete").await;
 
     load.abort();
     assert!(
@@ -189,7 +167,7 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
             status_of(&busy, a.main()).await,
             status_of(&idle, a.main()).await
         ],
-        [204, 401]
+        [204, 204]
     );
     assert_eq!(status_of("a-key-of-another-gateway", a.main()).await, 204);
 
@@ -247,247 +225,148 @@ async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rota
     eventually("third is not ready", async || !is_ready(third.main()).await).await;
 }
 
+/// Imports a key for each of these clients.
+async fn import(node: &ProcessNode, release: &Release, clients: &[&str]) -> (i32, String) {
+    let rows = clients.iter().map(|it| format!("{},{it}\n", key_of(it)));
+    let file = node.folder().join("keys.csv");
+    fs::write(&file, format!("key,client\n{}", String::from_iter(rows))).expect("a file");
+
+    let file = file.display().to_string();
+    node.ask(release, &["keys", "import", &file, "--source", "old"])
+        .await
+}
+
+fn key_of(client: &str) -> String {
+    format!("an-imported-key-of-{client}")
+}
+
+async fn ids(node: &ProcessNode) -> Vec<Value> {
+    let listed = node.order("GET /v1/apikeys", "").await.json();
+    let keys = listed["items"].as_array().expect("a list");
+    keys.iter().map(|key| key["id"].clone()).collect()
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_drop_imports_bring_ordinary_keys_back_and_no_key_that_an_operator_has_stopped() {
+async fn a_node_without_a_cluster_rotates_its_pepper_and_keeps_its_keys() {
     let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
     let mut node = ProcessNode::new(folder.path(), 215, "a", ROUTES);
-    node.run(&current, &["cluster", "init"]).await;
+    let file = node.folder().join("shoal.toml");
+    let text = fs::read_to_string(&file).expect("a file");
+    let (before, rest) = text.split_once("[cluster]").expect("a cluster");
+    let (_, after) = rest.split_once("[listen").expect("a listener");
+    fs::write(&file, format!("{before}[listen{after}")).expect("a file");
+
+    node.start(&Release::previous(), None).await;
+    assert_eq!(import(&node, &Release::previous(), &["old"]).await.0, 0);
+    node.stop().await;
     node.start(&current, None).await;
 
-    let key = |client: &str| format!("an-imported-key-of-{client}");
-    let import = async |clients: &[&str], flags: &str, code: i32, part: &str| {
-        let rows: String = clients
-            .iter()
-            .map(|client| format!("{},{client}\n", key(client)))
-            .collect();
-        fs::write(
-            folder.path().join("keys.csv"),
-            format!("key,client\n{rows}"),
-        )
-        .expect("a file");
+    let clients = ["old", "new", "revoked"];
+    assert_eq!(import(&node, &current, &clients).await.0, 0);
+    says(&node, &format!("keys revoke {}", key_of("revoked")), 0, "").await;
+    let before = ids(&node).await;
 
-        let line = format!("keys import keys.csv --source old{flags}");
-        says(&node, &line, code, part).await;
-    };
+    for _ in 0..2 {
+        says(&node, "cluster rotate pepper --yes", 0, "rotation complete").await;
+        node.kill().await;
+        node.start(&current, None).await;
 
-    let all = ["plain", "revoked", "paused"];
-    import(&all, "", 0, "3 new").await;
-    let listed = node.order("GET /v1/apikeys?client=plain", "").await.json();
-    let old_id = listed["items"][0]["id"].as_str().expect("an id");
-    says(&node, &format!("keys revoke {}", key("revoked")), 0, "").await;
-    says(&node, "clients change paused --disable", 0, "").await;
-
-    let rotate = "cluster rotate pepper --yes";
-    says(&node, rotate, 0, "--drop-credentials 2").await;
-    says(&node, &format!("{rotate} --drop-credentials 2"), 0, "").await;
-
-    // The node forgets the pepper some seconds later.
-    let preview = "keys import keys.csv --source old --dry-run";
-    until_says(&node, preview, "(clients: paused, revoked)").await;
-
-    import(&["plain"], " --force --prune", 0, "does not list").await;
-    import(&["plain", "new"], "", 1, "cannot tell the new keys").await;
-    import(&["plain", "new"], " --force", 0, "1 new").await;
-
-    let revoke_old = format!("keys revoke {old_id}");
-    says(
-        &node,
-        &revoke_old,
-        1,
-        "of client `plain`); nothing was changed",
-    )
-    .await;
-
-    let all = ["plain", "new", "revoked", "paused"];
-    import(&all, " --forget-revoked plain", 2, "nothing to forget").await;
-    import(&all, " --forget-revoked paused", 1, "(clients: revoked)").await;
-    let absent = "(clients: paused, revoked)";
-    import(&["other"], " --forget-revoked *", 1, absent).await;
-    let disabled = "disabled a new key of client `revoked`";
-    import(&all, " --forget-revoked *", 0, disabled).await;
-    import(&all, " --forget-revoked revoked", 2, "nothing to forget").await;
-    import(&["later"], " --forget-revoked *", 0, "1 new").await;
-    let later = key("later");
-    for (lifetime, status) in [("0s", 401), ("never", 204)] {
-        let change = format!("keys change {later} --expires {lifetime}");
-        says(&node, &change, 0, "").await;
-        assert_eq!(status_of(&later, node.main()).await, status);
-    }
-
-    says(&node, "clients change paused --enable", 0, "").await;
-    for (client, status) in [
-        ("plain", 204),
-        ("later", 204),
-        ("revoked", 401),
-        ("paused", 401),
-    ] {
-        let found = status_of(&key(client), node.main()).await;
-        assert_eq!(found, status, "{client}");
+        assert_eq!(import(&node, &current, &clients).await.0, 0);
+        assert_eq!(ids(&node).await, before);
+        for (client, status) in clients.into_iter().zip([204, 204, 401]) {
+            assert_eq!(status_of(&key_of(client), node.main()).await, status);
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_drop_a_file_needs_the_columns_by_which_earlier_files_have_restricted_keys() {
-    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let mut node = ProcessNode::new(folder.path(), 216, "a", ROUTES);
-    node.run(&current, &["cluster", "init"]).await;
-    node.start(&current, None).await;
-
-    let write = |content: &str| fs::write(folder.path().join("keys.csv"), content).expect("a file");
-    let import = "keys import keys.csv --source old";
-    write("key,client,expires\nan-imported-key-of-acme,acme,2999-01-01\n");
-    says(&node, import, 0, "1 new").await;
-
-    let rotate = "cluster rotate pepper --yes";
-    says(&node, rotate, 0, "--drop-credentials 1").await;
-    says(&node, &format!("{rotate} --drop-credentials 1"), 0, "").await;
-
-    write("key,client\nan-imported-key-of-acme,renamed\n");
-    says(&node, import, 1, "(clients: acme)").await;
-
-    says(
-        &node,
-        "keys import keys.csv --source other",
-        1,
-        "(clients: acme)",
-    )
-    .await;
-
-    let mut batch = json!({
-        "source": "old",
-        "keys": [{ "sha256": "ab".repeat(32), "client": "renamed" }],
-    });
-    let import_by_api = async |batch: &Value| {
-        let body = batch.to_string();
-        node.order("POST /v1/apikeys/import", &body).await.status
-    };
-    assert_eq!(import_by_api(&batch).await, 422);
-    batch["keys"][0]["expires"] = Value::Null;
-    assert_eq!(import_by_api(&batch).await, 200);
-
-    let kong = |ttl: &str| {
-        let keys = format!(
-            r#"[{{"key": "a-key-with-a-lifetime", "ttl": 600}}, {{"key": "a-permanent-key-of-acme"{ttl}}}]"#
-        );
-        write(&format!(
-            r#"{{"_format_version": "3.0", "consumers": [{{"username": "acme", "keyauth_credentials": {keys}}}]}}"#
-        ));
-    };
-    kong("");
-    says(&node, import, 1, "(clients: acme)").await;
-    kong(r#", "ttl": null"#);
-    says(&node, import, 0, "2 new").await;
-    assert_eq!(status_of("a-permanent-key-of-acme", node.main()).await, 204);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_previous_command_fails_to_revoke_a_dropped_key_that_another_client_may_have() {
-    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let mut node = ProcessNode::new(folder.path(), 217, "a", ROUTES);
-    node.run(&current, &["cluster", "init"]).await;
-    node.start(&current, None).await;
-
-    let import = async |client: &str| {
-        let content = format!("key,client\nan-imported-key-of-acme,{client}\n");
-        fs::write(folder.path().join("keys.csv"), content).expect("a file");
-        says(&node, "keys import keys.csv --source old", 0, "1 new").await;
-    };
-    import("acme").await;
-    let listed = node.order("GET /v1/apikeys?client=acme", "").await.json();
-    let old_id = listed["items"][0]["id"].as_str().expect("an id");
-
-    let rotate = "cluster rotate pepper --yes";
-    says(&node, rotate, 0, "--drop-credentials 1").await;
-    says(&node, &format!("{rotate} --drop-credentials 1"), 0, "").await;
-    import("renamed").await;
-
-    for release in [Release::previous(), current] {
-        let (code, said) = node.ask(&release, &["keys", "revoke", old_id]).await;
-        assert!(code == 1 && said.contains("of client `renamed`"), "{said}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_the_others_have_seen_leave_imports_a_new_key_only_by_override_and_it_stays_revoked()
- {
-    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let [mut a, mut b] = [(251, "a"), (252, "b")]
+async fn a_cluster_in_the_middle_of_a_rotation_is_upgraded_under_load() {
+    let (previous, current) = (Release::previous(), Release::current());
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut nodes = [(41, "a"), (42, "b"), (43, "c")]
         .map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
-    a.run(&current, &["cluster", "init"]).await;
-    a.start(&current, None).await;
-    let token = a.run(&current, &["cluster", "token"]).await;
-    b.start(&current, Some(&token)).await;
-    until_says(&b, "status", "2 nodes").await;
+    nodes[0].run(&previous, &["cluster", "init"]).await;
+    nodes[0].start(&previous, None).await;
+    for at in [1, 2] {
+        let token = nodes[0].run(&previous, &["cluster", "token"]).await;
+        nodes[at].start(&previous, Some(&token)).await;
+    }
+    until_says(&nodes[0], "status", "3 nodes").await;
 
-    let key = "an-imported-key-of-acme";
-    let content = format!("key,client\n{key},acme\n");
-    fs::write(folder.path().join("keys.csv"), content).expect("a file");
-    let import = "keys import keys.csv --source old";
+    let create = async |node: &ProcessNode| {
+        let made = node.order("POST /apikeys?wait=cluster", r#"{"client":"own"}"#);
+        made.await.json()["key"].as_str().expect("a key").to_owned()
+    };
+    let revoke = async |node: &ProcessNode, key: &str| {
+        says(node, &format!("keys revoke {key}"), 0, "").await;
+    };
+    let clients = ["busy", "idle", "revoked", "a", "b", "c"];
+    assert_eq!(import(&nodes[0], &previous, &clients).await.0, 0);
+    let (busy, idle) = (create(&nodes[0]).await, create(&nodes[0]).await);
+    revoke(&nodes[0], &key_of("revoked")).await;
+    let (_, said) = nodes[0]
+        .ask(&previous, &["cluster", "rotate", "pepper", "--yes"])
+        .await;
+    assert!(said.contains("--drop-credentials"), "{said}");
 
-    b.stop().await;
-    let rotate = "cluster rotate pepper --yes --accept-missing";
-    says(&a, rotate, 0, "activated pepper").await;
-    says(&a, import, 0, "1 new").await;
-    a.stop().await;
+    let expected = vec![(busy, 204), (key_of("busy"), 204), (key_of("revoked"), 401)];
+    let shared = Arc::new(Mutex::new((
+        nodes.each_ref().map(|it| Some(it.main())),
+        expected,
+    )));
+    let state = Arc::clone(&shared);
+    let load = tokio::spawn(async move {
+        loop {
+            let state = state.lock().await;
+            for node in state.0.iter().flatten() {
+                for (key, status) in &state.1 {
+                    assert_eq!(status_of(key, *node).await, *status, "{key} at {node}");
+                }
+            }
+            drop(state);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
 
-    b.start(&current, None).await;
-    says(&b, import, 1, "member `a` is unreachable").await;
+    for at in 0..nodes.len() {
+        shared.lock().await.0[at] = None;
+        nodes[at].stop().await;
+        nodes[at].start(&current, None).await;
+        shared.lock().await.0[at] = Some(nodes[at].main());
+        until_says(&nodes[at], "status", "3 nodes").await;
 
-    says(&b, &format!("{import} --accept-missing"), 0, "1 new").await;
-    a.start(&current, None).await;
-    let shown = json!({ "key": key }).to_string();
-    eventually("the key has two ids", async || {
-        a.order("POST /v1/apikeys/verify", &shown).await.json()["other_ids"].is_array()
-    })
-    .await;
+        // Nodes of the other release have to follow.
+        let (made, revoked) = (create(&nodes[at]).await, key_of(nodes[at].name));
+        revoke(&nodes[(at + at % 2) % nodes.len()], &revoked).await;
+        shared.lock().await.1.extend([(made, 204), (revoked, 401)]);
+        if at == 0 {
+            let (code, said) = import(&nodes[0], &current, &clients).await;
+            assert!(code == 1 && said.contains("earlier release"), "{said}");
+        }
+    }
 
-    until_says(&a, "status", "2 nodes").await;
-    says(
-        &a,
-        &format!("keys revoke {key}"),
-        0,
-        "another id of this key",
+    let before = ids(&nodes[0]).await;
+    until_says(
+        &nodes[1],
+        "cluster rotate pepper --yes",
+        "rotation complete",
     )
     .await;
-    says(&a, "cluster rotate pepper --yes", 0, "rotation complete").await;
-    let listed = a.order("GET /v1/apikeys?client=acme", "").await.json();
-    let states = [0, 1].map(|at| &listed["items"][at]["state"]);
-    assert_eq!(states, ["revoked"; 2]);
-}
+    assert_eq!(import(&nodes[2], &current, &clients).await.0, 0);
+    load.abort();
+    assert!(
+        load.await.is_err_and(|ended| ended.is_cancelled()),
+        "a wrong response"
+    );
 
-#[tokio::test(flavor = "multi_thread")]
-async fn during_a_rotation_an_import_of_new_keys_is_refused_while_a_member_is_unreachable() {
-    let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let [mut a, mut b] =
-        [(41, "a"), (42, "b")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
-    a.run(&current, &["cluster", "init"]).await;
-    a.start(&current, None).await;
-    let token = a.run(&current, &["cluster", "token"]).await;
-    b.start(&current, Some(&token)).await;
-    until_says(&a, "status", "2 nodes").await;
-
-    let write = |client: &str| {
-        let content = format!("key,client\nan-imported-key-of-{client},{client}\n");
-        fs::write(folder.path().join("keys.csv"), content).expect("a file");
-    };
-    let import = "keys import keys.csv --source old";
-    write("acme");
-    says(&a, import, 0, "1 new").await;
-    says(&a, "cluster rotate pepper --yes", 0, "--drop-credentials 1").await;
-
-    b.kill().await;
-    write("bolt");
-    let refusal = "member `b` is unreachable";
-    until_says(&a, &format!("{import} --dry-run"), refusal).await;
-    says(&a, import, 1, refusal).await;
-
-    a.stop().await;
-    a.start(&current, None).await;
-    says(&a, import, 1, refusal).await;
-    says(&a, &format!("{import} --accept-missing"), 0, "1 new").await;
-
-    write("acme");
-    says(&a, import, 0, "1 re-hashed").await;
+    nodes[0].kill().await;
+    nodes[0].start(&current, None).await;
+    assert_eq!(ids(&nodes[0]).await, before);
+    let mut expected = shared.lock().await.1.clone();
+    expected.extend([(idle, 204), (key_of("idle"), 204)]);
+    for (key, status) in expected {
+        assert_eq!(status_of(&key, nodes[0].main()).await, status, "{key}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

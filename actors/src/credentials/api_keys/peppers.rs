@@ -1,156 +1,60 @@
-//! The peppers of the registry: what is hashed and encrypted with them, and how keys move from an
-//! old one to the active one.
-//!
-//! Only a key's text gives its hash under another pepper, so a key moves when it is used.
+//! The peppers of the registry, and what is encrypted and derived with them.
 
-use super::{ApiKey, ApiKeyId, ApiKeyRegistry, KeyRefusal, ShortHash};
+use super::{ApiKeyRegistry, ShortHash};
 use aws_lc_rs::{
-    aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey},
+    aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hmac,
 };
-use cluster::{
-    keyring::{KeyId, KeyPurpose, Keyring, SecretKey},
-    lock,
-};
-use std::{
-    sync::{
-        Arc,
-        atomic::Ordering::{Relaxed, SeqCst},
-    },
-    time::SystemTime,
-};
+use cluster::keyring::{KeyId, KeyPurpose, Keyring, SecretKey};
+use std::sync::Arc;
 
+/// A pepper or a lookup key.
 #[derive(Clone)]
-pub(super) struct Pepper {
+pub(super) struct HashKey {
     pub(super) id: KeyId,
     pub(super) key: hmac::Key,
-    /// Whether the active pepper is newer.
-    is_old: bool,
+    pub(super) secret: SecretKey,
 }
 
-impl Pepper {
-    fn sealing_key(&self) -> Option<RandomizedNonceKey> {
-        RandomizedNonceKey::new(&AES_256_GCM, hmac::sign(&self.key, b"seal").as_ref()).ok()
+impl HashKey {
+    pub(super) fn new(secret: SecretKey) -> Self {
+        Self {
+            id: secret.id(),
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret.bits()),
+            secret,
+        }
     }
-}
 
-/// The change of a key's hash that moves it to another pepper.
-pub struct MovedHash {
-    pub from: [u8; 32],
-    pub pepper: KeyId,
-    pub to: hmac::Tag,
-}
+    pub(super) fn hash(&self, text: &[u8]) -> [u8; 32] {
+        let hash = hmac::sign(&self.key, text);
+        std::array::from_fn(|at| hash.as_ref()[at])
+    }
 
-impl ApiKey {
-    /// Whether the key is valid, or may be enabled again.
-    fn is_of_use(&self, wall: SystemTime) -> bool {
-        !self.ended
-            && !self.has_new_id
-            && !matches!(
-                self.check_valid(wall),
-                Err(KeyRefusal::Revoked | KeyRefusal::Expired)
-            )
+    fn sealing_key(&self) -> Option<LessSafeKey> {
+        let key = UnboundKey::new(&AES_256_GCM, &self.hash(b"seal"));
+        key.ok().map(LessSafeKey::new)
     }
 }
 
 impl ApiKeyRegistry {
-    /// The number of valid keys that cannot be verified, because the cluster secret (pepper) that
-    /// hashed them is not in the keyring.
-    pub fn count_unverifiable(&self, wall: SystemTime) -> usize {
-        self.all()
-            .filter(|key| key.check_valid(wall).is_ok() && !key.has_new_id)
-            .filter(|key| !self.can_verify(key))
-            .count()
-    }
-
-    /// Whether the node holds the pepper (a secret of the cluster) with which this API key was
-    /// hashed.
-    pub fn can_verify(&self, key: &ApiKey) -> bool {
-        self.peppers
-            .load()
-            .iter()
-            .any(|pepper| pepper.id == key.pepper)
-    }
-
-    /// Returns the keys of use that were hashed with one of these peppers.
-    pub fn keys_needing(&self, peppers: &[KeyId], wall: SystemTime) -> Vec<Arc<ApiKey>> {
-        self.all()
-            .filter(|key| peppers.contains(&key.pepper) && key.is_of_use(wall))
-            .collect()
-    }
-
-    /// Loads the peppers from the keyring. New keys use the active one; existing keys may use any
-    /// of them.
+    /// Loads the peppers from the keyring. The active one encrypts, and any of them decrypts.
     pub fn set_peppers(&self, keyring: &Keyring) {
         self.set_peppers_and_keep(keyring, &[]);
     }
 
     /// As [`Self::set_peppers`], but these peppers stay although the keyring no longer has them.
     pub fn set_peppers_and_keep(&self, keyring: &Keyring, kept: &[SecretKey]) {
-        let used = keyring.active_key_id(KeyPurpose::Pepper);
-        let others = keyring.ids(KeyPurpose::Pepper).filter(|id| *id != used);
-        let pepper = |id| {
-            let key = hmac::Key::new(
-                hmac::HMAC_SHA256,
-                keyring.get(KeyPurpose::Pepper, id)?.bits(),
-            );
-            Some(Pepper {
-                id,
-                key,
-                is_old: keyring.old_ids(KeyPurpose::Pepper).any(|old| old == id),
-            })
-        };
+        let active = keyring.active_key(KeyPurpose::Pepper);
+        let others = keyring
+            .ids(KeyPurpose::Pepper)
+            .filter_map(|id| keyring.get(KeyPurpose::Pepper, id))
+            .filter(|key| *key != active);
+        let all = [active].into_iter().chain(others).chain(kept);
+        let peppers: Vec<_> = all.cloned().map(HashKey::new).collect();
 
-        let mut peppers: Vec<Pepper> = std::iter::once(used)
-            .chain(others)
-            .filter_map(pepper)
-            .collect();
-        peppers.extend(kept.iter().map(|key| Pepper {
-            id: key.id(),
-            key: hmac::Key::new(hmac::HMAC_SHA256, key.bits()),
-            is_old: true,
-        }));
-
-        if let Some(pepper) = peppers.first() {
-            self.short.get_or_init(|| ShortHash::new(&pepper.key));
-        }
-
-        self.moves_imported
-            .store(keyring.changed_at(KeyPurpose::Pepper).is_some(), Relaxed);
+        self.short.get_or_init(|| ShortHash::new(&peppers[0].key));
         self.peppers.store(Arc::new(peppers));
-        self.imports_version.fetch_add(1, SeqCst);
-        for key in self.all().filter(|key| key.pepper != used) {
-            key.remember_proof(0);
-        }
-    }
-
-    /// Notes the new hash of a verified key if its pepper is old.
-    #[cold]
-    pub(super) fn note_move(&self, key: &ApiKey, signed: &[u8]) {
-        if let [active, others @ ..] = &self.peppers.load()[..]
-            && (!key.is_imported || self.moves_imported.load(Relaxed))
-            && others
-                .iter()
-                .any(|pepper| pepper.is_old && pepper.id == key.pepper)
-        {
-            lock(&self.moved).insert(
-                key.id,
-                MovedHash {
-                    from: key.hash,
-                    pepper: active.id,
-                    to: hmac::sign(&active.key, signed),
-                },
-            );
-        }
-    }
-
-    /// Takes up to `count` of the moves that have not been written to the keys' records.
-    pub fn take_moves(&self, count: usize) -> Vec<(ApiKeyId, MovedHash)> {
-        let mut moved = lock(&self.moved);
-        std::iter::from_fn(|| moved.pop_first())
-            .filter(|(_, it)| Some(it.pepper) == self.active_pepper())
-            .take(count)
-            .collect()
+        self.publish_lookup_keys();
     }
 
     pub(crate) fn has_pepper(&self, id: Option<KeyId>) -> bool {
@@ -164,12 +68,20 @@ impl ApiKeyRegistry {
     /// pepper (cluster secret) used and the ciphertext, or `None` while the node has no pepper.
     pub fn seal(&self, secret: &[u8]) -> Option<(KeyId, Vec<u8>)> {
         let pepper = self.peppers.load().first().cloned()?;
+
+        // The nonce is a keyed hash of the secret, so nodes that encrypt it get the same record, and
+        // no two secrets share one.
+        let nonce: [u8; NONCE_LEN] = *pepper.hash(&[b"nonce ", secret].concat()).first_chunk()?;
         let mut sealed = secret.to_vec();
-        let nonce = pepper
+        pepper
             .sealing_key()?
-            .seal_in_place_append_tag(Aad::empty(), &mut sealed)
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(nonce),
+                Aad::empty(),
+                &mut sealed,
+            )
             .ok()?;
-        Some((pepper.id, [&nonce.as_ref()[..], &sealed].concat()))
+        Some((pepper.id, [&nonce[..], &sealed].concat()))
     }
 
     pub fn unseal(&self, pepper: KeyId, mut sealed: Vec<u8>) -> Option<Vec<u8>> {

@@ -1,8 +1,9 @@
 use super::*;
-use crate::credentials::record_content;
-use aws_lc_rs::digest;
+use crate::credentials::record_content::{
+    self, API_KEY_TERMS_GROUP, FILE_TERMS_GROUP, OPERATOR_TERMS_GROUP,
+};
 use cluster::{
-    keyring::{KeyPurpose, Keyring, SecretKey},
+    keyring::{Keyring, SecretKey},
     replica::{RecordEdit, Replica},
 };
 use config::{AccessRules, RequiredValues};
@@ -89,37 +90,48 @@ impl ApiKeyFixture {
         made.secret
     }
 
-    /// Imports an API key of another gateway, hashed with the active pepper (cluster secret).
-    fn import(&mut self, text: &str, client: &str, terms: &ApiKeyTerms) -> ApiKeyId {
-        if self.replica.get(client_record_id(client, 0)).is_none() {
-            self.client(
-                ClientProfile {
-                    name: client.into(),
-                    ..ClientProfile::default()
-                },
-                false,
-            );
+    fn store(&mut self, edit: Option<RecordEdit>) {
+        let edit = edit.expect("there is a pepper");
+        self.write(edit.id, edit.kind, edit.groups, false);
+    }
+
+    /// Imports an API key of another gateway.
+    fn import(&mut self, text: &str, client: &str) -> ApiKeyId {
+        if !self.keys.has_lookup_key() {
+            let key = SecretKey::new([9; 32]);
+            self.store(self.keys.create_lookup_key(&key, &"a".into(), wall(0)));
         }
 
-        let sha256 = digest::digest(&digest::SHA256, text.as_bytes());
-        let imported = self
-            .keys
-            .imported_key(sha256.as_ref().try_into().expect("32 bytes"))
-            .swap_remove(0);
+        let imported = self.keys.new_import(&sha256(text.as_bytes()));
+        self.import_as(&imported.expect("there is a lookup key"), client, "{}")
+    }
 
-        let proof = imported.to_proof(
-            "kong".into(),
-            client.into(),
-            client_record_id(client, 0),
-            wall(0),
-        );
+    fn import_as(&mut self, key: &ImportedApiKey, client: &str, file: &'static str) -> ApiKeyId {
+        let profile = ClientProfile {
+            name: client.into(),
+            ..ClientProfile::default()
+        };
+        self.client(profile, false);
+
+        let owner = client_record_id(client, 0);
+        let proof = key.to_proof("kong".into(), client.into(), owner, wall(0));
         let groups = vec![
             (API_KEY_PROOF_GROUP, record_content::to_json(&proof)),
-            (API_KEY_TERMS_GROUP, record_content::to_json(terms)),
+            (FILE_TERMS_GROUP, file.into()),
         ];
-        self.write(imported.id.record_id(), RecordKind::API_KEY, groups, false);
+        self.write(key.id.record_id(), RecordKind::API_KEY, groups, false);
+        key.id
+    }
 
-        imported.id
+    fn set_operator_terms(&mut self, key: ApiKeyId, terms: &'static str) {
+        let groups = vec![(OPERATOR_TERMS_GROUP, terms.into())];
+        self.write(key.record_id(), RecordKind::API_KEY, groups, false);
+    }
+
+    fn restart(&mut self, keyring: &Keyring) {
+        self.keys = ApiKeyRegistry::default();
+        self.keys.set_peppers(keyring);
+        self.keys.apply_records(self.replica.iter());
     }
 
     pub(crate) fn client(&mut self, profile: ClientProfile, end: bool) {
@@ -156,10 +168,7 @@ fn keys_of_a_deleted_client_stay_revoked_forever() {
         let later = days * 24 * 60 * 60;
         node.replica.remove_expired(wall(later), true);
 
-        // As after a restart.
-        node.keys = ApiKeyRegistry::default();
-        node.keys.set_peppers(&keyring(2));
-        node.keys.apply_records(node.replica.iter());
+        node.restart(&keyring(2));
         assert_eq!(
             node.authenticate(&secret, later),
             Err(KeyRefusal::Revoked),
@@ -325,40 +334,32 @@ fn a_new_client_of_the_same_name_does_not_inherit_keys() {
 }
 
 #[test]
-fn a_key_is_valid_as_long_as_its_own_pepper_is_held() {
+fn a_generated_key_needs_no_secret() {
     let mut node = ApiKeyFixture::new();
     let key = node.make(1, "acme", &ApiKeyTerms::default());
-    let mut rotated = keyring(2);
-    let next = rotated
-        .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
-        .expect("there is room");
-    rotated
-        .activate(KeyPurpose::Pepper, next)
-        .expect("it is held");
-    node.keys.set_peppers(&rotated);
+
+    node.restart(&keyring(7));
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
     assert_eq!(node.keys.count_unverifiable(wall(1)), 0);
+}
 
-    node.keys.set_peppers(&keyring(7));
-    assert_eq!(
-        (
-            node.authenticate(&key, 1),
-            node.keys.count_unverifiable(wall(1))
-        ),
-        (Err(KeyRefusal::Unknown), 1)
-    );
+#[test]
+fn a_key_that_is_hashed_with_a_pepper_outlives_it_once_that_is_a_lookup_key() {
+    let mut node = ApiKeyFixture::new();
+    node.keys.has_peers.store(true, Relaxed);
+    let key = node.make(1, "acme", &ApiKeyTerms::default());
 
-    node.write(
-        ApiKeyId::new(1).record_id(),
-        RecordKind::API_KEY,
-        Vec::new(),
-        true,
-    );
-    assert_eq!(
-        node.keys.count_unverifiable(wall(1)),
-        0,
-        "a revoked key is not counted"
-    );
+    node.restart(&keyring(7));
+    assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Unknown));
+    assert_eq!(node.keys.count_unverifiable(wall(1)), 1);
+
+    let old = SecretKey::new([2; 32]);
+    node.keys
+        .set_peppers_and_keep(&keyring(7), std::slice::from_ref(&old));
+    node.store(node.keys.keep_as_lookup_key(old.id(), &"a".into()));
+    node.restart(&keyring(7));
+    assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
+    assert!(!node.keys.has_lookup_key(), "it is only searched");
 }
 
 #[test]
@@ -426,7 +427,7 @@ fn an_imported_key_is_any_text_and_identifies_its_client() {
             Err(KeyRefusal::Unknown),
             "{text}"
         );
-        node.import(text, &format!("client-{number}"), &ApiKeyTerms::default());
+        node.import(text, &format!("client-{number}"));
     }
 
     // The second time, the key is recognised.
@@ -455,76 +456,66 @@ fn a_recognised_imported_key_is_refused_as_soon_as_it_is_disabled_or_revoked() {
         ApiKeyFixture::new(),
         Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"),
     );
-    let id = node.import(key.reveal(), "acme", &ApiKeyTerms::default());
+    let id = node.import(key.reveal(), "acme");
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
 
-    node.import(
-        key.reveal(),
-        "acme",
-        &ApiKeyTerms {
-            disabled: true,
-            ..ApiKeyTerms::default()
-        },
-    );
+    node.set_operator_terms(id, r#"{"disabled":true}"#);
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Disabled));
 
-    node.import(key.reveal(), "acme", &ApiKeyTerms::default());
+    node.set_operator_terms(id, "{}");
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
     node.write(id.record_id(), RecordKind::API_KEY, Vec::new(), true);
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Revoked));
 }
 
 #[test]
-fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
-    let (mut node, key) = (
-        ApiKeyFixture::new(),
-        Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"),
-    );
-    node.import(key.reveal(), "acme", &ApiKeyTerms::default());
+fn imported_keys_are_locked_without_the_pepper_of_their_lookup_key() {
+    let (mut node, key) = (ApiKeyFixture::new(), Secret::new("weak"));
+    node.import(key.reveal(), "acme");
 
-    let mut rotated = keyring(2);
-    let next = rotated
-        .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
-        .expect("there is room");
-    rotated
-        .activate(KeyPurpose::Pepper, next)
-        .expect("it is held");
-    node.keys.set_peppers(&rotated);
-    assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
+    node.restart(&keyring(7));
+    assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Unknown));
+    assert!(node.keys.are_imports_locked());
 
-    // The next import makes a record with the new pepper and ends the old one. Nodes that still use
-    // the old pepper accept the key, too.
-    let new = node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     node.keys.set_peppers(&keyring(2));
-    node.import(
-        key.reveal(),
-        "acme",
-        &ApiKeyTerms {
-            retires: Some(unix_millis(wall(0))),
-            ..ApiKeyTerms::default()
-        },
-    );
+    assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
+    assert!(!node.keys.are_imports_locked());
+}
 
-    node.keys.set_peppers(&{
-        let mut added = keyring(2);
-        added
-            .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
-            .expect("there is room");
-        added
-    });
+#[test]
+fn each_record_of_a_migrated_key_can_refuse_it() {
+    let replaced = r#"{"superseded":"replaced","expires":1}"#;
+    let dropped = r#"{"superseded":"dropped"}"#;
+    for (file, is_revoked, expected) in [
+        ("{}", false, Ok(())),
+        ("{}", true, Err(KeyRefusal::Revoked)),
+        (r#"{"expires":1}"#, false, Err(KeyRefusal::Expired)),
+        (
+            r#"{"state":{"missing":true}}"#,
+            false,
+            Err(KeyRefusal::Disabled),
+        ),
+        (replaced, false, Ok(())),
+        (replaced, true, Err(KeyRefusal::Revoked)),
+        (dropped, true, Ok(())),
+    ] {
+        let (mut node, key) = (
+            ApiKeyFixture::new(),
+            Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"),
+        );
+        let first = node.import(key.reveal(), "acme");
+        assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
 
-    assert_eq!(
-        node.keys
-            .authenticate(key.reveal().as_bytes(), wall(1))
-            .map(|key| key.id)
-            .ok(),
-        Some(new)
-    );
-
-    node.keys.set_peppers(&keyring(7));
-    assert_eq!(
-        node.authenticate(&key, 1),
-        Ok("acme".into()),
-        "without the old pepper"
-    );
+        let mut others = node.keys.possible_imports(&sha256(key.reveal().as_bytes()));
+        others.retain(|other| other.id != first);
+        let second = node.import_as(&others[0], "acme", file);
+        if is_revoked {
+            node.write(second.record_id(), RecordKind::API_KEY, Vec::new(), true);
+        }
+        assert_eq!(
+            node.authenticate(&key, 1).map(drop),
+            expected,
+            "{file} {is_revoked}"
+        );
+    }
 }

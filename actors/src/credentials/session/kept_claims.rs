@@ -31,7 +31,7 @@ pub(super) struct KeptClaims {
     /// Sorted hashes of the claim lookups that `claims` can answer.
     pub(super) known: Vec<u32>,
     /// Which claims came only from the ID token, and which only from the issuer's user info. `None`
-    /// if the issuer was not asked for user info, and in cookies written by release 0.3.0.
+    /// if the issuer was not asked for user info.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     origins: Option<ClaimOrigins>,
 }

@@ -16,9 +16,7 @@ pub struct FileDirectory {
     /// The static file that is served when the requested file does not exist, relative to
     /// `directory`.
     pub fallback: Option<Arc<str>>,
-    /// Whether every request for a missing file gets `fallback`, and not only those for pages. This
-    /// and the following fields are serialized only if set, so that nodes of earlier versions
-    /// compute the same revision.
+    /// Whether every request for a missing file gets `fallback`, and not only those for pages.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fallback_for_all: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -4,7 +4,7 @@
 use super::{RecordHolders, present};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 use strum::IntoStaticStr;
 
 /// The maximum number of API keys in one import batch.
@@ -25,28 +25,10 @@ pub struct KeyImport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = IMPORTED_AT_ONCE))]
     pub missing: Vec<String>,
-    /// Whether to import new keys although they may be keys of a removed pepper. The new keys of
-    /// `unverifiable_clients` are disabled, and so are those that lack a setting of their client's
-    /// `lost_restrictions`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub force: bool,
-    /// Whether the sender checks its whole file against `clients_with_lost_keys` and
-    /// `lost_restrictions`. Otherwise the node checks each batch, as if it were the whole file.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub checks_lost_keys: bool,
-    /// Whether to give keys ids although an unreachable member may use another pepper.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_missing: bool,
-    /// Clients whose lost keys later imports do not take into account any more.
-    /// Name a client only after an import has listed all its keys, or its
-    /// revoked ones were deleted at the source.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = IMPORTED_AT_ONCE))]
-    pub forget_revoked: Vec<String>,
 }
 
 /// An API key as the exporting system has it. Settings that are left out stay as they are; `null`
-/// removes them.
+/// removes them. What an operator has set for the key wins.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KeyToImport {
@@ -79,8 +61,7 @@ pub struct KeyToImport {
         skip_serializing_if = "Option::is_none"
     )]
     pub expires: Option<Option<u64>>,
-    /// The networks that the imported API key may be used from. An empty list removes only network
-    /// restrictions that an import has set.
+    /// The networks that the imported API key may be used from. An empty list stands for any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub networks: Option<Vec<String>>,
     /// Whether the API key is unusable in the system that it is imported from.
@@ -98,115 +79,17 @@ pub struct KeyToImport {
 pub struct KeyImportReport {
     pub keys: Vec<ImportedKeyReport>,
     pub missing: Vec<ImportedKeyReport>,
-    #[serde(flatten)]
-    pub lost: LostKeys,
     /// The cluster members that have stored the batch of imported API keys. Only with `wait`, and
     /// if something was written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_by: Option<RecordHolders>,
 }
 
-/// What a node still knows of the imported keys whose pepper is gone.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct LostKeys {
-    /// The clients with an imported key that an operator has revoked, rotated, disabled or
-    /// restricted under a pepper that was removed since. Any new key may be one of these.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub unverifiable_clients: BTreeSet<Arc<str>>,
-    /// Only for an empty batch: the clients with a key that a removed pepper would make valid
-    /// again. Check that the source has not renamed them before you import new clients.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub clients_with_lost_keys: BTreeSet<Arc<str>>,
-    /// Only for an empty batch: how earlier imports have restricted keys under a removed pepper.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub lost_restrictions: BTreeSet<LostRestriction>,
-}
-
-/// What a file or a batch would add.
-pub struct Additions<'a> {
-    pub new_keys: &'a [KeyToImport],
-    pub has_new_client: bool,
-    /// The clients of all its keys, new or not.
-    pub listed_clients: &'a BTreeSet<Arc<str>>,
-}
-
-impl LostKeys {
-    pub fn is_empty(&self) -> bool {
-        self.unverifiable_clients.is_empty()
-            && self.clients_with_lost_keys.is_empty()
-            && self.lost_restrictions.is_empty()
-    }
-
-    /// Returns the clients whose lost keys these additions could bring back without a revocation or
-    /// a restriction. The source may have given such a key to any client.
-    pub fn clients_at_risk(&self, additions: &Additions<'_>) -> BTreeSet<Arc<str>> {
-        let new_keys = additions.new_keys;
-        if new_keys.is_empty() {
-            return BTreeSet::new();
-        }
-
-        let restrictions = &self.lost_restrictions;
-        let mut omitted: BTreeSet<_> = restrictions.iter().map(|it| it.setting).collect();
-        omitted.retain(|setting| new_keys.iter().any(|key| !setting.is_given_for(key)));
-
-        let mut clients = self.unverifiable_clients.clone();
-        for restriction in restrictions {
-            if omitted.contains(&restriction.setting) {
-                clients.insert(restriction.client.clone());
-            }
-        }
-        if additions.has_new_client {
-            clients.extend(&self.clients_with_lost_keys - additions.listed_clients);
-        }
-
-        clients
-    }
-}
-
-/// A restriction that an import gave to a key which is no longer recognised. An import without this
-/// setting would not give it to the key again.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct LostRestriction {
-    pub client: Arc<str>,
-    pub setting: RestrictingSetting,
-}
-
-/// A setting by which an import can restrict a key.
-#[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, JsonSchema,
-)]
-#[serde(rename_all = "snake_case")]
-pub enum RestrictingSetting {
-    Networks,
-    Expires,
-    Disabled,
-}
-
-impl RestrictingSetting {
-    pub fn is_given_for(self, key: &KeyToImport) -> bool {
-        match self {
-            Self::Networks => key.networks.is_some(),
-            Self::Expires => key.expires.is_some(),
-            Self::Disabled => key.disabled.is_some(),
-        }
-    }
-
-    /// The usual name of its column in a file.
-    pub fn column(self) -> &'static str {
-        match self {
-            Self::Networks => "networks",
-            Self::Expires => "expires",
-            Self::Disabled => "enabled",
-        }
-    }
-}
-
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImportedKeyReport {
     pub outcome: KeyOutcome,
-    /// The imported API key's id, and its earlier ids.
+    /// The imported API key's id. A key from before 0.7.0 may have several.
     pub ids: Vec<String>,
     /// Whether the import stores a change to the API key or its client.
     pub writes: bool,
@@ -243,9 +126,6 @@ pub enum KeyOutcome {
     Changed,
     /// The API key is enabled again: an earlier import disabled it, and the reason is gone.
     Enabled,
-    /// The imported API key gets a new id, because the pepper (the secret mixed into key hashes)
-    /// was replaced.
-    Renewed,
     /// The API key is disabled, because the system that it was imported from no longer has it.
     Disabled,
     /// The imported key is blocked in the system that it comes from.
@@ -270,7 +150,7 @@ pub enum KeyOutcome {
 pub struct FoundClient {
     pub state: ClientState,
     /// Only for an existing client: the name in the exporting system for which an API key import
-    /// created it, or else the client's note.
+    /// created it, if that is another.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_name: Option<Arc<str>>,
 }

@@ -124,6 +124,9 @@ pub struct ApiKeyChange {
     pub expires_in: Option<Option<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
+    /// Whether an imported key returns to the scopes, plan, networks and expiry of its file.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub as_imported: bool,
 }
 
 /// How a client's new secret differs from the one that it replaces. `null` removes a value.
@@ -183,10 +186,6 @@ pub struct ApiKeyVerdict {
     pub client: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The other ids of a key that nodes have imported under different peppers. A revocation has to
-    /// name them all, unless an import merges them first.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub other_ids: Vec<String>,
     /// The key's scopes. Only for a valid key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scopes: Option<Vec<Arc<str>>>,
@@ -221,6 +220,7 @@ impl NewApiKey {
             methods: methods.map(Some),
             expires_in: expires_in.map(Some),
             disabled,
+            as_imported: false,
         }
     }
 }
@@ -246,6 +246,7 @@ impl NewClientSecret {
             methods,
             expires_in,
             disabled,
+            as_imported: false,
         }
     }
 }

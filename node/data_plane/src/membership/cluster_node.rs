@@ -46,6 +46,7 @@ mod load_messages;
 mod lock_out;
 mod log_filter;
 mod log_orders;
+mod lookup_key;
 mod member_log;
 mod metrics;
 mod missing_peers;
@@ -305,7 +306,6 @@ impl ClusterNode {
                 );
 
                 let method = method.map_err(ClusterStartError::JoinMethod)?;
-                store.peers_at_upgrade();
                 let generation = store.begin_generation(world.wall_time());
                 Ok((method, generation, store.peers()))
             }
@@ -378,6 +378,7 @@ impl ClusterNode {
 
         // Not the generation, which a disk from a snapshot and a wrong clock could repeat.
         limiter.count_quotas_as(&node_config.name, world.random_u64() as u32);
+        keys.has_peers.store(true, Relaxed);
         if let Some(keyring) = &keyring {
             limiter.set_cluster_seed(keyring.limit_hash_seed());
             keys.set_peppers_and_keep(keyring, &store.removed_peppers());
@@ -424,7 +425,7 @@ impl ClusterNode {
             message_routes: Mutex::default(),
             record_sync: RecordSync::default(),
             first_sync: catch_up::FirstSync::default(),
-            secrets: keyring_use::KeyringState::new(keyring.clone(), store.roles(), world.now()),
+            secrets: keyring_use::KeyringState::new(keyring.clone(), store.roles()),
             secret_copy: secret_copy::SecretCopy::new(options.region_secret.clone()),
             expiry: expiry::ExpiryWatch::default(),
             keys: keys.clone(),

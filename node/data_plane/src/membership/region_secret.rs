@@ -15,7 +15,7 @@ use ::cluster::{
 };
 use config::Secret;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::{
     fmt,
     str::FromStr,
@@ -55,7 +55,7 @@ struct RegionSecretJson {
     chain: Arc<str>,
     key: String,
     life_seconds: u64,
-    keyring: Value,
+    keyring: Map<String, Value>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     keyring_history: Option<String>,
 }
@@ -136,15 +136,16 @@ impl RegionSecret {
     /// Returns the whole region secret as JSON, including the private key of the region's CA and
     /// the cluster's keyring.
     pub fn reveal(&self) -> Secret {
-        let (keys, keyring_history) = self.keyring.reveal_apart();
+        let mut keyring: Map<String, Value> = serde_json::from_str(self.keyring.reveal().reveal())
+            .expect("a keyring is written as JSON");
         let written = RegionSecretJson {
             version: 1,
             region: self.authority.region.clone(),
             chain: self.authority.chain.clone(),
             key: self.authority.key.reveal().to_string(),
             life_seconds: self.authority.life.as_secs(),
-            keyring: serde_json::from_str(keys.reveal()).expect("a keyring is written as JSON"),
-            keyring_history,
+            keyring_history: keyring.remove("history").map(|it| it.to_string()),
+            keyring,
         };
         Secret::new(serde_json::to_string(&written).expect("text and numbers are JSON"))
     }
@@ -165,6 +166,14 @@ impl FromStr for RegionSecret {
             return Err(RegionSecretError::Malformed("unsupported version"));
         }
 
+        let mut keyring = read.keyring;
+        if let Some(history) = read.keyring_history {
+            keyring.insert(
+                "history".into(),
+                serde_json::from_str(&history).unwrap_or_default(),
+            );
+        }
+
         Ok(Self {
             authority: RegionAuthority {
                 region: read.region,
@@ -172,11 +181,10 @@ impl FromStr for RegionSecret {
                 key: Secret::new(read.key),
                 life: Duration::from_secs(read.life_seconds),
             },
-            keyring: Keyring::from_parts(
-                read.keyring.to_string().as_bytes(),
-                read.keyring_history.as_deref().map(str::as_bytes),
-            )
-            .map_err(RegionSecretError::Keyring)?,
+            keyring: Value::from(keyring)
+                .to_string()
+                .parse()
+                .map_err(RegionSecretError::Keyring)?,
         })
     }
 }

@@ -3,8 +3,7 @@
 //!
 //! Each of these is a separate field group, the unit in which records are merged. The private key
 //! and the certificate chain are in the same group, so that a merge cannot mix the results of two
-//! orders. The records never expire, because shoal releases that do not know this record kind keep
-//! replicating them.
+//! orders. The records never expire.
 
 use super::ReplicatedRecords;
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
@@ -18,9 +17,7 @@ use std::sync::Arc;
 /// A part of a replicated ACME record, such as an account or a certificate. It is stored as JSON in
 /// one numbered group of the record.
 pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
-    /// The number of the field group that holds this type in a replicated record. Client and API
-    /// key records do not use the number, so that no shoal release reports an edit conflict in this
-    /// group as theirs.
+    /// The number of the field group that holds this type in a replicated record.
     const NUMBER: u32;
 
     fn of(record: &Record) -> Option<Self> {
@@ -51,7 +48,7 @@ pub(crate) struct StoredAccount {
     /// The account's contacts, as last sent to the CA.
     pub(crate) contact: Vec<String>,
     /// The id in the `external_account` setting (ACME external account binding), or empty if there
-    /// is none. `None` if shoal 0.2.0 stored the account.
+    /// is none. `None` if it is not known, and so fits any.
     #[serde(default)]
     pub(crate) external: Option<String>,
     /// When this account replaced one that the CA had closed, in seconds since 1970.

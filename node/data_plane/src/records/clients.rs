@@ -9,7 +9,6 @@ pub(crate) mod accounts;
 mod changes;
 pub mod import;
 mod key_changes;
-pub mod outdated_ids;
 mod public_keys;
 mod reports;
 mod secrets;
@@ -34,8 +33,7 @@ use self::changes::{NOTE_MAX, list, name, reference, scope, text};
 use crate::records::{RecordWriteError, ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
     api_keys::{
-        ApiKey, ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV,
-        client_record_id,
+        ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id,
     },
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
@@ -118,8 +116,6 @@ pub enum ChangeError {
     NoApiKey(String),
     /// The key or client was revoked, which is final.
     Revoked(String),
-    /// An import may have given the key a new id.
-    OutdatedId(outdated_ids::OutdatedId),
     /// A different command has used the same `Idempotency-Key`.
     IdempotencyKeyReused,
     /// The record has changed since the caller read it.
@@ -432,6 +428,7 @@ pub fn change_client(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedClient>, ChangeError> {
     let before = client_record_of(records, name, context)?;
+    let is_enabled = change.disabled == Some(false);
     let profile = changes::changed_profile(
         change,
         from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default(),
@@ -439,12 +436,8 @@ pub fn change_client(
 
     let group = (CLIENT_PROFILE_GROUP, to_json(&profile));
     let mut edits = vec![edit_of(&before, group, context)];
-    if profile.disabled {
-        // Keys that are back are disabled with their client, and need no note.
-        let dropped = dropped_keys(records, name);
-        if !outdated_ids::may_be_back(records, &dropped) {
-            edits.extend(note_withdrawals(records, &dropped, context));
-        }
+    if is_enabled {
+        edits.extend(records.forget_lost_keys(name, context.author));
     }
 
     apply_edits(records, edits, before.id, changed_client)
@@ -476,7 +469,7 @@ pub fn create_client(
 }
 
 /// Revokes a client and all of its API keys. Revoking the client already makes the keys invalid;
-/// each key is revoked too, so that its record expires. A key that another node creates at the same
+/// each key is revoked too, so that it is listed as such and its record can go. A key that another node creates at the same
 /// moment is not marked as revoked, but is invalid as well.
 pub fn revoke_client(
     records: &ReplicatedRecords,
@@ -506,40 +499,10 @@ pub fn revoke_client(
         let keys = replica
             .iter()
             .filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
-        edits.extend(
-            keys.filter(is_theirs)
-                .map(|key| revocation_of(&key, context)),
-        );
+        edits.extend(keys.filter(is_theirs).map(|key| end_of(&key, context)));
     });
 
-    let ended = edits[1..].iter();
-    let notes: Vec<_> = ended
-        .filter_map(|key| records.note_withdrawal(key.id, context.author))
-        .collect();
-    edits.extend(notes);
-
-    let mut dropped = dropped_keys(records, name);
-    dropped.retain(|key| key.is_ended());
-    edits.extend(note_withdrawals(records, &dropped, context));
-
     apply_edits(records, edits, before.id, changed_client)
-}
-
-fn dropped_keys(records: &ReplicatedRecords, client: &str) -> Vec<Arc<ApiKey>> {
-    let mut keys = records.keys.keys_of_client(client);
-    keys.retain(|key| key.terms.dropped);
-    keys
-}
-
-/// Returns the edits that keep an import from bringing these keys back.
-fn note_withdrawals(
-    records: &ReplicatedRecords,
-    keys: &[Arc<ApiKey>],
-    context: &ChangeContext<'_>,
-) -> Vec<RecordEdit> {
-    keys.iter()
-        .filter_map(|key| records.note_withdrawal(key.id.record_id(), context.author))
-        .collect()
 }
 
 fn edit_of(record: &Record, group: (u32, Bytes), context: &ChangeContext<'_>) -> RecordEdit {
@@ -550,18 +513,6 @@ fn edit_of(record: &Record, group: (u32, Bytes), context: &ChangeContext<'_>) ->
         groups: vec![group],
         end: false,
     }
-}
-
-/// Ends the record of a key. One that an import has set aside then counts as revoked, not dropped.
-fn revocation_of(key: &Record, context: &ChangeContext<'_>) -> RecordEdit {
-    let mut edit = end_of(key, context);
-    let mut terms: ApiKeyTerms = from_json(key.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
-    if terms.dropped {
-        terms.dropped = false;
-        edit.groups.push((API_KEY_TERMS_GROUP, to_json(&terms)));
-    }
-
-    edit
 }
 
 fn end_of(record: &Record, context: &ChangeContext<'_>) -> RecordEdit {

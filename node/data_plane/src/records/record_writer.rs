@@ -204,6 +204,17 @@ impl ReplicatedRecords {
         more
     }
 
+    /// Stores all replicated records that are not on the disk yet. Blocks.
+    pub(crate) fn require_stored(&self) -> Result<(), RecordWriteError> {
+        while self.write_batch() {}
+        match self.store.trouble().cloned() {
+            None if !self.has_unwritten() => Ok(()),
+            trouble => Err(RecordWriteError::Disk(
+                trouble.or(self.last_error()).unwrap_or_else(no_answer),
+            )),
+        }
+    }
+
     /// Records whether the disk hangs. While it does, changes are refused at once instead of
     /// waiting.
     pub(super) fn set_hanging(&self, hangs: bool) {

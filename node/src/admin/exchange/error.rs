@@ -127,20 +127,6 @@ pub(crate) enum AdminError {
     Revoked {
         name: String,
     },
-    /// The id of an imported key that may have a new one.
-    OutdatedKeyId {
-        detail: String,
-    },
-    /// The revocation of an imported key is stored, but the key may have another id.
-    RevocationMayMiss {
-        detail: String,
-        /// The members that do not have the revocation yet.
-        unconfirmed: Vec<String>,
-    },
-    /// An import would give keys ids that an unreachable member may not use.
-    ImportNeedsMember {
-        member: String,
-    },
     /// Another request had the same `Idempotency-Key`.
     IdempotencyKeyReused,
     /// The object does not match the request's `If-Match`, or exists already.
@@ -257,9 +243,6 @@ impl AdminError {
             Self::Owned { .. } => (StatusCode::CONFLICT, "E9061"),
             Self::NoQueue { .. } => (StatusCode::NOT_FOUND, "E9062"),
             Self::Keyring(_) => (StatusCode::CONFLICT, "E9063"),
-            Self::OutdatedKeyId { .. } => (StatusCode::CONFLICT, "E9064"),
-            Self::ImportNeedsMember { .. } => (StatusCode::CONFLICT, "E9065"),
-            Self::RevocationMayMiss { .. } => (StatusCode::CONFLICT, "E9066"),
         }
     }
 
@@ -301,9 +284,6 @@ impl AdminError {
             Self::NoUser { .. } => "user not found",
             Self::NoApiKey { .. } => "API key not found",
             Self::Revoked { .. } => "permanently revoked",
-            Self::OutdatedKeyId { .. } => "the API key may have a new id",
-            Self::RevocationMayMiss { .. } => "the id was revoked, but the key may have another",
-            Self::ImportNeedsMember { .. } => "a cluster member is unreachable",
             Self::IdempotencyKeyReused => {
                 "Idempotency-Key was already used for a different request"
             }
@@ -458,20 +438,6 @@ impl AdminError {
             }
             Self::NoApiKey { id } => Some(format!(
                 "unknown API key id `{id}`; /v1/apikeys lists all keys"
-            )),
-            Self::OutdatedKeyId { detail } => Some(detail.clone()),
-            Self::RevocationMayMiss {
-                detail,
-                unconfirmed,
-            } => Some(match unconfirmed.as_slice() {
-                [] => detail.clone(),
-                members => format!("{detail}; not yet confirmed by {}", members.join(", ")),
-            }),
-            Self::ImportNeedsMember { member } => Some(format!(
-                "cannot give keys new ids while member `{member}` is unreachable: it may use another \
-                 pepper, and a revocation there would miss them; start it, run `shoal force-leave \
-                 {member}` if it is gone for good, or pass `--accept-missing` if it has not run \
-                 since this node last saw it"
             )),
             Self::Revoked { name } => Some(format!(
                 "`{name}` was revoked and cannot be reused; create a new one"

@@ -12,7 +12,7 @@ use data_plane::{
     telemetry::request_id::RequestId,
 };
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use serde_json::Value;
 use std::{marker::PhantomData, sync::Arc};
 
@@ -120,26 +120,6 @@ impl<T> Reply<T> {
             Box::pin(async { deferred(context).await.map(Self::into_response) })
         }));
         self
-    }
-
-    /// Gives the caller an error in place of this reply, for a change that is stored and audited
-    /// but may not have had its effect. `error` gets the result of the reply's asynchronous work.
-    pub(crate) fn then_fail(
-        mut self,
-        error: impl FnOnce(Option<T>) -> AdminError + Send + 'static,
-    ) -> Self
-    where
-        T: DeserializeOwned,
-    {
-        let pending = self.response.deferred.take();
-        self.then(async move |context| {
-            let Some(work) = pending else {
-                return Err(error(None));
-            };
-
-            let response = work(context).await?.immediate;
-            Err(error(serde_json::from_slice(response.body()).ok()))
-        })
     }
 
     /// Requests an admin API path from every cluster member, and merges the responses into one

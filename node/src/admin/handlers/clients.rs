@@ -232,24 +232,9 @@ impl AdminRequest<'_> {
     }
 
     pub(crate) fn revoke_api_key(self, id: &str) -> AdminResult<ChangedApiKey> {
-        let records = &self.node.records;
-        let mut outdated = None;
-        let reply = self.apply_change(StatusCode::OK, |given| {
-            outdated = clients::outdated_ids::under_other_clients(records, id);
-            clients::revoke_key(records, id, given)
-        })?;
-
-        let Some(outdated) = outdated else {
-            return Ok(reply);
-        };
-
-        Ok(reply.then_fail(move |revoked| {
-            let holders = revoked.and_then(|revoked| revoked.notes.held_by);
-            AdminError::RevocationMayMiss {
-                detail: outdated.describe_revocation(),
-                unconfirmed: holders.map(|it| it.missing).unwrap_or_default(),
-            }
-        }))
+        self.apply_change(StatusCode::OK, |given| {
+            clients::revoke_key(&self.node.records, id, given)
+        })
     }
 
     pub(crate) fn rotate(self, id: &str) -> AdminResult<CreatedApiKey> {

@@ -13,34 +13,31 @@ use api::keyring::{
 };
 use cluster::{keyring::KeyPurpose, peers::is_name};
 use config::{GatewayConfig, is_dns_label};
-use data_plane::records::audit::AuditChanges;
+use data_plane::{membership::standalone_rotation, records::audit::AuditChanges};
 use std::time::Duration;
 
 impl AdminRequest<'_> {
     pub(crate) fn rotate_secret(self) -> AdminResult<RotationReport> {
         self.query.expect_empty()?;
-        let member = self
-            .node
-            .cluster_node
-            .clone()
-            .ok_or(AdminError::NoCluster)?;
-
         let request: RotationRequest = self.body()?;
         let purpose = request.secret.parse::<KeyPurpose>().ok();
         let purpose =
             purpose.ok_or_else(|| invalid("`secret` must be \"hash\", \"pepper\" or \"token\""))?;
-        if purpose != KeyPurpose::Pepper
-            && (request.end_tokens || request.drop_credentials.is_some())
-        {
+        if purpose != KeyPurpose::Pepper && request.end_tokens {
             return Err(invalid(
-                "credentials can be dropped and tokens invalidated only when rotating the \
-                 `pepper` secret",
+                "tokens can be invalidated only when rotating the `pepper` secret",
             ));
         }
 
         let author = self.operator.name.clone();
         let changes =
             AuditChanges::one("confirm", false, request.confirm).with("secret", purpose.as_str());
+        let Some(member) = self.node.cluster_node.clone() else {
+            return Ok(self
+                .rotate_without_cluster(purpose, &request)?
+                .audited(changes));
+        };
+
         let reply = Reply::after(async move |context| {
             let gateway = context.node.snapshot.load().gateway.clone();
             let signed_queue = if purpose == KeyPurpose::Hash && request.confirm {
@@ -58,6 +55,26 @@ impl AdminRequest<'_> {
         });
 
         Ok(reply.audited(changes))
+    }
+
+    /// A node without a cluster has only the pepper.
+    fn rotate_without_cluster(
+        &self,
+        purpose: KeyPurpose,
+        request: &RotationRequest,
+    ) -> AdminResult<RotationReport> {
+        if purpose != KeyPurpose::Pepper {
+            return Err(AdminError::NoCluster);
+        }
+
+        let report = standalone_rotation::rotate_pepper(
+            self.node.node_store.as_deref(),
+            &self.node.records,
+            request,
+            &self.operator.name,
+            &self.gateway(),
+        );
+        Ok(Reply::json(&report.map_err(AdminError::Keyring)?))
     }
 
     pub(crate) fn export_secret(self) -> AdminResult<ExportedSecret> {

@@ -128,7 +128,7 @@ impl BackupJob<'_> {
                 .newest_first(self.own_name())
                 .filter(|other| other.path != file);
             for old in others.skip(usize::from(keep) - 1) {
-                // An earlier release may have saved an empty state as the latest backup.
+                // The latest backup may be of a state that was already lost.
                 if self.args.accept_loss || !self.has_more_than(&old.path, &backup) {
                     self.remove(&old.path)?;
                 } else {

@@ -2,12 +2,12 @@
 
 use crate::cli::{
     CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient,
-    keyring::KeyPurposeArg, table::aligned,
+    keyring::KeyPurposeArg,
 };
 use ::cluster::keyring::KeyPurpose;
 use api::{
     SilentMember,
-    keyring::{DependentCredential, RotationReport, RotationRequest},
+    keyring::{RotationReport, RotationRequest},
 };
 use serde_json::json;
 use std::io;
@@ -28,10 +28,6 @@ pub(in crate::cli) struct Args {
     /// Continue even if some members are down. They catch up when they return.
     #[arg(long)]
     accept_missing: bool,
-    /// Revoke credentials that still depend on an old pepper. As a safety check, NUMBER must equal
-    /// the number of credentials listed by the previous run.
-    #[arg(long, value_name = "NUMBER")]
-    drop_credentials: Option<u64>,
     /// When rotating the pepper, also replace the signing keys for `/auth` tokens, which
     /// invalidates those tokens.
     #[arg(long)]
@@ -54,7 +50,6 @@ pub(super) fn rotate(
     let Args {
         new,
         accept_missing,
-        drop_credentials,
         end_tokens,
         drop_callers,
         ..
@@ -67,7 +62,6 @@ pub(super) fn rotate(
             confirm,
             new,
             accept_missing,
-            drop_credentials,
             end_tokens,
             drop_callers
         })
@@ -88,7 +82,6 @@ pub(super) fn rotate(
             .steps
             .iter()
             .try_for_each(|step| writeln!(terminal.out, "{step}"))?;
-        write!(terminal.out, "{}", dependents_table(&report.dependents))?;
     }
 
     print_missing(&report.missing, terminal)?;
@@ -96,25 +89,19 @@ pub(super) fn rotate(
         report.old.join(" and "),
         format!("{} cluster rotate {secret} --yes", context.program),
     );
-    let outlook = match report.dependents.len() {
-        _ if !args.yes => "pass `--yes` to proceed".into(),
-        _ if old.is_empty() => format!(
+    let outlook = if !args.yes {
+        "pass `--yes` to proceed".into()
+    } else if old.is_empty() {
+        format!(
             "rotation complete: {} is the only {secret} key",
             report.active
-        ),
-        0 if report.missing.is_empty() => {
-            format!("old key {old} is kept until you run `{again}`")
-        }
-        0 => format!(
+        )
+    } else if report.missing.is_empty() {
+        format!("old key {old} is kept until you run `{again}`")
+    } else {
+        format!(
             "old key {old} is kept; run `{again}` once all members are back or have been removed"
-        ),
-        count => {
-            format!(
-                "old key {old} is kept; each listed credential migrates to the new key on its \
-                 next use; run `{again}` once all have migrated, or revoke them with \
-                 `--drop-credentials {count}`"
-            )
-        }
+        )
     };
 
     let has_failed = report.steps.is_empty();
@@ -129,23 +116,6 @@ pub(super) fn rotate(
     )?;
 
     Ok(if has_failed { Exit::Failed } else { Exit::Ok })
-}
-
-pub(in crate::cli) fn dependents_table(dependents: &[DependentCredential]) -> String {
-    if dependents.is_empty() {
-        return String::new();
-    }
-
-    let rows: Vec<_> = dependents
-        .iter()
-        .map(|it| [format!("  {}", it.id), it.kind.clone(), it.owner.clone()])
-        .collect();
-
-    format!(
-        "credentials that still depend on the old pepper: {}\n{}",
-        rows.len(),
-        aligned(&rows)
-    )
 }
 
 pub(super) fn print_effects(effects: &[String], terminal: &mut Terminal<'_>) -> io::Result<()> {

@@ -8,7 +8,6 @@ mod client_names;
 mod key_file;
 mod key_state;
 mod kong;
-mod lost_keys;
 mod row;
 mod table;
 pub(in crate::cli) mod yaml;
@@ -28,7 +27,7 @@ use api::clients::{
     RecordHolders,
     import::{
         FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
-        KeyToImport, LostKeys,
+        KeyToImport,
     },
     keys::ApiKeyReport,
 };
@@ -55,11 +54,10 @@ const EXAMPLES: usize = 5;
 const PROBLEMS: usize = 20;
 
 /// Each outcome that an import can have for an API key, with its label in the command's output.
-const OUTCOMES: [(KeyOutcome, &str); 8] = [
+const OUTCOMES: [(KeyOutcome, &str); 7] = [
     (KeyOutcome::Created, "new"),
     (KeyOutcome::Changed, "changed"),
     (KeyOutcome::Enabled, "re-enabled"),
-    (KeyOutcome::Renewed, "re-hashed with the new pepper"),
     (KeyOutcome::Disabled, "disabled (missing from the file)"),
     (KeyOutcome::Blocked, "disabled (as marked in the file)"),
     (KeyOutcome::Revoked, "skipped (already revoked in shoal)"),
@@ -81,18 +79,9 @@ pub(in crate::cli) struct Args {
     /// Show what would change without applying it.
     #[arg(long)]
     dry_run: bool,
-    /// Import the file even if it is empty, truncated, missing more than 10% of the keys, or may
-    /// have keys that were revoked under a removed pepper.
+    /// Import the file even if it is empty, truncated, or missing more than 10% of the keys.
     #[arg(long)]
     force: bool,
-    /// Forget this client's keys that were revoked or restricted under a removed pepper, once this
-    /// file is imported. Can be repeated; `*` stands for the file's clients, and with `--force` for
-    /// all.
-    #[arg(long, value_name = "CLIENT")]
-    forget_revoked: Vec<String>,
-    /// Import new keys although an unreachable member may use another pepper.
-    #[arg(long)]
-    accept_missing: bool,
     #[command(flatten)]
     admin: AdminClient,
     #[arg(short, long, value_enum, default_value_t)]
@@ -110,8 +99,6 @@ struct ImportPreview {
     ids: BTreeSet<String>,
     /// What the node knows of the client of each imported API key, in the order of the file's rows.
     clients: Vec<KnownClient>,
-    /// The indexes of the rows whose keys are new.
-    new_rows: Vec<usize>,
     problems: Vec<RowProblem>,
     warnings: BTreeSet<String>,
 }
@@ -172,21 +159,12 @@ pub(super) fn import(
         ));
     }
 
-    let lost = lost_keys::fetch(args, context)?;
-    let empty = empty_batch(args, &lost);
-    let mut preview = ask_node(args, &empty, &rows, context)?;
+    let mut preview = ask_node(args, &rows, context)?;
     if client_names::assign(&mut rows, &preview.clients) {
-        preview = ask_node(args, &empty, &rows, context)?;
+        preview = ask_node(args, &rows, context)?;
     }
 
     reject_problems(&name, &preview.problems, terminal)?;
-    lost_keys::check_names(args, context)?;
-    if lost_keys::state_permanence(&mut rows, &preview, &lost) {
-        preview = ask_node(args, &empty, &rows, context)?;
-    }
-
-    let warning = lost_keys::check(args, &name, &preview, &rows, &lost)?;
-    preview.warnings.extend(warning);
     preview.warnings.extend(renaming_warning(&rows));
     for warning in &preview.warnings {
         writeln!(terminal.err, "warning: {warning}")?;
@@ -232,16 +210,11 @@ pub(super) fn import(
         }
     }
 
-    let mut last = None;
-    if !args.dry_run {
-        last = write(args, &empty, &preview, &gone, context)?;
-    }
-
-    // Last, so that the checks end only once all keys of the file are stored.
-    let forgotten = lost_keys::to_forget(args, &rows, context)?;
-    if !args.dry_run {
-        last = lost_keys::forget(args, &forgotten, context)?.or(last);
-    }
+    let last = if args.dry_run {
+        None
+    } else {
+        write(args, &preview, &gone, context)?
+    };
 
     match args.output {
         OutputFormat::Json => {
@@ -276,14 +249,6 @@ pub(super) fn import(
                     terminal.out,
                     "{missing:>8} missing from the file but still valid; pass `--prune` to disable \
                      them"
-                )?;
-            }
-
-            if !forgotten.is_empty() {
-                let clients = lost_keys::client_list(&forgotten);
-                writeln!(
-                    terminal.out,
-                    "later imports will not guard against the lost keys of: {clients}"
                 )?;
             }
 
@@ -375,34 +340,22 @@ fn renaming_warning(rows: &[KeyRow]) -> Option<String> {
     ))
 }
 
-/// Returns what all batches of a file have in common.
-fn empty_batch(args: &Args, lost: &LostKeys) -> KeyImport {
-    let may_force = args.force || !args.forget_revoked.is_empty();
-
-    // Earlier releases refuse the fields for lost keys, and report no such keys.
+fn empty_batch(args: &Args) -> KeyImport {
     KeyImport {
         source: args.source.clone(),
-        force: may_force && !lost.unverifiable_clients.is_empty(),
-        checks_lost_keys: !lost.is_empty(),
-        accept_missing: args.accept_missing,
         ..KeyImport::default()
     }
 }
 
 /// Asks the node, in a dry run, what importing each API key would change.
-fn ask_node(
-    args: &Args,
-    empty: &KeyImport,
-    rows: &[KeyRow],
-    context: &CliContext,
-) -> Result<ImportPreview, CliError> {
+fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<ImportPreview, CliError> {
     let mut preview = ImportPreview::default();
     let sent: Vec<KeyToImport> = rows.iter().map(KeyRow::key_to_import).collect();
     let mut left = rows;
     for batch in batches(&sent) {
         let order = KeyImport {
             keys: batch.to_vec(),
-            ..empty.clone()
+            ..empty_batch(args)
         };
         let report = args
             .admin
@@ -430,18 +383,17 @@ fn ask_node(
 /// `None` if there was nothing to send.
 fn write(
     args: &Args,
-    empty: &KeyImport,
     preview: &ImportPreview,
     missing: &[String],
     context: &CliContext,
 ) -> Result<Option<KeyImportReport>, CliError> {
     let keys = batches(&preview.writes).into_iter().map(|batch| KeyImport {
         keys: batch.to_vec(),
-        ..empty.clone()
+        ..empty_batch(args)
     });
     let missing = batches(missing).into_iter().map(|batch| KeyImport {
         missing: batch.to_vec(),
-        ..empty.clone()
+        ..empty_batch(args)
     });
 
     let orders: Vec<KeyImport> = keys.chain(missing).collect();
@@ -515,10 +467,6 @@ impl ImportPreview {
             holder,
             client,
         } = report;
-
-        if outcome == KeyOutcome::Created {
-            self.new_rows.push(self.clients.len());
-        }
 
         let FoundClient { state, source_name } = client.unwrap_or_default();
         self.clients.push(KnownClient {

@@ -141,14 +141,11 @@ fn difference(RecordConflict { lost, won, .. }: &RecordConflict) -> String {
 
 pub(super) fn verdict_text(verdict: &ApiKeyVerdict) -> String {
     let kind = verdict.r#type.as_deref().unwrap_or("key");
-    let mut whose = format!(
+    let whose = format!(
         "{kind} {} of {}",
         verdict.id.as_deref().unwrap_or("-"),
         verdict.client.as_deref().unwrap_or("-")
     );
-    if !verdict.other_ids.is_empty() {
-        whose += &format!(", also imported as {}", verdict.other_ids.join(", "));
-    }
 
     if verdict.result == ApiKeyVerdict::GRANTED {
         return format!("valid: {whose}");

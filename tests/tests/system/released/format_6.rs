@@ -72,12 +72,10 @@ async fn check_all(region: &Region) {
     ReleasedData::add_clients(&node, "people").await;
     region::until_ready(&node).await;
 
-    // Before any request, which would count, and would move its key to the new pepper.
     assert_has(
         &region.keyring_of("eu-1").await,
         &region.expected["keyring"],
     );
-    assert_has(&dependents(&node).await, &region.expected["dependents"]);
 
     check_records(region, &node).await;
     check_counts(region, &node).await;
@@ -93,11 +91,6 @@ async fn check_all(region: &Region) {
     credentials::check_clients(region, &node).await;
     credentials::check_account(region, &node).await;
 
-    // All credentials of the held pepper have now been used.
-    eventually("all credentials to move to the new pepper", async || {
-        dependents(&node).await == json!([])
-    })
-    .await;
     assert_has(
         &command_json(&node, "cluster rotate pepper --yes").await,
         &json!({ "old": [] }),
@@ -212,11 +205,6 @@ async fn serving(node: &Gateway) -> Vec<String> {
 
     names.sort();
     names
-}
-
-/// The credentials that need the old pepper.
-async fn dependents(node: &Gateway) -> Value {
-    command_json(node, "cluster rotate pepper").await["dependents"].take()
 }
 
 async fn until_quota(node: &Gateway, client: &str, stored: &Value) {

@@ -47,7 +47,6 @@ async fn a_backup_of_format_7_is_restored() {
     store.check_queue(&eu).await;
 }
 
-/// A use of a key may mend its record, so the import comes first.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_before_any_use_changes_no_credential_of_format_7() {
     let mut store = Store::new("cluster").await;

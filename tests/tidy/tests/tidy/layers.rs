@@ -26,6 +26,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "membership",
             "live",
             "records",
+            "previous_release",
             "outbound",
             "usage",
             "queues",

@@ -277,7 +277,6 @@ fn service_hash(live: &LiveService) -> CacheKey {
     ]
     .map(without_place);
 
-    // A service without a base path has the hash that nodes of earlier releases compute.
     let settings: Vec<_> = settings
         .into_iter()
         .chain(base_path.as_deref().map(str::to_string))

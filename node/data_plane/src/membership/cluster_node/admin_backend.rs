@@ -12,7 +12,9 @@ use api::members::{
 use cluster::{
     gossip::Membership,
     lock,
-    member::{ClusterView, ForgetScope, Member, MemberLiveness, MemberSource, RegionView},
+    member::{
+        ClusterView, ForgetScope, Member, MemberInfo, MemberLiveness, MemberSource, RegionView,
+    },
     offload,
     peers::{AskRequest, LinkStatus},
     topology,
@@ -46,16 +48,11 @@ impl ClusterBackend for ClusterNode {
             .map(|link| (link.peer.node.clone(), link))
             .collect();
 
-        let ours = view
-            .members
-            .get(&view.me)
-            .map(|me| me.info.configuration.clone());
+        let ours = view.members.get(&view.me).map(|me| &*me.info);
 
         view.members
             .values()
-            .map(|member| {
-                cluster_member(&view, member, links.get(&member.name), ours.as_deref(), now)
-            })
+            .map(|member| cluster_member(&view, member, links.get(&member.name), ours, now))
             .collect()
     }
 
@@ -140,7 +137,7 @@ fn cluster_member(
     view: &ClusterView,
     member: &Member,
     link: Option<&LinkStatus>,
-    ours: Option<&str>,
+    ours: Option<&MemberInfo>,
     now: Instant,
 ) -> ClusterMember {
     let (seen, gone) = match member.liveness {
@@ -168,8 +165,10 @@ fn cluster_member(
         build: info.build.to_string(),
         protocol: [info.protocol.0, info.protocol.1],
         configuration: info.configuration.to_string(),
-        configuration_differs: ours
-            .is_some_and(|ours| !info.configuration.is_empty() && *ours != *info.configuration),
+        configuration_differs: ours.is_some_and(|ours| {
+            let is_comparable = ours.build == info.build && !info.configuration.is_empty();
+            is_comparable && ours.configuration != info.configuration
+        }),
         load_percent: info.load,
         representative: topology::representatives(view, &info.region).contains(&member.name),
         told_by,

@@ -11,13 +11,7 @@ use cluster::{
     peers::{Reason, Refusal, Side, refusal},
     replica::OldRevocation,
 };
-use std::{
-    sync::atomic::Ordering::Relaxed,
-    time::{Duration, UNIX_EPOCH},
-};
-
-/// A peer that was in contact this long after a revocation has got it, even if the clocks differ.
-const SPREAD_WITHIN: Duration = Duration::from_secs(2 * 24 * 60 * 60);
+use std::sync::atomic::Ordering::Relaxed;
 
 impl ClusterNode {
     pub(super) fn side(&self) -> Side {
@@ -51,21 +45,6 @@ impl ClusterNode {
             })
         };
 
-        // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer
-        // since has had it.
-        let has_removed = |theirs: OldRevocation| {
-            let is_later = |seen| {
-                UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN
-            };
-
-            let has_seen = self
-                .store
-                .peers_at_upgrade()
-                .iter()
-                .any(|known| *known.name == *peer && is_later(known.seen));
-            has_seen && records.with_replica(|replica| replica.get(theirs.id).is_none())
-        };
-
         // A new node names no revocation, and would pass the keys on.
         let known = if environment.status.is_refused() {
             *lock(&self.missed_revocation)
@@ -74,10 +53,7 @@ impl ClusterNode {
         };
 
         let required = theirs.max(known);
-        if required <= records.old_revocation()
-            || !required.is_some_and(has_missed)
-            || theirs.is_some_and(has_removed)
-        {
+        if required <= records.old_revocation() || !required.is_some_and(has_missed) {
             return Ok(());
         }
 

@@ -2,7 +2,7 @@
 //! secrets.
 
 use super::ClusterNode;
-use crate::records::ReplicatedRecords;
+use crate::records::{RecordWriteError, ReplicatedRecords};
 use api::{NoAnswer, SilentMember};
 use bytes::Bytes;
 use cluster::{
@@ -68,6 +68,8 @@ pub enum KeyringRefusal {
     /// The request does not fit the state of the cluster. The text says what would.
     Unfit(String),
     NotStored(String),
+    /// The cluster has no lookup key yet, and this member keeps it from making one.
+    AwaitsMember(Arc<str>),
 }
 
 impl ClusterNode {
@@ -88,7 +90,9 @@ impl ClusterNode {
         let (keyring, peppers) = (self.keyring()?, question.peppers.clone());
         let needs_peppers = !peppers.is_empty()
             && self
-                .with_records(move |records| records.needs_any(&peppers) || records.has_unwritten())
+                .with_records(move |records| {
+                    peppers.iter().any(|id| records.needs_pepper(*id)) || records.has_unwritten()
+                })
                 .await
                 .ok()?;
 
@@ -109,8 +113,15 @@ impl ClusterNode {
         })
     }
 
-    /// Asks all members but `except` once. Pods without volumes are not missed once they have
-    /// stopped.
+    /// Whether a change of the secrets waits for another member. Pods without volumes are not missed
+    /// once they have stopped.
+    pub(super) fn must_confirm(&self, member: &Member, keyring: &Keyring) -> bool {
+        member.name != *self.node_name()
+            && (member.liveness != MemberLiveness::Left || !self.is_state_temporary)
+            && !keyring.lock_outs().names.contains(&member.name)
+    }
+
+    /// Asks all members but `except` once.
     pub(super) async fn survey(
         &self,
         question: &Question,
@@ -122,16 +133,10 @@ impl ClusterNode {
             .ok_or(KeyringRefusal::NoCertificate)?;
 
         let view = self.operator_view();
-        let is_asked = |member: &&Member| {
-            ![&*view.me, except].contains(&&*member.name)
-                && (member.liveness != MemberLiveness::Left || !self.is_state_temporary)
-                && !keyring.lock_outs().names.contains(&member.name)
-        };
-
         let (alive, gone): (Vec<_>, Vec<_>) = view
             .members
             .values()
-            .filter(is_asked)
+            .filter(|member| *member.name != *except && self.must_confirm(member, &keyring))
             .partition(|member| member.is_alive());
 
         let missing = gone
@@ -292,7 +297,7 @@ impl MemberKeyring {
             (!self.is_stored, "the member cannot save its keyring"),
             (
                 self.needs_peppers,
-                "the member still stores credentials that were hashed with the old pepper",
+                "the member still stores records that need the old pepper",
             ),
             (
                 ours.lock_outs()
@@ -311,6 +316,12 @@ impl MemberKeyring {
 impl From<KeyringError> for KeyringRefusal {
     fn from(error: KeyringError) -> Self {
         Self::Unfit(error.to_string())
+    }
+}
+
+impl From<RecordWriteError> for KeyringRefusal {
+    fn from(error: RecordWriteError) -> Self {
+        Self::NotStored(error.to_string())
     }
 }
 
@@ -338,6 +349,12 @@ impl fmt::Display for KeyringRefusal {
                 f,
                 "too many lock-outs: the keyring would exceed its limit of {KEYRING_MAX} bytes; to \
                  exclude the node, create a new cluster without it"
+            ),
+            Self::AwaitsMember(member) => write!(
+                f,
+                "imports and rotations of the pepper wait until all members have been up at once \
+                 with shoal 0.7 or later, and `{member}` is down or runs an earlier release; start \
+                 or upgrade it, or run `shoal force-leave {member}` if it is gone for good"
             ),
             Self::Unfit(why) | Self::NotStored(why) => f.write_str(why),
         }

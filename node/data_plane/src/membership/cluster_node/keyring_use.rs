@@ -1,20 +1,19 @@
-//! The keyring that this node uses: applies its changes, stores them, and moves API keys to the
-//! active pepper.
+//! The keyring that this node uses: applies its changes, stores them, and keeps a removed pepper
+//! while records need it.
 
 use super::{CertificateSource, ClusterNode, local_node};
 use crate::{cache::key::CacheSecret, membership::tls::valid_authorities, queues::SigningKeys};
 use cluster::{
-    WorkQueue,
     keyring::{KeyId, KeyPurpose, Keyring},
     lock,
     log::LogLevel,
-    offload, offload_in_order,
+    offload,
     store::{NODE_FILE, NodeRole, RegionAuthority},
 };
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::Duration,
 };
 use strum::VariantArray;
 use tokio::{
@@ -24,16 +23,11 @@ use tokio::{
 
 pub(super) const TICK: Duration = Duration::from_secs(1);
 
-/// Keys move this long after a pepper became active. By then, a peer has either got the pepper or
-/// lost its link.
-const MOVE_DELAY: Duration = Duration::from_secs(15);
-const MOVED_PER_TICK: usize = 1_000;
-
 /// How often this node checks whether its records still need a pepper that the cluster has removed.
 const REMOVED_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct KeyringState {
-    in_use: Mutex<KeyringInUse>,
+    in_use: Mutex<Option<Keyring>>,
     /// What other nodes have last said of themselves.
     pub(super) roles: Mutex<BTreeMap<Arc<str>, NodeRole>>,
     pub(super) unsent: Notify,
@@ -41,23 +35,10 @@ pub(super) struct KeyringState {
     pub(super) lock_outs_changed: Notify,
 }
 
-struct KeyringInUse {
-    keyring: Option<Keyring>,
-    pepper_since: Instant,
-}
-
 impl KeyringState {
-    pub(super) fn new(
-        keyring: Option<Keyring>,
-        roles: BTreeMap<Arc<str>, NodeRole>,
-        now: Instant,
-    ) -> Self {
-        let in_use = Mutex::new(KeyringInUse {
-            keyring,
-            pepper_since: now,
-        });
+    pub(super) fn new(keyring: Option<Keyring>, roles: BTreeMap<Arc<str>, NodeRole>) -> Self {
         Self {
-            in_use,
+            in_use: Mutex::new(keyring),
             roles: Mutex::new(roles),
             unsent: Notify::new(),
             unstored: Notify::new(),
@@ -68,7 +49,7 @@ impl KeyringState {
 
 impl ClusterNode {
     pub(super) fn keyring(&self) -> Option<Keyring> {
-        lock(&self.secrets.in_use).keyring.clone()
+        lock(&self.secrets.in_use).clone()
     }
 
     /// Returns the CAs with which this node may sign.
@@ -92,8 +73,7 @@ impl ClusterNode {
     ) -> bool {
         let tls = self.tls();
         let mut in_use = lock(&self.secrets.in_use);
-        let Some(keyring) =
-            change(in_use.keyring.as_ref()).filter(|next| in_use.keyring.as_ref() != Some(next))
+        let Some(keyring) = change(in_use.as_ref()).filter(|next| in_use.as_ref() != Some(next))
         else {
             return false;
         };
@@ -103,13 +83,10 @@ impl ClusterNode {
         self.environment()
             .inspect(|environment| environment.tickets.set_keyring(keyring.history_digest()));
 
-        let previous = in_use.keyring.replace(keyring.clone());
+        let previous = in_use.replace(keyring.clone());
         let before = previous.as_ref().unwrap_or(&keyring);
         let is_shared = |purpose| before.changed_at(purpose) != keyring.changed_at(purpose);
         self.store.note_removed_peppers(before, &keyring);
-        if before.active_key_id(KeyPurpose::Pepper) != keyring.active_key_id(KeyPurpose::Pepper) {
-            in_use.pepper_since = self.world.now();
-        }
 
         self.store.hold_keyring(&keyring);
         self.limiter.set_cluster_seed(keyring.limit_hash_seed());
@@ -202,7 +179,12 @@ impl ClusterNode {
             std::future::pending::<!>().await
         }
 
-        let peppers = async { tokio::join!(self.move_used_keys(), self.settle_removed_peppers()) };
+        let peppers = async {
+            tokio::join!(
+                self.create_first_lookup_key(),
+                self.settle_removed_peppers()
+            )
+        };
         tokio::join!(
             self.sync_keyring(),
             self.store_keyring(),
@@ -228,36 +210,6 @@ impl ClusterNode {
         }
     }
 
-    async fn move_used_keys(&self) {
-        while let Some(environment) = self.environment() {
-            sleep(TICK).await;
-            let is_due = self.world.now() >= lock(&self.secrets.in_use).pepper_since + MOVE_DELAY;
-            let moves = if is_due {
-                self.keys.take_moves(MOVED_PER_TICK)
-            } else {
-                Vec::new()
-            };
-
-            if moves.is_empty() {
-                continue;
-            }
-
-            let (records, rotated) = (environment.records.clone(), self.pepper_rotated_at());
-            self.send_records(
-                &offload_in_order(&*self.world, WorkQueue::Records, move || {
-                    records.move_keys(moves, rotated)
-                })
-                .await,
-            );
-        }
-    }
-
-    /// Waits for the moves of keys that were used before this call, at any member.
-    pub(super) async fn until_used_keys_have_moved(&self) {
-        let due = lock(&self.secrets.in_use).pepper_since + MOVE_DELAY;
-        sleep(due.saturating_duration_since(self.world.now()) + 3 * TICK).await;
-    }
-
     pub(super) fn pepper_rotated_at(&self) -> std::time::SystemTime {
         let wall = self.world.wall_time();
         self.keyring()
@@ -277,7 +229,7 @@ impl ClusterNode {
             for key in removed {
                 let id = key.id();
                 if self
-                    .with_records(move |records| !records.needs_any(&[id]))
+                    .with_records(move |records| !records.needs_pepper(id))
                     .await
                     .unwrap_or_default()
                 {
@@ -296,7 +248,7 @@ impl ClusterNode {
         }
     }
 
-    fn has_records_of_all_members(&self) -> bool {
+    pub(super) fn has_records_of_all_members(&self) -> bool {
         if !self.peers.links().is_empty() {
             return self.has_records_of_all_peers();
         }
@@ -309,7 +261,6 @@ impl ClusterNode {
         removed.retain(|key| key.id() != id);
         self.store.hold_removed_peppers(&removed);
         in_use
-            .keyring
             .as_ref()
             .inspect(|keyring| self.keys.set_peppers_and_keep(keyring, &removed));
         self.secrets.unstored.notify_one();

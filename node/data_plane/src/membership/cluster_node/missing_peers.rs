@@ -35,14 +35,6 @@ impl ClusterNode {
         self.remembered_peers(&view).add_to(view.clone())
     }
 
-    /// Returns a peer from an earlier run that may have gone on without this node, and have rotated
-    /// secrets without waiting for it.
-    pub fn peer_without_witness(&self) -> Option<Arc<str>> {
-        let view = self.gossip.view();
-        let remembered = self.remembered_peers(&view);
-        Some(remembered.peer_without_witness(&view)?.name.clone())
-    }
-
     /// Counts the peers in this region, and the whole regions, that this node knows from an earlier
     /// run and has not found since its start. This is cheap once none is missing.
     pub(super) fn missed_members(&self) -> MissedNodes {

@@ -5,14 +5,10 @@ use super::{
     ClusterNode, KeyringRefusal,
     keyring_survey::{Question, Survey},
 };
-use crate::records::pepper_moves::describe_dependents;
-use actors::credentials::api_keys::ApiKey;
+use crate::membership::rotation_effects::{effects, use_of_old_key};
 use api::keyring::{RotationReport, RotationRequest};
-use cluster::{
-    keyring::{KEYS_MAX, KeyId, KeyPurpose, Keyring, KeyringError, RotationStep},
-    replica::{RecordId, RecordKind},
-};
-use config::{GatewayConfig, QueueStore};
+use cluster::keyring::{KEYS_MAX, KeyId, KeyPurpose, Keyring, KeyringError, RotationStep};
+use config::GatewayConfig;
 use std::sync::Arc;
 
 struct Rotation<'a> {
@@ -37,6 +33,10 @@ impl ClusterNode {
     ) -> Result<RotationReport, KeyringRefusal> {
         let survey = self.survey(&Question::default(), "").await?;
         self.require_membership()?;
+        if purpose == KeyPurpose::Pepper && request.confirm {
+            self.await_lookup_key().await?;
+        }
+
         let effects = effects(purpose, request, &survey.keyring, gateway);
         let mut rotation = Rotation {
             node: self,
@@ -62,7 +62,6 @@ impl ClusterNode {
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
-            dependents: describe_dependents(&rotation.dependents()),
             steps: rotation.steps,
             missing: rotation.survey.missing,
         })
@@ -73,7 +72,6 @@ impl Rotation<'_> {
     async fn run(&mut self, may_remove_at_once: bool) -> Result<(), KeyringRefusal> {
         let purpose = self.purpose;
         self.confirm(&Question::default()).await?;
-        self.drop_credentials().await?;
 
         let first = self.next_step();
         match first {
@@ -87,7 +85,7 @@ impl Rotation<'_> {
             if held >= KEYS_MAX {
                 let why = format!(
                     "the keyring already holds {held} {purpose} keys; run the command without \
-                     `--new` to see what still depends on the old ones"
+                     `--new` to remove the old ones"
                 );
                 return Err(KeyringRefusal::Unfit(why));
             }
@@ -102,16 +100,14 @@ impl Rotation<'_> {
         }
 
         if self.request.end_tokens {
-            let keys = self
+            let author = self.author.clone();
+            let ended = self
                 .node
-                .with_records(|records| records.unended(&[RecordKind::SIGNING_KEY]))
-                .await?;
-            self.end(
-                RecordKind::SIGNING_KEY,
-                keys.iter().map(|key| key.id).collect(),
-                "token signing keys",
-            )
-            .await?;
+                .with_records(move |records| records.end_signing_keys(&author));
+            let ended = ended.await??;
+            self.node.send_records(&ended);
+            self.steps
+                .push(format!("token signing keys revoked: {}", ended.len()));
         }
 
         Ok(())
@@ -141,12 +137,6 @@ impl Rotation<'_> {
 
     fn old_keys(&self) -> Vec<KeyId> {
         self.survey.keyring.old_ids(self.purpose).collect()
-    }
-
-    fn dependents(&self) -> Vec<Arc<ApiKey>> {
-        self.node
-            .keys
-            .keys_needing(&self.old_keys(), self.node.world.wall_time())
     }
 
     /// A live member that does not confirm is never passed over, because it would refuse what the
@@ -213,20 +203,18 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// Returns whether nothing needs a pepper any more. A member that is cut off may still create
+    /// Returns whether nothing needs a pepper any more. A member that is cut off may still encrypt
     /// keys with it.
     async fn release_pepper(&mut self, id: KeyId) -> Result<bool, KeyringRefusal> {
-        if !self.survey.missing.is_empty() || self.dependents().iter().any(|key| key.pepper == id) {
+        if !self.survey.missing.is_empty() {
             return Ok(false);
         }
 
         let rotated = self.node.pepper_rotated_at();
-        self.node.send_records(
-            &self
-                .node
-                .with_records(move |records| records.move_private_keys(&[id], rotated))
-                .await?,
-        );
+        let changed = self
+            .node
+            .with_records(move |records| records.release_pepper(id, rotated));
+        self.node.send_records(&changed.await??);
 
         self.confirm(&Question {
             peppers: vec![id],
@@ -236,127 +224,4 @@ impl Rotation<'_> {
 
         Ok(self.survey.missing.is_empty())
     }
-
-    async fn drop_credentials(&mut self) -> Result<(), KeyringRefusal> {
-        let Some(seen) = self.request.drop_credentials else {
-            return Ok(());
-        };
-
-        self.node.until_used_keys_have_moved().await;
-        let ids: Vec<_> = self
-            .dependents()
-            .iter()
-            .map(|key| key.id.record_id())
-            .collect();
-
-        if ids.len() as u64 != seen {
-            let why = format!(
-                "{} credentials depend on an old pepper, but `--drop-credentials` specifies \
-                 {seen}; run the command without `--yes` to list them",
-                ids.len()
-            );
-            return Err(KeyringRefusal::Unfit(why));
-        }
-
-        self.end(RecordKind::API_KEY, ids, "credentials").await
-    }
-
-    async fn end(
-        &mut self,
-        kind: RecordKind,
-        ids: Vec<RecordId>,
-        what: &str,
-    ) -> Result<(), KeyringRefusal> {
-        let author = self.author.clone();
-        let ended = self
-            .node
-            .with_records(move |records| records.end_all(kind, ids, &author))
-            .await?;
-        let ended = ended.map_err(|error| KeyringRefusal::NotStored(error.to_string()))?;
-        self.node.send_records(&ended);
-
-        let count = ended.iter().filter(|record| record.kind == kind).count();
-        self.steps.push(format!("{what} revoked: {count}"));
-        Ok(())
-    }
-}
-
-/// Returns what needs an old key and cannot be counted, so that the operator has to choose the time
-/// of its removal.
-fn use_of_old_key(purpose: KeyPurpose, gateway: &GatewayConfig) -> Option<&'static str> {
-    let mut in_brokers = gateway
-        .queues
-        .iter()
-        .filter(|queue| !matches!(queue.config.store, QueueStore::Disk { .. }));
-
-    match purpose {
-        KeyPurpose::Pepper
-            if gateway
-                .providers
-                .iter()
-                .any(|provider| provider.login().is_some()) =>
-        {
-            Some(
-                "removing the old key will end browser sessions that have been idle since the \
-                 rotation",
-            )
-        }
-        KeyPurpose::Hash if in_brokers.any(|queue| queue.config.secrets.is_empty()) => Some(
-            "once the old key is removed, messages signed with it that are still queued in a \
-             broker will be treated as unsigned and lose their caller identity headers",
-        ),
-        _ => None,
-    }
-}
-
-fn effects(
-    purpose: KeyPurpose,
-    request: &RotationRequest,
-    keyring: &Keyring,
-    gateway: &GatewayConfig,
-) -> Vec<String> {
-    let of_new_key: &[&str] = match purpose {
-        _ if !request.new && matches!(keyring.next_step(purpose, &[]), RotationStep::Remove(_)) => {
-            &[
-                "only the old key from the last rotation will be removed; pass `--new` to also \
-                 create a new key",
-            ]
-        }
-        KeyPurpose::Hash => &[
-            "rate limits and quotas will be reset",
-            "all caches will be cleared",
-            "callers with a sticky-session cookie may be routed to a different endpoint",
-        ],
-        KeyPurpose::Pepper => &[
-            "API keys, client secrets and operator tokens will migrate to the new pepper on next \
-             use; the old pepper is kept until no credential depends on it",
-            "the admin API will no longer recognize earlier `Idempotency-Key` values",
-        ],
-        KeyPurpose::Token => &["all join tokens will be invalidated"],
-    };
-
-    let of_imports = (purpose == KeyPurpose::Pepper).then_some(
-        "if you imported keys, re-run the import before the old pepper is removed, so that \
-         their revocations and restrictions move to the new one",
-    );
-    let of_removal = use_of_old_key(purpose, gateway)
-        .into_iter()
-        .chain(of_imports)
-        .map(String::from);
-
-    let of_tokens = request.end_tokens.then(|| {
-        "all tokens issued by `/auth` will be invalidated; clients must request new ones"
-            .to_string()
-    });
-    let of_memory = gateway.node.state_dir.is_none().then(|| {
-        "if no member has a `state_dir`, the new key will be lost when all members stop".to_string()
-    });
-
-    of_new_key
-        .iter()
-        .map(ToString::to_string)
-        .chain(of_removal)
-        .chain(of_tokens)
-        .chain(of_memory)
-        .collect()
 }

@@ -2,8 +2,8 @@
 //! issuer and a subject, so every node derives the same one, and no caller can choose it.
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, OVERLAP, changes, client_for, edit_of, find_client,
-    find_key, first, key_report, revoke_key, store_key,
+    AppliedChange, ChangeContext, ChangeError, OVERLAP, changes, client_for, find_client, find_key,
+    first, key_changes::retirement, key_report, revoke_key, store_key,
 };
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
@@ -11,8 +11,8 @@ use actors::credentials::{
     api_keys::{ApiKey, ApiKeyId, ApiKeyPurpose},
     claims::Claims,
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
-        ClientProfile, from_json, to_json,
+        API_KEY_PROOF_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile,
+        from_json, to_json,
     },
 };
 use api::clients::keys::{ApiKeyReport, CreatedApiKey};
@@ -220,17 +220,8 @@ impl Account {
                 let (old, _) = Some(own(id)?)
                     .filter(|key| is_current(key))
                     .ok_or(AccountRefusal::NotRotatable)?;
-                let retiring = ApiKeyTerms {
-                    retires: Some(unix_millis(wall + OVERLAP)),
-                    ..ApiKeyTerms::clone(&old.terms)
-                };
-
                 let record = find_key(records, id, false).ok_or(AccountRefusal::NoKey)?;
-                edits.push(edit_of(
-                    &record,
-                    (API_KEY_TERMS_GROUP, to_json(&retiring)),
-                    context,
-                ));
+                edits.push(retirement(&record, unix_millis(wall + OVERLAP), context));
 
                 // A plan that an operator has granted to the old key ends with it.
                 ApiKeyTerms {

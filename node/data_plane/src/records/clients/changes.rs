@@ -1,8 +1,10 @@
 //! Validates and applies the changes that an admin command may make to an API key or a client.
 
 use super::ChangeError;
-use actors::credentials::accounts::{has_operators_reference, is_account};
-use actors::credentials::record_content::{ApiKeyTerms, ClientAttributes, ClientProfile, to_json};
+use actors::credentials::accounts::is_account;
+use actors::credentials::record_content::{
+    ApiKeyTerms, ClientAttributes, ClientProfile, ImportedTerms, OperatorExpiry, to_json,
+};
 use api::clients::{ClientChange, keys::ApiKeyChange};
 use config::{
     client_values::{self, NAME_MAX, ValueError},
@@ -54,13 +56,47 @@ pub(super) fn changed_terms(
             .transpose()?
             .map(|expires_in| unix_millis(wall + expires_in));
         terms.retires = None;
-        terms.rotated = false;
     }
 
+    terms.disabled = change.disabled.unwrap_or(terms.disabled);
+    Ok(terms)
+}
+
+/// Makes the settings in `change` an operator's decisions about an imported key.
+pub(super) fn changed_imported_terms(
+    change: ApiKeyChange,
+    mut terms: ImportedTerms,
+    wall: SystemTime,
+) -> Result<ImportedTerms, ChangeError> {
+    if change.as_imported {
+        let own = &mut terms.operator;
+        (own.scopes, own.plan, own.networks, own.expiry) = (None, None, None, None);
+    }
+
+    let wanted = changed_terms(change.clone(), terms.in_effect(), wall)?;
+    let ImportedTerms { file, operator } = &mut terms;
+    (operator.name, operator.methods) = (wanted.name, wanted.methods);
+    operator.retires = wanted.retires;
+
+    if change.scopes.is_some() {
+        operator.scopes = Some(wanted.scopes);
+    }
+    if change.plan.is_some() {
+        operator.plan = Some(wanted.plan);
+    }
+    if change.networks.is_some() {
+        operator.networks = Some(wanted.networks);
+    }
+    if change.expires_in.is_some() {
+        operator.expiry = Some(OperatorExpiry {
+            expires: wanted.expires,
+            in_place_of: file.expires,
+        });
+    }
     if let Some(disabled) = change.disabled {
-        // From now on the operator decides, and not the next import.
-        terms.disabled = disabled;
-        terms.missing = false;
+        operator.disabled = disabled;
+        operator.enabled_despite =
+            (!disabled && file.state.is_disabled()).then(|| file.state.clone());
     }
 
     Ok(terms)
@@ -70,12 +106,6 @@ pub(super) fn changed_profile(
     change: ClientChange,
     mut profile: ClientProfile,
 ) -> Result<ClientProfile, ChangeError> {
-    // The note of an older account is all that shows whose its `ref` is.
-    if is_account(&profile.name) && change.note.is_some() && profile.reference.is_some() {
-        profile.is_reference_allowed = has_operators_reference(&profile);
-        profile.is_reference_of_owner = !profile.is_reference_allowed;
-    }
-
     if let Some(note) = change.note {
         profile.note = text("note", note.unwrap_or_default(), NOTE_MAX)?;
     }

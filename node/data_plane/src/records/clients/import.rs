@@ -2,17 +2,9 @@
 //!
 //! Each batch describes the desired state of some keys from one source. Only differences are
 //! written, so an import can be repeated at any time. An import never changes keys from another
-//! source and never overrides an operator: a key that an operator has revoked or disabled stays
-//! that way. A key that is blocked at its source is disabled until a later import enables it.
-//!
-//! A key has one record for each pepper (hashing secret) that it was imported with, because its id
-//! depends on the pepper. Importing the key again after a rotation by hand moves it to a new
-//! record, so that the old pepper can be removed. After `shoal cluster rotate`, it keeps its
-//! record.
+//! source. It writes only the file's terms of a key, so it never overrides an operator.
 
-mod held_keys;
 mod key_plan;
-mod lost_decisions;
 mod terms;
 
 use api::clients::import::IMPORTED_AT_ONCE;
@@ -20,31 +12,24 @@ use aws_lc_rs::digest::{SHA256, digest};
 use config::null_words;
 use hex::FromHex;
 
-use self::{
-    held_keys::HeldKey,
-    lost_decisions::{LostDecisions, add_lost_keys_of_all_clients},
-};
+use self::key_plan::StoredKey;
 use super::{
-    ChangeContext, ChangeError, NOTE_MAX, client_for, find_key, last_revoked, name, reference,
-    text, unready,
+    ChangeContext, ChangeError, NOTE_MAX, client_for, last_revoked, name, reference, text,
 };
 use crate::records::{ReplicatedRecords, audit::AuditChanges};
-use actors::credentials::{
-    api_keys::ImportedApiKey,
-    record_content::{
-        API_KEY_TERMS_GROUP, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
-    },
+use actors::credentials::record_content::{
+    CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
 };
 use api::clients::import::{
-    Additions, ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
-    KeyToImport, LostKeys,
+    ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
+    KeyToImport,
 };
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, LazyLock},
-    time::SystemTime,
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 /// What an import of API keys would write, and what it does to each key.
@@ -52,11 +37,6 @@ use std::{
 pub struct ImportPlan {
     keys: Vec<ImportedKeyReport>,
     missing: Vec<ImportedKeyReport>,
-    lost: LostKeys,
-    /// Whether a key gets its first id or a new one.
-    gives_ids: bool,
-    /// Whether it does so during a rotation, or in place of an id of a removed pepper.
-    gives_ids_around_rotation: bool,
     edits: Vec<RecordEdit>,
 }
 
@@ -77,9 +57,6 @@ struct Planner<'a> {
     owners: BTreeMap<Arc<str>, (KeyOwner, FoundClient)>,
     /// The ids of the API keys that the import batch has named so far.
     named: BTreeSet<String>,
-    lost: LostDecisions<'a>,
-    /// The clients that get a key, or a new id for one.
-    with_new_ids: BTreeSet<Arc<str>>,
 }
 
 /// Compares a batch of API keys to import with the stored records, and returns the edits needed
@@ -89,65 +66,39 @@ pub fn plan(
     import: KeyImport,
     author: &Arc<str>,
 ) -> Result<ImportPlan, ChangeError> {
-    let lengths = [
-        import.keys.len(),
-        import.missing.len(),
-        import.forget_revoked.len(),
-    ];
-    if lengths.iter().any(|length| *length > IMPORTED_AT_ONCE) {
+    if import.keys.len().max(import.missing.len()) > IMPORTED_AT_ONCE {
         return Err(ChangeError::Invalid(format!(
             "a batch must contain at most {IMPORTED_AT_ONCE} keys; split the import into several \
              batches"
         )));
     }
 
-    let any_key = records.keys.imported_key(&[0; 32]);
-    let peppers: Vec<_> = any_key.iter().map(|key| key.pepper).collect();
-    if peppers.is_empty() {
-        return Err(unready());
+    if records.keys.are_imports_locked() {
+        return Err(ChangeError::Invalid(
+            "this node cannot recognise imported keys, because it lacks the pepper of their lookup \
+             key; add that pepper with `shoal keyring add pepper --key FILE`"
+                .into(),
+        ));
     }
 
-    let source: Arc<str> = name("source", &import.source)?.into();
-    let lost = LostDecisions::new(records, &peppers);
-    let decided = lost.edits(&import, author)?;
     let mut plan = ImportPlan::default();
-    plan.lost.unverifiable_clients = lost.clients().clone();
-    if lengths == [0; 3] {
-        add_lost_keys_of_all_clients(records, &mut plan.lost);
-    }
-
     let mut planner = Planner {
         records,
-        source,
+        source: name("source", &import.source)?.into(),
         author,
         wall: records.wall(),
         owners: BTreeMap::new(),
         named: BTreeSet::new(),
-        lost,
-        with_new_ids: BTreeSet::new(),
     };
-    for key in &import.keys {
-        let report = planner.key(key.clone(), &mut plan.edits)?;
+    for key in import.keys {
+        let report = planner.key(key, &mut plan.edits)?;
         plan.keys.push(report);
     }
-    if !import.force && !import.checks_lost_keys {
-        check_new_keys(records, import.keys, &plan)?;
-    }
-
     for id in import.missing {
-        let report = planner.missing(&id, &mut plan.edits)?;
+        let report = planner.missing(&id, &mut plan.edits);
         plan.missing.push(report);
     }
 
-    plan.gives_ids = !planner.with_new_ids.is_empty();
-    plan.gives_ids_around_rotation = planner
-        .with_new_ids
-        .iter()
-        .any(|client| peppers.len() > 1 || planner.lost.has_old_ids(client));
-
-    // A record can be written only once at a time, and the operator's decision counts.
-    plan.edits.retain(|edit| !decided.contains_key(&edit.id));
-    plan.edits.extend(decided.into_values());
     Ok(plan)
 }
 
@@ -157,8 +108,7 @@ pub fn apply(
     import: KeyImport,
     author: &Arc<str>,
 ) -> Result<(ImportPlan, Vec<Record>, Option<AuditChanges>), ChangeError> {
-    let (source, is_forced) = (import.source.clone(), import.force);
-    let forgotten = import.forget_revoked.clone();
+    let source = import.source.clone();
     let mut plan = plan(records, import, author)?;
     if let Some((at, why)) = plan
         .reports()
@@ -171,71 +121,46 @@ pub fn apply(
         )));
     }
 
-    // An operator may have revoked a lost key since the sender has checked its file.
-    let has_new_keys = plan.reports().any(|it| it.outcome == KeyOutcome::Created);
-    if has_new_keys && !is_forced {
-        refuse_for_lost_keys_of(&plan.lost.unverifiable_clients)?;
-    }
-
     let edits = std::mem::take(&mut plan.edits);
     if edits.is_empty() {
         return Ok((plan, Vec::new(), None));
     }
 
-    let changed = records.write(edits)?;
+    let changed = write(records, edits)?;
     let mut counts = BTreeMap::<KeyOutcome, usize>::new();
     for report in plan.reports().filter(|report| report.writes) {
         *counts.entry(report.outcome).or_default() += 1;
     }
 
-    let mut changes = counts.into_iter().fold(
+    let changes = counts.into_iter().fold(
         AuditChanges::summary("source", source),
         |changes, (outcome, count)| changes.with(outcome.as_str(), count),
     );
-    if !forgotten.is_empty() {
-        changes = changes.with("forgotten", forgotten);
-    }
 
     Ok((plan, changed, Some(changes)))
 }
 
-/// Refuses a batch whose new keys may be revoked or restricted ones of a removed pepper.
-fn check_new_keys(
-    records: &ReplicatedRecords,
-    keys: Vec<KeyToImport>,
-    plan: &ImportPlan,
-) -> Result<(), ChangeError> {
-    let listed_clients = keys.iter().map(|key| key.client.as_str().into()).collect();
-    let new_keys: Vec<_> = std::iter::zip(keys, &plan.keys)
-        .filter(|(_, report)| report.outcome == KeyOutcome::Created)
-        .map(|(key, _)| key)
-        .collect();
-    if new_keys.is_empty() {
-        return Ok(());
+/// A client's new `ref` is stamped right after the profile that it changes. So it loses against what
+/// an operator has done to the client on another node meanwhile, and the next import repeats it.
+fn write(records: &ReplicatedRecords, edits: Vec<RecordEdit>) -> Result<Vec<Record>, ChangeError> {
+    let (mut others, mut clients) = (Vec::new(), Vec::new());
+    for edit in edits {
+        let client = (edit.kind == RecordKind::CLIENT)
+            .then(|| records.with_replica(|replica| replica.get(edit.id)));
+        let Some(mut client) = client.flatten() else {
+            others.push(edit);
+            continue;
+        };
+
+        for (group, profile) in edit.groups {
+            client.amend(group, profile, UNIX_EPOCH);
+        }
+        clients.push(client);
     }
 
-    let mut clients = plan.keys.iter().filter_map(|report| report.client.as_ref());
-    let additions = Additions {
-        new_keys: &new_keys,
-        has_new_client: clients.any(|client| client.state == ClientState::New),
-        listed_clients: &listed_clients,
-    };
-
-    let mut lost = plan.lost.clone();
-    add_lost_keys_of_all_clients(records, &mut lost);
-    refuse_for_lost_keys_of(&lost.clients_at_risk(&additions))
-}
-
-fn refuse_for_lost_keys_of(clients: &BTreeSet<Arc<str>>) -> Result<(), ChangeError> {
-    match clients.first() {
-        None => Ok(()),
-        Some(client) => Err(ChangeError::Invalid(format!(
-            "cannot tell the new keys from keys of a removed pepper, which may have been revoked or \
-             restricted, such as those of client `{client}`; use the `shoal keys import` of this \
-             node's release, or check the clients that /v1/apikeys/import/check lists for an empty \
-             batch and set `force`"
-        ))),
-    }
+    let mut changed = records.write(others)?;
+    changed.extend(records.merge_own(clients));
+    Ok(changed)
 }
 
 impl Planner<'_> {
@@ -246,11 +171,13 @@ impl Planner<'_> {
     ) -> Result<ImportedKeyReport, ChangeError> {
         let written = edits.len();
         let mut detail = None;
-        let (client, holder) = (key.client.clone(), self.holder(&key));
+        let client = key.client.clone();
+        let stored = sha256(&key.sha256).map(|sha256| self.find(sha256));
+        let holder = stored.as_ref().ok().and_then(StoredKey::holder);
 
         let planned = self
             .owner(&key, edits, &mut detail)
-            .and_then(|owner| self.plan_key(key, &owner, edits, &mut detail));
+            .and_then(|owner| self.plan_key(key, &stored?, &owner, edits, &mut detail));
         let planned =
             planned.and_then(|(outcome, ids)| self.check_first(&ids).map(|()| (outcome, ids)));
         let (outcome, ids) = match planned {
@@ -274,19 +201,6 @@ impl Planner<'_> {
             holder,
             client,
         })
-    }
-
-    fn holder(&self, key: &KeyToImport) -> Option<Arc<str>> {
-        let known = self.records.keys.imported_key(&sha256(&key.sha256).ok()?);
-        let held = |key: &ImportedApiKey| {
-            self.records
-                .with_replica(|replica| replica.get(key.id.record_id()))
-        };
-
-        known
-            .iter()
-            .filter_map(held)
-            .find_map(|record| Some(HeldKey::new(record).proof?.client))
     }
 
     /// Finds the client of an imported API key, or creates it, and updates its `ref` (its id in
@@ -319,8 +233,6 @@ impl Planner<'_> {
             );
             return Ok(KeyOwner::Revoked);
         }
-
-        edits.extend(self.lost.set_aside_old_records(&client, self.author));
 
         let context = ChangeContext {
             author: self.author,
@@ -385,7 +297,7 @@ impl Planner<'_> {
             },
             None => FoundClient {
                 state: ClientState::Known,
-                source_name: Some(before.source_name.unwrap_or(before.note)),
+                source_name: before.source_name,
             },
         };
 
@@ -405,56 +317,6 @@ impl Planner<'_> {
         }
     }
 
-    fn missing(
-        &mut self,
-        id: &str,
-        edits: &mut Vec<RecordEdit>,
-    ) -> Result<ImportedKeyReport, ChangeError> {
-        let report = |outcome, writes, detail| ImportedKeyReport {
-            outcome,
-            ids: vec![id.to_string()],
-            writes,
-            detail,
-            holder: None,
-            client: None,
-        };
-
-        if let Err(ChangeError::Invalid(why)) = self.check_first(&[id.to_string()]) {
-            return Ok(report(KeyOutcome::Refused, false, Some(why)));
-        }
-
-        let held = find_key(self.records, id, false).map(HeldKey::new);
-        let Some(held) = held.filter(|held| {
-            held.proof.as_ref().and_then(|proof| proof.source.as_ref()) == Some(&self.source)
-        }) else {
-            return Ok(report(
-                KeyOutcome::Refused,
-                false,
-                Some(format!("key `{id}` was not imported from this source")),
-            ));
-        };
-
-        if held.record.end.is_some() {
-            return Ok(report(KeyOutcome::Revoked, false, None));
-        }
-        if held.terms.disabled {
-            return Ok(report(KeyOutcome::Unchanged, false, None));
-        }
-
-        let terms = ApiKeyTerms {
-            disabled: true,
-            missing: true,
-            ..held.terms
-        };
-        edits.push(self.edit(
-            held.record.id,
-            RecordKind::API_KEY,
-            vec![(API_KEY_TERMS_GROUP, to_json(&terms))],
-        ));
-
-        Ok(report(KeyOutcome::Disabled, true, None))
-    }
-
     fn edit(&self, id: RecordId, kind: RecordKind, groups: Vec<(u32, Bytes)>) -> RecordEdit {
         RecordEdit {
             id,
@@ -471,19 +333,10 @@ impl ImportPlan {
         self.keys.iter().chain(&self.missing)
     }
 
-    pub fn gives_ids(&self) -> bool {
-        self.gives_ids
-    }
-
-    pub fn gives_ids_around_rotation(&self) -> bool {
-        self.gives_ids_around_rotation
-    }
-
     pub fn into_report(self) -> KeyImportReport {
         KeyImportReport {
             keys: self.keys,
             missing: self.missing,
-            lost: self.lost,
             held_by: None,
         }
     }

@@ -2,18 +2,20 @@
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, apply_edits, changed_key, changes, check_may_change,
-    edit_of, end_of, find_key, first, format_date, made_before, new_key_id, outdated_ids,
-    record_of, revocation_of, store_key, unchanged, unready,
+    end_of, find_key, first, format_date, made_before, new_key_id, record_of, store_key, unchanged,
+    unready,
 };
-use crate::records::ReplicatedRecords;
+use crate::{previous_release, records::ReplicatedRecords};
 use actors::credentials::{
     api_keys::ApiKeyId,
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json,
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, ImportedTerms,
+        OPERATOR_TERMS_GROUP, OperatorTerms, Superseded, from_json, to_json,
     },
 };
 use api::clients::keys::{ApiKeyChange, ChangedApiKey, CreatedApiKey, ReplacedApiKey};
-use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
+use bytes::Bytes;
+use cluster::replica::{Record, RecordEdit, RecordId};
 use config::unix_millis;
 use std::time::Duration;
 
@@ -33,8 +35,7 @@ pub fn rotate(
     )?;
 
     if let Some(mut done) = made_before(records, new, wish.as_ref())? {
-        let old: Option<ApiKeyTerms> = find_key(records, id, false)
-            .and_then(|record| from_json(record.content(API_KEY_TERMS_GROUP)));
+        let old = find_key(records, id, false).map(|record| ApiKeyTerms::from_record(&record));
         done.reply.replaces = Some(ReplacedApiKey {
             id: id.into(),
             expires: old.and_then(|old| old.expires_at()).map(format_date),
@@ -43,39 +44,25 @@ pub fn rotate(
     }
 
     let before = key_record(records, id, context)?;
-    let (proof, terms): (Option<ApiKeyProof>, Option<ApiKeyTerms>) = (
-        from_json(before.content(API_KEY_PROOF_GROUP)),
-        from_json(before.content(API_KEY_TERMS_GROUP)),
-    );
-    let (proof, terms) = proof
-        .zip(terms)
+    let proof: ApiKeyProof = from_json(before.content(API_KEY_PROOF_GROUP))
         .ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
     let generated = records
         .keys
         .generate(&proof.env, new, &records.chance())
         .ok_or_else(unready)?;
 
+    let terms = ApiKeyTerms::from_record(&before);
     let ends = unix_millis(wall + overlap);
+    let retires = terms.retires.map_or(ends, |retires| retires.min(ends));
     let old = ApiKeyTerms {
-        retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))),
-        rotated: proof.source.is_some(),
+        retires: Some(retires),
         ..terms.clone()
     };
     let terms = ApiKeyTerms {
         retires: None,
-        rotated: false,
-        operator_expires: None,
-        dropped: false,
         ..terms
     };
 
-    let retire = RecordEdit {
-        id: before.id,
-        kind: RecordKind::API_KEY,
-        author: context.author.clone(),
-        groups: vec![(API_KEY_TERMS_GROUP, to_json(&old))],
-        end: false,
-    };
     let owner = RecordId::parse(&proof.owner).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
     let proof = ApiKeyProof {
         wish,
@@ -83,8 +70,10 @@ pub fn rotate(
         ..generated.to_proof(proof.client, owner, proof.env, wall)
     };
 
-    let mut edits = vec![retire, first(&generated, &proof, &terms, context.author)];
-    edits.extend(records.note_withdrawal(before.id, context.author));
+    let edits = vec![
+        retirement(&before, retires, context),
+        first(&generated, &proof, &terms, context.author),
+    ];
     let mut done = store_key(records, edits, &generated)?;
     done.reply.replaces = Some(ReplacedApiKey {
         id: id.into(),
@@ -94,81 +83,107 @@ pub fn rotate(
     Ok(done)
 }
 
+/// Returns the edit after which a key is valid until `retires`, in milliseconds since 1970.
+pub(super) fn retirement(key: &Record, retires: u64, context: &ChangeContext<'_>) -> RecordEdit {
+    let groups = if let Some(mut terms) = ImportedTerms::from_record(key) {
+        terms.operator.retires = Some(retires);
+        operator_groups(key, &terms)
+    } else {
+        let mut terms = ApiKeyTerms::from_record(key);
+        terms.retires = Some(retires);
+        vec![(API_KEY_TERMS_GROUP, to_json(&terms))]
+    };
+
+    edit_of_groups(key, groups, context)
+}
+
 pub fn change_key(
     records: &ReplicatedRecords,
     id: &str,
     change: ApiKeyChange,
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
-    let before = key_record(records, id, context)?;
-    let may_restrict = change.expires_in.is_some()
-        || change.networks.is_some()
-        || change.methods.is_some()
-        || change.disabled == Some(true);
-    let sets_expiry = change.expires_in.is_some();
-    let mut terms = changes::changed_terms(
-        change,
-        from_json(before.content(API_KEY_TERMS_GROUP)).unwrap_or_default(),
-        records.wall(),
-    )?;
+    let (before, wall) = (key_record(records, id, context)?, records.wall());
+    let groups = match ImportedTerms::from_record(&before) {
+        Some(terms) => operator_groups(
+            &before,
+            &changes::changed_imported_terms(change, terms, wall)?,
+        ),
+        None if change.as_imported => {
+            return Err(ChangeError::Invalid(format!(
+                "key `{id}` was not imported, so it has no imported settings to return to"
+            )));
+        }
+        None => {
+            let terms = changes::changed_terms(change, ApiKeyTerms::from_record(&before), wall)?;
+            vec![(API_KEY_TERMS_GROUP, to_json(&terms))]
+        }
+    };
 
-    let proof: Option<ApiKeyProof> = from_json(before.content(API_KEY_PROOF_GROUP));
-    if sets_expiry && proof.is_some_and(|proof| proof.source.is_some()) {
-        terms.operator_expires = terms.expires;
-    }
-
-    let mut edits = vec![edit_of(
-        &before,
-        (API_KEY_TERMS_GROUP, to_json(&terms)),
-        context,
-    )];
-    // The record of an expired key is removed in the end, and an import may still list the key.
-    if may_restrict && terms.expires.is_some() {
-        edits.extend(records.note_withdrawal(before.id, context.author));
-    }
-
+    let edits = vec![edit_of_groups(&before, groups, context)];
     apply_edits(records, edits, before.id, |record| {
         changed_key(records, record)
     })
 }
 
-/// Also revokes a lost key that [another client may have](outdated_ids::under_other_clients). That
-/// client's keys are mostly others, and only a stored revocation keeps this one out of imports.
+/// Returns the groups that store an operator's change of an imported key.
+fn operator_groups(before: &Record, terms: &ImportedTerms) -> Vec<(u32, Bytes)> {
+    if ImportedTerms::from_record(before).as_ref() == Some(terms) {
+        return Vec::new();
+    }
+
+    // The first version of a group loses against any changed one, however much earlier that is.
+    let mut groups = Vec::new();
+    if !before.groups.contains_key(&OPERATOR_TERMS_GROUP) {
+        groups.push((OPERATOR_TERMS_GROUP, to_json(&OperatorTerms::default())));
+    }
+
+    groups.push((OPERATOR_TERMS_GROUP, to_json(&terms.operator)));
+    groups.extend(previous_release::mixed_terms(before, terms));
+    groups
+}
+
+fn edit_of_groups(
+    key: &Record,
+    groups: Vec<(u32, Bytes)>,
+    context: &ChangeContext<'_>,
+) -> RecordEdit {
+    RecordEdit {
+        groups,
+        end: false,
+        ..end_of(key, context)
+    }
+}
+
 pub fn revoke_key(
     records: &ReplicatedRecords,
     id: &str,
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
-    outdated_ids::check_current(records, id)?;
+    let key = ApiKeyId::parse(id).and_then(|id| records.keys.get(id));
+    let is_lost = key
+        .as_ref()
+        .is_some_and(|key| key.is_imported() && !records.keys.can_verify(key));
+    let superseded = key.and_then(|key| key.superseded());
+    if superseded.is_some_and(|why| is_lost || why == Superseded::Dropped) {
+        return Err(superseded_id(id));
+    }
 
     if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
-        // A key that a rotation has dropped would come back with the next import.
-        let note = records.note_withdrawal(over.id, context.author);
-        let mut done = unchanged(over, |record| changed_key(records, record))?;
-        if let Some(note) = note {
-            done.changed = records.write(vec![note])?;
-        }
-
-        return Ok(done);
+        return unchanged(over, |record| changed_key(records, record));
     }
+
     let before = permitted_key_record(records, id, context)?;
-
-    // A later import looks for the key under its alias, which is known only as long as the key's
-    // content is kept.
-    let alias = ApiKeyId::parse(id)
-        .and_then(|id| records.keys.get(id)?.alias())
-        .map(|alias| alias.record_id());
-    let end_of_alias = alias.map(|id| RecordEdit {
-        id,
-        ..end_of(&before, context)
-    });
-
-    let mut edits = vec![revocation_of(&before, context)];
-    edits.extend(end_of_alias);
-    edits.extend(records.note_withdrawal(before.id, context.author));
-    apply_edits(records, edits, before.id, |record| {
+    let edits = vec![end_of(&before, context)];
+    let mut done = apply_edits(records, edits, before.id, |record| {
         changed_key(records, record)
-    })
+    })?;
+
+    done.reply.notes.warning = is_lost.then(|| {
+        "this id's pepper is gone; if an import has given the key a new id, also revoke the whole key"
+            .into()
+    });
+    Ok(done)
 }
 
 /// As [`permitted_key_record`], and fails if the record no longer stands for its imported key.
@@ -177,18 +192,22 @@ fn key_record(
     id: &str,
     context: &ChangeContext<'_>,
 ) -> Result<Record, ChangeError> {
-    outdated_ids::check_current(records, id)?;
-    if let Some(outdated) = outdated_ids::under_other_clients(records, id) {
-        return Err(ChangeError::OutdatedId(outdated));
-    }
-    if records.is_dropped(id, context.author) {
-        return Err(ChangeError::Invalid(format!(
-            "key `{id}` was dropped with its pepper, and the next import brings it back with a new \
-             id; change it then, or keep it out with `shoal keys revoke {id}`"
-        )));
+    let record = permitted_key_record(records, id, context)?;
+    let key = ApiKeyId::from_record_id(record.id).and_then(|id| records.keys.get(id));
+    if key.is_some_and(|key| {
+        key.superseded().is_some() || key.is_imported() && !records.keys.can_verify(&key)
+    }) {
+        return Err(superseded_id(id));
     }
 
-    permitted_key_record(records, id, context)
+    Ok(record)
+}
+
+fn superseded_id(id: &str) -> ChangeError {
+    ChangeError::Invalid(format!(
+        "id `{id}` no longer stands for its imported key, which may have a newer one; pass the whole \
+         key, or find its id with `shoal keys list CLIENT`"
+    ))
 }
 
 /// Returns the record of a client's API key for a command that changes it. Fails if the key is

@@ -6,8 +6,8 @@ use actors::credentials::{
     api_keys::{ApiKey, ApiKeyId, KeyRefusal, OPERATOR_ENV},
     record_content::{
         API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP,
-        CLIENT_PROFILE_GROUP, ClientKeys, ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP,
-        UserPassword, UserTerms, from_json,
+        CLIENT_PROFILE_GROUP, ClientKeys, ClientProfile, FILE_TERMS_GROUP, OPERATOR_TERMS_GROUP,
+        USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, UserTerms, from_json,
     },
 };
 use api::clients::{
@@ -26,17 +26,16 @@ const HIDDEN: [&str; 3] = ["hash", "wish", "sealed"];
 /// data, as when only its revocation is left.
 pub fn key_report(records: &ReplicatedRecords, record: &Record) -> Option<ApiKeyReport> {
     let proof: ApiKeyProof = from_json(record.content(API_KEY_PROOF_GROUP))?;
-    let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
+    let terms = ApiKeyTerms::from_record(record);
     let id = ApiKeyId::from_record_id(record.id)?;
     let known = records.keys.get(id);
-    let state = match &known {
-        Some(key) if key.check_valid(records.wall()).is_ok() && !records.keys.can_verify(key) => {
-            "unprovable"
-        }
-        Some(key) => key
-            .check_valid(records.wall())
-            .map_or_else(KeyRefusal::as_str, |()| "active"),
-        None => "unknown",
+    let state = match known
+        .as_ref()
+        .map(|key| (key, key.check_valid(records.wall())))
+    {
+        Some((key, Ok(()))) if records.keys.can_verify(key) => "active",
+        Some((_, Err(refusal))) => refusal.as_str(),
+        _ => KeyRefusal::Unknown.as_str(),
     };
 
     let kind = match &*proof.env {
@@ -175,6 +174,7 @@ pub fn record_json(record: &Record) -> Value {
         RecordKind::ACME => json!("acme"),
         RecordKind::BACKLOG => json!("backlog"),
         RecordKind::WITHDRAWN_KEY => json!("withdrawn_key"),
+        RecordKind::LOOKUP_KEY => json!("lookup_key"),
         RecordKind(other) => json!(other),
     };
 
@@ -251,7 +251,7 @@ fn group_json(kind: RecordKind, number: u32, group: &RecordGroup) -> Option<Valu
             Some(json!({ "password_set": format_date(group.stamp.wall_time()) }))
         }
         (RecordKind::CLIENT, CLIENT_PROFILE_GROUP | CLIENT_KEYS_GROUP | USER_TERMS_GROUP)
-        | (RecordKind::API_KEY, API_KEY_TERMS_GROUP) => {
+        | (RecordKind::API_KEY, API_KEY_TERMS_GROUP | FILE_TERMS_GROUP | OPERATOR_TERMS_GROUP) => {
             Some(serde_json::from_slice(&group.content).unwrap_or(Value::Null))
         }
         _ => None,

@@ -3,11 +3,11 @@
 
 use super::{
     AppliedChange, ChangeContext, ChangeError, check_may_change, client_for, first, format_date,
-    key_report, made_before, name, new_key_id, store_key, unready,
+    key_changes::retirement, key_report, made_before, name, new_key_id, store_key, unready,
 };
 use crate::records::ReplicatedRecords;
 use actors::credentials::record_content::{
-    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json,
+    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json,
 };
 use api::clients::keys::{ApiKeyChange, CreatedApiKey, ReplacedApiKey};
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
@@ -67,19 +67,13 @@ pub fn renew_secret(
         .into_iter()
         .filter(|(_, terms)| terms.valid_until().is_none_or(|until| until > now))
     {
+        let retires = terms.retires.map_or(ends, |retires| retires.min(ends));
+        edits.push(retirement(&record, retires, context));
+
         let retiring = ApiKeyTerms {
-            retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))),
+            retires: Some(retires),
             ..terms
         };
-        let groups = vec![(API_KEY_TERMS_GROUP, to_json(&retiring))];
-        edits.push(RecordEdit {
-            id: record.id,
-            kind: record.kind,
-            author: context.author.clone(),
-            groups,
-            end: false,
-        });
-
         replaced = Some((record, retiring));
     }
 

@@ -17,19 +17,11 @@ pub fn verify_key(records: &ReplicatedRecords, secret: &[u8]) -> ApiKeyVerdict {
         found => found,
     };
 
-    let verdict_about = |key: &ApiKey, result: &str| {
-        let other_ids = keys.other_ids_of(key, secret, wall);
-        ApiKeyVerdict {
-            other_ids: other_ids.iter().map(ToString::to_string).collect(),
-            ..verdict(key, result)
-        }
-    };
-
     match found {
         Ok(key) => ApiKeyVerdict {
             scopes: Some(key.terms.scopes.clone()),
             expires: Some(key.terms.expires_at().map(format_date)),
-            ..verdict_about(&key, ApiKeyVerdict::GRANTED)
+            ..verdict(&key, ApiKeyVerdict::GRANTED)
         },
         Err(RefusedApiKey {
             reason,
@@ -40,7 +32,7 @@ pub fn verify_key(records: &ReplicatedRecords, secret: &[u8]) -> ApiKeyVerdict {
                     .with_replica(|replica| since(replica, &key, reason))
                     .map(format_date),
             ),
-            ..verdict_about(&key, reason.as_str())
+            ..verdict(&key, reason.as_str())
         },
         Err(RefusedApiKey { reason, key: None }) => ApiKeyVerdict {
             result: reason.as_str().into(),

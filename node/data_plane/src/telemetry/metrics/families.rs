@@ -238,8 +238,8 @@ families! {
     TOKEN_REQUESTS: Counter, Count, "shoal_token_requests_total" { result: Fixed };
     /// API keys that this node knows, including recently revoked ones.
     API_KEYS: Gauge, Count, "shoal_api_keys" {};
-    /// API keys that are refused because their pepper (the secret used to hash them) is not in the
-    /// keyring. Restore the pepper, or create new keys.
+    /// API keys that are refused because a pepper that they need is not in the keyring. Restore
+    /// the pepper, or create new keys.
     API_KEYS_UNPROVABLE: Gauge, Count, "shoal_api_keys_unprovable" {};
     /// 1 if the node cannot store clients and API keys on disk. They then cannot be changed on this
     /// node, but requests are still served. If they could not be read at startup, the node knows

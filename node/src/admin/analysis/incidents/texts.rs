@@ -289,8 +289,8 @@ fn of_kind(kind: ProblemKind) -> Option<(&'static str, &'static str)> {
         ),
         ApiKeysRefused => (
             "Node {} is missing the pepper for some API keys",
-            "Configure the node with the same keyring as the other nodes. If the pepper was \
-             removed on purpose, import the keys again or replace them.",
+            "Give the node the keyring of the other nodes, or add the pepper from an earlier \
+             secret. If it is gone for good, revoke the keys that are listed as `unknown`.",
         ),
         RecordsFull => (
             "Storage for {} is nearly full",

@@ -383,9 +383,6 @@ impl From<ChangeError> for AdminError {
             ChangeError::NoUser(name) => Self::NoUser { name },
             ChangeError::NoApiKey(id) => Self::NoApiKey { id },
             ChangeError::Revoked(name) => Self::Revoked { name },
-            ChangeError::OutdatedId(id) => Self::OutdatedKeyId {
-                detail: id.to_string(),
-            },
             ChangeError::IdempotencyKeyReused => Self::IdempotencyKeyReused,
             ChangeError::PreconditionFailed => Self::PreconditionFailed,
             ChangeError::NotAdmin(name) => Self::Role {

@@ -8,45 +8,29 @@ use crate::admin::exchange::{
     request::AdminRequest,
 };
 use api::clients::import::{KeyImport, KeyImportReport};
-use cluster::member::MemberLiveness;
 use data_plane::records::clients::{ChangeError, import};
 
 impl AdminRequest<'_> {
     pub(crate) fn check_key_import(self) -> AdminResult<KeyImportReport> {
         self.query.expect_empty()?;
         let (batch, warnings) = self.import_batch()?;
-        self.check_members(&batch)?;
+        self.require_lookup_key()?;
         let plan = import::plan(&self.node.records, batch, &self.operator.name)?;
         Ok(Reply::json(&with_warnings(plan.into_report(), warnings)))
     }
 
-    /// Refuses a batch whose keys an unreachable member could import or change under other ids.
-    ///
-    /// Of two sides with different peppers, one has to refuse. That is the side that rotates, unless
-    /// it has seen the other one leave.
-    fn check_members(&self, batch: &KeyImport) -> Result<(), AdminError> {
-        let Some(cluster) = self.node.cluster_node.as_ref() else {
-            return Ok(());
-        };
-        if batch.accept_missing {
-            return Ok(());
+    /// Makes the lookup key if this is the first import, because the ids of keys depend on it.
+    fn require_lookup_key(&self) -> Result<(), AdminError> {
+        match &self.node.cluster_node {
+            Some(cluster) => cluster.require_lookup_key().map_err(AdminError::Keyring),
+            None => {
+                self.node
+                    .records
+                    .create_lookup_key()
+                    .map_err(ChangeError::from)?;
+                Ok(())
+            }
         }
-
-        let view = cluster.operator_view();
-        let mut members = view.members.values();
-        let Some(gone) = members.find(|it| matches!(it.liveness, MemberLiveness::Gone { .. }))
-        else {
-            return Ok(());
-        };
-
-        let plan = import::plan(&self.node.records, batch.clone(), &self.operator.name)?;
-        let member = match cluster.peer_without_witness() {
-            Some(peer) if plan.gives_ids() => peer.to_string(),
-            _ if plan.gives_ids_around_rotation() => gone.name.to_string(),
-            _ => return Ok(()),
-        };
-
-        Err(AdminError::ImportNeedsMember { member })
     }
 
     /// Reads a batch with its plans spelled as the limits do, and returns a warning for each key
@@ -76,8 +60,8 @@ impl AdminRequest<'_> {
 
         self.check_storage()?;
         records.check_disk().map_err(ChangeError::from)?;
+        self.require_lookup_key()?;
         let lock = records.lock_changes();
-        self.check_members(&batch)?;
         let (plan, changed, changes) = import::apply(records, batch, &self.operator.name)?;
         drop(lock);
         self.node.replicate(&changed);

@@ -34,8 +34,7 @@ pub(super) struct KnownClient {
     /// The client that owns this API key now, before the import.
     pub(super) holder: Option<String>,
     pub(super) state: ClientState,
-    /// The client's original name in the file that it was imported from, or else its note, in which
-    /// earlier releases kept that name.
+    /// The client's original name in the file that it was imported from.
     pub(super) source_name: Option<String>,
 }
 

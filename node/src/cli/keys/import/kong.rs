@@ -215,7 +215,6 @@ impl<'a> Export<'a> {
                     client: name.preferred(),
                     name: name.clone(),
                     expires: expiry(key, written),
-                    is_permanent: key.get("ttl").is_some_and(Value::is_null),
                     state: restrictions
                         .as_ref()
                         .map(|restrictions| restrictions.state.clone()),

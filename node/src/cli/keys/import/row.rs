@@ -228,8 +228,6 @@ pub(super) struct KeyRow {
     pub(super) plan: Option<Option<String>>,
     /// When the key expires, in milliseconds since 1970.
     pub(super) expires: Option<Option<u64>>,
-    /// Whether the source has no expiry for the key, in a form that leaves an earlier one in place.
-    pub(super) is_permanent: bool,
     /// The networks from which the key may be used. An empty list allows all.
     pub(super) networks: Option<Vec<IpNet>>,
     pub(super) state: Option<KeyState>,
@@ -364,7 +362,6 @@ impl KeyRow {
             name,
             networks: networks.transpose()?,
             state: states().map(|(state, _)| state).max(),
-            is_permanent: false,
             unclear_column: states()
                 .find(|(state, _)| matches!(state, KeyState::Restricted(_)))
                 .map(|(_, name)| name.into()),

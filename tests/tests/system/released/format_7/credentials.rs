@@ -63,18 +63,12 @@ impl Store {
         self.check_credentials(node).await;
     }
 
-    /// Once a pepper is gone, a file may be refused.
     pub(super) async fn import_again(&mut self, node: &Gateway) {
-        let exit_codes: &[i32] = match self.name {
-            "removed" | "by-hand" => &[0, 1],
-            _ => &[0],
-        };
-
         for source in list(&self.expected["imports"]).iter().map(text) {
             let file = format!("{source}.csv");
             self.data.copy(&format!("{}/{file}", self.name), &file);
             let line = format!("keys import {} --source {source} --prune", self.path(&file));
-            ReleasedData::command(node, &line, exit_codes).await;
+            ReleasedData::command(node, &line, &[0]).await;
         }
 
         for credential in self.credentials_mut() {

@@ -1,7 +1,7 @@
-//! Applies the settings that an import file has for a key to those that the key has so far.
+//! Applies the settings that an import file has for a key to those of earlier files.
 
 use super::super::{ChangeError, NOTE_MAX, changes, list, scope, text};
-use actors::credentials::record_content::ApiKeyTerms;
+use actors::credentials::record_content::{FileTerms, ImportedTerms};
 use api::clients::import::KeyToImport;
 
 /// An import treats two expiry times of an API key as equal if they differ by less than this, in
@@ -9,10 +9,12 @@ use api::clients::import::KeyToImport;
 /// imports.
 const EXPIRY_TOLERANCE: u64 = 60_000;
 
-pub(super) fn imported_terms(
+/// `now` is in milliseconds since 1970.
+pub(super) fn file_terms(
     key: KeyToImport,
-    mut terms: ApiKeyTerms,
-) -> Result<ApiKeyTerms, ChangeError> {
+    mut terms: FileTerms,
+    now: u64,
+) -> Result<FileTerms, ChangeError> {
     if let Some(scopes) = key.scopes {
         terms.scopes = list("scopes", scopes, scope)?;
     }
@@ -21,8 +23,8 @@ pub(super) fn imported_terms(
         terms.plan = plan.as_deref().map(changes::plan).transpose()?;
     }
 
+    terms.is_kept = key.expires.is_none() && terms.expires.is_some_and(|expires| expires <= now);
     if let Some(expires) = key.expires {
-        let expires = expires.into_iter().chain(terms.operator_expires).min();
         let is_same = expires
             .zip(terms.expires)
             .is_some_and(|(new, old)| new.abs_diff(old) < EXPIRY_TOLERANCE);
@@ -30,57 +32,51 @@ pub(super) fn imported_terms(
     }
 
     if let Some(networks) = key.networks {
-        let networks = list("networks", Some(networks), changes::network)?;
-        if !networks.is_empty() || terms.networks == terms.source_networks {
-            terms.networks.clone_from(&networks);
-        }
-        terms.source_networks = networks;
+        terms.networks = list("networks", Some(networks), changes::network)?;
     }
 
     let restriction = key
         .restriction
         .map(|why| text("restriction", why, NOTE_MAX))
         .transpose()?;
-    let is_decided_by_operator = restriction.is_some() && restriction == terms.blocked;
-    if let Some(disabled) = key.disabled {
-        terms.blocked = disabled.then(|| restriction.unwrap_or_else(|| "shut off".into()));
-        if disabled && !terms.disabled && !is_decided_by_operator {
-            terms.disabled = true;
-            terms.missing = true;
-        }
-    }
-
-    if terms.missing && terms.blocked.is_none() {
-        terms.disabled = false;
-        terms.missing = false;
-    }
+    let blocked = match key.disabled {
+        Some(disabled) => disabled.then(|| restriction.unwrap_or_else(|| "shut off".into())),
+        None => terms.state.blocked.clone(),
+    };
+    terms.state.set(blocked, false);
 
     Ok(terms)
 }
 
-/// Says where the resulting terms differ from the file because an operator has decided otherwise.
-/// `wanted_expiry` is that of [`KeyToImport`].
-#[expect(
-    clippy::option_option,
-    reason = "a file may omit the expiry or remove it"
-)]
-pub(super) fn override_warning(
-    terms: &ApiKeyTerms,
-    wanted_expiry: Option<Option<u64>>,
-    client: &str,
-) -> Option<String> {
-    if terms.blocked.is_some() && !terms.disabled {
+/// Says where an operator has allowed more than the file, or set something else.
+pub(super) fn override_warning(terms: &ImportedTerms, client: &str) -> Option<String> {
+    let (file, in_effect) = (&terms.file, terms.in_effect());
+    if file.state.is_disabled() && !in_effect.disabled {
         return Some(format!(
             "a key of client `{client}` is disabled or restricted in the import source, but \
              remains enabled because of an operator override"
         ));
     }
 
-    let limit = terms.operator_expires?;
-    wanted_expiry?.is_none_or(|wanted| wanted > limit).then(|| {
-        format!(
-            "a key of client `{client}` keeps the earlier expiry that an operator has given it; \
-             `shoal keys change ID --expires never` lifts that"
-        )
-    })
+    let differences = [
+        (
+            "scopes",
+            !file.scopes.is_empty() && file.scopes != in_effect.scopes,
+        ),
+        ("plan", file.plan.is_some() && file.plan != in_effect.plan),
+        (
+            "networks",
+            !file.networks.is_empty() && file.networks != in_effect.networks,
+        ),
+        (
+            "expiry",
+            file.expires.is_some() && file.expires != in_effect.expires,
+        ),
+    ];
+    let (setting, _) = differences.into_iter().find(|(_, differs)| *differs)?;
+
+    Some(format!(
+        "a key of client `{client}` keeps the {setting} that an operator has given it; `shoal keys \
+         change ID --as-imported` returns to the file's"
+    ))
 }

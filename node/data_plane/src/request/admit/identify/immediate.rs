@@ -137,6 +137,11 @@ fn identify_by_key(
 ) -> Result<Arc<Identity>, IdentityRefusal> {
     let key = match hooks.authenticate_key(&request.api_key(provider)?) {
         Ok(key) => key,
+        Err(RefusedApiKey { key: None, .. })
+            if hooks.keys().is_some_and(|keys| keys.are_imports_locked()) =>
+        {
+            return Err(IdentityRefusal::Stale);
+        }
         Err(RefusedApiKey { key, reason }) => {
             if let Some(key) = key {
                 let is_refused = true;

@@ -392,6 +392,7 @@ impl ActorLogic for ShardActor {
                 json!({
                     "reported": shard_sync.watched_keys(),
                     "accounts": shard_sync.ledger().len(),
+                    "turned_away": shard_sync.ledger().turned_away(),
                 })
             });
 

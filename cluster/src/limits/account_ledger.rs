@@ -23,6 +23,8 @@ pub struct AccountLedger {
     accounts_max: usize,
     /// By limit, how often a key has lost its account or got none.
     unshared: BTreeMap<u64, u64>,
+    /// The same for all limits, since the start.
+    turned_away: u64,
     epoch: Instant,
 }
 
@@ -43,6 +45,7 @@ impl AccountLedger {
             ranking: KeyRanking::default(),
             accounts_max,
             unshared: BTreeMap::new(),
+            turned_away: 0,
             epoch,
         }
     }
@@ -67,6 +70,10 @@ impl AccountLedger {
 
     pub fn is_empty(&self) -> bool {
         self.accounts.is_empty()
+    }
+
+    pub fn turned_away(&self) -> u64 {
+        self.turned_away
     }
 
     /// Returns by limit how often a key has lost its account or got none, since the last call.
@@ -133,6 +140,7 @@ impl AccountLedger {
                     .unshared
                     .entry(displaced.unwrap_or(limit_key).limit)
                     .or_default() += 1;
+                self.turned_away += 1;
                 let Some(displaced) = displaced else {
                     return false;
                 };

@@ -8,6 +8,7 @@ a_few_seeds() {
     few_mixed_seeds
     "$built/shoal-sim" sweep churn --seeds 1..2 --once
     "$built/shoal-sim" sweep years --seeds 1..1 --once
+    "$built/shoal-sim" sweep keys --seeds 1..3 --once
     "$built/shoal-sim" sweep within-limit --seeds 1..5 --once
 }
 
@@ -31,6 +32,7 @@ simulations() {
     stage "mixed, a whole round" mixed_seeds
     stage "churn" churn_seeds
     stage "years" years_seeds
+    stage "keys" keys_seeds
     stage "scenes" scenes
 }
 
@@ -80,6 +82,12 @@ churn_seeds() {
 years_seeds() {
     optimised_simulator
     "$optimised/debug/shoal-sim" sweep years --seeds 1..100 --once
+}
+
+# Imports, withdrawals, rotations and restores.
+keys_seeds() {
+    optimised_simulator
+    "$optimised/debug/shoal-sim" sweep keys --seeds 1..300 --once
 }
 
 # What operators can have played, once or twice each.

@@ -80,6 +80,8 @@ enum SimCommand {
     Churn(OneSeedArgs),
     /// Run three years with rotations, lock-outs and returning nodes, during kills and partitions
     Years(OneSeedArgs),
+    /// Run imports, withdrawals and rotations of the pepper, during partitions, kills and restores
+    Keys(OneSeedArgs),
     /// Run three to five nodes whose operators change documents during cuts and kills
     Documents(OneSeedArgs),
     /// Run three nodes with a change that crashes them, at load or five minutes later
@@ -337,6 +339,7 @@ fn main() -> ExitCode {
         SimCommand::Usage(one) => run_and_print(&one, scenarios::usage),
         SimCommand::Churn(one) => run_and_print(&one, scenarios::churn),
         SimCommand::Years(one) => run_and_print(&one, scenarios::years),
+        SimCommand::Keys(one) => run_and_print(&one, scenarios::keys),
         SimCommand::Concurrent(one) => run_and_print(&one, scenarios::concurrent),
         SimCommand::Tunnels(one) => run_and_print(&one, scenarios::tunnels),
         SimCommand::Documents(one) => {

@@ -71,6 +71,8 @@ pub(crate) enum Scenario {
     Churn,
     /// Three years with rotations, lock-outs and returning nodes.
     Years,
+    /// Imported keys through withdrawals, rotations, partitions and restores.
+    Keys,
     /// One to three nodes with random features, callers and operators.
     Mixed,
     /// 24 members in three regions with gossip only.
@@ -106,6 +108,7 @@ impl Scenario {
             Self::Usage,
             Self::Churn,
             Self::Years,
+            Self::Keys,
             Self::Mixed,
             Self::Membership,
             Self::Overload,
@@ -134,6 +137,7 @@ impl Scenario {
             Self::Usage => "usage",
             Self::Churn => "churn",
             Self::Years => "years",
+            Self::Keys => "keys",
             Self::Mixed => "mixed",
             Self::Membership => "membership",
             Self::Overload => "overload",
@@ -188,6 +192,7 @@ impl Scenario {
                 | Self::Usage
                 | Self::Churn
                 | Self::Years
+                | Self::Keys
                 | Self::Mixed
                 | Self::Membership
                 | Self::Overload
@@ -346,6 +351,11 @@ pub(crate) fn churn(seed: u64) -> RunResult {
 /// Runs three years of a cluster, with the invariants of `churn`.
 pub(crate) fn years(seed: u64) -> RunResult {
     run_without_panics(|trace, _| churn::run_years(seed, trace))
+}
+
+/// Runs imports, withdrawals and rotations, with the invariants of `churn`.
+pub(crate) fn keys(seed: u64) -> RunResult {
+    run_without_panics(|trace, _| churn::run_keys(seed, trace))
 }
 
 /// Runs random features together. Only the invariants of this scenario apply.

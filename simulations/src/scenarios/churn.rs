@@ -33,6 +33,10 @@ pub(super) fn run_years(seed: u64, trace: &Trace) -> (String, Vec<Violation>) {
     run_plan(seed, Plan::of_years(seed), trace)
 }
 
+pub(super) fn run_keys(seed: u64, trace: &Trace) -> (String, Vec<Violation>) {
+    run_plan(seed, Plan::of_keys(seed), trace)
+}
+
 fn run_plan(seed: u64, plan: Plan, trace: &Trace) -> (String, Vec<Violation>) {
     trace.line(PLAN, format_args!("{plan:?}"));
     let mut run = ChurnRun::new(seed, plan, trace);

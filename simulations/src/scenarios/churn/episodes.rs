@@ -1,5 +1,6 @@
 //! The order of a run: the installation, the callers, the episodes, and the final inspection.
 
+mod keys;
 mod lines;
 mod nodes;
 mod years;
@@ -14,8 +15,10 @@ const WATCHED_FOR: Duration = Duration::from_secs(6);
 
 pub(super) fn play(run: &mut ChurnRun) -> Result {
     install(run)?;
-    if run.plan.episode == Episode::Years {
-        return years::play(run);
+    match run.plan.episode {
+        Episode::Years => return years::play(run),
+        Episode::Keys => return keys::play(run),
+        _ => {}
     }
 
     let key = start_callers(run)?;
@@ -41,7 +44,7 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
         Episode::LargeDocument => lines::send_large_document(run)?,
         Episode::ManyKeys => lines::send_many_keys(run)?,
         Episode::MinorityCutOff => lines::cut_off_minority(run)?,
-        Episode::Years => unreachable!("it has its own callers"),
+        Episode::Years | Episode::Keys => unreachable!("they have their own callers"),
     }
 
     if run.plan.ends_with_rollout {

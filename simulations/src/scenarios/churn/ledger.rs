@@ -1,7 +1,11 @@
 //! What callers and operators have observed in a run, and which refusals its faults allow.
 //! `promises` judges it.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
 
 /// The status of a request that got no response.
 pub(super) const NO_RESPONSE: u16 = 0;
@@ -16,6 +20,8 @@ pub(super) struct Ledger {
     pub(super) counts: Vec<QuotaCount>,
     /// The responses to a revoked key, each with the time from which the node has to refuse it.
     pub(super) revoked: Vec<(Duration, Answer)>,
+    /// Each imported key with each id that an import has reported for it.
+    pub(super) ids: BTreeSet<(String, String)>,
     pub(super) statuses: Vec<Status>,
     pub(super) starts: Vec<Start>,
     /// The commands that were refused, and what has ended the run early.

@@ -95,6 +95,12 @@ impl ChurnRun {
         Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }
 
+    /// Sends a command whose outcome the operator never sees.
+    pub(super) fn send(&self, node: usize, path: &str, body: Value) {
+        let request = self.request(node, Method::POST, path, body);
+        self.spawn(async { drop(request.await) });
+    }
+
     /// Sends a request that has to succeed.
     pub(super) fn command(
         &mut self,

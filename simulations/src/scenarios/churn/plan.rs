@@ -40,6 +40,8 @@ pub(super) enum Episode {
     MinorityCutOff,
     /// Three years with rotations and lock-outs. It is a scenario of its own, because it is long.
     Years,
+    /// Imported keys through rotations, partitions and restores. It is a scenario of its own, too.
+    Keys,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -124,6 +126,14 @@ impl Plan {
             stale_ok: None,
             keeps_share: false,
             tenants: 0,
+        }
+    }
+
+    pub(super) fn of_keys(seed: u64) -> Self {
+        Self {
+            episode: Episode::Keys,
+            regions: [&[3][..], &[2], &[2, 1], &[3]][seed as usize % 4],
+            ..Self::of_years(seed)
         }
     }
 

@@ -27,7 +27,7 @@ const PASSING_KINDS: [&str; 7] = [
 /// Returns the evidence if the invariant is broken.
 type Check = fn(&Ledger) -> Option<String>;
 
-const ALL: [(u32, &str, Check); 9] = [
+const ALL: [(u32, &str, Check); 10] = [
     (200, "a valid, confirmed key never gets 401", unknown_key),
     (
         201,
@@ -65,6 +65,7 @@ const ALL: [(u32, &str, Check); 9] = [
         "nodes start, meet and stop, and carry out the operator's commands",
         |ledger| ledger.failures.first().cloned(),
     ),
+    (218, "an imported key has one id", second_id),
 ];
 
 pub(super) fn violations(ledger: &Ledger) -> Vec<Violation> {
@@ -141,6 +142,12 @@ fn accepted_revoked_key(ledger: &Ledger) -> Option<String> {
             .filter(|(from, answer)| answer.at >= *from && answer.status == 200)
             .map(|(_, answer)| answer),
     )
+}
+
+fn second_id(ledger: &Ledger) -> Option<String> {
+    let mut neighbours = ledger.ids.iter().zip(ledger.ids.iter().skip(1));
+    let ((key, one), (_, other)) = neighbours.find(|(one, other)| one.0 == other.0)?;
+    Some(format!("{key} has the ids {one} and {other}"))
 }
 
 pub(super) fn is_as_expected(status: &Status) -> bool {

@@ -18,7 +18,7 @@ use crate::{
     trace::Trace,
     world::{HostNames, SimWorld},
 };
-use cluster::World as _;
+use cluster::{Disk, World as _};
 use futures_util::future::LocalBoxFuture;
 use node::{StartOptions, lifecycle::reload::ConfigFiles, start_with_options};
 use std::{
@@ -295,6 +295,13 @@ impl ChurnRun {
         let left = self.hosts[node].world.surviving_files(Some(&mut self.rng));
         self.sim.crash(NODES[node]);
         self.hosts[node].world.restore_disk(left);
+    }
+
+    /// Returns a copy of a node's disk.
+    pub(super) fn disk_of(&self, node: usize) -> Arc<dyn Disk> {
+        let copy = SimWorld::new("copy", 0, usize::MAX, HostNames::new(), Trace::off());
+        copy.restore_disk(self.hosts[node].world.surviving_files(None));
+        copy.disk()
     }
 
     pub(super) fn switch_on(&mut self, node: usize) {

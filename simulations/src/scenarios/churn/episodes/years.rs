@@ -12,11 +12,9 @@ use crate::{
         cluster::STATE,
     },
     shim,
-    trace::Trace,
-    world::{HostNames, SimWorld},
 };
 use cluster::{
-    Disk, World as _,
+    World as _,
     store::{NodeStore, RecordStore},
 };
 use hyper::Method;
@@ -25,7 +23,6 @@ use std::{
     cell::RefCell,
     path::Path,
     rc::Rc,
-    sync::Arc,
     time::{Duration, UNIX_EPOCH},
 };
 use turmoil::Result;
@@ -63,7 +60,7 @@ struct Keys {
 struct Years<'a> {
     run: &'a mut ChurnRun,
     keys: Rc<RefCell<Keys>>,
-    /// A key that is used only when a rotation waits for it.
+    /// A key that is used only during rotations.
     idle: String,
     /// The node that a disturbance has switched off.
     killed: Option<usize>,
@@ -227,7 +224,7 @@ impl Years<'_> {
             node,
             Method::POST,
             "/v1/apikeys/import",
-            json!({ "source": "ci", "keys": keys, "accept_missing": true }),
+            json!({ "source": "ci", "keys": keys }),
         )?;
 
         if report["keys"][0]["outcome"] == "created" {
@@ -237,18 +234,11 @@ impl Years<'_> {
         }
     }
 
-    /// Returns a copy of a node's disk.
-    fn disk_of(&self, node: usize) -> Arc<dyn Disk> {
-        let copy = SimWorld::new("copy", 0, usize::MAX, HostNames::new(), Trace::off());
-        copy.restore_disk(self.run.hosts[node].world.surviving_files(None));
-        copy.disk()
-    }
-
     fn add(&mut self, place: Place) -> Result {
         let signer = self
             .run
             .running_in(|it| it.region == place.region && it.zone != MEMBER_ZONE)[0];
-        let store = NodeStore::open_shared(self.disk_of(signer), Some(Path::new(STATE)))?;
+        let store = NodeStore::open_shared(self.run.disk_of(signer), Some(Path::new(STATE)))?;
         self.run.secrets.follow(&store, place.region)?;
         let node = self.run.start(place)?;
         self.disturb(&[node])?;
@@ -297,7 +287,7 @@ impl Years<'_> {
 
     fn check_store(&mut self) -> Result {
         let (node, mut count) = (self.run.any_node(), 0);
-        RecordStore::read_shared(self.disk_of(node), Path::new(STATE), |_| count += 1)?;
+        RecordStore::read_shared(self.run.disk_of(node), Path::new(STATE), |_| count += 1)?;
         self.run.trace.line(
             "operator",
             format_args!("{} stores {count} records", NODES[node]),

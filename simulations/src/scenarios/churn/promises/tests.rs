@@ -54,6 +54,18 @@ fn a_refusal_needs_an_allowance_for_its_node_time_and_status_and_none_covers_401
 }
 
 #[test]
+fn a_key_has_one_id() {
+    for (second, expected) in [("b", None), ("a", Some(218))] {
+        let ids = [("a", "1"), (second, "2")].map(|(key, id)| (key.into(), id.into()));
+        let ledger = Ledger {
+            ids: ids.into(),
+            ..Ledger::default()
+        };
+        check(ledger, expected);
+    }
+}
+
+#[test]
 fn a_record_has_to_be_at_every_node() {
     for (status, expected) in [(200, None), (401, Some(202)), (404, Some(202))] {
         let lookups = [answer("a", 0, 200), answer("b", 0, status)]

@@ -48,12 +48,6 @@ impl Years<'_> {
         self.run.until_members_agree()
     }
 
-    /// Sends a command whose outcome the operator never sees.
-    fn send(&mut self, node: usize, path: &str, body: Value) {
-        let request = self.run.request(node, Method::POST, path, body);
-        self.run.spawn(async { drop(request.await) });
-    }
-
     pub(super) fn rotate(&mut self, secret: &str, newest: &str) -> Result {
         let node = self.run.any_node();
         let before = self
@@ -63,11 +57,11 @@ impl Years<'_> {
 
         let body =
             json!({ "secret": secret, "confirm": true, "accept_missing": self.run.rng.one_in(2) });
-        self.send(node, ROTATE, body.clone());
+        self.run.send(node, ROTATE, body.clone());
         self.disturb(&[node])?;
         if self.run.rng.one_in(2) {
             let other = self.run.any_node();
-            self.send(other, ROTATE, body);
+            self.run.send(other, ROTATE, body);
             self.run.wait(Duration::from_secs(3))?;
         }
 
@@ -161,7 +155,7 @@ impl Years<'_> {
         self.run.abandon(target);
         let node = self.run.any_node();
         let body = self.lock_out_request(node, target)?;
-        self.send(node, LOCK_OUT, body);
+        self.run.send(node, LOCK_OUT, body);
         self.disturb(&[node])?;
         self.run.heal();
         self.killed.take().inspect(|node| self.run.switch_on(*node));
